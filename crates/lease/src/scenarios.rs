@@ -131,6 +131,24 @@ fn p9_a_hand_over_closes_removes_records_releases_and_its_successor_takes_it_at_
 }
 
 #[test]
+fn p9_the_successor_hears_of_the_release_last() {
+    let mut table = Table::with_a_holder();
+    let start = table.now;
+    table.step(1, Input::HandOver { successor: Some(2) });
+    let told = table
+        .asked_since(1, start)
+        .into_iter()
+        .filter_map(|effect| match effect {
+            Effect::Send {
+                to,
+                message: Message::Release { .. },
+            } => Some(to),
+            _ => None,
+        });
+    assert_eq!(told.collect::<Vec<_>>(), [3, 2]);
+}
+
+#[test]
 fn p9_without_its_successor_another_takes_over_after_a_quarter() {
     let mut table = Table::with_a_holder();
     table.seat(3).lease = None;

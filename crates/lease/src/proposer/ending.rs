@@ -110,6 +110,15 @@ impl Proposer {
         self.proposes = [None; PROPOSES_MAX];
         step.acceptor.release(ballot);
         step.effects.record();
-        self.send_all(step, Message::Release { ballot, successor });
+        // The successor last: its prepare must not overtake the release, or it would be told to wait for a lock that is gone.
+        let members = self.configuration.members().iter();
+        let others = members
+            .map(|member| member.id)
+            .filter(|id| *id != self.host);
+        let last = others.clone().filter(|id| *id == successor);
+        for to in others.filter(|id| *id != successor).chain(last) {
+            step.effects
+                .send(to, Message::Release { ballot, successor });
+        }
     }
 }
