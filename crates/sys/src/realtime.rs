@@ -44,6 +44,18 @@ pub fn fifo_thread_and_started(priority: i32) -> Permit {
     fifo(priority, Heirs::Started)
 }
 
+/// Runs a few microseconds of `work` on a thread of ordinary priority, and lets no other such thread have its processor meanwhile,
+/// not even one that it wakes. Where real-time priority is not permitted, it runs like anything else.
+pub fn uninterrupted<T>(work: impl FnOnce() -> T) -> T {
+    let raised = set_fifo(1, Heirs::None).is_ok();
+    let result = work();
+    if raised {
+        // Every thread may step down. The flag stays, since clearing it takes a privilege.
+        let _ = set_scheduler(libc::SCHED_OTHER | libc::SCHED_RESET_ON_FORK, 0);
+    }
+    result
+}
+
 fn fifo(priority: i32, heirs: Heirs) -> Permit {
     let mut refusal = match set_fifo(priority, heirs) {
         Ok(()) => return Permit::Granted,
@@ -65,13 +77,17 @@ fn fifo(priority: i32, heirs: Heirs) -> Permit {
 }
 
 fn set_fifo(priority: i32, heirs: Heirs) -> io::Result<()> {
-    // SAFETY: `sched_param` is plain data for which all zeroes is valid.
-    let mut param: libc::sched_param = unsafe { std::mem::zeroed() };
-    param.sched_priority = priority;
     let policy = match heirs {
         Heirs::None => libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK,
         Heirs::Started => libc::SCHED_FIFO,
     };
+    set_scheduler(policy, priority)
+}
+
+fn set_scheduler(policy: libc::c_int, priority: i32) -> io::Result<()> {
+    // SAFETY: `sched_param` is plain data for which all zeroes is valid.
+    let mut param: libc::sched_param = unsafe { std::mem::zeroed() };
+    param.sched_priority = priority;
     // SAFETY: `param` lives through the call; pid 0 means the calling thread.
     let answer = unsafe { libc::sched_setscheduler(0, policy, &raw const param) };
     if answer == 0 {

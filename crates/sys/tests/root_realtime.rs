@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use khactl_sys::clock::monotonic;
-use khactl_sys::realtime::{Permit, fifo_thread, fifo_thread_and_started};
+use khactl_sys::realtime::{Permit, fifo_thread, fifo_thread_and_started, uninterrupted};
 
 #[test]
 fn a_group_without_a_budget_is_given_one() {
@@ -44,13 +44,9 @@ fn a_group_without_a_budget_is_given_one() {
 
 #[test]
 fn what_a_thread_starts_has_its_priority_only_if_that_was_asked_for() {
-    // The fortieth field, after a name in brackets.
     let of_child = || {
         let told = Command::new("cat").arg("/proc/self/stat").output();
-        let told = String::from_utf8(told.expect("cat runs").stdout).expect("text");
-        let (_, fields) = told.rsplit_once(')').expect("a name");
-        let priority = fields.split_whitespace().nth(37).expect("enough fields");
-        priority.parse::<u32>().expect("a number")
+        priority(&String::from_utf8(told.expect("cat runs").stdout).expect("text"))
     };
     let started = |ask: fn(i32) -> Permit| {
         let thread = std::thread::spawn(move || (ask(3), of_child()));
@@ -58,4 +54,20 @@ fn what_a_thread_starts_has_its_priority_only_if_that_was_asked_for() {
     };
     assert_eq!(started(fifo_thread), (Permit::Granted, 0));
     assert_eq!(started(fifo_thread_and_started), (Permit::Granted, 3));
+}
+
+#[test]
+fn work_that_is_not_to_be_interrupted_has_real_time_priority_and_nothing_after_it() {
+    // As in khavip, another thread has seen to the group's budget.
+    let budget = std::thread::spawn(|| fifo_thread(1)).join();
+    assert_eq!(budget.expect("no panic"), Permit::Granted);
+    let own = || priority(&std::fs::read_to_string("/proc/thread-self/stat").expect("readable"));
+    assert_eq!([own(), uninterrupted(own), own()], [0, 1, 0]);
+}
+
+/// The fortieth field of a `stat`, after a name in brackets.
+fn priority(stat: &str) -> u32 {
+    let (_, fields) = stat.rsplit_once(')').expect("a name");
+    let priority = fields.split_whitespace().nth(37).expect("enough fields");
+    priority.parse().expect("a number")
 }

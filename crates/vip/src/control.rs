@@ -16,6 +16,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use khactl_balancer::{Balancer, Parting};
 use khactl_proto::v1;
 use khactl_sys::clock::boottime;
+use khactl_sys::realtime::uninterrupted;
 use prost::Message;
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{MissedTickBehavior, interval, sleep};
@@ -143,19 +144,24 @@ impl Control {
     }
 
     /// Gives the VIP up in favour of `successor`; true if this host held it. For `rest` this host does not try to take
-    /// it again.
-    pub async fn hand_over(&self, successor: Option<u64>, rest: Duration) -> bool {
+    /// it again; without one, a rest that was asked for before goes on.
+    pub async fn hand_over(&self, successor: Option<u64>, rest: Option<Duration>) -> bool {
         // Until this returns nobody is served at the VIP here.
         let parting = {
             let mut state = self.state.lock().await;
-            state.rests_until = boottime() + rest.min(REST_MAX);
+            if let Some(rest) = rest {
+                state.rests_until = boottime() + rest.min(REST_MAX);
+            }
             self.judge_fitness(&mut state);
             state.instance.as_ref().and_then(|instance| {
                 let held = instance.status().holding;
-                let parting = held.then(|| self.part(instance));
-                // Also who is about to get it.
-                instance.hand_over(successor);
-                parting
+                // Clients are refused from the first of these on, and the lease's few milliseconds begin with the second.
+                uninterrupted(|| {
+                    let parting = held.then(|| self.part(instance));
+                    // Also who is about to get it.
+                    instance.hand_over(successor);
+                    parting
+                })
             })
         };
         let gone = async {
@@ -230,7 +236,7 @@ impl Control {
     /// stays guarded, and the others hear this host.
     pub async fn retire(&self) {
         self.state.lock().await.stopped = true;
-        self.hand_over(None, REST_MAX).await;
+        self.hand_over(None, Some(REST_MAX)).await;
     }
 
     /// Ends the lease. To be called when the balancer serves nobody any more.

@@ -31,7 +31,7 @@ pub fn hand_over(socket: &Path, rest: Duration) -> Result<bool, VipError> {
             .await?;
         let mut request = Request::new(VipHandOverRequest {
             successor_id: 0,
-            rest_ms: u32::try_from(rest.as_millis()).unwrap_or(u32::MAX),
+            rest_ms: Some(u32::try_from(rest.as_millis()).unwrap_or(u32::MAX)),
         });
         request.set_timeout(TIMEOUT);
         let answer = VipClient::new(channel).hand_over(request).await?;

@@ -52,7 +52,7 @@ impl v1::vip_server::Vip for Service {
     ) -> Result<Response<v1::VipHandOverResponse>, Status> {
         let request = request.get_ref();
         let successor = Some(request.successor_id).filter(|id| *id != 0);
-        let rest = Duration::from_millis(request.rest_ms.into());
+        let rest = request.rest_ms.map(|ms| Duration::from_millis(ms.into()));
         let held = self.control.hand_over(successor, rest).await;
         Ok(Response::new(v1::VipHandOverResponse { held }))
     }

@@ -209,6 +209,19 @@ fn the_vips_of_both_families_move_together_and_a_client_finds_them_again() {
 }
 
 #[test]
+fn a_host_on_its_way_down_is_not_made_fit_again_by_another_hand_over() {
+    let mut network = three("rest");
+    let first = holder(&network);
+    let host = network.host(first);
+    let is_fit = || host.status().lease.expect("lease").fit;
+    assert!(host.hand_over_and_rest(0, Some(600_000)));
+    assert!(!host.hand_over(0));
+    assert!(!is_fit());
+    host.hand_over_and_rest(0, Some(0));
+    until("its rest is over", is_fit);
+}
+
+#[test]
 fn whoever_loses_every_backend_is_unfit_but_the_vip_is_held_all_the_same() {
     let mut network = three("unfit");
     let first = holder(&network);

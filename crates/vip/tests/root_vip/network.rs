@@ -410,9 +410,13 @@ impl Host {
     }
 
     pub(crate) fn hand_over(&self, successor_id: u64) -> bool {
+        self.hand_over_and_rest(successor_id, None)
+    }
+
+    pub(crate) fn hand_over_and_rest(&self, successor_id: u64, rest_ms: Option<u32>) -> bool {
         let request = v1::VipHandOverRequest {
             successor_id,
-            rest_ms: 0,
+            rest_ms,
         };
         let answer = self.call(async |mut client| client.hand_over(request).await);
         answer.expect("handed over").into_inner().held
