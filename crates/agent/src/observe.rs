@@ -18,8 +18,8 @@ use crate::vip_loop::VipView;
 
 /// So many lines of a log are told when its component ended.
 const LAST_LINES: usize = 20;
-/// Every host's report holds them, and the status of all.
-const LAST_LINE_CHARS_MAX: usize = 400;
+/// Every host's report holds them, and the status of all. gRPC's warnings in Kubernetes 1.34 come to their reason after 400.
+const LAST_LINE_CHARS_MAX: usize = 600;
 
 /// What decides whether a file has changed since it was read.
 type Stamp = (u64, i64, i64, u64, u32, u32);

@@ -28,7 +28,7 @@ const CAUSES: [Cause; 8] = [
         words: &[IN_USE],
     },
     Cause {
-        code: "KHA3122",
+        code: NOT_VALID,
         text: "a certificate is not valid now",
         advice: "is the host's clock right? `khactl status` shows when certificates end; they are renewed while there is a leader",
         words: &["certificate has expired", "is not yet valid"],
@@ -65,7 +65,7 @@ const CAUSES: [Cause; 8] = [
         ],
     },
     Cause {
-        code: "KHA3125",
+        code: NO_ETCD,
         text: "etcd is not reachable",
         advice: "it needs this host's own etcd: see that component first",
         words: &[
@@ -92,6 +92,10 @@ const CAUSES: [Cause; 8] = [
 
 /// The code of a taken port.
 const PORT_TAKEN: &str = "KHA3121";
+/// Of a certificate out of its time.
+const NOT_VALID: &str = "KHA3122";
+/// Of an etcd that is not reached.
+const NO_ETCD: &str = "KHA3125";
 
 /// The address that a line complains of because it is in use: whoever has it can be named.
 pub fn taken_address(line: &str) -> Option<SocketAddr> {
@@ -111,11 +115,11 @@ pub fn probable_cause(
     stranger: Option<&str>,
 ) -> Option<CauseFact> {
     let own = [how.to_owned()];
-    last_lines.iter().rev().chain(&own).find_map(|line| {
+    let mut told = last_lines.iter().rev().chain(&own).filter_map(|line| {
         let lower = line.to_lowercase();
         let cause = CAUSES.iter().find(|cause| {
             // To itself etcd is always reachable.
-            let about_etcd = cause.code == "KHA3125" && component == ComponentName::Etcd;
+            let about_etcd = cause.code == NO_ETCD && component == ComponentName::Etcd;
             !about_etcd && cause.words.iter().any(|word| lower.contains(word))
         })?;
         let by = stranger
@@ -127,7 +131,15 @@ pub fn probable_cause(
             text: format!("{}{by}: {}", cause.text, shortened(line)),
             advice: cause.advice.to_owned(),
         })
-    })
+    });
+    let newest = told.next()?;
+    // An API server's last word is that it has no etcd; the warnings before it say why not.
+    if newest.code == NO_ETCD
+        && let Some(behind) = told.find(|cause| cause.code == NOT_VALID)
+    {
+        return Some(behind);
+    }
+    Some(newest)
 }
 
 /// A line may be a whole stack trace in JSON.
@@ -242,6 +254,17 @@ mod tests {
         );
         let how = "could not be started: Permission denied (os error 13)";
         assert_eq!(code(Etcd, how, &[]).as_deref(), Some("KHA3127"));
+    }
+
+    #[test]
+    fn an_etcd_that_is_not_reached_for_its_certificate_is_told_as_that() {
+        let lines = [
+            "grpc: addrConn.createTransport failed: x509: certificate has expired or is not yet valid",
+            "Error creating leases: error creating storage factory: context deadline exceeded",
+        ];
+        let told = |lines| code(KubeApiserver, "exit code 255", lines);
+        assert_eq!(told(&lines).as_deref(), Some("KHA3122"));
+        assert_eq!(told(&lines[1..]).as_deref(), Some("KHA3125"));
     }
 
     #[test]

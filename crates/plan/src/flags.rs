@@ -14,6 +14,11 @@ impl Flags {
         self
     }
 
+    /// Takes an argument back.
+    pub(crate) fn unset(&mut self, name: &str) {
+        self.0.retain(|(known, _)| known != name);
+    }
+
     /// Adds how long a leader leads, and how soon another one does.
     pub(crate) fn leader_election(&mut self, times: LeaderElection) -> &mut Self {
         self.set(

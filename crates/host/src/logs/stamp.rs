@@ -1,4 +1,4 @@
-//! The time that a log line begins with, in the forms that components use: etcd's JSON, Kubernetes' klog header, and the
+//! The time that a log line begins with, in the forms that components use: JSON, Kubernetes' klog header, and the
 //! plain date and time of khavip and of etcd 3.4.
 
 use std::time::{Duration, SystemTime};
@@ -18,11 +18,16 @@ pub(crate) fn of_line(line: &str, now: SystemTime) -> Option<SystemTime> {
         .or_else(|| of_klog(line, now, &zone))
 }
 
-/// `{"level":"info","ts":"2026-11-23T06:00:00.000Z",…}`
+/// etcd's `{"level":"info","ts":"2026-11-23T06:00:00.000Z",…}`, or Kubernetes' `{"ts":1795413600500.0142,…}`, in milliseconds.
 fn of_json(line: &str) -> Option<SystemTime> {
-    let (_, rest) = line.strip_prefix('{')?.split_once("\"ts\":\"")?;
-    let (text, _) = rest.split_once('"')?;
-    Some(text.parse::<Timestamp>().ok()?.into())
+    let (_, rest) = line.strip_prefix('{')?.split_once("\"ts\":")?;
+    let at = if let Some(quoted) = rest.strip_prefix('"') {
+        quoted.split_once('"')?.0.parse().ok()?
+    } else {
+        let (whole, _) = rest.split_once(['.', ',', '}'])?;
+        Timestamp::from_millisecond(whole.parse().ok()?).ok()?
+    };
+    Some(at.into())
 }
 
 /// `2026-11-23T06:00:00.123456Z  INFO …`, or `2026-11-23 06:00:00.123456 I | …` in the local time zone.
@@ -63,6 +68,8 @@ mod tests {
         let now = at("2026-11-23T07:00:00Z");
         let json = r#"{"level":"info","ts":"2026-11-23T06:00:00.5Z","caller":"x","msg":"y"}"#;
         assert_eq!(of_line(json, now), Some(at("2026-11-23T06:00:00.5Z")));
+        let json = r#"{"ts":1795413600500.0142,"caller":"x","msg":"y"}"#;
+        assert_eq!(of_line(json, now), Some(at("2026-11-23T06:00:00.5Z")));
         let klog = "I1123 06:00:00.500000    4242 server.go:1] started";
         assert_eq!(
             of_klog(klog, now, &TimeZone::UTC),
@@ -99,7 +106,7 @@ mod tests {
             "I",
             "Info: x",
             "I9999 99:99:99.999999 1 x] y",
-            "{\"ts\":3}",
+            "{\"ts\":null}",
             "2026-11-23",
             "2026-11-23 of x",
             "Iäöü 00",

@@ -9,8 +9,8 @@ use tokio::process::Command;
 
 use crate::users;
 
-/// What a program says when it fails is repeated in one line.
-const SAID_BYTES_MAX: u64 = 4 * 1024;
+/// So much is kept of what a program says. kube-controller-manager 1.34 explains its arguments for 52 KB before it says what is wrong.
+const SAID_BYTES_MAX: u64 = 256 * 1024;
 
 /// A program to ask with.
 #[derive(Debug, Clone)]
@@ -79,8 +79,19 @@ impl Program {
         if status.success() {
             return Ok(());
         }
-        Err(format!("{program}: {status}: {}", super::reason(&said)))
+        Err(format!("{program}: {status}: {}", complaint(&said)))
     }
+}
+
+/// What went wrong, in one line: without the usage that programs print before it or after it.
+fn complaint(said: &[u8]) -> String {
+    let said = String::from_utf8_lossy(said);
+    let text = match said.split_once("Usage:") {
+        None => &*said,
+        Some((before, _)) if !before.trim().is_empty() => before,
+        Some((_, after)) => after.trim_end().lines().last().unwrap_or_default(),
+    };
+    super::reason(text.as_bytes())
 }
 
 #[cfg(test)]
@@ -110,6 +121,20 @@ mod tests {
         );
         let missing = Probe::exec(vec!["/no/such/program".to_owned()], None);
         assert!(!missing.run(PATIENCE).await.is_ready());
+    }
+
+    #[tokio::test]
+    async fn what_is_wrong_is_found_before_and_after_a_long_usage() {
+        let (usage, wrong) = ("echo Usage:; seq 20000", "echo unknown flag");
+        for script in [format!("{usage}; {wrong}"), format!("{wrong}; {usage}")] {
+            let answer = shell(&format!("exec >&2; {script}; exit 1"))
+                .run(PATIENCE)
+                .await;
+            let Readiness::NotReady { reason } = answer else {
+                panic!("exit code 1 is not ready");
+            };
+            assert_eq!(reason, "/bin/sh: exit status: 1: unknown flag");
+        }
     }
 
     #[tokio::test]

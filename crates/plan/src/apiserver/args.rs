@@ -8,6 +8,19 @@ use crate::flags::Flags;
 /// `balancer.health`, which all hosts take at once: another argument restarts an apiserver, and that would be all of them.
 const SHUTDOWN_DELAY: &str = "1500ms";
 
+/// An operator's argument, and one of ours beside which the API server does not take it.
+const RIVALS: [(&str, &str); 3] = [
+    ("authorization-config", "authorization-mode"),
+    (
+        "service-account-signing-endpoint",
+        "service-account-key-file",
+    ),
+    (
+        "service-account-signing-endpoint",
+        "service-account-signing-key-file",
+    ),
+];
+
 /// The arguments of this host's apiserver.
 pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
     let pki = cx.paths.pki("kube-apiserver");
@@ -80,6 +93,11 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
     // Up to 1.23 the flag is there and 0 its only value; 1.24 removed it.
     if cx.kubernetes().minor < 24 {
         flags.set("insecure-port", "0");
+    }
+    for (theirs, ours) in RIVALS {
+        if api.extra_args.contains_key(theirs) {
+            flags.unset(ours);
+        }
     }
     flags.over(&api.extra_args)
 }

@@ -80,7 +80,7 @@ fn an_operators_arguments_win_over_ours() {
                 \x20 controlPlane:\n\
                 \x20   kubernetesVersion: v1.30.1\n\
                 \x20   bundle: /opt/b\n\
-                \x20   apiServer: {extraArgs: {allow-privileged: \"false\", v: \"4\"}}\n\
+                \x20   apiServer: {extraArgs: {allow-privileged: \"false\", v: \"4\", authorization-config: /etc/a}}\n\
                 \x20   etcd: {extraArgs: {snapshot-count: \"5000\"}}\n\
                 \x20   scheduler: {extraArgs: {v: \"2\"}}\n\
                 \x20   controllerManager: {extraArgs: {leader-elect-retry-period: \"2s\"}}\n";
@@ -102,6 +102,10 @@ fn an_operators_arguments_win_over_ours() {
         "--allow-privileged=true"
     ));
     assert!(has(ComponentName::KubeApiserver, "--v=4"));
+    assert!(!has(
+        ComponentName::KubeApiserver,
+        "--authorization-mode=Node,RBAC"
+    ));
     assert!(has(ComponentName::Etcd, "--snapshot-count=5000"));
     assert!(has(ComponentName::KubeScheduler, "--v=2"));
     assert!(has(
