@@ -95,6 +95,8 @@ pub struct Leftovers {
     pub etcd_data: Option<String>,
     /// Other programs that make a control plane, or stand before one.
     pub programs: BTreeMap<OtherProgram, Presence>,
+    /// A kubelet runs without `--node-ip`: it chooses among the host's addresses by itself.
+    pub kubelet_chooses_address: bool,
     /// Every address in the configuration of something that could hold a VIP, by the file.
     pub addresses: BTreeMap<String, BTreeSet<IpAddr>>,
 }

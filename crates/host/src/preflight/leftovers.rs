@@ -25,7 +25,18 @@ pub(super) fn facts(machine: &Path, running: &BTreeSet<String>) -> Leftovers {
             .is_dir()
             .then(|| super::shown(machine, &etcd)),
         programs: programs(machine, running),
+        kubelet_chooses_address: running.contains("kubelet") && kubelet_chooses_address(machine),
     }
+}
+
+/// The arguments of no other process are read: that waits for one that is stuck.
+fn kubelet_chooses_address(machine: &Path) -> bool {
+    super::files_of(&machine.join("proc"))
+        .iter()
+        .filter(|process| super::text_of(&process.join("comm")).trim() == "kubelet")
+        .map(|process| super::text_of(&process.join("cmdline")))
+        // One that has ended has none.
+        .any(|arguments| !arguments.is_empty() && !arguments.contains("\0--node-ip"))
 }
 
 /// A file that a kubelet runs as a pod.
@@ -181,6 +192,21 @@ mod tests {
         let names: Vec<_> = found.programs.keys().copied().collect();
         assert_eq!(names, [OtherProgram::K3s, OtherProgram::Haproxy]);
         assert!(found.programs.values().all(|p| p.running && !p.enabled));
+    }
+
+    #[test]
+    fn a_kubelet_is_seen_to_have_been_told_its_address_or_not() {
+        let machine = tempfile::tempdir().unwrap();
+        write(machine.path(), "proc/7/comm", "kubelet\n");
+        for (arguments, chooses) in [
+            ("kubelet\0--v=2\0", true),
+            ("kubelet\0--node-ip=10.77.0.11\0", false),
+            ("", false),
+        ] {
+            write(machine.path(), "proc/7/cmdline", arguments);
+            let found = facts(machine.path(), &set(&["kubelet"]));
+            assert_eq!(found.kubelet_chooses_address, chooses, "{arguments:?}");
+        }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! etcd's arguments, for 3.4 and 3.5. Its timing stays at its defaults; history is compacted by
+//! etcd's arguments, for 3.4 to 3.6. Its timing stays at its defaults; history is compacted by
 //! the apiserver, not by etcd.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};

@@ -12,9 +12,13 @@ const ETCD_OLD: &str = "KHA1151";
 const ETCD_BAD: &str = "KHA1152";
 /// The bundle's programs are of different versions.
 const MIXED: &str = "KHA1153";
+/// This etcd does not know the arguments that it would get.
+const ETCD_NEW: &str = "KHA1154";
 
 /// Members join as learners, which came with 3.4.
 const ETCD_OLDEST: (u32, u32) = (3, 4);
+/// 3.7 has none of the arguments `experimental-…`, by which members are told to look for corruption.
+const ETCD_NEWEST: (u32, u32) = (3, 6);
 /// 3.5.0 to 3.5.2 may become inconsistent when they are killed under load; upstream's notice asks for 3.5.3.
 const ETCD_BAD_PATCH_MAX: u32 = 2;
 
@@ -51,6 +55,18 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
                 ETCD_OLDEST.0, ETCD_OLDEST.1
             ),
             "make the bundle again with a newer etcd: `khactl bundle create`",
+        ));
+    }
+    if version.is_some_and(|(major, minor, _)| (major, minor) > ETCD_NEWEST) {
+        let (major, minor) = ETCD_NEWEST;
+        return Some(Finding::new(
+            Level::Blocking,
+            CHECK,
+            ETCD_NEW,
+            format!(
+                "the bundle {folder} holds etcd {etcd}, and this khactl knows the arguments of none after {major}.{minor}"
+            ),
+            "make the bundle again with an older etcd: `khactl bundle create`",
         ));
     }
     let bad = version.is_some_and(|(major, minor, patch)| {
@@ -137,6 +153,7 @@ mod tests {
             ("3.5.3", (Level::Fine, "")),
             ("3.5.2", (Level::Warning, "KHA1152")),
             ("3.3.27", (Level::Blocking, "KHA1151")),
+            ("3.7.0", (Level::Blocking, "KHA1154")),
             ("none", (Level::Blocking, "KHA1151")),
         ] {
             let found = judge(&bundle(etcd, "1.30.1"));

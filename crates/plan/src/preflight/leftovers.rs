@@ -18,6 +18,8 @@ const ETCD_DATA: &str = "KHA1142";
 const VIP: &str = "KHA1143";
 /// A program of the old pair runs, or will.
 const OLD_PAIR: &str = "KHA1144";
+/// A kubelet may take the VIP for its own address.
+const NODE_IP: &str = "KHA1145";
 
 /// The static pods that make a control plane.
 const COMPONENTS: [&str; 4] = [
@@ -44,6 +46,15 @@ pub fn judge(left: &Leftovers, declared: Declared<'_>) -> Vec<Finding> {
         findings.extend(etcd_data(left));
     }
     findings.extend(holders(left, declared.vips));
+    if left.kubelet_chooses_address {
+        findings.push(Finding::new(
+            Level::Warning,
+            CHECK,
+            NODE_IP,
+            "kubelet runs without --node-ip: while this host holds the VIP it may register its node with that",
+            "start it with --node-ip and this host's own address, on Debian by KUBELET_EXTRA_ARGS in /etc/default/kubelet",
+        ));
+    }
     if findings.is_empty() {
         findings.push(Finding::fine(
             CHECK,
@@ -272,6 +283,20 @@ mod tests {
         left.static_pods = ["my-own".to_owned()].into();
         left.etcd_data = None;
         assert_eq!(weighed(&judge(&left, managed(&[]))), [(Level::Fine, "")]);
+    }
+
+    #[test]
+    fn a_kubelet_that_could_take_the_vip_for_its_own_address_is_warned_of() {
+        let left = Leftovers {
+            kubelet_chooses_address: true,
+            ..Leftovers::default()
+        };
+        for declared in [managed(&[]), external(&[])] {
+            assert_eq!(
+                weighed(&judge(&left, declared)),
+                [(Level::Warning, "KHA1145")]
+            );
+        }
     }
 
     #[test]
