@@ -66,6 +66,7 @@ fn what_stands_between_hosts_is_found_before_they_are_a_cluster_and_in_one() {
     assert_eq!(found.blocking, 1, "{found:?}");
     let joins = Found::by(&cluster, &["preflight", "-f", SPEC, "--join"]);
     assert_eq!(joins.codes("vip"), [""; 0], "{joins:?}");
+    cluster.init("cp1").refused_with("KHA1136");
     taken("del").ok();
 
     cluster.step("another machine with this host's own address");
@@ -74,6 +75,7 @@ fn what_stands_between_hosts_is_found_before_they_are_a_cluster_and_in_one() {
     twin("add").ok();
     let found = Found::by(&cluster, &ask);
     assert_eq!(found.codes("address"), ["", "KHA1138"], "{found:?}");
+    cluster.init("cp1").refused_with("KHA1138");
     twin("del").ok();
 
     cluster.step("a host that is not there");

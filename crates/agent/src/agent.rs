@@ -4,6 +4,7 @@
 //! idle ──init / join──► member ──(next start)──► member
 //! ```
 
+use khactl_host::bundle::DigestCache;
 use khactl_host::process::Processes;
 use khactl_model::state::ClusterState;
 use khactl_plan::REPORT_FRESH_MS;
@@ -56,6 +57,8 @@ pub struct Agent {
     pub keeping: Keeping,
     /// The supervised processes.
     pub processes: Processes,
+    /// The digests of the bundle's programs: checks and starts read some hundred megabytes once between them.
+    pub digests: DigestCache,
     /// Its tasks.
     pub tasks: Tasks,
     /// Whether this host left its cluster.
@@ -88,6 +91,7 @@ impl Agent {
             keeping: Keeping::new(&config),
             config,
             processes,
+            digests: DigestCache::default(),
             tasks: Tasks::default(),
             departed: Departed::default(),
             reset_asked: Notify::new(),

@@ -23,17 +23,12 @@ use crate::time;
 pub struct Carrier {
     agent: Arc<Agent>,
     node: Arc<Node>,
-    digests: DigestCache,
 }
 
 impl Carrier {
     /// For that member.
     pub fn new(agent: Arc<Agent>, node: Arc<Node>) -> Self {
-        Self {
-            agent,
-            node,
-            digests: DigestCache::default(),
-        }
+        Self { agent, node }
     }
 
     /// Carries one effect out.
@@ -63,7 +58,9 @@ impl Carrier {
                 key,
                 owner,
             } => self.issue(leaf, cert, key, owner).await,
-            Effect::EnsureProcess(spec) => ensure(&self.agent.processes, &self.digests, spec).await,
+            Effect::EnsureProcess(spec) => {
+                ensure(&self.agent.processes, &self.agent.digests, spec).await
+            }
             Effect::StopProcess { name, grace_ms } => self
                 .agent
                 .processes

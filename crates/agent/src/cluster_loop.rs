@@ -28,7 +28,7 @@ const CHANGING: Duration = Duration::from_millis(200);
 const SETTLED: Duration = Duration::from_secs(2);
 /// A change that was refused is tried again after so long. etcd refuses until every voter has
 /// been connected for 5 s, and a learner's promotion until it has caught up.
-const AFTER_FAILURE: Duration = Duration::from_millis(500);
+const AFTER_FAILURE: Duration = Duration::from_millis(200);
 /// Between two turns at the least.
 const TURN_LEAST: Duration = Duration::from_millis(20);
 /// Of one call to etcd.
@@ -172,8 +172,10 @@ impl ClusterLoop {
             match self.carry(effect).await {
                 Ok(()) => tracing::info!(effect = told, "membership changed"),
                 Err(refused) => {
-                    tracing::info!(%refused, "a membership change waits");
                     waiting = format!("{}: {}", refused.doing, refused.wrong);
+                    if self.node.leader_view.borrow().waiting != waiting {
+                        tracing::info!(%refused, "a membership change waits");
+                    }
                     problems.push(problem("", &refused));
                     failed = true;
                     break;

@@ -1,5 +1,6 @@
 //! The spec while the cluster runs: its revisions, what another one would change, and putting it in force.
 
+use khactl_host::bundle::DigestCache;
 use khactl_model::command::Command;
 use khactl_model::spec::{BalanceMethod, ClusterSpec, ValidSpec};
 use khactl_model::state::ClusterState;
@@ -46,6 +47,7 @@ pub async fn apply(
     node: &Node,
     actor: &str,
     request: &v1::ApplyConfigRequest,
+    digests: &DigestCache,
 ) -> Result<v1::ApplyConfigResponse, Refused> {
     let next = ClusterSpec::parse(&request.spec_yaml)
         .map_err(|problems| spec_refused(&problems, &request.file, DOING))?;
@@ -72,7 +74,7 @@ pub async fn apply(
         for running in still_run_with(&state) {
             refuse(&refuse_two_leaders(&running, &next))?;
         }
-        try_arguments::refuse_unknown(DOING, &next, &changes).await?;
+        try_arguments::refuse_unknown(DOING, &next, &changes, digests).await?;
         try_health::refuse_blind(DOING, &state, &present, &next).await?;
     }
     let restarts = changes_arguments(&changes);

@@ -1,7 +1,7 @@
 //! The checks of this host, each with its finding and its cure. They change nothing.
 //!
-//! Those that may block are quick, and `init` and `join` make them too; those that measure take seconds and are made
-//! when somebody asks for all.
+//! `init` and `join` make those too that are quick. Those that measure the disk, names, delays and the paths to other hosts take
+//! seconds, and are made when somebody asks for all.
 
 mod bundle;
 mod host;
@@ -137,7 +137,14 @@ pub async fn refuse_blocking(
     own_address(agent, doing)?;
     // Before a join the spec is not known: what listens here may well be what an external mode is for.
     let ports = spec.map_or(Ports::Agents, |_| Ports::All);
-    refuse(check(agent, spec, file, ports).await, doing)
+    let (mut findings, vip, twin) = tokio::join!(
+        check(agent, spec, file, ports),
+        vip::findings(agent, spec, false),
+        who_else::finding(agent.config.advertise_address),
+    );
+    findings.extend(vip);
+    findings.extend(twin);
+    refuse(findings, doing)
 }
 
 /// The same while this agent itself holds its port. A bundle that is missing blocks nothing where a member has one for
@@ -218,7 +225,7 @@ async fn check(agent: &Agent, spec: Option<&ValidSpec>, file: &str, ports: Ports
     }
     if let Some(spec) = spec {
         findings.extend(on_host(agent, spec, file));
-        findings.extend(bundle::findings(spec).await);
+        findings.extend(bundle::findings(spec, &agent.digests).await);
         findings.extend(external::findings(spec, agent.config.advertise_address).await);
     }
     findings.push(fencing::finding(&beside_khad("khavip")).await);

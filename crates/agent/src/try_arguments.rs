@@ -28,11 +28,11 @@ pub async fn refuse_unknown(
     doing: &str,
     next: &ValidSpec,
     changes: &[SpecChange],
+    digests: &DigestCache,
 ) -> Result<(), Refused> {
     let Some(folder) = &next.control_plane.bundle else {
         return Ok(());
     };
-    let digests = DigestCache::default();
     let mut refused = Vec::new();
     for (component, path, arguments) in components(next) {
         let asked: Vec<&str> = changes
@@ -42,7 +42,7 @@ pub async fn refuse_unknown(
         if asked.is_empty() {
             continue;
         }
-        let verified = match Bundle::open(folder, &digests).await {
+        let verified = match Bundle::open(folder, digests).await {
             Ok(bundle) => bundle.verify(component.as_str()).await,
             Err(error) => Err(error),
         };
@@ -53,13 +53,21 @@ pub async fn refuse_unknown(
                 continue;
             }
         };
-        // One by one: the program names the first that it does not know, and what is wrong with it.
+        // Together first: one may be taken only beside another, as a feature gate beside `emulated-version`.
+        let Err(together) = ask(&program, arguments).await else {
+            continue;
+        };
+        // Then one by one: the program names the first that it does not know, and no more.
+        let before = refused.len();
         for name in asked {
-            if let Some(value) = arguments.get(name)
-                && let Err(reason) = ask(&program, &format!("--{name}={value}")).await
+            if let Some(argument) = arguments.get_key_value(name)
+                && let Err(reason) = ask(&program, [argument]).await
             {
                 refused.push(format!("{path}.{name}: {reason}"));
             }
+        }
+        if refused.len() == before {
+            refused.push(format!("{path}: {together}"));
         }
     }
     if refused.is_empty() {
@@ -114,23 +122,20 @@ fn components(spec: &ValidSpec) -> [(ComponentName, &'static str, &BTreeMap<Stri
 }
 
 /// As the user who owns nothing; a host without one shows it when it takes the arguments.
-async fn ask(program: &Path, argument: &str) -> Result<(), String> {
+async fn ask(
+    program: &Path,
+    arguments: impl IntoIterator<Item = (&String, &String)>,
+) -> Result<(), String> {
     let Ok(Some(user)) = users::lookup(NOBODY).await else {
         return Ok(());
     };
-    let command = vec![
-        program.to_string_lossy().into_owned(),
-        argument.to_owned(),
-        "--version".to_owned(),
-    ];
+    let mut command = vec![program.to_string_lossy().into_owned()];
+    for (name, value) in arguments {
+        command.push(format!("--{name}={value}"));
+    }
+    command.push("--version".to_owned());
     match Probe::exec(command, Some(user.name)).run(TIMEOUT).await {
         Readiness::Ready => Ok(()),
-        // After the first line some explain all that they know.
-        Readiness::NotReady { reason } => Err(reason
-            .split(" Usage:")
-            .next()
-            .unwrap_or_default()
-            .trim()
-            .to_owned()),
+        Readiness::NotReady { reason } => Err(reason),
     }
 }

@@ -68,7 +68,8 @@ pub async fn run(
     };
     if node.is_none() {
         preflight::refuse_blocking(agent, Some(&spec), &request.file, DOING).await?;
-        try_arguments::refuse_unknown(DOING, &spec, &try_arguments::all_of(&spec)).await?;
+        try_arguments::refuse_unknown(DOING, &spec, &try_arguments::all_of(&spec), &agent.digests)
+            .await?;
     }
     journal.finish("check").await?;
 

@@ -48,7 +48,7 @@ fn on_the_way(folder: &str, kept_out: Option<&str>) -> Finding {
     }
 }
 
-pub(super) async fn findings(spec: &ValidSpec) -> Vec<Finding> {
+pub(super) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Finding> {
     let Some(folder) = &spec.control_plane.bundle else {
         return Vec::new();
     };
@@ -60,7 +60,7 @@ pub(super) async fn findings(spec: &ValidSpec) -> Vec<Finding> {
             "put the bundle of the spec's version there: `khactl bundle import`",
         )
     };
-    let bundle = match Bundle::open(folder, &DigestCache::default()).await {
+    let bundle = match Bundle::open(folder, digests).await {
         Ok(bundle) => bundle,
         Err(error) => return vec![wrong(MISSING, chain(&error))],
     };

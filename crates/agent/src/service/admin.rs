@@ -474,7 +474,7 @@ impl Admin for AdminService {
         let node = self.node("change the cluster's spec")?;
         let request = request.into_inner();
         Ok(Response::new(
-            configure::apply(&node, &actor, &request).await?,
+            configure::apply(&node, &actor, &request, &self.agent.digests).await?,
         ))
     }
 
