@@ -36,6 +36,8 @@ pub(crate) enum Fault {
     HearsNothing,
     /// The holder's frames do not reach the other hosts
     SaysNothing,
+    /// The holder is cut off, and another host's khavip dies and is started again
+    VoterRestarted,
     /// keepalived, or khad and khavip, stand still (SIGSTOP)
     Stopped,
     /// keepalived, or khad and khavip, die (SIGKILL); the host lives
@@ -48,6 +50,8 @@ pub(crate) enum Fault {
     OrderlyStop,
     /// `khactl vip transfer`
     Transfer,
+    /// The same beside four busy loops
+    TransferUnderLoad,
     /// Somebody removes the address from the holder's interface
     AddressDeleted,
     /// The holder's own apiserver stands still (SIGSTOP): it takes connections and says nothing
@@ -62,16 +66,18 @@ pub(crate) enum Fault {
 
 impl Fault {
     /// All, the one that takes longest to recover from at the end.
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::CutOff,
         Self::HearsNothing,
         Self::SaysNothing,
+        Self::VoterRestarted,
         Self::Stopped,
         Self::Killed,
         Self::KhadKilled,
         Self::KhavipKilled,
         Self::OrderlyStop,
         Self::Transfer,
+        Self::TransferUnderLoad,
         Self::AddressDeleted,
         Self::ApiserverHung,
         Self::ApiserverKilled,
@@ -85,12 +91,14 @@ impl Fault {
             Self::CutOff => "holder cut off from its peers",
             Self::HearsNothing => "holder hears nothing of them",
             Self::SaysNothing => "they hear nothing of the holder",
+            Self::VoterRestarted => "cut off, and a voter restarted",
             Self::Stopped => "its programs stopped",
             Self::Killed => "its programs killed",
             Self::KhadKilled => "khad killed",
             Self::KhavipKilled => "khavip killed",
             Self::OrderlyStop => "orderly stop",
             Self::Transfer => "transfer",
+            Self::TransferUnderLoad => "transfer under load",
             Self::AddressDeleted => "address deleted by hand",
             Self::ApiserverHung => "own apiserver hung",
             Self::ApiserverKilled => "own apiserver killed",
@@ -104,6 +112,7 @@ impl Fault {
         match self {
             Self::CutOff | Self::HearsNothing | Self::SaysNothing => Some("after the heal"),
             Self::Stopped => Some("after they go on"),
+            Self::KhadKilled => Some("khad starts again"),
             Self::HostLost => Some("the host returns"),
             _ => None,
         }
@@ -116,7 +125,9 @@ impl Fault {
                 self,
                 Self::KhadKilled
                     | Self::KhavipKilled
+                    | Self::VoterRestarted
                     | Self::Transfer
+                    | Self::TransferUnderLoad
                     | Self::ApiserverKilledLoopback
             )
     }

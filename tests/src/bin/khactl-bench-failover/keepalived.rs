@@ -211,7 +211,9 @@ impl Side for Keepalived<'_> {
             Fault::HostLost => Ok(self.cluster.lab().kill(holder)?),
             Fault::KhadKilled
             | Fault::KhavipKilled
+            | Fault::VoterRestarted
             | Fault::Transfer
+            | Fault::TransferUnderLoad
             | Fault::ApiserverKilledLoopback => {
                 bail!("{} is none of keepalived's faults", fault.name())
             }
@@ -253,7 +255,9 @@ impl Side for Keepalived<'_> {
             }
             Fault::KhadKilled
             | Fault::KhavipKilled
+            | Fault::VoterRestarted
             | Fault::Transfer
+            | Fault::TransferUnderLoad
             | Fault::ApiserverKilledLoopback => Ok(()),
         }
     }

@@ -82,6 +82,8 @@ fn in_the_tests(fault: Fault) -> Option<failover::Fault> {
         Fault::ApiserverHung => failover::Fault::ApiserverHung,
         Fault::ApiserverKilled | Fault::ApiserverKilledLoopback => failover::Fault::ApiserverKilled,
         Fault::HostLost => failover::Fault::HostLost,
+        Fault::VoterRestarted => failover::Fault::VoterRestarted,
+        Fault::TransferUnderLoad => failover::Fault::Transferred,
         Fault::Transfer => return None,
     })
 }

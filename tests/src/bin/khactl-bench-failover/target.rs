@@ -32,9 +32,12 @@ impl Target {
             (Phase::After, Fault::CutOff | Fault::HearsNothing | Fault::SaysNothing) => {
                 limits(20.0, 20.0)
             }
+            (Phase::During | Phase::After, Fault::KhadKilled) => limits(5.0, 5.0),
             (Phase::Before | Phase::After, _)
-            | (Phase::During, Fault::AddressDeleted | Fault::ApiserverHung) => None,
-            (Phase::During, Fault::KhadKilled) => limits(5.0, 5.0),
+            | (
+                Phase::During,
+                Fault::AddressDeleted | Fault::ApiserverHung | Fault::VoterRestarted,
+            ) => None,
             (Phase::During, Fault::KhavipKilled) => limits(30.0, 60.0),
             (Phase::During, Fault::ApiserverKilled | Fault::ApiserverKilledLoopback) => {
                 // By loopback all clients have the one that dies; by the VIP one of three.
@@ -48,7 +51,9 @@ impl Target {
                     ..target
                 })
             }
-            (Phase::During, Fault::OrderlyStop | Fault::Transfer) => limits(10.0, 20.0),
+            (Phase::During, Fault::OrderlyStop | Fault::Transfer | Fault::TransferUnderLoad) => {
+                limits(10.0, 20.0)
+            }
             (Phase::During, _) if contender == Contender::KhactlFast => limits(75.0, 120.0),
             (Phase::During, _) => limits(260.0, 320.0),
         }
