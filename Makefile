@@ -3,12 +3,15 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup rocksdb kube build lab test lint verify fix bench bench-failover bench-load bench-balancer soak sim package docs machine-test vagrant-test
+.PHONY: help setup rocksdb kube build lab test test-releases lint verify fix bench bench-failover bench-load bench-balancer soak sim package docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
 # Tests in these binaries need root, namespaces or whole control planes.
 PLAIN := not binary(/^(root|e2e)_/)
+# The roll-out types the documents, which name their release; two tests bring their own.
+ANY_RELEASE := binary(/^e2e_/) and not binary(e2e_rollout) and not test(current_kubernetes)
+RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4 v1.34.3
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 24
@@ -87,6 +90,10 @@ bench-load: build kube package ## does the VIP stay where it is on a busy machin
 bench-balancer: build package ## the balancer, as it is released, beside haproxy over the same backends, about five minutes; table into docs/benchmarks
 	@scripts/setup balancer
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-balancer -- --into docs/benchmarks
+
+test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases of Kubernetes (RELEASES), half an hour for each
+	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
+	  KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" $(NEXTEST) --profile ci -E '$(ANY_RELEASE)'; done
 
 soak: build kube ## the long runs: a thousand crashes, every step killed, every fault of the VIP twenty times
 	@$(ENV); KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 $(NEXTEST) --profile soak -E 'binary(/^(root|e2e)_/) or test(/^simulation::/)'

@@ -11,6 +11,8 @@ khactl_hosts:
       ansible_host: 10.77.0.13
   vars:
     ansible_user: root
+    # One call by ssh for a task instead of five. Leave it out where sudo insists on a terminal.
+    ansible_pipelining: true
     # On the machine that runs Ansible; without it the hosts must have khactl installed already.
     khactl_package: /srv/khactl/khactl_0.1.0_amd64.deb
     khactl_cluster_name: prod

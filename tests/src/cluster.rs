@@ -28,6 +28,8 @@ struct Created {
 #[derive(Debug)]
 pub struct Cluster {
     lab: Lab,
+    /// The version of Kubernetes in the hosts' bundle.
+    kubernetes: String,
     began_us: u64,
 }
 
@@ -35,10 +37,17 @@ impl Cluster {
     /// Boots `hosts` hosts; their agents are idle.
     #[track_caller]
     pub fn boot(name: &str, hosts: usize) -> Self {
+        Self::boot_with(name, hosts, &programs::bundle())
+    }
+
+    /// The same with another bundle than the one under test.
+    #[track_caller]
+    pub fn boot_with(name: &str, hosts: usize, bundle: &Path) -> Self {
+        let (kubernetes, _) = programs::versions_in(bundle);
         let options = LabOptions {
             hosts,
             programs_dir: Some(programs::programs_dir()),
-            bundle: Some(programs::bundle()),
+            bundle: Some(bundle.to_owned()),
             ..LabOptions::default()
         };
         let began_us = now_us();
@@ -46,7 +55,11 @@ impl Cluster {
             Ok(lab) => lab,
             Err(error) => panic!("the lab does not come up: {error}"),
         };
-        let cluster = Self { lab, began_us };
+        let cluster = Self {
+            lab,
+            kubernetes,
+            began_us,
+        };
         cluster.step(&format!("{hosts} hosts are up, their agents are idle"));
         cluster
     }
@@ -122,7 +135,11 @@ impl Cluster {
     /// A spec that these hosts accept.
     pub fn spec(&self) -> SpecText {
         let bundle = self.lab.bundle_inside().unwrap_or_default();
-        SpecText::new(self.lab.name().as_str(), &bundle.to_string_lossy())
+        SpecText::new(
+            self.lab.name().as_str(),
+            &bundle.to_string_lossy(),
+            &self.kubernetes,
+        )
     }
 
     /// Writes a file into a host's `/etc/khactl`.

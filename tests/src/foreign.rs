@@ -210,7 +210,6 @@ fn apiserver_arguments(address: Ipv4Addr) -> Vec<String> {
         format!("--advertise-address={address}"),
         "--bind-address=0.0.0.0".to_owned(),
         format!("--secure-port={API_PORT}"),
-        "--insecure-port=0".to_owned(),
         "--authorization-mode=Node,RBAC".to_owned(),
         format!("--client-ca-file={PKI}/ca.crt"),
         format!("--tls-cert-file={PKI}/apiserver.crt"),

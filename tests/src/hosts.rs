@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::outcome::Outcome;
-use crate::programs::{bundle, cache, programs_dir};
+use crate::programs::{bundle, bundle_versions, cache, programs_dir};
 use crate::running::Running;
 use crate::wait::until;
 use crate::{LONG, SOON};
@@ -23,8 +23,8 @@ const PLAYBOOK: Duration = Duration::from_mins(8);
 const PACK: Duration = Duration::from_mins(3);
 /// The end of each host's journal, in lines.
 const JOURNAL_LINES: &str = "60";
-/// The bundle as every host has it, read-only.
-const BUNDLE: &str = "/opt/khactl/bundles/v1.20.2";
+/// Where every host has the bundle, read-only, under the name of its folder.
+const BUNDLES: &str = "/opt/khactl/bundles";
 
 /// Where the documents say that something is typed on the machine that built the package and the bundle.
 const BUILDER: &str = "your machine";
@@ -186,12 +186,13 @@ impl Hosts {
     pub fn inventory(&self, hosts: &[&str], vars: &Value) -> PathBuf {
         let mut all = json!({
             "ansible_user": "root",
+            "ansible_pipelining": true,
             "ansible_python_interpreter": "/usr/bin/python3",
             "ansible_ssh_private_key_file": cache().join("hosts/id_ed25519"),
             "khactl_cluster_name": "rollout",
             "khactl_vip_addresses": ["10.77.0.100/24"],
-            "khactl_kubernetes_version": "v1.20.2",
-            "khactl_bundle": BUNDLE,
+            "khactl_kubernetes_version": bundle_versions().0,
+            "khactl_bundle": Path::new(BUNDLES).join(bundle().file_name().unwrap_or_default()),
         });
         for (key, value) in vars.as_object().into_iter().flatten() {
             all[key] = value.clone();
@@ -255,7 +256,6 @@ impl Hosts {
     fn with_access(&self, command: &mut Command) {
         command
             .env("ANSIBLE_NOCOLOR", "1")
-            .env("ANSIBLE_PIPELINING", "1")
             .env("ANSIBLE_PRIVATE_KEY_FILE", cache().join("hosts/id_ed25519"))
             .env("ANSIBLE_SSH_CONTROL_PATH_DIR", self.scratch().join("ssh"))
             .env(
@@ -326,15 +326,6 @@ impl Drop for Hosts {
             .args(["down", self.name])
             .status();
     }
-}
-
-/// The versions of Kubernetes and etcd in the bundle under test.
-#[track_caller]
-pub fn bundle_versions() -> (String, String) {
-    let manifest = std::fs::read_to_string(bundle().join("manifest.json")).expect("a manifest");
-    let manifest: Value = serde_json::from_str(&manifest).expect("the manifest is JSON");
-    let word = |field: &str| manifest[field].as_str().unwrap_or_default().to_owned();
-    (word("kubernetes"), word("etcd"))
 }
 
 /// The repository's root.

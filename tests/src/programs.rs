@@ -1,6 +1,14 @@
 //! Where the programs under test and the bundle lie.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::{LONG, Running, repository};
+
+/// The newest release of Kubernetes that the tests know.
+const CURRENT: &str = "v1.34.3";
 
 /// `v1.20.2`, the bundle that `make kube` builds, below the cache.
 const BUNDLE: &str = "kube/bundles/v1.20.2";
@@ -44,6 +52,31 @@ pub fn bundle() -> PathBuf {
         bundle.display()
     );
     bundle
+}
+
+/// The bundle of a Kubernetes as people run it today, fetched if the cache lacks it. Debian's is old, and arguments, log lines and
+/// rights have changed since.
+#[track_caller]
+pub fn current_bundle() -> PathBuf {
+    let mut command = Command::new(repository().join("scripts/kube"));
+    command.arg(CURRENT);
+    Running::start("scripts/kube", command).wait(LONG).ok();
+    cache().join("kube/bundles").join(CURRENT)
+}
+
+/// The versions of Kubernetes and etcd in the bundle under test.
+#[track_caller]
+pub fn bundle_versions() -> (String, String) {
+    versions_in(&bundle())
+}
+
+/// The versions of Kubernetes and etcd in a bundle's folder.
+#[track_caller]
+pub(crate) fn versions_in(bundle: &Path) -> (String, String) {
+    let manifest = std::fs::read_to_string(bundle.join("manifest.json")).expect("a manifest");
+    let manifest: Value = serde_json::from_str(&manifest).expect("the manifest is JSON");
+    let word = |field: &str| manifest[field].as_str().unwrap_or_default().to_owned();
+    (word("kubernetes"), word("etcd"))
 }
 
 /// Where builds and tests keep what outlives them: KHACTL_CACHE.

@@ -22,13 +22,13 @@ pub struct SpecText {
 }
 
 impl SpecText {
-    /// For a lab's hosts, with the bundle at this path inside them.
-    pub fn new(name: &str, bundle: &str) -> Self {
+    /// For a lab's hosts, with the bundle of this version at this path inside them.
+    pub fn new(name: &str, bundle: &str, version: &str) -> Self {
         Self {
             name: name.to_owned(),
             vip: format!("{VIP}/24"),
             bundle: bundle.to_owned(),
-            version: "v1.20.2".to_owned(),
+            version: version.to_owned(),
             profile: None,
             scheduler_retry: None,
         }

@@ -2,23 +2,16 @@
 
 use std::fs;
 
-use khactl_tests::{Cluster, LONG, SOON, until};
+use khactl_tests::{Cluster, LONG, SOON, bundle_versions, until};
 use serde::Deserialize;
 
 const HOSTS: usize = 3;
-const FOLDER: &str = "/var/lib/khactl/bundles/v1.20.2";
 
 /// A bundle as `khactl bundle create`, `import` and `list` tell of it.
 #[derive(Debug, Deserialize)]
 struct Told {
     path: String,
     digest: String,
-}
-
-/// What the bundle that was built says of itself.
-#[derive(Deserialize)]
-struct Manifest {
-    etcd: String,
 }
 
 #[test]
@@ -31,10 +24,8 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
     let file = file.to_string_lossy().into_owned();
 
     cluster.step("a bundle is made of a folder");
-    let manifest = cluster
-        .run("cp1", "cat", &[&format!("{built}/manifest.json")])
-        .ok();
-    let Manifest { etcd } = serde_json::from_str(&manifest).expect("a manifest");
+    let (kubernetes, etcd) = bundle_versions();
+    let place = &format!("/var/lib/khactl/bundles/{kubernetes}")[..];
     let made: Told = told(
         &cluster
             .khactl(
@@ -43,7 +34,7 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
                     "bundle",
                     "create",
                     "--kubernetes",
-                    "v1.20.2",
+                    &kubernetes,
                     "--etcd",
                     &etcd,
                     "--from",
@@ -56,11 +47,11 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
     );
 
     cluster.step("no host has it: init is refused");
-    let spec = cluster.spec().bundle(FOLDER);
+    let spec = cluster.spec().bundle(place);
     let refused = cluster
         .init_with("cp1", &spec.yaml())
         .refused_with("KHA1106");
-    assert!(refused.wrong.contains(FOLDER), "{}", refused.wrong);
+    assert!(refused.wrong.contains(place), "{}", refused.wrong);
 
     cluster.step("another digest than the wanted one is refused");
     let other = "0".repeat(64);
@@ -72,14 +63,14 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
     let imported: Told = told(&cluster.khactl("cp1", &import).ok());
     assert_eq!(
         (imported.path.as_str(), &imported.digest),
-        (FOLDER, &made.digest)
+        (place, &made.digest)
     );
     fs::remove_file(&file).expect("the file is the first host's alone no more");
 
     cluster.step("init; a host that joins is given an altered program, and takes the true one");
     cluster.init_with("cp1", &spec.yaml()).ok();
     let alter = format!(
-        "set -e; cd {FOLDER}; cp -p kubectl ../../kubectl; printf x | dd of=kubectl bs=1 seek=4096 conv=notrunc"
+        "set -e; cd {place}; cp -p kubectl ../../kubectl; printf x | dd of=kubectl bs=1 seek=4096 conv=notrunc"
     );
     cluster.run("cp1", "sh", &["-c", &alter]).ok();
     let token = cluster.token("cp1", &["--uses", "2"]);
@@ -94,7 +85,7 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
             .filter(|p| p.code == "KHA3071" && told(&p.text));
         told.next().map(drop)
     });
-    let mend = format!("mv /var/lib/khactl/kubectl {FOLDER}/kubectl");
+    let mend = format!("mv /var/lib/khactl/kubectl {place}/kubectl");
     cluster.run("cp1", "sh", &["-c", &mend]).ok();
     joining.wait(LONG).ok();
     cluster.join("cp3", "cp1", &token).ok();
@@ -103,18 +94,18 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
     for host in cluster.names() {
         let there: Vec<Told> = told(&cluster.khactl(&host, &["bundle", "list"]).ok());
         let there: Vec<_> = there.iter().map(|b| (b.path.as_str(), &b.digest)).collect();
-        assert_eq!(there, [(FOLDER, &made.digest)], "on {host}");
+        assert_eq!(there, [(place, &made.digest)], "on {host}");
         // A folder that is still being filled has a name with a dot.
         let all = cluster
             .run(&host, "ls", &["-A", "/var/lib/khactl/bundles"])
             .ok();
-        assert_eq!(all.trim(), "v1.20.2", "on {host}");
+        assert_eq!(all.trim(), kubernetes.as_str(), "on {host}");
     }
     cluster.put("through-the-pulled-programs");
     cluster.assert_there(&["through-the-pulled-programs"]);
 
     cluster.step("a reset takes away what khad fetched, and leaves what was imported");
-    for (host, left) in [("cp3", ""), ("cp1", "v1.20.2")] {
+    for (host, left) in [("cp3", ""), ("cp1", kubernetes.as_str())] {
         let reset = ["reset", "--yes", "--force"];
         cluster.khactl(host, &reset).ok();
         let list = "ls -A /var/lib/khactl/bundles 2>/dev/null || true";

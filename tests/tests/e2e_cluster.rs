@@ -3,27 +3,37 @@
 //!
 //! One cluster for all of it, in steps, because it takes most of a minute to form.
 
-use std::thread;
+use std::{fs, thread};
 
-use khactl_tests::{COMPONENTS, Cluster, SOON, check_pki, until};
+use khactl_lab::Signal;
+use khactl_tests::{COMPONENTS, Cluster, SOON, check_pki, current_bundle, until};
 use serde_json::{Value, json};
 
 const HOSTS: usize = 3;
 
 #[test]
 fn three_hosts_form_one_control_plane_that_survives_the_loss_of_any_host_and_of_all() {
-    let cluster = Cluster::boot("e2ecluster", HOSTS);
+    forms_and_survives(&Cluster::boot("e2ecluster", HOSTS));
+}
+
+#[test]
+fn so_they_do_with_a_current_kubernetes() {
+    forms_and_survives(&Cluster::boot_with("e2ecluster", HOSTS, &current_bundle()));
+}
+
+fn forms_and_survives(cluster: &Cluster) {
     cluster.form_at_once(&cluster.spec());
-    status_has_the_promised_fields(&cluster);
-    every_host_runs_every_component_once(&cluster);
-    kubernetes_works_through_the_vip(&cluster);
-    certificates_chain_and_keys_are_private(&cluster);
-    a_member_refuses_to_be_made_one_again(&cluster);
-    a_revoked_token_is_listed_as_such(&cluster);
-    the_agent_alone_dies_and_nobody_else_notices(&cluster);
-    the_leaders_host_dies(&cluster);
-    any_other_host_dies(&cluster);
-    all_hosts_die_at_once(&cluster);
+    status_has_the_promised_fields(cluster);
+    every_host_runs_every_component_once(cluster);
+    kubernetes_works_through_the_vip(cluster);
+    certificates_chain_and_keys_are_private(cluster);
+    a_member_refuses_to_be_made_one_again(cluster);
+    a_revoked_token_is_listed_as_such(cluster);
+    the_agent_alone_dies_and_nobody_else_notices(cluster);
+    controllers_that_die_are_followed_before_their_lease_runs_out(cluster);
+    the_leaders_host_dies(cluster);
+    any_other_host_dies(cluster);
+    all_hosts_die_at_once(cluster);
 }
 
 fn status_has_the_promised_fields(cluster: &Cluster) {
@@ -202,6 +212,34 @@ fn the_agent_alone_dies_and_nobody_else_notices(cluster: &Cluster) {
     );
     assert_eq!(cluster.holders(), [holder.as_str()], "the VIP moved");
     cluster.assert_there(&["first", "while-the-agent-is-dead"]);
+}
+
+/// `e2e_takeover` has every fault, with witnesses in their place. Here are the real ones' identities, Leases and rights.
+fn controllers_that_die_are_followed_before_their_lease_runs_out(cluster: &Cluster) {
+    for name in ["kube-controller-manager", "kube-scheduler"] {
+        let leads = || {
+            let holder = "jsonpath={.spec.holderIdentity}";
+            let get = ["-n", "kube-system", "get", "lease", name, "-o", holder];
+            Some(cluster.kubectl(&get).stdout).filter(|identity| !identity.is_empty())
+        };
+        let before = until(&format!("a {name} leads"), SOON, leads);
+        let host = cluster.host(before.split('_').next().unwrap_or_default());
+        cluster.step(&format!(
+            "{name} of {}, which leads, is killed",
+            host.name()
+        ));
+        assert_eq!(host.signal(name, Signal::KILL), 1);
+        until("its khad clears the Lease", SOON, || {
+            let log = fs::read_to_string(host.log_dir().join("khad.log")).ok()?;
+            let cleared =
+                |line: &str| line.contains("its Lease was cleared") && line.contains(name);
+            log.lines().any(cleared).then_some(())
+        });
+        until("another one leads", SOON, || {
+            leads().filter(|next| *next != before)
+        });
+    }
+    cluster.await_ready(HOSTS);
 }
 
 fn kill(cluster: &Cluster, host: &str) {

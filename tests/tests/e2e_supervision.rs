@@ -3,7 +3,9 @@
 use khactl_lab::{Signal, VIP};
 use khactl_model::facts::ComponentState;
 use khactl_model::status::ComponentStatus;
-use khactl_tests::{COMPONENTS, Cluster, HostNetwork, Probe, SOON, SPEC, Writer, soak, until};
+use khactl_tests::{
+    COMPONENTS, Cluster, HostNetwork, Probe, SOON, SPEC, Writer, current_bundle, soak, until,
+};
 use serde_json::Value;
 use std::fs;
 use std::io::Write;
@@ -16,14 +18,23 @@ const HOST: &str = "cp2";
 
 #[test]
 fn components_are_kept_alive_through_what_befalls_them_and_their_supervisor() {
-    let cluster = Cluster::up("e2esuper", HOSTS);
-    a_component_that_hangs_is_started_anew(&cluster, "kube-apiserver");
-    a_component_that_ends_again_and_again_is_told_with_its_cause(&cluster);
-    arguments_go_from_host_to_host_and_bad_ones_no_further_than_the_first(&cluster);
-    logs_are_read_from_any_host(&cluster);
-    an_operators_own_readiness_probe_counts_for_every_balancer(&cluster);
-    the_supervisor_comes_and_goes_and_no_request_fails(&cluster);
-    a_host_that_goes_down_ends_each_component_before_what_it_needs(&cluster);
+    kept_alive(&Cluster::boot("e2esuper", HOSTS));
+}
+
+#[test]
+fn so_are_those_of_a_current_kubernetes() {
+    kept_alive(&Cluster::boot_with("e2esuper", HOSTS, &current_bundle()));
+}
+
+fn kept_alive(cluster: &Cluster) {
+    cluster.form(&cluster.spec());
+    a_component_that_hangs_is_started_anew(cluster, "kube-apiserver");
+    a_component_that_ends_again_and_again_is_told_with_its_cause(cluster);
+    arguments_go_from_host_to_host_and_bad_ones_no_further_than_the_first(cluster);
+    logs_are_read_from_any_host(cluster);
+    an_operators_own_readiness_probe_counts_for_every_balancer(cluster);
+    the_supervisor_comes_and_goes_and_no_request_fails(cluster);
+    a_host_that_goes_down_ends_each_component_before_what_it_needs(cluster);
 }
 
 fn component(cluster: &Cluster, name: &str) -> Option<ComponentStatus> {
@@ -134,6 +145,7 @@ fn arguments_go_from_host_to_host_and_bad_ones_no_further_than_the_first(cluster
             .contains("spec.controlPlane.scheduler.extraArgs.no-such-flag"),
         "{refusal:?}"
     );
+    assert!(refusal.wrong.contains("unknown flag"), "{refusal:?}");
 
     cluster.step(&format!("an argument makes {NAME} end"));
     apply("config: /no/such/file").ok();

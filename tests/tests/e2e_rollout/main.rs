@@ -14,7 +14,7 @@ use std::fs;
 use std::path::Path;
 
 use khactl_lab::measure::Measurement;
-use khactl_tests::{Hosts, LONG, Packages, SOON, programs_dir, repository, soak, until};
+use khactl_tests::{Hosts, LONG, Outcome, Packages, SOON, programs_dir, repository, soak, until};
 use serde_json::{Value, json};
 
 use inventories::but;
@@ -66,6 +66,7 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
     let idle = a_run_is_killed_when_the_first_host_is_founded(&hosts, &inventory);
     other_runs_are_refused_while_it_is_repeated(&hosts, &inventory);
     hosts.await_ready("cp1", HOSTS.len());
+    controllers_act_within_what_the_unit_allows(&hosts);
     upgrade::is_left_to_its_own_playbook(&hosts, &newer);
     let looked = hosts.playbook("site", &inventory, &["--check"]).ok();
     assert!(
@@ -262,12 +263,18 @@ fn the_package_is_removed_and_installed_again(hosts: &Hosts, package: &Path) {
 
 /// What an upgrade is for khad: the VIP stays where it is, and takes every connection.
 fn agents_are_restarted_and_no_client_notices(hosts: &Hosts) {
+    const RESTARTED: &str = "systemctl restart khad";
+    // An upgrade that brings the same khavip.
+    const REPLACED: &str = "dpkg --install /opt/khactl/release/*.deb";
     let mut probe = hosts.beside(programs_dir().join("khactl"));
     probe.args(["lab", "probe", "--every-ms", "5", "--target", VIP]);
     let probe = Measurement::start(probe).expect("a probe of the VIP");
-    for host in HOSTS {
+    for (host, how) in HOSTS
+        .into_iter()
+        .flat_map(|host| [(host, RESTARTED), (host, REPLACED)])
+    {
         let before = hosts.pid(host, "khad");
-        hosts.sh(host, "systemctl restart khad").ok();
+        hosts.sh(host, how).ok();
         assert_ne!(hosts.pid(host, "khad"), before, "khad of {host}");
         hosts.await_ready(host, HOSTS.len());
     }
@@ -427,12 +434,37 @@ fn a_purged_package_says_what_it_left(hosts: &Hosts) {
     assert_eq!(found.trim(), "/etc/khactl", "{said}");
 }
 
+/// A Deployment comes to a Pod, for which the scheduler finds no node.
+fn controllers_act_within_what_the_unit_allows(hosts: &Hosts) {
+    api_answers_at_the_vip(hosts, "cp1");
+    kubectl(
+        hosts,
+        "cp1",
+        "create deployment web --image registry.example/web:1",
+    )
+    .ok();
+    let reason = "get pods -o 'jsonpath={.items[0].status.conditions[0].reason}'";
+    until(
+        "the Deployment's Pod was looked at by a scheduler",
+        SOON,
+        || (kubectl(hosts, "cp1", reason).stdout == "Unschedulable").then_some(()),
+    );
+}
+
 #[track_caller]
 fn api_answers_at_the_vip(hosts: &Hosts, by: &str) {
-    let kubectl = "khactl kubeconfig > /root/admin.conf && grep -q 10.77.0.100 /root/admin.conf && \
-                   /opt/khactl/bundles/v1.20.2/kubectl --kubeconfig /root/admin.conf get namespace default -o name";
     until("the API answers at the VIP", SOON, || {
-        let answer = hosts.sh(by, kubectl);
+        let answer = kubectl(hosts, by, "get namespace default -o name");
         (answer.stdout.trim() == "namespace/default").then_some(())
     });
+}
+
+/// On a host, through the VIP.
+#[track_caller]
+fn kubectl(hosts: &Hosts, by: &str, arguments: &str) -> Outcome {
+    let script = format!(
+        "khactl kubeconfig > /root/admin.conf && grep -q 10.77.0.100 /root/admin.conf && \
+         /opt/khactl/bundles/v1.20.2/kubectl --kubeconfig /root/admin.conf {arguments}"
+    );
+    hosts.sh(by, &script)
 }

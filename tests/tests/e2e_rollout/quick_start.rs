@@ -4,7 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use khactl_tests::{Hosts, Packages, quick_start, repository};
+use khactl_tests::{Hosts, Packages, built_bundle, quick_start, repository};
 
 use crate::{HOSTS, api_answers_at_the_vip};
 
@@ -42,9 +42,6 @@ fn by_hand_it_works_word_for_word() {
 fn with_ansible_it_works_word_for_word() {
     let hosts = Hosts::up("e2equickans", HOSTS.len());
     Packages::build(hosts.scratch(), VERSION, false);
-    let (file, _) = hosts.bundle_file();
-    // In one folder, under the names that the example has.
-    fs::rename(file, hosts.scratch().join("v1.20.2.tar.gz")).expect("the bundle's file");
     let files = format!("{}/", hosts.scratch().display());
 
     let blocks = quick_start("With Ansible");
@@ -63,8 +60,13 @@ fn with_ansible_it_works_word_for_word() {
     hosts.admin_types(&clone, &prepared.script).ok();
     let inventory = clone.join("inventory.yml");
     let example = fs::read_to_string(&inventory).expect("the inventory");
-    // The hosts are those of the example; the reader says where his files are.
-    let said = example.replace("/srv/khactl/", &files);
+    // The hosts are those of the example; the reader says where his files are. `make kube` has left him a folder.
+    let said = example
+        .replace(
+            "/srv/khactl/v1.20.2.tar.gz",
+            &built_bundle().to_string_lossy(),
+        )
+        .replace("/srv/khactl/", &files);
     assert_ne!(said, example, "the example names no files");
     fs::write(&inventory, said).expect("the inventory is changed");
     let told = hosts.admin_types(&clone, &rolled_out.script).ok();
