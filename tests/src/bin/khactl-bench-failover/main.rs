@@ -33,7 +33,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use clap::{Parser, Subcommand};
 use khactl_lab::measure::{micros, now_us};
-use khactl_tests::{Machine, Random, programs_dir, put_into};
+use khactl_tests::{Machine, Random, bundle_versions, programs_dir, put_into};
 
 use contender::Contender;
 use fault::Fault;
@@ -214,7 +214,11 @@ fn publish(report: &Report, folder: &Path) -> anyhow::Result<()> {
         "failover.svg",
         &picture::draw(&report.rows, &report.machine.to_string()),
     )?;
-    let shown = format!("{}\n\n```\n{report}```\n", report.machine);
+    let (kubernetes, etcd) = bundle_versions();
+    let shown = format!(
+        "{}; Kubernetes {kubernetes}, etcd {etcd}\n\n```\n{report}```\n",
+        report.machine
+    );
     put_into(&folder.join(DOCUMENT), "figures", &shown)
 }
 

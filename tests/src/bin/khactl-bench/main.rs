@@ -27,7 +27,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
 use clap::{Parser, ValueEnum};
-use khactl_tests::{Cluster, Machine, put_into};
+use khactl_tests::{Cluster, Machine, bundle_versions, put_into};
 
 use components::Takeovers;
 use forming::Forming;
@@ -90,7 +90,8 @@ fn main() -> anyhow::Result<()> {
         report.figures.extend(forming.figures());
     }
     if arguments.wants(Part::Idle) || arguments.wants(Part::Outage) {
-        let stretches = rounds(5)?;
+        // With three of each kind, chance alone would have the target missed in one run of five.
+        let stretches = rounds(5)?.max(10);
         let rounds = rounds(10)?;
         let mut outages = Outages::default();
         let mut idle = Vec::new();
@@ -148,7 +149,11 @@ fn main() -> anyhow::Result<()> {
     }
     whole.context("not everything was measured")?;
     if let Some(folder) = &arguments.into {
-        let shown = format!("{}\n\n```\n{report}\n```\n", report.machine);
+        let (kubernetes, etcd) = bundle_versions();
+        let shown = format!(
+            "{}; Kubernetes {kubernetes}, etcd {etcd}\n\n```\n{report}\n```\n",
+            report.machine
+        );
         put_into(&folder.join("bootstrap.md"), "figures", &shown)?;
     }
     Ok(())
