@@ -91,7 +91,7 @@ bench-balancer: build package ## the balancer, as it is released, beside haproxy
 	@scripts/setup balancer
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-balancer -- --into docs/benchmarks
 
-test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases of Kubernetes (RELEASES), half an hour for each
+test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases of Kubernetes (RELEASES), twenty minutes for each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
 	  KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" $(NEXTEST) --profile ci -E '$(ANY_RELEASE)'; done
 
