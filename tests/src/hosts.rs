@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use khactl_lab::BUNDLES_DIR;
 use khactl_lab::measure::now_us;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -23,8 +24,6 @@ const PLAYBOOK: Duration = Duration::from_mins(8);
 const PACK: Duration = Duration::from_mins(3);
 /// The end of each host's journal, in lines.
 const JOURNAL_LINES: &str = "60";
-/// Where every host has the bundle, read-only, under the name of its folder.
-const BUNDLES: &str = "/opt/khactl/bundles";
 
 /// Where the documents say that something is typed on the machine that built the package and the bundle.
 const BUILDER: &str = "your machine";
@@ -192,7 +191,7 @@ impl Hosts {
             "khactl_cluster_name": "rollout",
             "khactl_vip_addresses": ["10.77.0.100/24"],
             "khactl_kubernetes_version": bundle_versions().0,
-            "khactl_bundle": Path::new(BUNDLES).join(bundle().file_name().unwrap_or_default()),
+            "khactl_bundle": Path::new(BUNDLES_DIR).join(bundle().file_name().unwrap_or_default()),
         });
         for (key, value) in vars.as_object().into_iter().flatten() {
             all[key] = value.clone();
