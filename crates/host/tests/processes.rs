@@ -32,7 +32,7 @@ fn shell(script: &str, digest: &str) -> ProcessSpec {
     }
 }
 
-/// A program that starts no other in its own place.
+/// A program that starts no other in its own place: in the middle of an exec a process has no environment, and so no marks.
 fn sleeper(digest: &str) -> ProcessSpec {
     ProcessSpec {
         program: "/bin/sleep".into(),
@@ -123,7 +123,7 @@ async fn a_start_is_known_from_before_its_process_exists_until_the_facts_tell_of
     flock(&lock, FlockOperation::LockExclusive).unwrap();
     let starting = {
         let processes = processes.clone();
-        async move { processes.ensure(shell("exec sleep 600", "a")).await }
+        async move { processes.ensure(sleeper("a")).await }
     };
     let mut tasks = JoinSet::new();
     tasks.spawn(starting);
@@ -147,27 +147,18 @@ async fn process_is_started_once_and_replaced_when_its_digest_changes() {
     let processes = open(folder.path()).await;
     processes.adopt_all("c").await.unwrap();
     assert_eq!(
-        processes
-            .ensure(shell("exec sleep 600", "a"))
-            .await
-            .unwrap(),
+        processes.ensure(sleeper("a")).await.unwrap(),
         Ensured::Started
     );
     let first = fact(&processes);
     assert!(first.running && first.pid != 0 && first.started_at_ms > 0);
     assert_eq!(
-        processes
-            .ensure(shell("exec sleep 600", "a"))
-            .await
-            .unwrap(),
+        processes.ensure(sleeper("a")).await.unwrap(),
         Ensured::AlreadyRunning
     );
     assert_eq!(fact(&processes), first);
     assert_eq!(
-        processes
-            .ensure(shell("exec sleep 601", "b"))
-            .await
-            .unwrap(),
+        processes.ensure(sleeper("b")).await.unwrap(),
         Ensured::Replaced
     );
     let second = fact(&processes);
@@ -187,7 +178,7 @@ async fn process_has_its_own_session_environment_folder_and_log() {
     let processes = open(folder.path()).await;
     processes.adopt_all("prod").await.unwrap();
     let mut spec = shell(
-        "pwd; env; echo to stderr >&2; ls /proc/$$/fd | tr '\\n' ' '; echo; exec sleep 600",
+        "pwd; env; echo to stderr >&2; ls /proc/$$/fd | tr '\\n' ' '; echo; sleep 600 & wait",
         "a",
     );
     spec.env = vec![("GOMAXPROCS".to_owned(), "1".to_owned())];
@@ -245,10 +236,7 @@ async fn quick_ends_are_counted_with_their_codes() {
         assert_eq!(ended.exit.unwrap().how, "exit code 7");
         assert_eq!(ended.quick_exits, ends);
     }
-    processes
-        .ensure(shell("exec sleep 600", "a"))
-        .await
-        .unwrap();
+    processes.ensure(sleeper("a")).await.unwrap();
     let next = fact(&processes);
     assert_eq!(
         (next.exit, next.last_exit.unwrap().how.as_str()),
@@ -289,10 +277,7 @@ async fn hung_process_is_ended_although_it_hears_nothing_and_its_end_counts() {
     let folder = tempfile::tempdir().unwrap();
     let processes = open(folder.path()).await;
     processes.adopt_all("c").await.unwrap();
-    processes
-        .ensure(shell("exec sleep 600", "a"))
-        .await
-        .unwrap();
+    processes.ensure(sleeper("a")).await.unwrap();
     let pid = fact(&processes).pid;
     PidFd::open(pid).unwrap().send(Signal::STOP).unwrap();
     // Of two signals that wait for a process it would get the lower number first.
@@ -442,7 +427,7 @@ async fn process_whose_record_is_lost_is_found_by_its_mark() {
     let folder = tempfile::tempdir().unwrap();
     let before = open(folder.path()).await;
     before.adopt_all("c").await.unwrap();
-    before.ensure(shell("exec sleep 600", "a")).await.unwrap();
+    before.ensure(sleeper("a")).await.unwrap();
     let known = fact(&before);
     drop(before);
     for damage in ["{ half", ""] {
@@ -490,10 +475,7 @@ async fn supervise_until_killed(folder: &Path) -> ! {
     processes.adopt_all("c").await.unwrap();
     println!("supervising");
     for round in 0_u64.. {
-        processes
-            .ensure(shell("exec sleep 600", &round.to_string()))
-            .await
-            .unwrap();
+        processes.ensure(sleeper(&round.to_string())).await.unwrap();
         if round % 3 == 0 {
             processes.stop(ETCD, PATIENCE).await.unwrap();
         }
