@@ -43,6 +43,7 @@ impl Cluster {
     /// The same with another bundle than the one under test.
     #[track_caller]
     pub fn boot_with(name: &str, hosts: usize, bundle: &Path) -> Self {
+        diagnosis::keep_failures();
         let (kubernetes, _) = programs::versions_in(bundle);
         let options = LabOptions {
             hosts,

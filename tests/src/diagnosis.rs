@@ -1,7 +1,9 @@
 //! What a failing test prints before its hosts are gone: enough to tell the cause without a second run.
 
 use std::fs;
+use std::panic;
 use std::path::Path;
+use std::sync::{Mutex, Once, PoisonError};
 use std::time::Duration;
 
 use khactl_lab::{LabHost, Power};
@@ -15,6 +17,31 @@ const LOG_LINES: usize = 40;
 
 /// A status that takes longer does not come.
 const STATUS_WITHIN: Duration = Duration::from_secs(15);
+
+/// What has panicked in this process, where and why.
+static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+/// Keeps what panics say from now on, for [`repeat_failures`].
+pub(crate) fn keep_failures() {
+    static HOOKED: Once = Once::new();
+    HOOKED.call_once(|| {
+        let usual = panic::take_hook();
+        panic::set_hook(Box::new(move |failure| {
+            usual(failure);
+            let mut failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
+            failures.push(failure.to_string());
+        }));
+    });
+}
+
+/// Says again why the test failed: hundreds of lines of logs have come since, and often only the end of an output is kept.
+pub(crate) fn repeat_failures() {
+    let failures = FAILURES
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .join("\n");
+    eprintln!("---- why the test failed ----\n{failures}");
+}
 
 /// Prints every host's power, processes, addresses, status and logs. Must not panic: a panic is why it
 /// is called.
@@ -37,6 +64,7 @@ pub(crate) fn print(cluster: &Cluster) {
         }
         print_logs(host.name(), &host.log_dir());
     }
+    repeat_failures();
 }
 
 fn print_status(host: &LabHost) {

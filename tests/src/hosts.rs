@@ -12,6 +12,7 @@ use khactl_lab::measure::now_us;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::diagnosis;
 use crate::outcome::Outcome;
 use crate::programs::{bundle, bundle_versions, cache, programs_dir};
 use crate::running::Running;
@@ -40,6 +41,7 @@ impl Hosts {
     /// Boots `count` hosts, `cp1` at 10.77.0.11 and so on.
     #[track_caller]
     pub fn up(name: &'static str, count: usize) -> Self {
+        diagnosis::keep_failures();
         let hosts = Self {
             name,
             scratch: tempfile::tempdir().expect("a folder for what the test writes"),
@@ -319,6 +321,7 @@ impl Drop for Hosts {
                     eprintln!("-- {host}:\n{}", String::from_utf8_lossy(&told.stdout));
                 }
             }
+            diagnosis::repeat_failures();
         }
         // The next run begins with it too.
         let _ = Command::new(repository().join("scripts/hosts"))
