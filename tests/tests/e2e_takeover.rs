@@ -27,7 +27,8 @@ const SCHEDULER: &str = "kube-scheduler";
 /// As long as a machine may be paused and believe afterwards that nothing happened; and far longer than whoever waits for
 /// silence waits.
 const STOPPED: Duration = Duration::from_secs(10);
-/// Who has led for so long has been seen to lead by its khad, and told of to the others.
+/// Who has led for so long, with all hosts well, has been seen to lead by its khad (3 s), and its fence was told of to the leader
+/// (1 s) and by that to the others (1 s). Whoever is lost sooner leaves a Lease that runs out, and rightly.
 const KNOWN: Duration = Duration::from_secs(7);
 /// What supervises and what guards, on every host.
 const BOTH: [&str; 2] = ["khad", "khavip"];
@@ -164,11 +165,7 @@ impl<'a> Trials<'a> {
     #[track_caller]
     fn run(&mut self, fault: Fault) {
         let cluster = self.cluster;
-        cluster.await_ready(HOSTS);
-        let before = until("somebody has led for a while", SOON, || {
-            let term = self.acting();
-            (term.to.saturating_sub(term.from) >= KNOWN).then_some(term)
-        });
+        let before = self.known_leader();
         let host = cluster.host(host_of(&before));
         cluster.step(&format!("{fault:?}: {before}"));
         let khavip = host
@@ -187,10 +184,12 @@ impl<'a> Trials<'a> {
                     .filter(|term| term.identity != before.identity)
             }),
         };
-        assert!(
-            !fault.is_fenced() || self.cleared_for_lost() > cleared,
-            "{fault:?}: the Lease was left to run out"
-        );
+        if fault.is_fenced() {
+            // The next one may act before whoever cleared the Lease has its answer.
+            until("a khad says that it cleared the Lease", SOON, || {
+                (self.cleared_for_lost() > cleared).then_some(())
+            });
+        }
         let blind_from = self.mend(fault, host, (struck, khavip));
         if let Some(from) = blind_from {
             let to = served(host);
@@ -280,6 +279,8 @@ impl<'a> Trials<'a> {
         match fault {
             Fault::ProcessKilled | Fault::HostStopped => None,
             Fault::HostLost | Fault::HostShutDown => {
+                // Or its last report makes it pass for ready while it boots.
+                self.cluster.await_silent(host.name());
                 done(host.start());
                 None
             }
@@ -371,11 +372,7 @@ impl<'a> Trials<'a> {
     #[track_caller]
     fn one_that_is_robbed_while_it_stands_still_is_seen_to_act_too(&self) {
         let cluster = self.cluster;
-        cluster.await_ready(HOSTS);
-        let before = until("somebody has led for a while", SOON, || {
-            let term = self.acting();
-            (term.to.saturating_sub(term.from) >= KNOWN).then_some(term)
-        });
+        let before = self.known_leader();
         let host = cluster.host(host_of(&before));
         let ended = self.told_by(host, "leads in its place");
         cluster.step(&format!(
@@ -409,6 +406,18 @@ impl<'a> Trials<'a> {
         until("the one that was robbed is ended", SOON, || {
             (self.told_by(host, "leads in its place") > ended).then_some(())
         });
+    }
+
+    /// The one that leads, once all hosts know of it and of its fence. What it led for during the fault before does not count:
+    /// nobody may have heard of its host then.
+    #[track_caller]
+    fn known_leader(&self) -> Term {
+        self.cluster.await_ready(HOSTS);
+        let well = clock::monotonic();
+        until("somebody has led for a while", SOON, || {
+            let term = self.acting();
+            (term.to.saturating_sub(term.from.max(well)) >= KNOWN).then_some(term)
+        })
     }
 
     /// Whose Lease it is and who acts, once that is the same; waits for it.
