@@ -77,7 +77,11 @@ impl Takeovers {
                 .entry((component, end))
                 .or_default()
                 .push(seconds);
-            cluster.host(&host).start()?;
+            if end == End::HostLost {
+                // Or its last report makes it pass for ready while it boots.
+                cluster.await_silent(&host);
+                cluster.host(&host).start()?;
+            }
             cluster.await_ready(HOSTS);
         }
         drop(cluster);

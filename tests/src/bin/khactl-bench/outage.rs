@@ -101,6 +101,8 @@ fn host(cluster: &Cluster, outages: &mut Outages) -> anyhow::Result<()> {
     let killed_us = now_us();
     carried(cluster.lab().kill(&holder));
     await_connects(&probe);
+    // Or its last report makes it pass for ready while it boots.
+    cluster.await_silent(&holder);
     let back_us = now_us();
     carried(cluster.lab().start(&holder));
     cluster.await_ready(HOSTS);
