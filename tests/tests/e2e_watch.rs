@@ -113,7 +113,8 @@ fn assert_told_all(writer: &Writer, watch: &Watch) {
 #[track_caller]
 fn trial(cluster: &Cluster, writer: &Writer, watches: &Watches, fault: Fault) -> String {
     cluster.await_ready(HOSTS);
-    let holder = cluster.holder();
+    // A report may be older than the fault before: the khavips themselves are asked.
+    let holder = until("the lease is whole", LONG, || cluster.whole_lease(HOSTS));
     cluster.step(&format!("{}: {holder}", fault.name()));
     let struck = cluster.strike(fault, &holder);
     let from_us = struck.at_us();

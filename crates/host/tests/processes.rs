@@ -92,6 +92,16 @@ fn leaders(folder: &Path) -> Vec<u32> {
     found
 }
 
+/// Waits until the process that runs, if one does, shows its marks: they come with the end of its exec.
+async fn until_marked(processes: &Processes, folder: &Path) {
+    let deadline = clock::monotonic() + PATIENCE;
+    let unmarked = |fact: &ProcessFact| fact.running && !leaders(folder).contains(&fact.pid);
+    while processes.facts().get(&ETCD).is_some_and(unmarked) {
+        assert!(clock::monotonic() < deadline, "it shows no marks");
+        tokio::task::yield_now().await;
+    }
+}
+
 fn log(folder: &Path) -> String {
     fs::read_to_string(folder.join("log/etcd.log")).unwrap_or_default()
 }
@@ -164,6 +174,7 @@ async fn process_is_started_once_and_replaced_when_its_digest_changes() {
     let second = fact(&processes);
     assert_ne!(second.pid, first.pid);
     assert_eq!((second.digest.as_str(), second.quick_exits), ("b", 0));
+    until_marked(&processes, folder.path()).await;
     assert_eq!(leaders(folder.path()), [second.pid]);
     processes.stop(ETCD, PATIENCE).await.unwrap();
     let stopped = fact(&processes);
@@ -418,6 +429,7 @@ async fn a_process_that_runs_another_program_than_it_was_started_from_is_replace
     assert_eq!(after.ensure(sleeper("a")).await.unwrap(), Ensured::Replaced);
     let next = fact(&after);
     assert_eq!((next.digest.as_str(), next.quick_exits), ("a", 0));
+    until_marked(&after, folder.path()).await;
     assert_eq!(leaders(folder.path()), [next.pid]);
     after.stop(ETCD, PATIENCE).await.unwrap();
 }
@@ -429,6 +441,7 @@ async fn process_whose_record_is_lost_is_found_by_its_mark() {
     before.adopt_all("c").await.unwrap();
     before.ensure(sleeper("a")).await.unwrap();
     let known = fact(&before);
+    until_marked(&before, folder.path()).await;
     drop(before);
     for damage in ["{ half", ""] {
         fs::write(folder.path().join("state/processes/etcd.json"), damage).unwrap();
@@ -516,6 +529,7 @@ async fn killed_supervisor_leaves_no_unknown_process() {
 
         let processes = open(folder.path()).await;
         let adopted = processes.adopt_all("c").await.unwrap();
+        until_marked(&processes, folder.path()).await;
         let leaders = leaders(folder.path());
         assert!(
             leaders.len() <= 1,

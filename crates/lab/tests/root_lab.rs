@@ -172,8 +172,10 @@ fn a_killed_host_loses_orphans_run_folder_and_addresses_but_not_its_disk() {
         "cp1",
         "echo gone >/run/khactl/x; echo kept >/var/lib/khactl/x; echo kept >/etc/khactl/x; echo kept >/etc/x",
     );
+    until("the orphan runs", || {
+        host.processes_named("sleep").len() == 1
+    });
     let orphans = host.processes_named("sleep");
-    assert_eq!(orphans.len(), 1);
     assert!(
         host.addresses()
             .unwrap()
