@@ -12,8 +12,9 @@ use khactl_host::HostError;
 use khactl_host::files::{self, Attributes};
 use khactl_host::process::Processes;
 use khactl_model::component::ComponentName;
+use khactl_sys::tree;
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::agent::Agent;
@@ -152,8 +153,9 @@ pub async fn is_begun(config: &Config) -> Result<bool, Refused> {
 /// From now on every start of khad cleans this host, `logs` too if they are to go.
 ///
 /// # Errors
-/// The file system's.
+/// The reset would delete files that are not khactl's, or the file system's error.
 pub async fn mark(config: &Config, logs: bool) -> Result<(), Refused> {
+    refuse_foreign_files(config, logs)?;
     for (folder, mode) in [
         (config.data_dir.clone(), 0o711),
         (config.data("state"), 0o700),
@@ -177,6 +179,9 @@ pub async fn clean(config: &Config, processes: &Processes) -> Result<(), Refused
     let asked = files::read(config.data(MARK), MARK_BYTES_MAX)
         .await
         .map_err(|error| failed(&error))?;
+    let logs = asked.is_some_and(|asked| asked == LOGS);
+    // Again, because a reset may resume long after it was marked.
+    refuse_foreign_files(config, logs)?;
     processes
         .adopt_all("")
         .await
@@ -189,8 +194,8 @@ pub async fn clean(config: &Config, processes: &Processes) -> Result<(), Refused
     }
     processes.forget_cgroups().await;
     clear_kernel(&config.run_dir).await?;
-    for name in KHAVIPS {
-        remove(&config.run_dir.join(name)).await?;
+    for path in single_files(config, logs) {
+        remove(&path).await?;
     }
     for below in OURS {
         remove(&config.data(below)).await?;
@@ -198,13 +203,6 @@ pub async fn clean(config: &Config, processes: &Processes) -> Result<(), Refused
     fetched::remove(config)
         .await
         .map_err(|error| failed(&error))?;
-    if asked.is_some_and(|asked| asked == LOGS) {
-        for name in names_in(&config.log_dir) {
-            if is_log(&name) {
-                remove(&config.log_dir.join(name)).await?;
-            }
-        }
-    }
     let (state, mark) = (config.data("state"), config.data(MARK));
     for name in names_in(&state) {
         let path = state.join(name);
@@ -216,6 +214,57 @@ pub async fn clean(config: &Config, processes: &Processes) -> Result<(), Refused
     remove(&state).await?;
     tracing::info!("this host is as it was before it became one of a cluster");
     Ok(())
+}
+
+/// The files that a reset removes from directories which it otherwise leaves alone.
+fn single_files(config: &Config, logs: bool) -> Vec<PathBuf> {
+    let mut paths = KHAVIPS.map(|name| config.run_dir.join(name)).to_vec();
+    if logs {
+        let names = names_in(&config.log_dir).into_iter();
+        paths.extend(
+            names
+                .filter(|name| is_log(name))
+                .map(|name| config.log_dir.join(name)),
+        );
+    }
+    paths
+}
+
+/// Refuses a reset that would cross into a mounted file system or follow a symbolic link. One of khactl's own directories may
+/// be a mount point, such as a dedicated disk for etcd: it is emptied.
+fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), Refused> {
+    let unreadable = |error| Refused::new("KHA2093", DOING, error, "check that /proc is mounted");
+    let mut mounts = BTreeSet::new();
+    for below in OURS.into_iter().chain(["state"]) {
+        mounts.extend(tree::nested_mount(&config.data(below)).map_err(unreadable)?);
+    }
+    for path in single_files(config, logs)
+        .into_iter()
+        .chain(fetched::folders(config))
+    {
+        mounts.extend(tree::mounts_within(&path).map_err(unreadable)?);
+    }
+    let mut found: Vec<String> = mounts
+        .iter()
+        .map(|point| format!("a file system is mounted at {}", point.display()))
+        .collect();
+    // The other directories are removed as a whole, which unlinks a symbolic link. This one is removed entry by entry.
+    let state = config.data("state");
+    if state.is_symlink() {
+        found.push(format!("{} is a symbolic link", state.display()));
+    }
+    if found.is_empty() {
+        return Ok(());
+    }
+    Err(Refused::new(
+        "KHA2098",
+        DOING,
+        format!(
+            "a reset would delete files that may not be khactl's: {}",
+            found.join("; ")
+        ),
+        "unmount the file system or replace the link with a directory, then run the command again; nothing was deleted",
+    ))
 }
 
 /// What stays, for people, whether or not the logs go.

@@ -99,7 +99,7 @@ pub fn create(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<Made,
     let (size, sha256) = measure(&partial)?;
     fs::rename(&partial, &out).map_err(BundleError::file("write", &out))?;
     if parts.is_dir() {
-        fs::remove_dir_all(&parts).map_err(BundleError::file("remove", &parts))?;
+        khactl_sys::tree::remove(&parts).map_err(BundleError::file("remove", &parts))?;
     }
     Ok(Made {
         path: out,

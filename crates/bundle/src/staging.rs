@@ -64,7 +64,7 @@ impl Staging {
             let entry = entry.map_err(BundleError::file("read", parent))?;
             let left = entry.file_name().to_string_lossy().into_owned();
             if left.starts_with(&prefix) && left.ends_with(".partial") && left != own {
-                fs::remove_dir_all(entry.path())
+                khactl_sys::tree::remove(&entry.path())
                     .map_err(BundleError::file("remove", &entry.path()))?;
             }
         }
@@ -190,7 +190,7 @@ impl Staging {
     /// # Errors
     /// The disk.
     pub fn discard(self) -> Result<(), BundleError> {
-        fs::remove_dir_all(&self.folder).map_err(BundleError::file("remove", &self.folder))
+        khactl_sys::tree::remove(&self.folder).map_err(BundleError::file("remove", &self.folder))
     }
 }
 

@@ -113,8 +113,8 @@ pub async fn remove(path: impl Into<PathBuf>) -> Result<(), HostError> {
     offload(move || remove_now(&path)).await
 }
 
-/// Removes a file, or a folder with all in it; of one that something is mounted at only what is in it. Nothing to
-/// remove is no error.
+/// Removes a file, or a directory with its contents. A directory that is itself a mount point is emptied; one with a mount
+/// point below it is refused untouched. A missing path is no error.
 pub async fn remove_tree(path: impl Into<PathBuf>) -> Result<(), HostError> {
     let path = path.into();
     offload(move || {
@@ -127,7 +127,7 @@ pub async fn remove_tree(path: impl Into<PathBuf>) -> Result<(), HostError> {
         if !folder {
             return remove_now(&path);
         }
-        match fs::remove_dir_all(&path) {
+        match khactl_sys::tree::remove(&path) {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy && is_empty(&path) => {}
             removed => removed.map_err(fail)?,
         }

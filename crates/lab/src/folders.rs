@@ -57,7 +57,7 @@ pub(crate) fn folder(path: &Path, mode: u32) -> Result<()> {
 
 /// Removes a folder with all in it, if it is there.
 pub(crate) fn remove(path: &Path) -> Result<()> {
-    match fs::remove_dir_all(path) {
+    match khactl_sys::tree::remove(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(LabError::file("remove", path)(error))
         }

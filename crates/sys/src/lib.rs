@@ -21,3 +21,4 @@ pub mod process_stat;
 pub mod readable;
 pub mod realtime;
 mod realtime_group;
+pub mod tree;

@@ -33,6 +33,8 @@ pub fn folders(config: &Config) -> BTreeSet<PathBuf> {
     let entries = stores(config).into_iter().flat_map(fs::read_dir).flatten();
     entries
         .flatten()
+        // khad fetches into real directories. A symbolic link leads to somebody else's copy.
+        .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
         .map(|entry| entry.path())
         .filter(|bundle| bundle.join(FETCHED).is_file())
         .collect()
@@ -97,7 +99,16 @@ mod tests {
         remove(&config).await.unwrap();
         assert!(!whole.exists() && !partial.exists() && imported.exists());
 
-        fs::remove_dir(&imported).unwrap();
+        let elsewhere = data.path().join("elsewhere");
+        fs::rename(&imported, &elsewhere).unwrap();
+        std::os::unix::fs::symlink(&elsewhere, &imported).unwrap();
+        for name in [FETCHED, "etcd"] {
+            fs::write(elsewhere.join(name), "").unwrap();
+        }
+        remove(&config).await.unwrap();
+        assert!(elsewhere.join("etcd").exists(), "a link was followed");
+
+        fs::remove_file(&imported).unwrap();
         remove(&config).await.unwrap();
         assert!(!store.exists(), "nothing else was in it");
     }
