@@ -13,7 +13,7 @@ mod serve;
 
 use khactl_host::bundle::{MANIFEST, MANIFEST_BYTES_MAX, Manifest};
 use khactl_host::files;
-use khactl_model::spec::{ClusterSpec, ValidSpec};
+use khactl_model::spec::ValidSpec;
 use khactl_model::state::ClusterState;
 use rustix::fs::{Access, access};
 use std::io;
@@ -45,7 +45,7 @@ impl Wanted {
 
     /// Of the spec in force; none before the first, and where something else runs the control plane.
     fn of_state(state: &ClusterState) -> Option<Self> {
-        Self::of(&ClusterSpec::parse_in_force(state.spec_yaml()?).ok()?)
+        Self::of(&state.readable_spec()?)
     }
 
     /// The manifest's bytes, if the bundle is there.

@@ -2,10 +2,9 @@
 //! membership) and carries it out. On the other hosts it rests.
 
 use khactl_host::etcd::EtcdClient;
-use khactl_host::tls::{Alpn, TlsMaterial};
 use khactl_model::facts::EtcdMemberFact;
-use khactl_model::spec::{ClusterSpec, Mode};
-use khactl_model::state::{ClusterState, EtcdStage, Host};
+use khactl_model::spec::Mode;
+use khactl_model::state::{ClusterState, EtcdStage};
 use khactl_plan::effect::Effect;
 use khactl_plan::{
     ClusterCx, RaftFacts, Status as PlanStatus, Verdict, fence_majority, judge_removal,
@@ -18,6 +17,7 @@ use std::time::Duration;
 use crate::agent::{Agent, hand_leadership_over};
 use crate::carry::{host_refused, problem};
 use crate::current_spec::CurrentSpec;
+use crate::etcd_client;
 use crate::node::{LeaderView, Node, raft_refused};
 use crate::refused::Refused;
 use crate::time;
@@ -31,8 +31,6 @@ const SETTLED: Duration = Duration::from_secs(2);
 const AFTER_FAILURE: Duration = Duration::from_millis(200);
 /// Between two turns at the least.
 const TURN_LEAST: Duration = Duration::from_millis(20);
-/// Of one call to etcd.
-const ETCD_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a host with a full disk goes on leading if it got the lead back.
 const LEADS_FULL_MS: u64 = 60_000;
 
@@ -100,6 +98,9 @@ impl ClusterLoop {
             });
             return Turn::Rest(SETTLED);
         }
+        self.node
+            .reports()
+            .replicated(&status.matched, status.last_log, now_ms);
         if status.voters.len() > 1 && now_ms >= self.leads_until_ms && self.node.raft.is_full() {
             tracing::warn!(
                 "the disk is full, and nobody could change the cluster: another host is to lead"
@@ -287,52 +288,19 @@ impl ClusterLoop {
 
     /// The client of this host's own member.
     fn etcd(&mut self, doing: &str) -> Result<&EtcdClient, Refused> {
-        let endpoints = self.endpoints();
+        let endpoints = etcd_client::voters(&self.node.state(), self.node.member.host_id);
         if self
             .etcd
             .as_ref()
             .is_none_or(|(known, _)| *known != endpoints)
         {
-            let read = |file: &str| {
-                let path = self.node.config.data(&format!("pki/khad/{file}"));
-                std::fs::read(&path).map_err(|error| {
-                    Refused::new(
-                        "KHA3062",
-                        doing,
-                        format!("{}: {error}", path.display()),
-                        "wait until this host's certificates are issued",
-                    )
-                })
-            };
-            let material = TlsMaterial {
-                ca_pem: read("etcd-ca.crt")?,
-                identity: Some((read("etcd-client.crt")?, read("etcd-client.key")?)),
-            };
-            let tls = material
-                .client_config("asking etcd", Alpn::H2)
-                .map_err(|error| host_refused(doing, &error))?;
-            // A host may lead the agents before its own member has a vote: ask every voter.
-            let client = EtcdClient::new(&endpoints, &tls, ETCD_TIMEOUT)
-                .map_err(|error| host_refused(doing, &error))?;
+            let client = etcd_client::connect(&self.node.config, &endpoints, doing)?;
             self.etcd = Some((endpoints, client));
         }
         self.etcd
             .as_ref()
             .map(|(_, client)| client)
             .ok_or_else(|| Refused::new("KHA3062", doing, "there is no client", "try again"))
-    }
-
-    /// The members with a vote, this host's own first.
-    fn endpoints(&self) -> Vec<String> {
-        let own = self.node.member.host_id;
-        let state = self.node.state();
-        let mut voters: Vec<&Host> = state
-            .hosts
-            .values()
-            .filter(|h| h.etcd.stage == EtcdStage::Voter && h.removal.is_none())
-            .collect();
-        voters.sort_by_key(|h| (h.id != own, h.id));
-        voters.into_iter().map(Host::etcd_client_url).collect()
     }
 
     async fn etcd_members(&mut self) -> Option<Vec<EtcdMemberFact>> {
@@ -373,17 +341,14 @@ pub fn judge(node: &Node, host_id: u64) -> Result<Verdict, Refused> {
         return Err(raft_refused(doing, &error));
     }
     let state = node.state();
-    let spec = state
-        .spec_yaml()
-        .and_then(|yaml| ClusterSpec::parse_in_force(yaml).ok())
-        .ok_or_else(|| {
-            Refused::new(
-                "KHA3048",
-                doing,
-                "the cluster state holds no spec yet",
-                "wait until this host has caught up with the others, then try again",
-            )
-        })?;
+    let spec = state.readable_spec().ok_or_else(|| {
+        Refused::new(
+            "KHA3048",
+            doing,
+            "the cluster state holds no spec yet",
+            "wait until this host has caught up with the others, then try again",
+        )
+    })?;
     let now_ms = time::boot_ms();
     let reports = node.reports().aged(now_ms);
     let etcd_members = node.leader_view.borrow().etcd_members.clone();

@@ -4,6 +4,7 @@ use khactl_host::bundle::DigestCache;
 use khactl_model::command::Command;
 use khactl_model::spec::{BalanceMethod, ClusterSpec, ValidSpec};
 use khactl_model::state::ClusterState;
+use khactl_plan::features::spec_requirement;
 use khactl_plan::{
     SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_strangers, spec_changes,
 };
@@ -14,7 +15,7 @@ use crate::current_spec::still_run_with;
 use crate::node::Node;
 use crate::preflight::spec_refused;
 use crate::refused::Refused;
-use crate::{try_arguments, try_health};
+use crate::{features, rollout_checks, try_arguments, try_health};
 
 const DOING: &str = "change the cluster's spec";
 
@@ -68,16 +69,21 @@ pub async fn apply(
     let mut changes = spec_changes(&present, &next);
     refuse_weights_of_strangers(&mut changes, |host| state.hosts.contains_key(host));
     let mode = request.mode();
+    let restarts = changes_arguments(&changes);
+    let mut notes = notes(&state, &next, restarts);
     if mode != Mode::Compare {
         refuse(&changes)?;
+        features::require(node, DOING, spec_requirement(&next.to_yaml())).await?;
         // Hosts that have not had their turn go by older arguments.
         for running in still_run_with(&state) {
             refuse(&refuse_two_leaders(&running, &next))?;
         }
         try_arguments::refuse_unknown(DOING, &next, &changes, digests).await?;
         try_health::refuse_blind(DOING, &state, &present, &next).await?;
+        if restarts {
+            notes.extend(rollout_checks::check(DOING, node, &state, &next).await?);
+        }
     }
-    let restarts = changes_arguments(&changes);
     let revision = if mode == Mode::Apply && !changes.is_empty() {
         let (based_on, yaml) = (revision, next.to_yaml());
         let command = if restarts {
@@ -101,7 +107,7 @@ pub async fn apply(
     };
     Ok(v1::ApplyConfigResponse {
         revision,
-        notes: notes(&state, &next, restarts),
+        notes,
         changes: changes.into_iter().map(shown).collect(),
     })
 }
@@ -115,8 +121,8 @@ fn in_force(state: &ClusterState) -> Result<(u64, ValidSpec), Refused> {
             Refused::new(
                 "KHA2301",
                 DOING,
-                "this khad cannot read the spec in force",
-                "install the same version of khad on all hosts",
+                "this khad cannot read the active spec",
+                "upgrade khad on this host, or run the command on a host with a newer khad",
             )
         })
 }

@@ -179,7 +179,7 @@ impl HostLoop {
     async fn look(&mut self) -> Option<HostView> {
         let state = self.node.state();
         let host = state.host_by_id(self.node.member.host_id).cloned()?;
-        let spec = self.spec.on_host(&state, host.id)?;
+        let (arguments, spec) = self.spec.on_host(&state, host.id)?;
         let looked = Looked {
             spec: &spec,
             state: &state,
@@ -205,9 +205,9 @@ impl HostLoop {
         });
         let mut failures = looked.vip.failures.clone();
         failures.extend(self.node.bundle_problem.borrow().clone());
-        let arguments = state.arguments_of(host.id).unwrap_or(0);
         let mut report = report(host.id, arguments, &facts, &plan, &failures);
         report.unready |= self.agent.going_down.load(Ordering::Relaxed);
+        report.problems.extend(self.spec.problem(&host.name));
         report.full = self.node.raft.is_full();
         report
             .problems
@@ -411,6 +411,7 @@ fn report(
             .get(&ComponentName::KubeApiserver)
             .is_some_and(|probe| probe.failing),
         full: false,
+        feature_level: khactl_plan::features::SUPPORTED_LEVEL,
     }
 }
 

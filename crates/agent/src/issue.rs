@@ -1,7 +1,7 @@
 //! Certificates: what a host is entitled to, signed by the authority that the cluster state
 //! holds sealed. Only the leader signs for other hosts.
 
-use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
+use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Role};
 use khactl_pki::{
     Authority, AuthorityName, CheckedRequest, Kubeconfig, LeafFacts, LeafKind, Pin, PkiError,
@@ -152,10 +152,7 @@ pub fn sign(
             "nothing to do: no khad asks for it",
         ));
     }
-    let spec = state
-        .spec_yaml()
-        .and_then(|yaml| ClusterSpec::parse_in_force(yaml).ok())
-        .ok_or_else(|| no_authority("spec"))?;
+    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
     // The others know a host by its agent's key.
     if kind == LeafKind::Agent && key_pin(csr_pem)? != host.key_pin {
         return Err(Refused::new(
@@ -257,10 +254,7 @@ fn unseal(
 pub fn admin_kubeconfig(node: &Node) -> Result<String, Refused> {
     let doing = "make a kubeconfig";
     let state = node.state();
-    let spec = state
-        .spec_yaml()
-        .and_then(|yaml| ClusterSpec::parse_in_force(yaml).ok())
-        .ok_or_else(|| no_authority("spec"))?;
+    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
     let vip = spec
         .vip
         .addresses

@@ -2,15 +2,19 @@
 //! and the other agents, and leaves every decision to `khactl_plan`.
 
 pub mod agent;
+pub mod argument_files;
 pub mod bundle;
 pub mod carry;
 pub mod cluster_loop;
+pub mod cluster_status;
 pub mod config;
 pub mod configure;
 pub mod current_spec;
 pub mod delay;
 pub mod departure;
+pub mod etcd_client;
 pub mod external;
+pub mod features;
 pub mod fencing;
 pub mod founding;
 pub mod going_down;
@@ -33,6 +37,7 @@ pub mod refused;
 pub mod renewal;
 pub mod reports;
 pub mod reset;
+pub mod rollout_checks;
 pub mod service;
 pub mod spare_sockets;
 pub mod standing;

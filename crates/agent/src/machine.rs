@@ -5,8 +5,18 @@ use khactl_proto::entry;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The snapshot's form; a newer one is refused.
-const SNAPSHOT_VERSION: u32 = 1;
+/// The newest form of snapshot that this agent reads; it reads every older one too.
+const SNAPSHOT_VERSION: u32 = 2;
+
+/// The form that is written at a feature level. An agent of level 0 would accept a snapshot of version 1 and drop the state that
+/// it does not know, so a higher level writes a version that it refuses.
+fn snapshot_version(feature_level: u32) -> u32 {
+    if feature_level == 0 {
+        1
+    } else {
+        SNAPSHOT_VERSION
+    }
+}
 
 #[derive(Serialize)]
 struct SnapshotOut<'a> {
@@ -64,7 +74,7 @@ impl khactl_raft::Machine for ClusterMachine {
 
     fn snapshot(&self) -> Vec<u8> {
         serde_json::to_vec(&SnapshotOut {
-            version: SNAPSHOT_VERSION,
+            version: snapshot_version(self.state.feature_level),
             state: &self.state,
         })
         .expect("the state has string keys and no foreign types")
@@ -73,9 +83,9 @@ impl khactl_raft::Machine for ClusterMachine {
     fn restore(&mut self, bytes: &[u8]) -> Result<(), String> {
         let snapshot: SnapshotIn = serde_json::from_slice(bytes)
             .map_err(|error| format!("the snapshot of the cluster state is damaged: {error}"))?;
-        if snapshot.version != SNAPSHOT_VERSION {
+        if !(1..=SNAPSHOT_VERSION).contains(&snapshot.version) {
             return Err(format!(
-                "the snapshot of the cluster state has version {}, and this khad reads {SNAPSHOT_VERSION}; upgrade khad on this host",
+                "the snapshot of the cluster state has version {}, and this khad reads up to {SNAPSHOT_VERSION}; upgrade khad on this host",
                 snapshot.version
             ));
         }
@@ -178,10 +188,30 @@ mod tests {
         assert_eq!(other.state(), machine.state());
 
         let text = String::from_utf8(machine.snapshot()).unwrap();
-        let newer = text.replace("\"version\":1", "\"version\":2");
+        let newer = text.replace("\"version\":1", "\"version\":3");
         let refused = other.restore(newer.as_bytes()).unwrap_err();
-        assert!(refused.contains("version 2"), "{refused}");
+        assert!(refused.contains("version 3"), "{refused}");
         assert_eq!(other.state(), machine.state());
+    }
+
+    #[test]
+    fn the_snapshot_has_version_2_from_feature_level_1_on() {
+        let mut machine = ClusterMachine::default();
+        assert!(machine.snapshot().starts_with(b"{\"version\":1,"));
+        let command = Command::RaiseFeatureLevel {
+            level: 1,
+            host_ids: Vec::new(),
+        };
+        let entry = Entry {
+            actor: "root@cp1".into(),
+            at_ms: 5,
+            command,
+        };
+        machine.apply(1, &entry::encode(&entry));
+        assert!(machine.snapshot().starts_with(b"{\"version\":2,"));
+        let mut other = ClusterMachine::default();
+        other.restore(&machine.snapshot()).unwrap();
+        assert_eq!(other.state().feature_level, 1);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 use crate::config::Config;
+use crate::features;
 use crate::machine::ClusterMachine;
 use crate::member::Member;
 use crate::net::Peers;
@@ -227,6 +228,7 @@ impl Node {
     /// The state's refusal, or that no quorum answered.
     pub async fn propose(&self, actor: &str, command: Command) -> Result<u64, Refused> {
         let doing = "change the cluster's state";
+        features::check(self, doing, &command).await?;
         // These do no harm when they are applied twice, so that an answer that was lost with a
         // leader is asked for again.
         let repeatable = matches!(
@@ -238,6 +240,7 @@ impl Node {
                 | Command::DropToken { .. }
                 | Command::StartRemoval { .. }
                 | Command::AbortRemoval { .. }
+                | Command::RaiseFeatureLevel { .. }
         );
         let bytes = entry::encode(&Entry {
             actor: actor.to_owned(),
@@ -285,6 +288,7 @@ impl Node {
     /// The state's refusal, or that this host does not lead, or that no quorum answered.
     pub async fn propose_here(&self, actor: &str, command: Command) -> Result<u64, Refused> {
         let doing = "change the cluster's state";
+        features::check(self, doing, &command).await?;
         let bytes = entry::encode(&Entry {
             actor: actor.to_owned(),
             at_ms: time::wall_ms(),

@@ -68,6 +68,8 @@ impl Observer {
         let answers = prober.facts(&processes);
         self.last_words(agent, &processes).await;
         Facts {
+            // khavip's own loop looks at that.
+            khavip_outdated: false,
             files: self.files(&watched),
             leaves: self.leaves(&watched.leaves),
             etcd_data: Path::new(&at.paths.etcd_data()).join("member").is_dir(),

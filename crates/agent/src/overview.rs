@@ -38,6 +38,8 @@ pub struct View<'a> {
     pub raft: &'a RaftView,
     /// Reports with their age in milliseconds; only this host's own where it does not lead.
     pub reports: &'a BTreeMap<u64, (HostReport, u64)>,
+    /// The followers whose replication is stuck, with the number of entries that each lacks.
+    pub stuck: &'a BTreeMap<u64, u64>,
     /// The VIP's addresses as in the spec, and the balancer's port.
     pub vip: (Vec<String>, u16),
     /// The lease time in the spec.
@@ -77,6 +79,9 @@ pub fn overview(view: &View<'_>) -> ClusterStatus {
         }
         hosts.push(status);
         let Some(report) = fresh else { continue };
+        if let Some(behind) = view.stuck.get(&host.id) {
+            problems.push(replication_stuck(host, *behind));
+        }
         for component in &report.components {
             if component.state == ComponentState::Absent {
                 continue;
@@ -126,7 +131,7 @@ pub fn overview(view: &View<'_>) -> ClusterStatus {
                 .into(),
         });
     }
-    ClusterStatus {
+    let mut status = ClusterStatus {
         cluster: cluster.map(|c| c.name.clone()).unwrap_or_default(),
         cluster_id: cluster.map(|c| c.id.clone()).unwrap_or_default(),
         revision: state.specs.last().map_or(0, |s| s.revision),
@@ -158,6 +163,27 @@ pub fn overview(view: &View<'_>) -> ClusterStatus {
         waiting: view.waiting.clone(),
         problems,
         seen_by: view.seen_by.to_owned(),
+        feature_level: state.feature_level,
+        advisories: Vec::new(),
+    };
+    status.advisories = khactl_plan::features::advisories(&status);
+    status
+}
+
+fn replication_stuck(host: &Host, behind: u64) -> Problem {
+    Problem {
+        code: khactl_plan::problem::REPLICATION_STUCK.into(),
+        host: host.name.clone(),
+        text: format!(
+            "replication is stuck: it lacks {behind} of the leader's log entries, so it follows no change of the cluster \
+             and counts toward no quorum"
+        ),
+        advice: format!(
+            "see `journalctl -u khad` on {}; upgrade khad there if it is older than the leader's, and check its disk and \
+             that the leader reaches {}",
+            host.name,
+            host.agent_address()
+        ),
     }
 }
 
@@ -199,7 +225,8 @@ fn host_status(view: &View<'_>, host: &Host, report: Option<&HostReport>) -> Hos
             .iter()
             .all(|c| matches!(c.state, ComponentState::Ready | ComponentState::Absent))
     });
-    let state = match (report, joined, serves) {
+    let follows = !view.stuck.contains_key(&host.id);
+    let state = match (report, joined, serves && follows) {
         _ if host.removal.is_some() => "leaving",
         (None, _, _) if !view.raft.leading => "unknown",
         (None, _, _) => "silent",
@@ -223,6 +250,7 @@ fn host_status(view: &View<'_>, host: &Host, report: Option<&HostReport>) -> Hos
         version: report.map(|r| r.version.clone()).unwrap_or_default(),
         lease_refused: measured.map_or(0, |m| m.refused),
         lease_replayed: measured.map_or(0, |m| m.replayed),
+        feature_level: report.map(|r| r.feature_level),
     }
 }
 
@@ -310,6 +338,7 @@ mod tests {
             arguments: 0,
             unready: false,
             full: false,
+            feature_level: 1,
         }
     }
 
@@ -326,6 +355,7 @@ mod tests {
             state: &state,
             raft: &raft,
             reports: &BTreeMap::from([(1, (report, age_ms))]),
+            stuck: &BTreeMap::new(),
             vip: (vec!["10.77.0.100/24".into()], 6443),
             lease_ms: 250,
             seen_by: "cp1",

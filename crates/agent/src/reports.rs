@@ -5,6 +5,20 @@ use khactl_model::facts::{HostReport, VipMeasured};
 use khactl_plan::REPORT_FRESH_MS;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A follower that reports and lacks entries is stuck when it has taken none for this long.
+const STUCK_MS: u64 = 10_000;
+
+/// A follower that lacks entries of the leader's log.
+#[derive(Debug, Clone, Copy)]
+struct Lag {
+    /// The last index that it holds.
+    matched: u64,
+    /// How many entries it lacks.
+    behind: u64,
+    /// Since when it has been at that index.
+    since_ms: u64,
+}
+
 /// Reports by host id.
 #[derive(Debug, Default)]
 pub struct Reports {
@@ -15,6 +29,8 @@ pub struct Reports {
     fence_majority: Option<((u64, u64), u64)>,
     /// Whose turn it is to take other arguments, and since when.
     turn: Option<(u64, u64)>,
+    /// The followers that report and lack entries, by host id.
+    lags: BTreeMap<u64, Lag>,
 }
 
 impl Reports {
@@ -50,6 +66,38 @@ impl Reports {
     pub fn in_turn(&mut self, host_id: Option<u64>, now_ms: u64) {
         let known = self.turn.filter(|(known, _)| Some(*known) == host_id);
         self.turn = known.or(host_id.map(|host_id| (host_id, now_ms)));
+    }
+
+    /// Notes how much of a log that ends at `last_log` each member holds. Time counts only while a host reports and has room:
+    /// a host that is down or full is reported as such.
+    pub fn replicated(&mut self, matched: &BTreeMap<u64, u64>, last_log: u64, now_ms: u64) {
+        let able = |id: &u64| {
+            self.by_host.get(id).is_some_and(|(report, at_ms)| {
+                !report.full && now_ms.saturating_sub(*at_ms) <= REPORT_FRESH_MS
+            })
+        };
+        self.lags = matched
+            .iter()
+            .filter(|(id, matched)| **matched < last_log && able(id))
+            .map(|(id, &matched)| {
+                let unmoved = self.lags.get(id).filter(|lag| lag.matched == matched);
+                let lag = Lag {
+                    matched,
+                    behind: last_log - matched,
+                    since_ms: unmoved.map_or(now_ms, |lag| lag.since_ms),
+                };
+                (*id, lag)
+            })
+            .collect();
+    }
+
+    /// The followers whose replication is stuck, with the number of entries that each lacks.
+    pub fn stuck_followers(&self, now_ms: u64) -> BTreeMap<u64, u64> {
+        self.lags
+            .iter()
+            .filter(|(_, lag)| now_ms.saturating_sub(lag.since_ms) >= STUCK_MS)
+            .map(|(id, lag)| (*id, lag.behind))
+            .collect()
     }
 
     /// Since when it has been that host's turn.
@@ -107,14 +155,7 @@ mod tests {
         HostReport {
             host_id,
             version: "1".into(),
-            machine: String::new(),
-            components: Vec::new(),
-            vip: None,
-            problems: Vec::new(),
-            certificates: BTreeMap::new(),
-            arguments: 0,
-            unready: false,
-            full: false,
+            ..HostReport::default()
         }
     }
 
@@ -153,6 +194,24 @@ mod tests {
         assert_eq!(reports.unready(REPORT_FRESH_MS + 1), BTreeSet::from([2]));
         reports.insert(report(2), 2_000);
         assert_eq!(reports.unready(2_000), BTreeSet::from([1]));
+    }
+
+    #[test]
+    fn a_follower_is_stuck_if_it_reports_and_its_log_does_not_advance() {
+        let mut reports = Reports::default();
+        for second in 0..=10 {
+            let now_ms = second * 1_000;
+            // Host 1 has everything, 2 is stuck, 3 catches up, and 4 has only just come back.
+            for id in [1, 2, 3].into_iter().chain((second == 10).then_some(4)) {
+                reports.insert(report(id), now_ms);
+            }
+            let matched = BTreeMap::from([(1, 50), (2, 47), (3, second), (4, 5)]);
+            reports.replicated(&matched, 50, now_ms);
+            assert_eq!(reports.stuck_followers(now_ms).is_empty(), second < 10);
+        }
+        assert_eq!(reports.stuck_followers(10_000), BTreeMap::from([(2, 3)]));
+        reports.replicated(&BTreeMap::from([(2, 50)]), 50, 10_100);
+        assert!(reports.stuck_followers(10_100).is_empty());
     }
 
     #[test]

@@ -86,6 +86,7 @@ impl VipClient {
             _ => String::new(),
         };
         Some(VipFact {
+            version: status.version,
             fed,
             holder: (lease.holder_id != 0).then_some(lease.holder_id),
             holding: lease.holding,
@@ -170,9 +171,10 @@ impl VipClient {
     /// # Errors
     /// A field does not convert, or khavip does not take it.
     pub async fn feed(&mut self, feed: &VipFeed, lease_key: &[u8]) -> Result<(), FeedError> {
-        let request = request(feed, lease_key)?;
+        let mut request = request(feed, lease_key)?;
         let encoded = request.encode_to_vec();
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &encoded);
+        request.digest = digest.as_ref().to_vec().into();
         Client::new(self.channel.clone())
             .feed(time::within(TIMEOUT, request))
             .await
@@ -221,6 +223,7 @@ pub fn request(feed: &VipFeed, lease_key: &[u8]) -> Result<v1::VipFeedRequest, F
         .collect::<Result<_, _>>()
         .map_err(|_| FeedError::Field("cluster id"))?;
     Ok(v1::VipFeedRequest {
+        digest: prost::bytes::Bytes::new(),
         cluster_id: cluster_id.into(),
         host_id: feed.host_id,
         bind: std::net::SocketAddr::new(feed.address, khactl_model::AGENT_PORT).to_string(),

@@ -18,6 +18,8 @@ use khactl_model::status::Problem;
 use khactl_plan::effect::{Effect, VipFeed};
 use khactl_plan::{Cx, Paths, Silence, feed_digest, plan_khavip, vip_feed};
 use prost::Message;
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -236,8 +238,12 @@ impl VipLoop {
             self.resume(&state, fact);
             self.excuse(fact.fenced_at_ms).await;
         }
+        let khavip_outdated = running
+            .zip(fact.as_ref())
+            .is_some_and(|(process, fact)| is_outdated(process.pid, &fact.version));
         let facts = Facts {
             processes,
+            khavip_outdated,
             probes: hung
                 .map(|probe| (ComponentName::Khavip, probe))
                 .into_iter()
@@ -413,6 +419,20 @@ fn lasting(fact: Option<&VipFact>) -> Option<VipFact> {
 /// The registry has waited for the process' end, or has found none alive that carries its marks.
 fn has_ended(process: &ProcessFact) -> bool {
     !process.running && process.exit.is_some()
+}
+
+/// Whether a restart would replace a khavip of another version than khad's. If the installed binary is the one that runs, it
+/// would not, and restarts would never end.
+fn is_outdated(pid: u32, version: &str) -> bool {
+    let inode = |path: PathBuf| {
+        std::fs::metadata(path)
+            .ok()
+            .map(|file| (file.dev(), file.ino()))
+    };
+    version != env!("CARGO_PKG_VERSION")
+        && inode(format!("/proc/{pid}/exe").into())
+            .zip(inode(crate::carry::beside_khad("khavip")))
+            .is_some_and(|(running, installed)| running != installed)
 }
 
 #[cfg(test)]

@@ -235,6 +235,7 @@ impl World {
             arguments: 0,
             unready: false,
             full: false,
+            feature_level: 1,
         };
         let now_ms = self.now_ms;
         self.reports.insert(report, now_ms);

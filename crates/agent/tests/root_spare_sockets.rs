@@ -9,6 +9,7 @@ use khactl_sys::pidfd::PidFd;
 
 /// Tells this program that it is the other process.
 const ROLE: &str = "KHACTL_TEST_HAS_PACKET_SOCKETS";
+const TEST: &str = "the_packet_sockets_of_another_process_are_held_as_long_as_it_has_them";
 const LOOPBACK: u32 = 1;
 
 /// Another process, which does its next step when it is told.
@@ -21,7 +22,7 @@ struct Other {
 impl Other {
     fn start() -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "the_other_process", "--nocapture"])
+            .args(["--exact", TEST, "--nocapture"])
             .env(ROLE, "1")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -57,12 +58,8 @@ impl Drop for Other {
     }
 }
 
-/// No test: the other process of the one below, which starts it.
-#[test]
+/// What the test below does when it is started as the other process.
 fn the_other_process() {
-    if std::env::var_os(ROLE).is_none() {
-        return;
-    }
     let told = || {
         println!("done");
         std::io::stdin().read_line(&mut String::new()).unwrap();
@@ -78,6 +75,9 @@ fn the_other_process() {
 
 #[test]
 fn the_packet_sockets_of_another_process_are_held_as_long_as_it_has_them() {
+    if std::env::var_os(ROLE).is_some() {
+        return the_other_process();
+    }
     let mut other = Other::start();
     other.done();
     let pid = other.child.id();

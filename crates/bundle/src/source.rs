@@ -82,7 +82,7 @@ pub(crate) fn version(what: &'static str, text: &str) -> Result<String, BundleEr
         Err(BundleError::Argument {
             what,
             value: text.to_owned(),
-            advice: "write it as a release is named, for example v1.30.1",
+            advice: "write it as a release is named, for example v1.34.3",
         })
     }
 }

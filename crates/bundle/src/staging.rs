@@ -53,7 +53,7 @@ impl Staging {
             return Err(BundleError::Argument {
                 what: "the bundle's folder",
                 value: target.display().to_string(),
-                advice: "give a folder with a name, for example /opt/khactl/bundles/v1.30.1",
+                advice: "give a folder with a name, for example /opt/khactl/bundles/v1.34.3",
             });
         };
         let digest = digest::of_bytes(text);

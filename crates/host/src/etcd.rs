@@ -1,7 +1,7 @@
 //! The few calls to etcd that membership and health need, over mutual TLS.
 //!
 //! It tells a cluster that is not ready yet from a request that is wrong; waiting and repeating
-//! are decided by the caller. It never touches Kubernetes' data.
+//! are decided by the caller. It never changes Kubernetes' data.
 
 mod failure;
 
@@ -26,6 +26,11 @@ pub use failure::EtcdFailure;
 /// A connection attempt to one endpoint takes this long at the most, so that a dead host leaves
 /// time to ask the next one within the call's deadline.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Keys per request of a scan.
+const SCAN_PAGE: i64 = 128;
+/// Room for a page of the largest values that etcd accepts by default (1.5 MiB).
+const SCAN_BYTES_MAX: usize = 256 << 20;
 
 /// A member as etcd lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -203,6 +208,48 @@ impl EtcdClient {
             })
             .await?;
         Ok(answer.header.unwrap_or_default().revision)
+    }
+
+    /// Calls `visit` with every key that begins with `prefix`, without the prefix, and its value. Each page is read through the
+    /// quorum at its own revision. The prefix must not end in the byte 0xff.
+    pub async fn scan(
+        &self,
+        prefix: &[u8],
+        mut visit: impl FnMut(&[u8], &[u8]),
+    ) -> Result<(), HostError> {
+        let mut request = pb::RangeRequest {
+            key: prefix.to_vec(),
+            range_end: prefix.to_vec(),
+            limit: SCAN_PAGE,
+            ..Default::default()
+        };
+        if let Some(last) = request.range_end.last_mut() {
+            *last = last.saturating_add(1);
+        }
+        loop {
+            let page = self
+                .call("reading the stored objects", |channel| {
+                    let request = request.clone();
+                    async move {
+                        pb::kv_client::KvClient::new(channel)
+                            .max_decoding_message_size(SCAN_BYTES_MAX)
+                            .range(request)
+                            .await
+                    }
+                })
+                .await?;
+            for found in &page.kvs {
+                visit(
+                    found.key.get(prefix.len()..).unwrap_or_default(),
+                    &found.value,
+                );
+            }
+            match page.kvs.last() {
+                // The next page begins right after that key.
+                Some(last) if page.more => request.key = [&last.key[..], b"\0"].concat(),
+                _ => return Ok(()),
+            }
+        }
     }
 
     // Not `AsyncFn`: whether its futures may go to another thread is more than today's compiler

@@ -5,6 +5,7 @@
 //! said by `khactl_plan`. It never holds a component's life in its own: whatever it starts goes on
 //! when the agent ends, and is found again.
 
+pub mod access;
 pub mod bundle;
 pub mod error;
 pub mod etcd;

@@ -30,7 +30,7 @@ fn bundle_folder() -> PathBuf {
         || PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".cache/khactl"),
         PathBuf::from,
     );
-    cache.join("kube/bundles/v1.20.2")
+    cache.join("kube/bundles/v1.34.3")
 }
 
 struct Authority {

@@ -54,10 +54,10 @@ fn sleeping(name: ComponentName) -> ProcessSpec {
 
 #[tokio::test]
 async fn component_yields_until_it_serves() {
-    if !Path::new("/proc/self/autogroup").exists() {
-        eprintln!("not tested: this kernel shares no processors out by session");
-        return;
-    }
+    assert!(
+        Path::new("/proc/self/autogroup").exists(),
+        "this kernel has no autogroups: scripts/test skips this test here"
+    );
     let folder = tempfile::tempdir().unwrap();
     let processes = processes_in(folder.path()).await;
     processes.ensure(sleeping(APISERVER)).await.unwrap();
@@ -86,13 +86,12 @@ async fn component_yields_until_it_serves() {
 async fn component_has_a_share_of_the_processors_by_its_cgroup() {
     let root = Path::new("/sys/fs/cgroup");
     let given = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
-    if !given
-        .split_whitespace()
-        .any(|controller| controller == "cpu")
-    {
-        eprintln!("not tested: the unified hierarchy does not share out the processors here");
-        return;
-    }
+    assert!(
+        given
+            .split_whitespace()
+            .any(|controller| controller == "cpu"),
+        "cgroup v2 has no cpu controller: scripts/test skips this test here"
+    );
     // As systemd does once a unit asks for a share, which khad.service does.
     fs::write(root.join("cgroup.subtree_control"), "+cpu").unwrap();
     let folder = tempfile::tempdir().unwrap();

@@ -15,7 +15,7 @@ use clap_complete::Shell;
 pub use bundle::{BundleCommand, BundleCreateArgs, BundleImportArgs};
 pub use cluster::{
     ConfigCommand, KubeconfigArgs, LeaderCommand, LogsArgs, OperationCommand, StatusArgs,
-    TransferArgs, VipCommand,
+    TransferArgs, UpgradeCommand, VipCommand,
 };
 pub use host::{InitArgs, JoinArgs, LeaveArgs, PreflightArgs, RecoverArgs, RemoveArgs, ResetArgs};
 pub use lab::{
@@ -124,6 +124,9 @@ pub enum Command {
     /// The cluster's spec while it runs
     #[command(subcommand)]
     Config(ConfigCommand),
+    /// Complete an upgrade of khactl
+    #[command(subcommand)]
+    Upgrade(UpgradeCommand),
     /// Bundles: the programs of a control plane in one file
     #[command(subcommand)]
     Bundle(BundleCommand),

@@ -104,6 +104,7 @@ fn cluster() -> ClusterStatus {
             lease: true,
             vip: "holds".into(),
             version: "0.1.0".into(),
+            feature_level: Some(0),
             lease_refused: 12,
             lease_replayed: 3,
         }],
@@ -284,6 +285,14 @@ impl Admin for Fake {
         request: Request<TransferRequest>,
     ) -> Result<Response<TransferResponse>, Status> {
         transferred(&request.into_inner().host)
+    }
+
+    /// As khad 0.1.0 answers.
+    async fn upgrade_features(
+        &self,
+        _: Request<khactl_proto::v1::UpgradeFeaturesRequest>,
+    ) -> Result<Response<khactl_proto::v1::UpgradeFeaturesResponse>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     async fn backends(
@@ -609,6 +618,15 @@ fn status_in_every_format() {
     insta::assert_snapshot!(bench.khactl("status"));
     insta::assert_snapshot!(bench.khactl("status -o json"));
     insta::assert_snapshot!(bench.khactl("status -o yaml"));
+}
+
+#[test]
+fn an_agent_without_feature_levels_is_to_be_upgraded() {
+    let told = Bench::new().khactl("upgrade features");
+    assert!(
+        told.contains("KHA2341") && told.contains("upgrade khad on every host"),
+        "{told}"
+    );
 }
 
 #[test]

@@ -390,24 +390,23 @@ fn tempdir(name: &str) -> PathBuf {
     path
 }
 
-/// Not a test of its own: the process that the next test kills. Without the variable it does
-/// nothing.
-#[test]
-fn a_process_that_waits_with_a_lab_up() {
-    if std::env::var_os("KHACTL_LAB_VICTIM").is_some() {
-        let _lab = lab("victim", 1);
-        println!("\nvictim is up");
-        // Ends with the parent, at the latest.
-        let _ = std::io::stdin().read(&mut [0]);
-    }
+/// What the next test does when it is started as the process to be killed.
+fn wait_with_a_lab_up() {
+    let _lab = lab("victim", 1);
+    println!("\nvictim is up");
+    // Ends with the parent, at the latest.
+    let _ = std::io::stdin().read(&mut [0]);
 }
 
 #[test]
 fn what_a_killed_process_left_is_swept_by_the_next_lab() {
+    if std::env::var_os("KHACTL_LAB_VICTIM").is_some() {
+        return wait_with_a_lab_up();
+    }
     let mut victim = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
-            "a_process_that_waits_with_a_lab_up",
+            "what_a_killed_process_left_is_swept_by_the_next_lab",
             "--nocapture",
         ])
         .env("KHACTL_LAB_VICTIM", "1")

@@ -38,7 +38,7 @@ const SLEEP_MIN: u64 = 100_000_000;
 
 const CLUSTER: [u8; 16] = *b"simulated leases";
 
-/// What every test run has; continuous integration goes on for three minutes (`make test`).
+/// What every test run has; `make test-all` continues for three minutes.
 const SEEDS: u64 = 100_000;
 
 #[test]

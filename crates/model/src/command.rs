@@ -111,6 +111,13 @@ pub enum Command {
         /// The host's id.
         host_id: u64,
     },
+    /// Raises the cluster's feature level; a level that is not higher changes nothing. Gives the cluster's level.
+    RaiseFeatureLevel {
+        /// The new level.
+        level: u32,
+        /// The hosts that support it. Refused if the cluster has any other host.
+        host_ids: Vec<u64>,
+    },
 }
 
 /// See [`Command::CreateCluster`].

@@ -37,6 +37,9 @@ pub struct Facts {
     /// Hosts whose API server fails its own readiness probe, or that go down, as the leader told lately.
     #[serde(default)]
     pub unready: BTreeSet<u64>,
+    /// The running khavip has another version than khad, and another binary has been installed since it started.
+    #[serde(default)]
+    pub khavip_outdated: bool,
 }
 
 /// The authorities in `balancer.health.caFile` as this host has them.
@@ -160,6 +163,9 @@ pub struct EtcdMemberFact {
 /// What khavip says of itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipFact {
+    /// khavip's version.
+    #[serde(default)]
+    pub version: String,
     /// Digest of the feed it works with; empty before the first.
     pub fed: String,
     /// The host that it believes to hold the VIP.
@@ -269,7 +275,7 @@ pub struct VipPeerFact {
 }
 
 /// What a host tells the leader, about once a second and at every change.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostReport {
     /// The host.
     pub host_id: u64,
@@ -295,6 +301,9 @@ pub struct HostReport {
     /// Its disk is too full for the consensus store: it hears the leader and takes no change.
     #[serde(default)]
     pub full: bool,
+    /// The highest feature level that its agent supports.
+    #[serde(default)]
+    pub feature_level: u32,
 }
 
 /// How a component of a host is.

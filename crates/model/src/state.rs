@@ -5,6 +5,7 @@
 
 mod apply;
 mod arguments;
+mod features;
 mod host;
 mod operation;
 mod recovery;
@@ -16,6 +17,8 @@ mod tests;
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
+
+use crate::spec::{ClusterSpec, ValidSpec};
 
 pub use crate::command::{SealedAuthority, SealedSecret};
 pub use apply::{AUDIT_MAX, HOSTS_MAX, REMOVED_MAX, Refused, TOKENS_MAX};
@@ -56,6 +59,9 @@ pub struct ClusterState {
     pub next_host_id: u64,
     /// The id that the next operation gets.
     pub next_operation_id: u64,
+    /// Limits what may be written to what every agent can read. 0 is what khactl 0.1.0 reads.
+    #[serde(default)]
+    pub feature_level: u32,
 }
 
 /// Which cluster this is.
@@ -108,6 +114,19 @@ impl ClusterState {
     /// The spec in force; `None` before the cluster is made.
     pub fn spec_yaml(&self) -> Option<&str> {
         self.specs.last().map(|s| s.yaml.as_str())
+    }
+
+    /// The newest spec that this agent can read. It is older than the active one if a newer agent wrote that.
+    pub fn readable_spec(&self) -> Option<ValidSpec> {
+        self.readable_up_to(u64::MAX).map(|(_, spec)| spec)
+    }
+
+    /// The newest readable spec whose revision is at most `revision`, with its own revision.
+    pub fn readable_up_to(&self, revision: u64) -> Option<(u64, ValidSpec)> {
+        let newest_first = self.specs.iter().rev();
+        newest_first
+            .filter(|spec| spec.revision <= revision)
+            .find_map(|spec| Some((spec.revision, ClusterSpec::parse_in_force(&spec.yaml).ok()?)))
     }
 
     /// Whether khactl runs the cluster's etcd and control plane: the cluster was made with an authority for

@@ -37,6 +37,12 @@ pub struct ClusterStatus {
     pub problems: Vec<Problem>,
     /// Which host's view this is.
     pub seen_by: String,
+    /// The cluster's feature level.
+    #[serde(default)]
+    pub feature_level: u32,
+    /// What is worth doing and is no fault.
+    #[serde(default)]
+    pub advisories: Vec<Problem>,
 }
 
 /// The floating address.
@@ -62,7 +68,7 @@ pub struct VipStatus {
 }
 
 /// A host.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostStatus {
     /// Its name.
     pub name: String,
@@ -89,6 +95,9 @@ pub struct HostStatus {
     /// Authentic ones that had arrived there before, since then.
     #[serde(default)]
     pub lease_replayed: u64,
+    /// The highest feature level that its agent supports; `None` while it does not report.
+    #[serde(default)]
+    pub feature_level: Option<u32>,
 }
 
 /// A component of a host.

@@ -212,6 +212,30 @@ mod tests {
             let _ = JoinToken::parse(&text);
         }
 
+        /// Arbitrary text almost never has a valid id, and then the hexadecimal parts are not looked at.
+        #[test]
+        fn one_foreign_character_in_a_hexadecimal_part_is_refused(
+            at in 0..96_usize,
+            foreign in "[g-z+é€𝄞-]",
+            same_bytes: bool,
+        ) {
+            let mut digits = "a".repeat(96);
+            // The part keeps its length either in characters or in bytes.
+            let (start, end) = if at < 32 { (0, 32) } else { (32, 96) };
+            let replaced = if same_bytes { foreign.len() } else { 1 };
+            let at = at.min(end - replaced);
+            digits.insert(32, '.');
+            let at = at + usize::from(start > 0);
+            digits.replace_range(at..at + replaced, &foreign);
+            let refusal = JoinToken::parse(&format!("{}.{digits}", token().id())).err();
+            let expected = match refusal {
+                Some(TokenRefusal::Secret { .. }) => start == 0,
+                Some(TokenRefusal::Pin { .. }) => start > 0,
+                _ => false,
+            };
+            prop_assert!(expected, "{digits}: {refusal:?}");
+        }
+
         #[test]
         fn every_random_token_can_be_read_again(random: [u8; 24]) {
             let token = JoinToken::new(&random, Pin::new([1; 32]));

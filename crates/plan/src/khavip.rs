@@ -28,6 +28,9 @@ pub(crate) const HTTP2_CHECKS: [(&str, &str); 2] = [
     ("HTTP2_PING_TIMEOUT_SECONDS", "5"),
 ];
 
+/// How long an outdated khavip gets to hand the VIP over and drain its connections.
+const REPLACE_GRACE_MS: u64 = 15_000;
+
 /// What is to be done for khavip alone: the part of [`crate::plan_host`] that its own loop carries out.
 pub fn plan_khavip(cx: &Cx<'_>) -> Plan {
     Khavip.plan(cx)
@@ -53,6 +56,15 @@ impl Component for Khavip {
             plan.status = Status::starting("it does not answer at its socket");
             return plan;
         };
+        // Only with a quorum: the next khavip takes part in the lease once its epoch is confirmed.
+        if cx.facts.khavip_outdated && cx.facts.confirmed {
+            plan.status = Status::starting(format!("version {} is being replaced", vip.version));
+            plan.effects.push(Effect::StopProcess {
+                name: ComponentName::Khavip,
+                grace_ms: REPLACE_GRACE_MS,
+            });
+            return plan;
+        }
         let feed = vip_feed(cx);
         plan.status = if vip.fed.is_empty() {
             Status::starting("it was not told anything yet")

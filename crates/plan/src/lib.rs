@@ -6,7 +6,10 @@
 //! to do for all. Both are level-triggered: they compare what is with what should be, so that
 //! an effect which was lost or carried out twice does no harm.
 
+pub mod argument_files;
 pub mod effect;
+pub mod encryption;
+pub mod features;
 
 mod apiserver;
 mod cause;
@@ -49,5 +52,5 @@ pub use process::crash_of;
 pub use registry::components;
 pub use spec_change::{
     ChangeRefusal, SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_strangers,
-    spec_changes, with_arguments_of,
+    restarted_components, spec_changes, with_arguments_of,
 };

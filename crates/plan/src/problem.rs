@@ -26,3 +26,13 @@ pub const DOES_NOT_SERVE: &str = "KHA3129";
 pub const AWAITS_TURN: &str = "KHA3132";
 /// Other arguments of a component made it end again and again, and were taken back.
 pub const ARGUMENTS_TAKEN_BACK: &str = "KHA3130";
+/// An agent cannot read the active spec, and supervises its host by an older revision.
+pub const SPEC_UNREADABLE: &str = "KHA3140";
+/// A follower reports to the leader, but its copy of the log does not advance.
+pub const REPLICATION_STUCK: &str = "KHA3141";
+/// An advisory: the hosts run different versions of khad.
+pub const MIXED_VERSIONS: &str = "KHA3142";
+/// An advisory: a higher feature level is available.
+pub const LEVEL_AVAILABLE: &str = "KHA3143";
+/// A rollout has failed, and is not rolled back because it may have altered stored data.
+pub const ROLLOUT_HALTED: &str = "KHA3133";

@@ -4,7 +4,7 @@
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
 use serde_json::{Map, Value};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// One field that differs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -240,6 +240,46 @@ pub fn changes_arguments(changes: &[SpecChange]) -> bool {
     changes
         .iter()
         .any(|change| ARGUMENTS.iter().any(|path| change.path.starts_with(path)))
+}
+
+/// The components whose arguments differ between two specs.
+pub fn restarted_components(one: &ValidSpec, other: &ValidSpec) -> BTreeSet<ComponentName> {
+    let (one, other) = (&one.control_plane, &other.control_plane);
+    let mut names = BTreeSet::from(ComponentName::ALL);
+    names.retain(|name| {
+        one.extra_args(*name) != other.extra_args(*name)
+            || one.leader_election(*name) != other.leader_election(*name)
+    });
+    names
+}
+
+/// How the flags of kube-apiserver begin that decide what is stored, where, or in which form. An API server with their earlier
+/// values may be unable to read what was written since, or may drop fields of it.
+const STORAGE_FLAGS: [&str; 10] = [
+    crate::encryption::FLAG,
+    "emulated-version",
+    "emulation-forward-compatible",
+    "etcd-prefix",
+    "etcd-servers",
+    "feature-gates",
+    "min-compatibility-version",
+    "runtime-config",
+    "storage-backend",
+    "storage-media-type",
+];
+
+/// A flag that differs between two specs and may alter stored data.
+pub(crate) fn storage_flag_changed<'a>(
+    one: &'a ValidSpec,
+    other: &'a ValidSpec,
+) -> Option<&'a str> {
+    let one = &one.control_plane.api_server.extra_args;
+    let other = &other.control_plane.api_server.extra_args;
+    one.keys()
+        .chain(other.keys())
+        .filter(|flag| one.get(*flag) != other.get(*flag))
+        .find(|flag| STORAGE_FLAGS.iter().any(|start| flag.starts_with(start)))
+        .map(String::as_str)
 }
 
 /// This spec with another one's arguments of components; `None` if there are no components, or the two do not go

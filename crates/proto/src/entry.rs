@@ -167,6 +167,9 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
             host_id: r.host_id,
             lease_key: Some(secret_to(r.lease_key)),
         }),
+        Command::RaiseFeatureLevel { level, host_ids } => {
+            Wire::RaiseFeatureLevel(v1::RaiseFeatureLevel { level, host_ids })
+        }
     };
     v1::Entry {
         version: ENTRY_VERSION,
@@ -270,6 +273,10 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
             operation: a.operation,
         },
         Wire::FinishRemoval(r) => Command::FinishRemoval { host_id: r.host_id },
+        Wire::RaiseFeatureLevel(r) => Command::RaiseFeatureLevel {
+            level: r.level,
+            host_ids: r.host_ids,
+        },
         Wire::Recover(r) => Command::Recover(Recover {
             host_id: r.host_id,
             lease_key: field("lease_key", "", r.lease_key.map(secret_from))?,
@@ -362,6 +369,10 @@ mod tests {
             },
             Command::AbortRemoval { operation: 3 },
             Command::FinishRemoval { host_id: 2 },
+            Command::RaiseFeatureLevel {
+                level: 1,
+                host_ids: vec![1, 3],
+            },
             Command::Recover(Recover {
                 host_id: 2,
                 lease_key: SealedSecret {

@@ -131,7 +131,11 @@ impl Control {
     pub async fn feed(&self, fed: &v1::VipFeedRequest) -> Result<Vec<String>, VipError> {
         let wanted = Wanted::try_from(fed)?;
         let mut state = self.state.lock().await;
-        let digest = digest(&SHA256, &fed.encode_to_vec()).as_ref().to_vec();
+        let digest = if fed.digest.is_empty() {
+            digest(&SHA256, &fed.encode_to_vec()).as_ref().to_vec()
+        } else {
+            fed.digest.to_vec()
+        };
         if state.digest != digest {
             tracing::info!(epoch = fed.epoch, members = fed.members.len(), "fed anew");
         }

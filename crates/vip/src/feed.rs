@@ -245,6 +245,7 @@ mod tests {
 
     fn good() -> v1::VipFeedRequest {
         v1::VipFeedRequest {
+            digest: Vec::new().into(),
             cluster_id: vec![1; 16].into(),
             host_id: 1,
             bind: "10.77.0.11:9443".to_owned(),

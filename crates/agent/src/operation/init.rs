@@ -20,8 +20,10 @@ use std::time::Duration;
 
 use super::{Journal, applied, caught_up, one_at_a_time, operation};
 use crate::agent::{Agent, ProgressSender};
+use crate::argument_files;
 use crate::departure;
 use crate::external;
+use crate::features;
 use crate::founding::Founding;
 use crate::member::{Member, RaftTimes};
 use crate::node::{Node, raft_refused};
@@ -70,6 +72,7 @@ pub async fn run(
         preflight::refuse_blocking(agent, Some(&spec), &request.file, DOING).await?;
         try_arguments::refuse_unknown(DOING, &spec, &try_arguments::all_of(&spec), &agent.digests)
             .await?;
+        argument_files::check_first_host(DOING, &agent.config, &spec).await?;
     }
     journal.finish("check").await?;
 
@@ -263,6 +266,8 @@ async fn found(
 
     journal.begin(INIT_ON_RECORD).await?;
     if node.state().cluster.is_none() {
+        // First, so that no crash leaves a new cluster below the highest level.
+        features::raise(&node, actor).await?;
         node.propose(
             actor,
             Command::CreateCluster(CreateCluster {

@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use super::{Journal, applied, caught_up, count_warning, one_at_a_time, operation};
 use crate::agent::{Agent, ProgressSender};
+use crate::argument_files::JoinCheck;
 use crate::bundle;
 use crate::departure;
 use crate::member::{Contact, Member, RaftTimes};
@@ -264,6 +265,17 @@ async fn enter(
             .map_err(|problems| preflight::spec_refused(&problems, "the cluster's spec", DOING))?;
         preflight::refuse_blocking_beside_agent_port(agent, &spec, &rehearsed.bundle_arch, DOING)
             .await?;
+        let files: JoinCheck = serde_json::from_str(&rehearsed.files_json).map_err(|error| {
+            Refused::new(
+                "KHA3011",
+                DOING,
+                error,
+                "run the same version of khad on all hosts",
+            )
+        })?;
+        if let Some(warning) = files.run(DOING, &agent.config).await? {
+            journal.warn("admit", &warning).await;
+        }
         admit(&mut client, &ask, false).await?
     };
     answer.close().await;

@@ -3,7 +3,7 @@
 
 use khactl_host::network;
 use khactl_host::preflight::{self as gather, Seen};
-use khactl_model::spec::{ClusterSpec, ValidSpec};
+use khactl_model::spec::ValidSpec;
 use khactl_plan::preflight::{cgroups, clock, disk_sync, kernel, leftovers, names, swap, users};
 use khactl_proto::v1::{Finding, finding::Level};
 use std::collections::BTreeSet;
@@ -76,8 +76,7 @@ async fn disk(agent: &Agent) -> Finding {
 
 /// The spec that this host's cluster goes by, if it is a member.
 fn in_force(agent: &Agent) -> Option<ValidSpec> {
-    let state = agent.node()?.state();
-    ClusterSpec::parse_in_force(state.spec_yaml()?).ok()
+    agent.node()?.state().readable_spec()
 }
 
 /// The names of the other hosts, as far as anybody has told them.

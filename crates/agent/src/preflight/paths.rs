@@ -5,7 +5,7 @@ use futures::future::join_all;
 use khactl_host::preflight::{Tried, path};
 use khactl_model::AGENT_PORT;
 use khactl_model::preflight::PathFacts;
-use khactl_model::spec::{API_PORT, ClusterSpec, Mode, ValidSpec};
+use khactl_model::spec::{API_PORT, Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::majority_round_trip;
 use khactl_plan::preflight::paths::{judge, unasked};
@@ -154,9 +154,7 @@ fn ports(state: &ClusterState, host: &Host) -> Vec<u16> {
 }
 
 fn api_port(state: &ClusterState) -> u16 {
-    let spec = state
-        .spec_yaml()
-        .and_then(|text| ClusterSpec::parse_in_force(text).ok());
+    let spec = state.readable_spec();
     spec.map_or(API_PORT, |spec| spec.control_plane.api_server.port)
 }
 

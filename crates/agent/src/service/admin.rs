@@ -1,28 +1,26 @@
 //! What people ask: over the Unix socket as root, or over port 9443 as an admin.
 
 use khactl_model::command::{AddToken, Command};
-use khactl_model::spec::ClusterSpec;
 use khactl_model::state::Role;
-use khactl_model::status::{ClusterStatus, JournalEntry};
+use khactl_model::status::JournalEntry;
 use khactl_pki::JoinToken;
 use khactl_proto::v1::{self, admin_server::Admin};
-use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
 use crate::agent::{Agent, ProgressSender};
+use crate::cluster_status;
 use crate::configure;
+use crate::features;
 use crate::going_down;
 use crate::issue;
 use crate::logs;
 use crate::net::{require_admin, require_local};
 use crate::node::Node;
 use crate::operation::{init, join, leave, recover, remove};
-use crate::overview::{View, overview};
 use crate::preflight;
 use crate::refused::Refused;
 use crate::reset;
@@ -359,25 +357,12 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::StatusResponse>, Status> {
         require_admin(&request)?;
         if let Some(departure) = self.agent.departed.known() {
-            let json = json_of(&departure.status())?;
+            let json = cluster_status::to_json(&departure.status())?;
             return Ok(Response::new(v1::StatusResponse { json }));
         }
         let node = self.node("show the status")?;
-        if let Some(leader) = node.leader_address() {
-            let asked = node
-                .peer(leader)
-                .status(time::within(Duration::from_secs(2), v1::StatusRequest {}))
-                .await;
-            match asked {
-                Ok(response) => return Ok(response),
-                Err(error) => {
-                    tracing::debug!(%error, "the leader did not answer; showing this host's view");
-                }
-            }
-        }
-        Ok(Response::new(v1::StatusResponse {
-            json: status_json(&node)?,
-        }))
+        let json = cluster_status::json_of_cluster(&node).await?;
+        Ok(Response::new(v1::StatusResponse { json }))
     }
 
     async fn kubeconfig(
@@ -494,44 +479,16 @@ impl Admin for AdminService {
         })?;
         Ok(Response::new(balancer))
     }
-}
 
-/// The status as this host sees it; on the leader that is the cluster's.
-///
-/// # Errors
-/// None in practice: the status has no foreign types.
-pub fn status_json(node: &Node) -> Result<String, Refused> {
-    let state = node.state();
-    let raft = node.raft_view();
-    let now_ms = time::boot_ms();
-    let view = node.host_view.borrow().clone();
-    let mut reports: BTreeMap<_, _> = node.reports().aged(now_ms);
-    if let Some(own) = view.report {
-        reports.insert(node.member.host_id, (own, 0));
+    async fn upgrade_features(
+        &self,
+        request: Request<v1::UpgradeFeaturesRequest>,
+    ) -> Result<Response<v1::UpgradeFeaturesResponse>, Status> {
+        let actor = self.actor(&request)?;
+        let node = self.node("raise the cluster's feature level")?;
+        let dry_run = request.into_inner().dry_run;
+        Ok(Response::new(
+            features::upgrade(&node, &actor, dry_run).await?,
+        ))
     }
-    let (vip, lease_ms) = state
-        .spec_yaml()
-        .and_then(|yaml| ClusterSpec::parse_in_force(yaml).ok())
-        .map(|spec| {
-            let addresses = spec.vip.addresses.iter().map(ToString::to_string).collect();
-            ((addresses, spec.balancer.port), spec.vip.lease_ms())
-        })
-        .unwrap_or_default();
-    let leader_view = node.leader_view.borrow().clone();
-    let status = overview(&View {
-        state: &state,
-        raft: &raft,
-        reports: &reports,
-        vip,
-        lease_ms,
-        seen_by: &node.member.host_name,
-        waiting: leader_view.waiting,
-        problems: leader_view.problems,
-    });
-    json_of(&status)
-}
-
-fn json_of(status: &ClusterStatus) -> Result<String, Refused> {
-    serde_json::to_string(status)
-        .map_err(|error| Refused::new("KHA3051", "show the status", error, "report this as a bug"))
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
+use crate::argument_files::JoinCheck;
 use crate::bundle;
 use crate::config::is_dns_label;
 use crate::issue;
@@ -63,6 +64,7 @@ impl EnrolService {
                 "make a new one on a member: `khactl token create`",
             ));
         }
+        // This also keeps out a host that does not support the cluster's feature level.
         if request.version != env!("CARGO_PKG_VERSION") {
             return Err(Refused::new(
                 "KHA2031",
@@ -118,10 +120,13 @@ impl EnrolService {
             })?;
         }
         if request.rehearse {
+            let role = rehearsal.hosts[&request.host_name].role;
+            let files = JoinCheck::prepare(&self.node, &state, &request.host_name, role).await;
             return Ok(v1::AdmitResponse {
                 cluster_name: self.node.member.cluster_name.clone(),
                 spec_yaml: state.spec_yaml().unwrap_or_default().to_owned(),
                 bundle_arch: bundle::own_arch(&state).await,
+                files_json: serde_json::to_string(&files).expect("it has text keys alone"),
                 ..Default::default()
             });
         }
@@ -181,6 +186,7 @@ impl EnrolService {
                 .collect(),
             spec_yaml: state.spec_yaml().unwrap_or_default().to_owned(),
             bundle_arch: bundle::own_arch(&state).await,
+            files_json: String::new(),
         })
     }
 }

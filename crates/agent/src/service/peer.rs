@@ -8,6 +8,9 @@ use std::sync::Arc;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
+use crate::argument_files;
+use crate::cluster_status;
+use crate::features;
 use crate::issue;
 use crate::logs;
 use crate::net;
@@ -15,6 +18,7 @@ use crate::node::{Node, raft_refused};
 use crate::operation::remove;
 use crate::preflight;
 use crate::refused::Refused;
+use crate::rollout_checks;
 use crate::standing::require_standing;
 use crate::time;
 use crate::transfer;
@@ -64,6 +68,8 @@ impl Peer for PeerService {
         let caller = self.caller(&request)?;
         let mut entry = entry::decode(&request.into_inner().entry)
             .map_err(|error| Refused::new("KHA3011", doing, error, "upgrade khad"))?;
+        features::check(&self.node, doing, &entry.command).await?;
+        rollout_checks::check_forwarded(&self.node, &caller, &entry.command)?;
         entry.actor = actor_of(&caller, entry.actor);
         entry.at_ms = time::wall_ms();
         let answer = self
@@ -159,7 +165,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::StatusResponse>, Status> {
         self.caller(&request)?;
         Ok(Response::new(v1::StatusResponse {
-            json: crate::service::admin::status_json(&self.node)?,
+            json: cluster_status::to_json(&cluster_status::local(&self.node))?,
         }))
     }
 
@@ -195,6 +201,18 @@ impl Peer for PeerService {
         let json = serde_json::to_string(&paths)
             .map_err(|error| Status::internal(format!("the paths: {error}")))?;
         Ok(Response::new(v1::TryPathsResponse { json }))
+    }
+
+    async fn inspect_files(
+        &self,
+        request: Request<v1::InspectFilesRequest>,
+    ) -> Result<Response<v1::InspectFilesResponse>, Status> {
+        self.caller(&request)?;
+        let files = serde_json::from_str(&request.into_inner().json)
+            .map_err(|error| Status::invalid_argument(format!("the files: {error}")))?;
+        let json = serde_json::to_string(&argument_files::inspect(files).await)
+            .map_err(|error| Status::internal(format!("the files: {error}")))?;
+        Ok(Response::new(v1::InspectFilesResponse { json }))
     }
 
     async fn hand_over_vip(

@@ -150,7 +150,8 @@ impl Watch {
             return LISTEN_EVERY;
         }
         let state = self.node.state();
-        let spec = self.spec.of(&state);
+        // By an older revision's election times, a Lease could be cleared too early.
+        let spec = self.spec.active(&state);
         let runs = state
             .host_by_id(self.node.member.host_id)
             .is_some_and(|host| host.role == Role::ControlPlane);

@@ -296,6 +296,7 @@ impl Own {
         let state = self.node.state();
         self.spec
             .on_host(&state, self.node.member.host_id)
+            .map(|(_, spec)| spec)
             .filter(|spec| spec.control_plane.mode == Mode::Managed)
     }
 }

@@ -25,10 +25,10 @@ const BUNDLES: &str = "/var/lib/khactl/bundles";
 /// `khactl bundle create`
 #[derive(Debug, Args)]
 pub struct BundleCreateArgs {
-    /// Which Kubernetes, for example v1.30.1
+    /// Which Kubernetes, for example v1.34.3
     #[arg(long, value_name = "VERSION")]
     pub kubernetes: String,
-    /// Which etcd, for example v3.5.16
+    /// Which etcd, for example v3.5.30
     #[arg(long, value_name = "VERSION")]
     pub etcd: String,
     /// A folder with the programs, or a mirror with upstream's paths [default: upstream]

@@ -116,3 +116,17 @@ pub struct LogsArgs {
     #[arg(long, value_name = "NAME")]
     pub host: Option<String>,
 }
+
+/// `khactl upgrade …`
+#[derive(Debug, Subcommand)]
+pub enum UpgradeCommand {
+    /// Raise the cluster's feature level once every host runs the new khad; khad cannot be downgraded afterwards
+    Features {
+        /// Check that every host supports the level, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask for confirmation on a terminal
+        #[arg(long)]
+        yes: bool,
+    },
+}

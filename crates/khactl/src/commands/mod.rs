@@ -22,6 +22,7 @@ mod spec_file;
 mod status;
 mod token;
 mod transfer;
+mod upgrade;
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -51,6 +52,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Vip(command) => wait_for(transfer::vip(&agent()?, command, output)),
         Command::Leader(command) => wait_for(transfer::leader(&agent()?, command, output)),
         Command::Config(command) => wait_for(config::run(&agent()?, command, output)),
+        Command::Upgrade(command) => wait_for(upgrade::run(&agent()?, command, output)),
         Command::Bundle(command) => bundle::run(command, output),
         Command::Kubeconfig(args) => wait_for(kubeconfig::run(&agent()?, args, output)),
         Command::Logs(args) => wait_for(logs::run(&agent()?, args)),

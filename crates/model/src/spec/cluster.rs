@@ -246,6 +246,17 @@ pub struct ControlPlaneSpec {
 }
 
 impl ControlPlaneSpec {
+    /// The operator's arguments for a component; khavip takes none.
+    pub fn extra_args(&self, component: ComponentName) -> Option<&BTreeMap<String, String>> {
+        match component {
+            ComponentName::Khavip => None,
+            ComponentName::Etcd => Some(&self.etcd.extra_args),
+            ComponentName::KubeApiserver => Some(&self.api_server.extra_args),
+            ComponentName::KubeControllerManager => Some(&self.controller_manager.extra_args),
+            ComponentName::KubeScheduler => Some(&self.scheduler.extra_args),
+        }
+    }
+
     /// How a component is asked.
     pub fn probes(&self, component: ComponentName) -> Probes {
         let own = match component {

@@ -254,13 +254,13 @@ fn control_plane(r: &mut Reader, spec: &Fields<'_>) -> ControlPlaneSpec {
         if !plane.has("kubernetesVersion") {
             r.missing(
                 &plane.path("kubernetesVersion"),
-                "Write the version in the bundle, for example v1.20.2.",
+                "Write the version in the bundle, for example v1.34.3.",
             );
         }
         if !plane.has("bundle") {
             r.missing(
                 &plane.path("bundle"),
-                "Write where the bundle lies on every host, for example /opt/khactl/bundles/v1.20.2.",
+                "Write where the bundle lies on every host, for example /opt/khactl/bundles/v1.34.3.",
             );
         }
     }

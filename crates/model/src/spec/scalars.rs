@@ -188,7 +188,7 @@ pub(crate) fn absolute_path(scalar: Scalar<'_>) -> Result<String, Refusal> {
     }
     Err(Refusal::malformed(
         "is not an absolute path",
-        "Begin with a slash and leave out \"..\", for example /opt/khactl/bundles/v1.20.2.",
+        "Begin with a slash and leave out \"..\", for example /opt/khactl/bundles/v1.34.3.",
     ))
 }
 
@@ -266,7 +266,7 @@ pub(crate) fn kubernetes_version(scalar: Scalar<'_>) -> Result<KubernetesVersion
     let version = KubernetesVersion::parse(scalar.text).ok_or_else(|| {
         Refusal::malformed(
             "is not a released version",
-            "Write it as vMAJOR.MINOR.PATCH, for example v1.20.2.",
+            "Write it as vMAJOR.MINOR.PATCH, for example v1.34.3.",
         )
     })?;
     if version < OLDEST || version.major > 1 {

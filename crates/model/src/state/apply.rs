@@ -113,6 +113,9 @@ impl ClusterState {
             Command::AbortRemoval { operation } => self.abort_removal(entry, *operation),
             Command::FinishRemoval { host_id } => self.finish_removal(*host_id, entry.at_ms),
             Command::Recover(recover) => self.recover(entry, recover),
+            Command::RaiseFeatureLevel { level, host_ids } => {
+                self.raise_feature_level(*level, host_ids)
+            }
             Command::RecordStep {
                 operation,
                 step,
@@ -546,6 +549,7 @@ fn audit_text(command: &Command) -> Option<String> {
         Command::AbortRemoval { operation } => format!("abort operation {operation}"),
         Command::FinishRemoval { host_id } => format!("host id {host_id} is removed"),
         Command::Recover(recover) => format!("host id {} goes on alone", recover.host_id),
+        Command::RaiseFeatureLevel { level, .. } => format!("raise the feature level to {level}"),
         // The journal itself tells the steps.
         Command::RecordStep { .. } => return None,
     })

@@ -497,3 +497,17 @@ fn a_host_that_goes_on_alone_has_a_lease_of_its_own_and_all_others_are_removed()
     // The names and keys may come again, with new ids.
     assert_eq!(state.apply(&entry(8, admit("joins0", 2, "pin2"))), Ok(4));
 }
+
+#[test]
+fn the_feature_level_only_goes_up_and_only_for_the_hosts_that_were_checked() {
+    let mut state = cluster();
+    let mut raise = |level, host_ids: &[u64]| {
+        let host_ids = host_ids.to_vec();
+        let outcome = state.apply(&entry(1, Command::RaiseFeatureLevel { level, host_ids }));
+        outcome.map_err(|refused| refused.code)
+    };
+    assert_eq!(raise(1, &[2]), Err("KHA2342"));
+    assert_eq!(raise(0, &[1]), Ok(0));
+    assert_eq!(raise(1, &[1]), Ok(1));
+    assert_eq!(raise(0, &[1]), Ok(1));
+}

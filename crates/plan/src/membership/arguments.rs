@@ -3,6 +3,9 @@
 //! again that they bear upon, everyone goes back; while one has ended and not run for long since, no other host takes them,
 //! and the last one does not keep them: with its turn what to go back to is forgotten.
 //!
+//! A change that may have altered stored data is never rolled back: the rollout halts until the component runs, or until an
+//! operator applies another spec.
+//!
 //! What another version of khad makes of the same arguments comes to running components in the same way.
 //!
 //! ```text
@@ -23,7 +26,7 @@ use std::collections::BTreeSet;
 use super::{ClusterCx, Step};
 use crate::effect::Effect;
 use crate::problem;
-use crate::spec_change::with_arguments_of;
+use crate::spec_change::{restarted_components, storage_flag_changed, with_arguments_of};
 
 /// One end soon after the start may be a mishap: a port that is still in use.
 const ENDS_TOO_MANY: u32 = 2;
@@ -96,8 +99,42 @@ fn awaits_turn(report: &HostReport) -> bool {
     problems.any(|problem| problem.code == problem::AWAITS_TURN)
 }
 
-/// What is to be told of a change that was taken back.
+/// What is to be told of a change that has halted or was rolled back.
 pub(super) fn problems(cx: &ClusterCx<'_>) -> Option<Problem> {
+    halted(cx).or_else(|| rolled_back(cx))
+}
+
+/// A component keeps exiting with arguments that may have altered stored data.
+fn halted(cx: &ClusterCx<'_>) -> Option<Problem> {
+    let previous = with_those_of(cx, before(cx)?)?;
+    let flag = storage_flag_changed(&previous, cx.spec)?;
+    let changed = restarted_components(&previous, cx.spec);
+    let (host, failing) = having(cx).into_iter().find_map(|(host, report)| {
+        let mut components = report.components.iter();
+        let failing = components.find(|found| {
+            !is_well(found)
+                && has_ended_too_often(found)
+                && changed.iter().any(|name| bears(*name, found.name))
+        })?;
+        Some((host, failing.name))
+    })?;
+    Some(Problem {
+        code: problem::ROLLOUT_HALTED.to_owned(),
+        host: host.name.clone(),
+        text: format!(
+            "the rollout of spec revision {} has halted because {failing} keeps exiting; it is not rolled back, because \
+             --{flag} may already have altered stored data",
+            cx.state.arguments.revision
+        ),
+        advice: format!(
+            "`khactl logs {failing} --host {}` shows the cause; fix it on that host and the rollout resumes, or apply a \
+             corrected spec that keeps --{flag}",
+            host.name
+        ),
+    })
+}
+
+fn rolled_back(cx: &ClusterCx<'_>) -> Option<Problem> {
     let back = cx.state.arguments.rolled_back.as_ref()?;
     Some(Problem {
         code: problem::ARGUMENTS_TAKEN_BACK.to_owned(),
@@ -296,6 +333,8 @@ fn before(cx: &ClusterCx<'_>) -> Option<u64> {
 
 /// The newest spec with the arguments of another revision; `None` if these are no others.
 fn with_those_of(cx: &ClusterCx<'_>, revision: u64) -> Option<ValidSpec> {
+    // A spec made from an older revision would drop what this leader cannot read.
+    ClusterSpec::parse_in_force(cx.state.spec_yaml()?).ok()?;
     let mut specs = cx.state.specs.iter();
     let other = specs.find(|spec| spec.revision == revision)?;
     let other = ClusterSpec::parse_in_force(&other.yaml).ok()?;
@@ -306,9 +345,16 @@ fn with_those_of(cx: &ClusterCx<'_>, revision: u64) -> Option<ValidSpec> {
 /// The newest spec with the arguments that worked, where a component ends again and again that these may be the fault of.
 fn back(cx: &ClusterCx<'_>, host: &Host, report: &HostReport, before: u64) -> Option<Step> {
     let next = with_those_of(cx, before)?;
-    let changed = differing(&next, cx.spec);
+    let changed = restarted_components(&next, cx.spec);
     let mut ended = report.components.iter().filter(|found| ends(found));
     let ended = ended.find(|found| changed.iter().any(|name| bears(*name, found.name)))?;
+    if let Some(flag) = storage_flag_changed(&next, cx.spec) {
+        let why = format!(
+            "{} of {} keeps exiting, and --{flag} is not rolled back automatically",
+            ended.name, host.name
+        );
+        return Some(Step::Wait(why, None));
+    }
     let crash = ended.crash.as_ref()?;
     let cause = crash.cause.as_ref().map_or("", |cause| cause.text.as_str());
     let mut why = format!(
@@ -339,6 +385,10 @@ fn unwell(cx: &ClusterCx<'_>, host: &Host, failing: &BTreeSet<ComponentName>) ->
     let Some(report) = cx.report(host.id) else {
         return Some(format!("{} does not report", host.name));
     };
+    let mut problems = report.problems.iter();
+    if problems.any(|found| found.code == problem::SPEC_UNREADABLE) {
+        return Some(format!("{} cannot read the active spec", host.name));
+    }
     let forgiven = |found: &ComponentReport| {
         let fails =
             failing.contains(&found.name) && (has_ended_too_often(found) || awaits_turn(report));
@@ -375,25 +425,7 @@ fn changed(cx: &ClusterCx<'_>, host: &Host) -> Option<BTreeSet<ComponentName>> {
     let mut specs = cx.state.specs.iter();
     let own = specs.find(|spec| spec.revision == revision)?;
     let own = ClusterSpec::parse_in_force(&own.yaml).ok()?;
-    Some(differing(&own, cx.spec))
-}
-
-/// Components that have other arguments in one spec than in the other.
-fn differing(one: &ValidSpec, other: &ValidSpec) -> BTreeSet<ComponentName> {
-    let arguments = |spec: &ValidSpec, name| {
-        let plane = &spec.control_plane;
-        let extra = match name {
-            ComponentName::Khavip => return None,
-            ComponentName::Etcd => &plane.etcd.extra_args,
-            ComponentName::KubeApiserver => &plane.api_server.extra_args,
-            ComponentName::KubeControllerManager => &plane.controller_manager.extra_args,
-            ComponentName::KubeScheduler => &plane.scheduler.extra_args,
-        };
-        Some((extra.clone(), plane.leader_election(name)))
-    };
-    let mut names = BTreeSet::from(ComponentName::ALL);
-    names.retain(|name| arguments(one, *name) != arguments(other, *name));
-    names
+    Some(restarted_components(&own, cx.spec))
 }
 
 /// Whether other arguments of `changed` may be what ends `ended`: they are its own, or those of what it stands on.

@@ -327,6 +327,7 @@ impl FakeCluster {
             arguments: self.state.arguments_of(host.id).unwrap_or(0),
             unready: false,
             full: false,
+            feature_level: 1,
         }
     }
 

@@ -107,3 +107,19 @@ fn a_restarted_one_waits_to_be_told_everything() {
     assert!(matches!(&plan.effects[..], [Effect::FeedVip(_)]));
     assert!(matches!(status(&plan, "khavip"), Status::Starting { .. }));
 }
+
+#[test]
+fn an_outdated_khavip_is_replaced_once_there_is_a_quorum() {
+    let mut cluster = three();
+    let stops = |cluster: &FakeCluster| {
+        let effects = plan_khavip(&cluster.cx("cp1")).effects;
+        effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::StopProcess { .. }))
+    };
+    assert!(!stops(&cluster));
+    cluster.facts.get_mut("cp1").unwrap().khavip_outdated = true;
+    assert!(stops(&cluster));
+    cluster.facts.get_mut("cp1").unwrap().confirmed = false;
+    assert!(!stops(&cluster));
+}

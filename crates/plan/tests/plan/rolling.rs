@@ -289,6 +289,38 @@ fn an_argument_that_makes_a_component_end_is_taken_back_on_the_first_host_and_sp
 }
 
 #[test]
+fn a_change_that_may_have_altered_stored_data_halts_and_is_never_rolled_back() {
+    for argument in [
+        "encryption-provider-config: /e.yaml",
+        "storage-media-type: application/json",
+    ] {
+        let mut cluster = three();
+        change(&mut cluster, argument);
+        while !cluster.starts.contains_key(&("cp2".to_owned(), APISERVER)) {
+            round(&mut cluster);
+        }
+        for ends in 2..6 {
+            cluster.end("cp2", APISERVER, ends);
+            let plan = cluster.plan_cluster();
+            assert_eq!(plan.effects, [], "{argument}");
+            let told: Vec<_> = plan
+                .problems
+                .iter()
+                .map(|p| (p.code.as_str(), p.host.as_str()))
+                .collect();
+            assert_eq!(told, [("KHA3133", "cp2")], "{argument}");
+        }
+        // The cause is fixed on the host.
+        for _ in 0..6 * ROUNDS {
+            round(&mut cluster);
+        }
+        assert_eq!(cluster.state.specs.last().unwrap().revision, 2);
+        assert!(cluster.state.arguments.hosts.is_empty(), "{argument}");
+        assert_eq!(cluster.plan_cluster().problems, []);
+    }
+}
+
+#[test]
 fn a_component_that_ends_for_another_reason_takes_nothing_back() {
     let mut cluster = three();
     change(&mut cluster, "v: '4'");

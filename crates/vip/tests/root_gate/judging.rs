@@ -309,14 +309,15 @@ fn a_deadline_passes_by_itself() {
 }
 
 #[test]
-fn a_store_costs_nanoseconds() {
+fn a_store_decides_the_very_next_packet() {
     let judges = judges(&[VIP4.into()]);
-    let rounds: u32 = 1_000_000;
-    let start = khactl_sys::clock::monotonic();
-    for round in 0..rounds {
-        judges.word.store(round.into());
+    let frame = ethernet(&[], 0x0800, &ipv4(0, [0, 0], HOST4, VIP4));
+    for round in 0..1_000 {
+        let open = round % 2 == 0;
+        judges
+            .word
+            .store(if open { now_ns() + 60_000_000_000 } else { 0 });
+        let verdict = judges.inwards.judge(&frame).expect("asked");
+        assert_eq!(verdict != DROP, open, "round {round}");
     }
-    let spent = khactl_sys::clock::monotonic().saturating_sub(start);
-    println!("one store: {:?}", spent / rounds);
-    assert_eq!(judges.word.load(), u64::from(rounds - 1));
 }

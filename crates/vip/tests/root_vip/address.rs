@@ -59,6 +59,12 @@ fn a_lone_host_takes_the_vip_serves_it_and_takes_it_off_on_sigterm() {
     network.host(1).feed(feed);
     let again = network.host(1).status();
     assert_eq!(again.feed_digest, status.feed_digest);
+    // A newer khad's digest covers fields that this khavip drops.
+    network.host(1).feed(v1::VipFeedRequest {
+        digest: vec![7; 32].into(),
+        ..feed_for(1, &[1])
+    });
+    assert_eq!(network.host(1).status().feed_digest, vec![7; 32]);
     assert!(again.lease.expect("lease").holding);
     assert_eq!(network.host(1).terminate(), Some(0));
     assert_eq!(network.with_address(), Vec::<u64>::new());

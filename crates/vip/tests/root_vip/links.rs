@@ -113,44 +113,52 @@ fn a_renamed_interface_keeps_the_vip_under_its_new_name() {
 }
 
 #[test]
-fn bridges_bonds_vlans_and_macvlans_carry_the_vip_like_any_other_interface() {
+fn a_bridge_carries_the_vip() {
+    carries_the_vip("bridge", "link add over type bridge");
+}
+
+#[test]
+fn a_bond_carries_the_vip() {
+    carries_the_vip(
+        "bond",
+        "link add over type bond mode active-backup miimon 50",
+    );
+}
+
+#[test]
+fn a_macvlan_carries_the_vip() {
+    carries_the_vip("macvlan", "link add link eth1 name over type macvlan");
+}
+
+#[test]
+fn a_vlan_carries_the_vip() {
+    carries_the_vip("vlan", "link add link eth1 name over type vlan id 10");
+}
+
+fn carries_the_vip(kind: &str, how: &str) {
     let (mut network, feed) = with_cable("kind");
     let host = network.host(1);
     host.ip("addr flush dev eth1");
-    for (kind, how) in [
-        ("bridge", "link add over type bridge"),
-        (
-            "bond",
-            "link add over type bond mode active-backup miimon 50",
-        ),
-        ("macvlan", "link add link eth1 name over type macvlan"),
-        ("vlan", "link add link eth1 name over type vlan id 10"),
-    ] {
-        let host = network.host(1);
-        // A bond that is removed leaves its parts down.
+    host.ip(how);
+    assert!(
+        !host.ip("-o link show dev over").is_empty(),
+        "this kernel has no {kind}: scripts/test skips this test here"
+    );
+    if ["bridge", "bond"].contains(&kind) {
+        // A bond takes no part that is up.
+        host.ip("link set eth1 down");
+        host.ip("link set eth1 master over");
         host.ip("link set eth1 up");
-        host.ip(how);
-        if kind != "bridge" && host.ip("-o link show dev over").is_empty() {
-            // Not every kernel has every kind; bridges carry these tests' own network.
-            println!("not tried: this kernel has no {kind}");
-            continue;
-        }
-        if ["bridge", "bond"].contains(&kind) {
-            // A bond takes no part that is up.
-            host.ip("link set eth1 down");
-            host.ip("link set eth1 master over");
-            host.ip("link set eth1 up");
-        }
-        host.ip("addr add 10.98.0.1/24 dev over");
-        host.ip("link set over up");
-        host.feed(feed.clone());
-        until(kind, || network.host(1).has_address(OWN));
-        let status = network.host(1).status();
-        assert_eq!(status.addresses[0].interface, "over", "{kind}");
-        assert_eq!(status.problems, [], "{kind}");
-        network.host(1).ip("link del over");
-        until("it is gone", || !network.host(1).is_holding());
     }
+    host.ip("addr add 10.98.0.1/24 dev over");
+    host.ip("link set over up");
+    host.feed(feed);
+    until(kind, || network.host(1).has_address(OWN));
+    let status = network.host(1).status();
+    assert_eq!(status.addresses[0].interface, "over");
+    assert_eq!(status.problems, []);
+    network.host(1).ip("link del over");
+    until("it is gone", || !network.host(1).is_holding());
 }
 
 #[test]

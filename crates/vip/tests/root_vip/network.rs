@@ -198,6 +198,7 @@ impl Network {
 /// What khad would feed host `id` when these are the members, each with its own backend.
 pub(crate) fn feed_for(id: u64, members: &[u64]) -> v1::VipFeedRequest {
     v1::VipFeedRequest {
+        digest: Vec::new().into(),
         cluster_id: vec![7; 16].into(),
         host_id: id,
         bind: format!("10.99.0.1{id}:9443"),

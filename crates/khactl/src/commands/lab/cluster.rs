@@ -22,7 +22,7 @@ pub(super) const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
 const SPEC: &str = "/etc/khactl/cluster.yaml";
 /// The API's port on the VIP.
 pub(super) const PORT: u16 = 6443;
-const BUNDLE: &str = "kube/bundles/v1.20.2";
+const BUNDLE: &str = "kube/bundles/v1.34.3";
 
 /// What the lab needs to know of a bundle.
 #[derive(Deserialize)]

@@ -23,6 +23,7 @@ pub(super) fn render(status: &ClusterStatus, now: Timestamp) -> String {
         crashes(status),
         operations(&status.operations, now),
         certificates(status, now),
+        labelled("advisory", &status.advisories),
         problems(&status.problems),
     ];
     let shown: Vec<_> = sections.into_iter().filter(|s| !s.is_empty()).collect();
@@ -44,8 +45,8 @@ fn head(status: &ClusterStatus) -> String {
         fencing => format!(" ({fencing})"),
     };
     let cluster = format!(
-        "cluster  {}: {leader}, spec revision {}",
-        status.cluster, status.revision
+        "cluster  {}: {leader}, spec revision {}, feature level {}",
+        status.cluster, status.revision, status.feature_level
     );
     if vip.addresses.is_empty() {
         return cluster;
@@ -218,6 +219,10 @@ fn problems(problems: &[Problem]) -> String {
     if problems.is_empty() {
         return "no problems".into();
     }
+    labelled("problem", problems)
+}
+
+fn labelled(label: &str, problems: &[Problem]) -> String {
     let shown: Vec<_> = problems
         .iter()
         .map(|problem| {
@@ -231,8 +236,8 @@ fn problems(problems: &[Problem]) -> String {
                 code => format!(" ({code})"),
             };
             match problem.advice.as_str() {
-                "" => format!("problem: {host}{text}{code}"),
-                advice => format!("problem: {host}{text}{code}\n  try: {advice}"),
+                "" => format!("{label}: {host}{text}{code}"),
+                advice => format!("{label}: {host}{text}{code}\n  try: {advice}"),
             }
         })
         .collect();
@@ -269,6 +274,7 @@ mod tests {
                 _ => "eth0 has no carrier".into(),
             },
             version: "0.1.0".into(),
+            feature_level: Some(0),
             lease_refused: 0,
             lease_replayed: 0,
         }
@@ -276,6 +282,8 @@ mod tests {
 
     fn example() -> ClusterStatus {
         ClusterStatus {
+            feature_level: 0,
+            advisories: Vec::new(),
             cluster: "prod".into(),
             cluster_id: "0123".into(),
             revision: 1,
@@ -342,6 +350,21 @@ mod tests {
     #[test]
     fn status_of_a_cluster_that_grows() {
         insta::assert_snapshot!(render(&example(), now()));
+    }
+
+    #[test]
+    fn an_advisory_is_shown_and_is_no_problem() {
+        let mut status = example();
+        status.problems.clear();
+        status.advisories.push(Problem {
+            code: "KHA3143".into(),
+            host: String::new(),
+            text: "level 1 is available".into(),
+            advice: "raise it".into(),
+        });
+        let page = render(&status, now());
+        let end = "advisory: level 1 is available (KHA3143)\n  try: raise it\n\nno problems";
+        assert!(page.ends_with(end), "{page}");
     }
 
     #[test]

@@ -1,0 +1,24 @@
+//! Raising the cluster's feature level.
+
+use super::{ClusterState, Refused};
+
+impl ClusterState {
+    /// `host_ids` are the hosts that the proposer found to support the level: a host admitted since then was not asked.
+    pub(super) fn raise_feature_level(
+        &mut self,
+        level: u32,
+        host_ids: &[u64],
+    ) -> Result<u64, Refused> {
+        if level > self.feature_level {
+            if let Some(host) = self.hosts.values().find(|h| !host_ids.contains(&h.id)) {
+                return Err(Refused::new(
+                    "KHA2342",
+                    format!("{} joined while the hosts were being checked", host.name),
+                    "run `khactl upgrade features` again",
+                ));
+            }
+            self.feature_level = level;
+        }
+        Ok(self.feature_level.into())
+    }
+}

@@ -1,0 +1,119 @@
+//! Feature levels: what agents may write, so that every agent of the cluster can read it.
+//!
+//! Level 0 is what khactl 0.1.0 reads. The cluster's level is replicated state, and only goes up.
+
+mod requirement;
+
+use khactl_model::status::{ClusterStatus, Problem};
+use std::collections::BTreeMap;
+
+use crate::problem;
+
+pub use requirement::{Requirement, requirement, spec_requirement};
+
+/// The highest level that this agent supports.
+pub const SUPPORTED_LEVEL: u32 = 1;
+
+/// The hosts that are not known to support `level`, each with the reason: `cp2 (khad 0.1.0)`, `cp3 (not reporting)`.
+pub fn hosts_below(status: &ClusterStatus, level: u32) -> Vec<String> {
+    let hosts = status.hosts.iter();
+    hosts
+        .filter_map(|host| match host.feature_level {
+            Some(supported) if supported >= level => None,
+            Some(_) => Some(format!("{} (khad {})", host.name, host.version)),
+            None => Some(format!("{} (not reporting)", host.name)),
+        })
+        .collect()
+}
+
+/// What an operator has to do to bring the cluster to `level`.
+pub fn steps_to(status: &ClusterStatus, level: u32) -> String {
+    match hosts_below(status, level).as_slice() {
+        [] => "run `khactl upgrade features`; khad cannot be downgraded afterwards".to_owned(),
+        hosts => format!(
+            "upgrade and start khad on {}, then run `khactl upgrade features`",
+            hosts.join(", ")
+        ),
+    }
+}
+
+/// What is worth doing and is no fault. An upgrade in progress must not page anybody.
+pub fn advisories(status: &ClusterStatus) -> Vec<Problem> {
+    let mut by_version: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for host in status.hosts.iter().filter(|host| !host.version.is_empty()) {
+        let hosts = by_version.entry(&host.version).or_default();
+        hosts.push(&host.name);
+    }
+    let mut advisories = Vec::new();
+    if by_version.len() > 1 {
+        let versions: Vec<String> = by_version
+            .iter()
+            .map(|(version, hosts)| format!("{version} on {}", hosts.join(", ")))
+            .collect();
+        advisories.push(Problem {
+            code: problem::MIXED_VERSIONS.to_owned(),
+            host: String::new(),
+            text: format!(
+                "the hosts run different versions of khad: {}",
+                versions.join("; ")
+            ),
+            advice: "finish the upgrade, one host at a time".to_owned(),
+        });
+    }
+    if !status.hosts.is_empty() && status.feature_level < SUPPORTED_LEVEL {
+        advisories.push(Problem {
+            code: problem::LEVEL_AVAILABLE.to_owned(),
+            host: String::new(),
+            text: format!(
+                "the cluster is at feature level {}, and level {SUPPORTED_LEVEL} is available",
+                status.feature_level
+            ),
+            advice: steps_to(status, SUPPORTED_LEVEL),
+        });
+    }
+    advisories
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use khactl_model::status::HostStatus;
+
+    fn status(feature_level: u32, hosts: &[(&str, Option<u32>)]) -> ClusterStatus {
+        let hosts = hosts.iter().enumerate();
+        ClusterStatus {
+            feature_level,
+            hosts: hosts
+                .map(|(at, (version, feature_level))| HostStatus {
+                    name: format!("cp{}", at + 1),
+                    version: (*version).to_owned(),
+                    feature_level: *feature_level,
+                    ..HostStatus::default()
+                })
+                .collect(),
+            ..ClusterStatus::default()
+        }
+    }
+
+    #[test]
+    fn older_and_silent_hosts_are_named_with_the_command_to_run() {
+        let mixed = status(0, &[("0.2.0", Some(1)), ("0.1.0", Some(0)), ("", None)]);
+        let [versions, level] = &advisories(&mixed)[..] else {
+            panic!("{:?}", advisories(&mixed));
+        };
+        assert!(versions.text.ends_with("0.1.0 on cp2; 0.2.0 on cp1"));
+        assert_eq!(
+            level.advice,
+            "upgrade and start khad on cp2 (khad 0.1.0), cp3 (not reporting), then run `khactl upgrade features`"
+        );
+    }
+
+    #[test]
+    fn an_upgraded_cluster_is_advised_to_raise_its_level_until_it_has() {
+        let hosts = [("0.2.0", Some(1)); 3];
+        let advised = advisories(&status(0, &hosts));
+        assert_eq!(advised.len(), 1);
+        assert!(advised[0].advice.starts_with("run `khactl upgrade"));
+        assert_eq!(advisories(&status(1, &hosts)), []);
+    }
+}

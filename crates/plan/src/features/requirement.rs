@@ -1,0 +1,207 @@
+//! The feature level that a command or a spec requires.
+
+use khactl_model::command::Command;
+use serde_json::Value;
+
+const PROBE: &[&str] = &[
+    "enabled",
+    "httpGet",
+    "tcpSocket",
+    "exec",
+    "initialDelayMs",
+    "periodMs",
+    "timeoutMs",
+    "successThreshold",
+    "failureThreshold",
+];
+const ELECTING: &[&str] = &["extraArgs", "probes", "leaderElection"];
+
+/// The fields that level 0 reads in each section of a spec, by the section's name. Never add to this list: a field that it
+/// lacks requires level 1, which is what keeps a new field from older agents.
+const LEVEL_0_FIELDS: [(&str, &[&str]); 23] = [
+    ("", &["apiVersion", "kind", "metadata", "spec"]),
+    ("metadata", &["name"]),
+    (
+        "spec",
+        &["vip", "balancer", "raft", "controlPlane", "network"],
+    ),
+    (
+        "vip",
+        &[
+            "addresses",
+            "interface",
+            "profile",
+            "leaseMs",
+            "preference",
+            "failback",
+        ],
+    ),
+    (
+        "balancer",
+        &[
+            "port",
+            "method",
+            "health",
+            "weights",
+            "proxyProtocol",
+            "limits",
+        ],
+    ),
+    (
+        "health",
+        &[
+            "scheme",
+            "path",
+            "caFile",
+            "periodMs",
+            "timeoutMs",
+            "rise",
+            "fall",
+        ],
+    ),
+    ("limits", &["connections", "halfOpen", "halfOpenMs"]),
+    ("raft", &["heartbeatMs", "electionTimeoutMs"]),
+    (
+        "controlPlane",
+        &[
+            "mode",
+            "external",
+            "kubernetesVersion",
+            "bundle",
+            "apiServer",
+            "controllerManager",
+            "scheduler",
+            "etcd",
+        ],
+    ),
+    ("external", &["backends"]),
+    ("apiServer", &["port", "extraSans", "extraArgs", "probes"]),
+    ("controllerManager", ELECTING),
+    ("scheduler", ELECTING),
+    ("etcd", &["extraArgs", "probes"]),
+    (
+        "leaderElection",
+        &["leaseDuration", "renewDeadline", "retryPeriod"],
+    ),
+    ("probes", &["startup", "liveness", "readiness"]),
+    ("startup", PROBE),
+    ("liveness", PROBE),
+    ("readiness", PROBE),
+    ("httpGet", &["scheme", "path", "port"]),
+    ("tcpSocket", &["port"]),
+    ("exec", &["command"]),
+    ("network", &["podCidr", "serviceCidr", "clusterDomain"]),
+];
+
+/// Sections whose keys the user chooses. Level 0 reads only a scalar under each key.
+const LEVEL_0_MAPS: [&str; 2] = ["extraArgs", "weights"];
+
+/// Something that agents below a level cannot read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Requirement {
+    /// The level that it requires.
+    pub level: u32,
+    /// What it is, for people: `spec.backup`.
+    pub feature: String,
+}
+
+/// What a command requires of the cluster; `None` if level 0 reads it. The match has no wildcard, so that whoever adds a
+/// command has to decide.
+pub fn requirement(command: &Command) -> Option<Requirement> {
+    match command {
+        Command::CreateCluster(create) => spec_requirement(&create.spec_yaml),
+        Command::SetSpec { yaml, .. } | Command::ChangeArguments { yaml, .. } => {
+            spec_requirement(yaml)
+        }
+        // Raising the level has a condition of its own: every host supports the new level.
+        Command::RaiseFeatureLevel { .. }
+        | Command::AdmitHost(_)
+        | Command::AddToken(_)
+        | Command::DropToken { .. }
+        | Command::SetEtcdStage(_)
+        | Command::SetLease { .. }
+        | Command::StartOperation { .. }
+        | Command::RecordStep { .. }
+        | Command::DrainHost { .. }
+        | Command::StepArguments { .. }
+        | Command::StartRemoval { .. }
+        | Command::AbortRemoval { .. }
+        | Command::Recover(_)
+        | Command::FinishRemoval { .. } => None,
+    }
+}
+
+/// What a spec's stored text requires. It looks at the text, because a newer agent may forward fields that this one lacks.
+pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
+    let feature = match serde_saphyr::from_str::<Value>(yaml) {
+        Ok(tree) => newer_field("", &tree)?,
+        Err(_) => "a spec that is not YAML".to_owned(),
+    };
+    Some(Requirement { level: 1, feature })
+}
+
+/// The path of the first field at or below `section` that level 0 does not read.
+fn newer_field(section: &str, value: &Value) -> Option<String> {
+    let known = LEVEL_0_FIELDS.iter().find(|(name, _)| *name == section);
+    let known = known.map_or(&[][..], |(_, fields)| fields);
+    value.as_object()?.iter().find_map(|(key, value)| {
+        if LEVEL_0_MAPS.contains(&section) {
+            (value.is_array() || value.is_object()).then(|| key.clone())
+        } else if known.contains(&key.as_str()) {
+            Some(format!("{key}.{}", newer_field(key, value)?))
+        } else {
+            Some(key.clone())
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use khactl_model::spec::ClusterSpec;
+
+    #[test]
+    fn defaults_add_nothing_to_the_stored_text_that_level_0_cannot_read() {
+        for control_plane in [
+            "{mode: external, external: {backends: ['10.77.0.11:7443']}}",
+            "{kubernetesVersion: v1.34.3, bundle: /b}",
+            "{kubernetesVersion: v1.34.3, bundle: /b, apiServer: {extraArgs: {v: '1'}}, \
+             scheduler: {leaderElection: {retryPeriod: 1s}, probes: {liveness: {enabled: false}}}, \
+             etcd: {probes: {startup: {tcpSocket: {port: 1}}, readiness: {exec: {command: [/bin/true]}}}}}",
+        ] {
+            let text = format!(
+                "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  \
+                 vip: {{addresses: [10.77.0.100/24], leaseMs: 100}}\n  balancer: {{weights: {{cp1: 2}}}}\n  \
+                 controlPlane: {control_plane}\n"
+            );
+            let stored = ClusterSpec::parse(&text).unwrap().to_yaml();
+            assert_eq!(spec_requirement(&stored), None, "{stored}");
+        }
+    }
+
+    #[test]
+    fn a_field_or_a_shape_that_level_0_lacks_requires_level_1() {
+        for (yaml, feature) in [
+            ("spec: {backup: {}}", "spec.backup"),
+            ("spec: {vip: {newField: false}}", "spec.vip.newField"),
+            (
+                "spec: {controlPlane: {etcd: {profile: fast}}}",
+                "spec.controlPlane.etcd.profile",
+            ),
+            (
+                "spec: {controlPlane: {apiServer: {extraArgs: {issuer: [a, b]}}}}",
+                "spec.controlPlane.apiServer.extraArgs.issuer",
+            ),
+            (
+                "spec: {network: {podCidr: {v4: x}}}",
+                "spec.network.podCidr.v4",
+            ),
+        ] {
+            let feature = feature.to_owned();
+            assert_eq!(
+                spec_requirement(yaml),
+                Some(Requirement { level: 1, feature })
+            );
+        }
+    }
+}
