@@ -14,16 +14,16 @@ khactl_hosts:
     # One call by ssh for a task instead of five. Leave it out where sudo insists on a terminal.
     ansible_pipelining: true
     # On the machine that runs Ansible; without it the hosts must have khactl installed already.
-    khactl_package: /srv/khactl/khactl_0.1.0_amd64.deb
+    khactl_package: /srv/khactl/khactl_0.2.0_amd64.deb
     khactl_cluster_name: prod
     khactl_vip_addresses:
       - 10.77.0.100/24
-    khactl_kubernetes_version: v1.20.2
+    khactl_kubernetes_version: v1.34.3
     # The bundle on the machine that runs Ansible, as `khactl bundle create` made it, and the digest that it printed. It is
     # brought to one host; the others fetch it from there.
-    khactl_bundle_source: /srv/khactl/v1.20.2.tar.gz
+    khactl_bundle_source: /srv/khactl/v1.34.3.tar.gz
     # khactl_bundle_digest: 64 hexadecimal digits
     # Or, where the first host reaches the release sites, these in its place:
-    # khactl_etcd_version: v3.5.16
+    # khactl_etcd_version: v3.5.30
     # khactl_bundle_mirror: https://mirror.example.org
     # khactl_bundle_proxy: http://proxy.example.org:3128

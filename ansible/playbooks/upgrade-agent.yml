@@ -57,11 +57,17 @@
 
         - name: Ask this host's own agent
           khactl.cluster.sh:
-            cmd: khactl status
+            cmd: khactl -o json status
           register: khactl_own
           changed_when: false
           failed_when: false
           check_mode: false
+
+        - name: Refuse a version that cannot read the cluster's state
+          ansible.builtin.include_role:
+            name: khactl.cluster.khactl
+            tasks_from: feature_level
+          when: khactl_own.rc == 0
 
         # One that does not answer, perhaps by an earlier package, can only gain: it would never get a better one if it had to
         # be well before.

@@ -26,7 +26,7 @@ options:
 EXAMPLES = r"""
 - name: Read a bundle's manifest
   ansible.builtin.set_fact:
-    told: "{{ '/srv/khactl/v1.20.2.tar.gz' | khactl.cluster.bundle_facts }}"
+    told: "{{ '/srv/khactl/v1.34.3.tar.gz' | khactl.cluster.bundle_facts }}"
 """
 
 RETURN = r"""

@@ -39,7 +39,7 @@ argument_specs:
         type: str
         default: ""
         description:
-          - The etcd of a bundle that is made on one host out of what is published, such as v3.5.16. That host needs the Internet or
+          - The etcd of a bundle that is made on one host out of what is published, such as v3.5.30. That host needs the Internet or
             a mirror, the others neither. Unused where khactl_bundle_source is set.
       khactl_bundle_mirror:
         type: str
@@ -59,7 +59,7 @@ argument_specs:
       khactl_package_name: &package_name
         type: str
         default: ""
-        description: The package's name for the hosts' own apt, with a version such as khactl=0.1.0, which an upgrade needs.
+        description: The package's name for the hosts' own apt, with a version such as khactl=0.2.0, which an upgrade needs.
       khactl_address:
         type: str
         description: The host's own address, by which the others reach it. Default, ansible_host.

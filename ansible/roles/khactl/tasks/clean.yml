@@ -9,6 +9,10 @@
   failed_when: false
   check_mode: false
 
+- name: Check that nothing is mounted where files are deleted
+  ansible.builtin.import_tasks: refuse_mounts.yml
+  when: khactl_status is reachable
+
 - name: Clean the host
   ansible.builtin.command:
     argv: "{{ ['khactl', 'reset', '--yes'] + (['--force'] if khactl_ends | default(false) else []) + ([] if khactl_keep_logs | bool else ['--logs']) }}"

@@ -104,6 +104,10 @@
         - khactl_tarball_seen is not skipped
         - khactl_tarball_seen.rc | default(1) != 0
 
+    - name: Check that nothing is mounted where files are deleted
+      ansible.builtin.import_tasks: refuse_mounts.yml
+      when: khactl_tarball_installed is changed
+
     - name: Remove the versions before it
       ansible.builtin.command:
         argv:

@@ -20,7 +20,7 @@
   ansible.builtin.assert:
     that: khactl_version | length > 0
     fail_msg: "which version of khactl? {{ khactl_version_named }} tells none: set khactl_package to a file that is called as `make package`
-      calls it, khactl_0.1.0_amd64.deb or khactl-0.1.0-linux-amd64.tar.gz, or khactl_package_name to khactl=0.1.0"
+      calls it, khactl_0.2.0_amd64.deb or khactl-0.2.0-linux-amd64.tar.gz, or khactl_package_name to khactl=0.2.0"
     quiet: true
   run_once: true
   vars:
