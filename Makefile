@@ -3,15 +3,23 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup rocksdb kube build lab test test-releases lint verify fix bench bench-failover bench-load bench-balancer soak sim package docs machine-test vagrant-test
+.PHONY: help setup rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-failover bench-load bench-balancer soak sim package docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
 # Tests in these binaries need root, namespaces or whole control planes.
 PLAIN := not binary(/^(root|e2e)_/)
-# The roll-out types the documents, which name their release; two tests bring their own.
-ANY_RELEASE := binary(/^e2e_/) and not binary(e2e_rollout) and not test(current_kubernetes)
-RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4 v1.34.3
+# End-to-end tests that only `make test-all` runs. docs/testing.md says why each is here.
+ROLLOUT := binary(e2e_rollout)
+UPGRADE := binary(e2e_upgrade)
+LONG := test(kubernetes_1_20)
+QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
+# What depends most on the release: flags, health endpoints, log lines and leader election.
+PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)
+ANY_RELEASE := binary(/^e2e_/) and $(QUICK)
+# Scripts that are newer than the check.
+SHELLCHECKED := scripts/released scripts/test
+RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
 help: ## this list
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 24
@@ -22,12 +30,13 @@ setup:
 rocksdb: setup
 	@scripts/rocksdb
 
-kube: setup ## build Kubernetes 1.20.2 and fetch etcd and kubectl, as bundles in the cache
+kube: setup ## fetch Kubernetes 1.34.3 and the newest etcd 3.5, as a bundle in the cache
 	@scripts/kube
 
+# Naming a test gives the dependencies the features that they have in the tests' build, so that neither build repeats the other.
 build: rocksdb ## compile khad, khavip and khactl
 	@echo "build: khad, khavip, khactl"
-	@$(ENV); cargo build --locked --workspace --bins
+	@$(ENV); cargo build --locked --workspace --bins --test e2e_sizes
 
 package: rocksdb ## a .deb and a tarball of the release build, into the cache's folder packages
 	@echo "package: the release build (about ten minutes the first time)"
@@ -37,11 +46,23 @@ package: rocksdb ## a .deb and a tarball of the release build, into the cache's 
 lab: build kube ## three hosts, one control plane: kill the holder and the leader, see the outage
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo
 
-# Not after `build`: the tests' build has the programs too, and cargo would compile them a second time, with other features.
-test: rocksdb kube ## every test, on the real programs (as root); the lease's simulation for three minutes (KHACTL_SIM_SECONDS)
-	@[ "$$(id -u)" = 0 ] || { echo "test: needs root (namespaces, loop devices): use sudo, or 'make verify'" >&2; exit 1; }
-	@echo "test: everything"
-	@$(ENV); KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} $(NEXTEST) --profile ci
+test: rocksdb kube ## unit, property and root tests, and an end-to-end test of each capability (as root)
+	@scripts/test '$(QUICK)'
+
+test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-end tests on each other release
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-long test-upgrade test-rollout test-releases \
+	  ANY_RELEASE='$(PER_RELEASE)'
+
+test-long: rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
+	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test 'not ($(ROLLOUT) or $(UPGRADE))'
+
+test-upgrade: rocksdb kube ## a cluster of the released khactl, upgraded host by host and downgraded
+	@scripts/released
+	@scripts/test '$(UPGRADE)'
+
+test-rollout: rocksdb kube ## the packages, the playbooks and the quick start, on hosts with systemd
+	@scripts/released
+	@scripts/test '$(ROLLOUT)'
 
 lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their book, playbooks
 	@scripts/setup verify
@@ -49,6 +70,7 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@$(ENV); cargo fmt --all --check
 	@echo "lint: lints"
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
+	@shellcheck --external-sources $(SHELLCHECKED)
 	@echo "lint: dependencies"
 	@$(ENV); cargo deny --locked --log-level warn check bans licenses sources
 	@$(ENV); scripts/layers
@@ -93,10 +115,11 @@ bench-balancer: build package ## the balancer, as it is released, beside haproxy
 
 test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases of Kubernetes (RELEASES), twenty minutes for each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
-	  KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" $(NEXTEST) --profile ci -E '$(ANY_RELEASE)'; done
+	  KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
 
 soak: build kube ## the long runs: a thousand crashes, every step killed, every fault of the VIP twenty times
-	@$(ENV); KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 $(NEXTEST) --profile soak -E 'binary(/^(root|e2e)_/) or test(/^simulation::/)'
+	@scripts/released
+	@KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 NEXTEST_PROFILE=soak scripts/test 'binary(/^(root|e2e)_/) or test(/^simulation::/)'
 
 sim: setup ## the lease's simulation, five million seeds (KHACTL_SIM_SEEDS, KHACTL_SIM_FIRST)
 	@$(ENV); KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-5000000} cargo nextest run --locked --profile soak -p khactl-lease --no-capture -E 'test(/^simulation::no_seed/)'

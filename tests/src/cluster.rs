@@ -43,11 +43,17 @@ impl Cluster {
     /// The same with another bundle than the one under test.
     #[track_caller]
     pub fn boot_with(name: &str, hosts: usize, bundle: &Path) -> Self {
+        Self::boot_from(name, hosts, bundle, &programs::programs_dir())
+    }
+
+    /// The same with khad, khavip and khactl from another directory.
+    #[track_caller]
+    pub(crate) fn boot_from(name: &str, hosts: usize, bundle: &Path, programs_dir: &Path) -> Self {
         diagnosis::keep_failures();
         let (kubernetes, _) = programs::versions_in(bundle);
         let options = LabOptions {
             hosts,
-            programs_dir: Some(programs::programs_dir()),
+            programs_dir: Some(programs_dir.to_owned()),
             bundle: Some(bundle.to_owned()),
             ..LabOptions::default()
         };

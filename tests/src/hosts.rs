@@ -105,7 +105,7 @@ impl Hosts {
                 fs::create_dir_all(folder).expect("a folder of the builder's");
             }
             symlink(self.scratch(), made.join("packages")).expect("the packages");
-            symlink(bundle(), made.join("kube/bundles/v1.20.2")).expect("the bundle");
+            symlink(bundle(), made.join(crate::programs::BUNDLE)).expect("the bundle");
             let key = cache().join("hosts/id_ed25519");
             for program in ["ssh", "scp"] {
                 let with_key = format!(

@@ -19,10 +19,12 @@ mod hosts;
 mod kube;
 mod lease;
 mod machine;
+mod mirror;
 mod network;
 mod outcome;
 mod packages;
 mod page;
+mod peer;
 mod probe;
 pub mod process;
 mod programs;
@@ -31,6 +33,7 @@ mod running;
 mod series;
 mod spec;
 mod trace;
+mod versions;
 mod view;
 mod wait;
 mod watch;
@@ -45,17 +48,19 @@ pub use document::put_into;
 pub use foreign::{FOREIGN_CA, Foreign};
 pub use hosts::{Hosts, repository};
 pub use machine::Machine;
+pub use mirror::Mirror;
 pub use network::HostNetwork;
 pub use outcome::{Outcome, Refusal};
 pub use packages::Packages;
 pub use page::{Block, quick_start};
 pub use probe::Probe;
-pub use programs::{bundle as built_bundle, bundle_versions, current_bundle, programs_dir};
+pub use programs::{bundle as built_bundle, bundle_of, bundle_versions, programs_dir};
 pub use random::Random;
 pub use running::Running;
 pub use series::Series;
 pub use spec::SpecText;
 pub use trace::Trace;
+pub use versions::{MixedCluster, Version};
 pub use view::COMPONENTS;
 pub use wait::until;
 pub use watch::{CHECKED, Silence, Watch};
@@ -70,7 +75,39 @@ pub const SOON: Duration = Duration::from_secs(90);
 /// For a whole `init` or `join`, or for hosts to come back with all their components.
 pub const LONG: Duration = Duration::from_mins(4);
 
-/// Whether the long form of a test is wanted (`make soak`).
+/// How long a form of the tests is wanted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Tier {
+    /// `make test`: each capability once.
+    Quick,
+    /// `make test-all` (KHACTL_ALL): repetitions, and every variation.
+    All,
+    /// `make soak` (KHACTL_SOAK): many repetitions.
+    Soak,
+}
+
+/// The tier that is being run.
+pub fn tier() -> Tier {
+    let set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty() && value != "0");
+    if set("KHACTL_SOAK") {
+        Tier::Soak
+    } else if set("KHACTL_ALL") {
+        Tier::All
+    } else {
+        Tier::Quick
+    }
+}
+
+/// One of three values, by the tier that is being run.
+pub fn by_tier<T>(quick: T, all: T, soak: T) -> T {
+    match tier() {
+        Tier::Quick => quick,
+        Tier::All => all,
+        Tier::Soak => soak,
+    }
+}
+
+/// Whether the longest form of a test is wanted.
 pub fn soak() -> bool {
-    std::env::var_os("KHACTL_SOAK").is_some_and(|value| !value.is_empty() && value != "0")
+    tier() == Tier::Soak
 }

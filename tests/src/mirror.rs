@@ -1,14 +1,10 @@
-//! A mirror of the release sites beside the hosts, by HTTP, with the programs under test.
+//! A mirror of the release sites, by HTTP, with the bundle under test.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use khactl_tests::{Hosts, Running, SOON, built_bundle, bundle_versions, until};
-
-/// The machine beside the hosts.
-const ADDRESS: &str = "10.77.0.1";
-const PORT: &str = "8000";
+use crate::{Running, SOON, built_bundle, bundle_versions, until};
 
 /// Upstream's paths, for the bundle in the folder $1 with Kubernetes $2 and etcd $3.
 const LAY_OUT: &str = r#"set -e
@@ -28,16 +24,18 @@ cd "$release" && sha256sum "$top.tar.gz" >SHA256SUMS
 
 /// The mirror. Dropped, it ends.
 #[derive(Debug)]
-pub(crate) struct Mirror {
+pub struct Mirror {
     server: Child,
     log: PathBuf,
+    url: String,
 }
 
 impl Mirror {
-    /// Returns when it answers.
+    /// Serves from below `scratch` at a free port of `address`; `command` runs a program where that address is. Returns when it
+    /// listens.
     #[track_caller]
-    pub(crate) fn serve(hosts: &Hosts) -> Self {
-        let folder = hosts.scratch().join("mirror");
+    pub fn serve(scratch: &Path, address: &str, command: impl Fn(&str) -> Command) -> Self {
+        let folder = scratch.join("mirror");
         fs::create_dir_all(&folder).expect("a folder for the mirror");
         let (kubernetes, etcd) = bundle_versions();
         let mut lay_out = Command::new("sh");
@@ -49,30 +47,36 @@ impl Mirror {
         Running::start("laying the mirror out", lay_out)
             .wait(SOON)
             .ok();
-        let log = hosts.scratch().join("mirror.log");
-        let server = hosts
-            .beside("python3")
-            .args(["-m", "http.server", "--bind", ADDRESS, PORT])
+        let log = scratch.join("mirror.log");
+        let output = File::create(&log).expect("a log for the mirror");
+        let server = command("python3")
+            .args(["-u", "-m", "http.server", "--bind", address, "0"])
             .current_dir(&folder)
             .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(File::create(&log).expect("a log for the mirror"))
+            .stdout(output.try_clone().expect("the log"))
+            .stderr(output)
             .spawn()
             .expect("the mirror starts");
-        let mirror = Self { server, log };
-        let ask = format!("curl -fsS -o /dev/null {}", Self::url());
-        until("the mirror answers", SOON, || {
-            hosts.sh("client", &ask).is_ok().then_some(())
+        let mut mirror = Self {
+            server,
+            log,
+            url: String::new(),
+        };
+        mirror.url = until("the mirror listens", SOON, || {
+            // Serving HTTP on ADDRESS port PORT (URL/) ...
+            let log = fs::read_to_string(&mirror.log).ok()?;
+            Some(log.split_once('(')?.1.split_once("/)")?.0.to_owned())
         });
         mirror
     }
 
-    pub(crate) fn url() -> String {
-        format!("http://{ADDRESS}:{PORT}")
+    /// Where it serves.
+    pub fn url(&self) -> &str {
+        &self.url
     }
 
     /// Whether something was fetched whose path ends so.
-    pub(crate) fn served(&self, path: &str) -> bool {
+    pub fn served(&self, path: &str) -> bool {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let answered = format!("{path} HTTP/1.1\" 200");
         log.lines().any(|line| line.contains(&answered))

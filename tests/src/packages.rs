@@ -1,4 +1,4 @@
-//! The packages under test, in versions whose programs differ, and those of a release.
+//! The packages under test, those of the released version, and those that `make package` made.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,9 @@ use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use crate::hosts::repository;
-use crate::programs::{cache, programs_dir};
+use crate::programs::cache;
 use crate::running::Running;
+use crate::versions::Version;
 
 const BUILD: Duration = Duration::from_mins(3);
 
@@ -21,15 +22,10 @@ pub struct Packages {
 }
 
 impl Packages {
-    /// Makes them below `scratch` out of the programs that are tested. `marked` programs differ from those that were built,
-    /// as those of another version do.
+    /// Makes them below `scratch` out of the binaries of a version.
     #[track_caller]
-    pub fn build(scratch: &Path, version: &str, marked: bool) -> Self {
-        let programs = if marked {
-            marked_programs(scratch, version)
-        } else {
-            programs_dir()
-        };
+    pub fn build(scratch: &Path, version: Version) -> Self {
+        let (programs, version) = (version.programs(), version.number());
         let mut command = Command::new(repository().join("packaging/build"));
         command
             .args(["--quick", "--version", version, "--programs"])
@@ -51,24 +47,6 @@ impl Packages {
     pub fn released() -> Option<PathBuf> {
         newest(&cache().join("packages"), "khactl_", ".deb")
     }
-}
-
-#[track_caller]
-fn marked_programs(scratch: &Path, version: &str) -> PathBuf {
-    let copies = scratch.join("marked");
-    fs::create_dir_all(&copies).expect("a folder for marked programs");
-    let mark = copies.join("mark");
-    fs::write(&mark, version).expect("a mark");
-    for program in ["khad", "khavip", "khactl"] {
-        let mut command = Command::new("objcopy");
-        command
-            .arg("--add-section")
-            .arg(format!(".khactl.test={}", mark.display()))
-            .arg(programs_dir().join(program))
-            .arg(copies.join(program));
-        Running::start("objcopy", command).wait(BUILD).ok();
-    }
-    copies
 }
 
 /// The youngest file of a folder whose name begins and ends so.

@@ -7,11 +7,8 @@ use serde_json::Value;
 
 use crate::{LONG, Running, repository};
 
-/// The newest release of Kubernetes that the tests know.
-const CURRENT: &str = "v1.34.3";
-
-/// `v1.20.2`, the bundle that `make kube` builds, below the cache.
-const BUNDLE: &str = "kube/bundles/v1.20.2";
+/// The bundle that `make kube` fetches, below the cache.
+pub(crate) const BUNDLE: &str = "kube/bundles/v1.34.3";
 
 /// The folder with `khad`, `khavip` and `khactl`: KHACTL_PROGRAMS, or where cargo put them when it
 /// built this test.
@@ -54,14 +51,25 @@ pub fn bundle() -> PathBuf {
     bundle
 }
 
-/// The bundle of a Kubernetes as people run it today, fetched if the cache lacks it. Debian's is old, and arguments, log lines and
-/// rights have changed since.
+/// The bundle of another release of Kubernetes, fetched if the cache lacks it.
 #[track_caller]
-pub fn current_bundle() -> PathBuf {
+pub fn bundle_of(release: &str) -> PathBuf {
     let mut command = Command::new(repository().join("scripts/kube"));
-    command.arg(CURRENT);
+    command.arg(release);
     Running::start("scripts/kube", command).wait(LONG).ok();
-    cache().join("kube/bundles").join(CURRENT)
+    cache().join("kube/bundles").join(release)
+}
+
+/// The directory with the binaries of the released version.
+#[track_caller]
+pub(crate) fn released_programs() -> PathBuf {
+    let dir = cache().join("released");
+    assert!(
+        dir.join("khad").is_file(),
+        "there is no khad in {}: run `scripts/released` first",
+        dir.display()
+    );
+    dir
 }
 
 /// The versions of Kubernetes and etcd in the bundle under test.

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use khactl_lab::VIP;
-use khactl_model::status::ClusterStatus;
+use khactl_model::component::ComponentName;
+use khactl_model::spec::ClusterSpec;
+use khactl_model::status::{ClusterStatus, Problem};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -115,6 +117,52 @@ impl Cluster {
             let found = status.hosts.into_iter().find(|found| found.name == host)?;
             (found.state == "silent").then_some(())
         });
+    }
+
+    /// Cuts a host's power and starts it again; returns when all `hosts` hosts are ready.
+    #[track_caller]
+    pub fn reboot(&self, host: &str, hosts: usize) {
+        self.step(&format!("{host} loses its power and comes back"));
+        self.host(host).kill().expect("a power cut");
+        self.await_silent(host);
+        self.host(host).start().expect("a boot");
+        self.await_ready(hosts);
+    }
+
+    /// A problem with that code in the leader's status.
+    pub fn problem(&self, code: &str) -> Option<Problem> {
+        let problems = self.leaders_status()?.problems;
+        problems.into_iter().find(|found| found.code == code)
+    }
+
+    /// Waits until the first `hosts` hosts run with the active spec's values of the flags that tests roll out, and the leader has
+    /// nothing left to do.
+    #[track_caller]
+    pub fn await_rollout(&self, hosts: usize) {
+        let (_, text) = self.active_spec(&self.leader());
+        let spec = ClusterSpec::parse(&text).expect("the active spec");
+        let flags = ["v", "encryption-provider-config"];
+        let has_them = |host: &str, component: ComponentName| {
+            let wanted = spec.control_plane.extra_args(component)?;
+            let pid = *self.component_pids(host).get(component.as_str())?.first()?;
+            let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+            let value = |flag: &str| {
+                let prefix = format!("--{flag}=");
+                line.split('\0').find_map(|word| word.strip_prefix(&prefix))
+            };
+            flags
+                .iter()
+                .all(|flag| value(flag) == wanted.get(*flag).map(String::as_str))
+                .then_some(())
+        };
+        until("the rollout has finished", LONG, || {
+            for host in &self.names()[..hosts] {
+                has_them(host, ComponentName::KubeApiserver)?;
+                has_them(host, ComponentName::KubeScheduler)?;
+            }
+            self.leaders_status()?.waiting.is_empty().then_some(())
+        });
+        self.await_ready(hosts);
     }
 
     /// The processes of a host's components, by program, as the machine numbers them.

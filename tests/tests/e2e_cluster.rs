@@ -6,22 +6,14 @@
 use std::{fs, thread};
 
 use khactl_lab::Signal;
-use khactl_tests::{COMPONENTS, Cluster, SOON, check_pki, current_bundle, until};
+use khactl_tests::{COMPONENTS, Cluster, SOON, check_pki, until};
 use serde_json::{Value, json};
 
 const HOSTS: usize = 3;
 
 #[test]
 fn three_hosts_form_one_control_plane_that_survives_the_loss_of_any_host_and_of_all() {
-    forms_and_survives(&Cluster::boot("e2ecluster", HOSTS));
-}
-
-#[test]
-fn so_they_do_with_a_current_kubernetes() {
-    forms_and_survives(&Cluster::boot_with("e2ecluster", HOSTS, &current_bundle()));
-}
-
-fn forms_and_survives(cluster: &Cluster) {
+    let cluster = &Cluster::boot("e2ecluster", HOSTS);
     cluster.form_at_once(&cluster.spec());
     status_has_the_promised_fields(cluster);
     every_host_runs_every_component_once(cluster);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use khactl_lab::{VIP, VIP6};
 use khactl_tests::failover::{Fault, Trial, Watched, table};
-use khactl_tests::{Cluster, Random, SOON, SPEC, SpecText, soak, until};
+use khactl_tests::{Cluster, Random, SOON, SPEC, SpecText, by_tier, until};
 
 const HOSTS: usize = 3;
 
@@ -25,7 +25,7 @@ const LEASE_MAX: Duration = Duration::from_secs(2);
 
 #[test]
 fn no_fault_of_the_holder_gives_the_vip_two_holders_or_leaves_it_without_one() {
-    let rounds = if soak() { 20 } else { 3 };
+    let rounds = by_tier(1, 3, 20);
     let mut random = Random::seeded();
     let cluster = Cluster::boot("e2efailover", HOSTS);
     cluster.form(&spec(&cluster));
@@ -38,7 +38,8 @@ fn no_fault_of_the_holder_gives_the_vip_two_holders_or_leaves_it_without_one() {
         if longer {
             change_lease(&cluster, "wan");
         }
-        for _ in 0..rounds {
+        // Not every voter is back while the lease runs, and one has to be.
+        for _ in 0..if longer { rounds.max(3) } else { rounds } {
             trials.push(watched.trial(fault, &mut random));
         }
         if longer {

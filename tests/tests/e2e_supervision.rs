@@ -3,9 +3,7 @@
 use khactl_lab::{Signal, VIP};
 use khactl_model::facts::ComponentState;
 use khactl_model::status::ComponentStatus;
-use khactl_tests::{
-    COMPONENTS, Cluster, HostNetwork, Probe, SOON, SPEC, Writer, current_bundle, soak, until,
-};
+use khactl_tests::{COMPONENTS, Cluster, HostNetwork, Probe, SOON, SPEC, Writer, by_tier, until};
 use serde_json::Value;
 use std::fs;
 use std::io::Write;
@@ -18,15 +16,7 @@ const HOST: &str = "cp2";
 
 #[test]
 fn components_are_kept_alive_through_what_befalls_them_and_their_supervisor() {
-    kept_alive(&Cluster::boot("e2esuper", HOSTS));
-}
-
-#[test]
-fn so_are_those_of_a_current_kubernetes() {
-    kept_alive(&Cluster::boot_with("e2esuper", HOSTS, &current_bundle()));
-}
-
-fn kept_alive(cluster: &Cluster) {
+    let cluster = &Cluster::boot("e2esuper", HOSTS);
     cluster.form(&cluster.spec());
     a_component_that_hangs_is_started_anew(cluster, "kube-apiserver");
     a_component_that_ends_again_and_again_is_told_with_its_cause(cluster);
@@ -148,7 +138,10 @@ fn arguments_go_from_host_to_host_and_bad_ones_no_further_than_the_first(cluster
     assert!(refusal.wrong.contains("unknown flag"), "{refusal:?}");
 
     cluster.step(&format!("an argument makes {NAME} end"));
-    apply("config: /no/such/file").ok();
+    for host in [FIRST, HOST] {
+        cluster.write(host, "scheduler.yaml", "kind: NoConfiguration");
+    }
+    apply("config: /etc/khactl/scheduler.yaml").ok();
     until("the argument is taken back", SOON, || {
         let problems = cluster.leaders_status()?.problems;
         let told = problems.iter().find(|problem| problem.code == "KHA3130")?;
@@ -293,7 +286,7 @@ fn listen(cluster: &Cluster, at: SocketAddr) -> TcpListener {
 }
 
 fn the_supervisor_comes_and_goes_and_no_request_fails(cluster: &Cluster) {
-    let rounds = if soak() { 100 } else { 10 };
+    let rounds = by_tier(3, 10, 100);
     cluster.step(&format!(
         "khad is ended {rounds} times under load, on one host after the other"
     ));

@@ -1,6 +1,6 @@
 //! Nothing that the API acknowledged is lost while hosts die.
 
-use khactl_tests::{Cluster, Random, Writer, soak};
+use khactl_tests::{Cluster, Random, Writer, by_tier};
 
 const HOSTS: usize = 3;
 /// Writes that must be acknowledged after each event before the next one.
@@ -8,7 +8,7 @@ const WRITES: usize = 20;
 
 #[test]
 fn no_acknowledged_write_is_lost_over_random_host_kills() {
-    let kills = if soak() { 20 } else { 5 };
+    let kills = by_tier(2, 5, 20);
     let mut random = Random::seeded();
     let cluster = Cluster::up("e2ewrites", HOSTS);
     let names = cluster.names();

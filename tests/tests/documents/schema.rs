@@ -250,7 +250,7 @@ fn smallest() -> Value {
         "metadata": {"name": "prod"},
         "spec": {
             "vip": {"addresses": ["10.77.0.100/24"]},
-            "controlPlane": {"kubernetesVersion": "v1.20.2", "bundle": "/opt/khactl/bundles/v1.20.2"},
+            "controlPlane": {"kubernetesVersion": "v1.34.3", "bundle": "/opt/khactl/bundles/v1.34.3"},
         },
     })
 }

@@ -2,7 +2,6 @@
 //! and sshd, from nothing.
 
 mod inventories;
-mod mirror;
 mod quick_start;
 mod recap;
 mod tarball;
@@ -14,7 +13,9 @@ use std::fs;
 use std::path::Path;
 
 use khactl_lab::measure::Measurement;
-use khactl_tests::{Hosts, LONG, Outcome, Packages, SOON, programs_dir, repository, soak, until};
+use khactl_tests::{
+    Hosts, LONG, Outcome, Packages, SOON, Version, programs_dir, repository, soak, until,
+};
 use serde_json::{Value, json};
 
 use inventories::but;
@@ -23,7 +24,7 @@ use traces::Traces;
 
 const HOSTS: [&str; 3] = ["cp1", "cp2", "cp3"];
 /// Where the roll-out's bundle comes to lie.
-const BUNDLE: &str = "/var/lib/khactl/bundles/v1.20.2";
+const BUNDLE: &str = "/var/lib/khactl/bundles/v1.34.3";
 /// Where clients find the API.
 const VIP: &str = "10.77.0.100:6443";
 /// Outlives each khavip.
@@ -48,8 +49,8 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
     let Packages {
         deb: first,
         tarball,
-    } = Packages::build(hosts.scratch(), "0.1.0", false);
-    let next = Packages::build(hosts.scratch(), "0.2.0", true).deb;
+    } = Packages::build(hosts.scratch(), Version::Released);
+    let next = Packages::build(hosts.scratch(), Version::Current).deb;
     let (file, digest) = hosts.bundle_file();
     let vars = json!({
         "khactl_package": first,
@@ -85,6 +86,7 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
     upgrade::waits_for_a_cluster_that_is_well(&hosts, &inventory, &newer);
     upgrade::loses_no_write(&hosts, &newer);
     upgrade::can_be_taken_back(&hosts, &inventory, &newer);
+    upgrade::cannot_be_rolled_back_after_the_feature_level_is_raised(&hosts, &inventory);
     a_host_is_rebooted(&hosts);
     a_host_loses_its_power(&hosts, "cp1");
     if soak() {
@@ -464,7 +466,7 @@ fn api_answers_at_the_vip(hosts: &Hosts, by: &str) {
 fn kubectl(hosts: &Hosts, by: &str, arguments: &str) -> Outcome {
     let script = format!(
         "khactl kubeconfig > /root/admin.conf && grep -q 10.77.0.100 /root/admin.conf && \
-         /opt/khactl/bundles/v1.20.2/kubectl --kubeconfig /root/admin.conf {arguments}"
+         /opt/khactl/bundles/v1.34.3/kubectl --kubeconfig /root/admin.conf {arguments}"
     );
     hosts.sh(by, &script)
 }

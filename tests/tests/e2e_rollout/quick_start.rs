@@ -4,17 +4,14 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use khactl_tests::{Hosts, Packages, built_bundle, quick_start, repository};
+use khactl_tests::{Hosts, Packages, Version, built_bundle, quick_start, repository};
 
 use crate::{HOSTS, api_answers_at_the_vip};
-
-/// The page and the example inventory name the package of this version.
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[test]
 fn by_hand_it_works_word_for_word() {
     let hosts = Hosts::up("e2equick", HOSTS.len());
-    let package = Packages::build(hosts.scratch(), VERSION, false).deb;
+    let package = Packages::build(hosts.scratch(), Version::Current).deb;
     let name = package.file_name().unwrap_or_default().to_string_lossy();
     for host in HOSTS {
         hosts.bring(host, &package, &name);
@@ -41,7 +38,7 @@ fn by_hand_it_works_word_for_word() {
 #[test]
 fn with_ansible_it_works_word_for_word() {
     let hosts = Hosts::up("e2equickans", HOSTS.len());
-    Packages::build(hosts.scratch(), VERSION, false);
+    Packages::build(hosts.scratch(), Version::Current);
     let files = format!("{}/", hosts.scratch().display());
 
     let blocks = quick_start("With Ansible");
@@ -63,7 +60,7 @@ fn with_ansible_it_works_word_for_word() {
     // The hosts are those of the example; the reader says where his files are. `make kube` has left him a folder.
     let said = example
         .replace(
-            "/srv/khactl/v1.20.2.tar.gz",
+            "/srv/khactl/v1.34.3.tar.gz",
             &built_bundle().to_string_lossy(),
         )
         .replace("/srv/khactl/", &files);

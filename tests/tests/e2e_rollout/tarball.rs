@@ -3,12 +3,11 @@
 
 use std::path::Path;
 
-use khactl_tests::{Hosts, Packages, SOON, bundle_versions, until};
+use khactl_tests::{Hosts, Mirror, Packages, SOON, Version, bundle_versions, until};
 use serde_json::json;
 
 use crate::BUNDLE;
 use crate::inventories::but;
-use crate::mirror::Mirror;
 use crate::traces::Traces;
 
 const HOST: &str = "cp1";
@@ -34,19 +33,21 @@ const STAYS: [&str; 8] = [
 #[test]
 fn the_tarball_is_installed_upgraded_and_removed() {
     let hosts = Hosts::up("e2etarball", 1);
-    let first = Packages::build(hosts.scratch(), "0.1.0", false).tarball;
-    let next = Packages::build(hosts.scratch(), "0.2.0", true).tarball;
+    let first = Packages::build(hosts.scratch(), Version::Released).tarball;
+    let next = Packages::build(hosts.scratch(), Version::Current).tarball;
     let own = format!("mkdir /etc/khactl && echo '{OWN}' > /etc/khactl/khad.yaml");
     hosts.sh(HOST, &own).ok();
     let bare = Traces::of(&hosts, HOST);
 
-    let mirror = Mirror::serve(&hosts);
+    let mirror = Mirror::serve(hosts.scratch(), "10.77.0.1", |program| {
+        hosts.beside(program)
+    });
     let (_, etcd) = bundle_versions();
     let vars = json!({
         "khactl_package": first,
         "khactl_bundle": BUNDLE,
         "khactl_etcd_version": etcd,
-        "khactl_bundle_mirror": Mirror::url(),
+        "khactl_bundle_mirror": mirror.url(),
         // As Ansible is by itself: then what a task reads may be a terminal.
         "ansible_pipelining": false,
     });

@@ -116,3 +116,16 @@ fn it_keeps_its_turn(hosts: &Hosts, run: &Running) {
     let young = hosts.sh(LAST, "find /run/khactl-turn -mmin -30").ok();
     assert!(!young.is_empty(), "anybody may take the turn");
 }
+
+/// The released khad would not start any more.
+pub(crate) fn cannot_be_rolled_back_after_the_feature_level_is_raised(hosts: &Hosts, older: &Path) {
+    hosts.sh("cp1", "khactl upgrade features --yes").ok();
+    let refused = hosts.playbook("upgrade_agent", older, &["--limit", LAST]);
+    assert!(
+        !refused.is_ok() && refused.stdout.contains("its feature level has been raised"),
+        "{refused}"
+    );
+    hosts
+        .sh(LAST, "dpkg --status khactl | grep -x 'Version: 0.2.0'")
+        .ok();
+}

@@ -1,0 +1,86 @@
+//! A cluster whose hosts each run the released khactl or the one under test.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use khactl_lab::Signal;
+use tempfile::TempDir;
+
+use crate::cluster::Cluster;
+use crate::programs::{bundle, programs_dir, released_programs};
+
+/// On a host's own disk: the directory of the binaries that are installed there.
+const INSTALLED: &str = "/etc/khactl/installed";
+
+/// Which khactl a host runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Version {
+    /// Commit 7028f28.
+    Released,
+    /// The one under test.
+    Current,
+}
+
+impl Version {
+    /// As `khad --version` prints it.
+    pub fn number(self) -> &'static str {
+        match self {
+            Self::Released => "0.1.0",
+            Self::Current => env!("CARGO_PKG_VERSION"),
+        }
+    }
+
+    /// The directory of its binaries.
+    pub fn programs(self) -> PathBuf {
+        match self {
+            Self::Released => released_programs(),
+            Self::Current => programs_dir(),
+        }
+    }
+}
+
+/// Idle hosts that start with the released version. What is installed on a host survives its reboot.
+#[derive(Debug)]
+pub struct MixedCluster {
+    /// The hosts.
+    pub cluster: Cluster,
+    /// Scripts that run the binaries which are installed on the host.
+    _launchers: TempDir,
+}
+
+impl MixedCluster {
+    /// Boots the hosts.
+    #[track_caller]
+    pub fn boot(name: &str, hosts: usize) -> Self {
+        let launchers = tempfile::tempdir().expect("a directory for the launchers");
+        let released = Version::Released.programs();
+        for program in ["khad", "khavip", "khactl"] {
+            let script = format!(
+                "#!/bin/sh\nat='{}'\n[ ! -e {INSTALLED} ] || read -r at <{INSTALLED}\nexec \"$at/{program}\" \"$@\"\n",
+                released.display()
+            );
+            let file = launchers.path().join(program);
+            fs::write(&file, script).expect("a launcher");
+            fs::set_permissions(&file, Permissions::from_mode(0o755)).expect("its mode");
+        }
+        Self {
+            cluster: Cluster::boot_from(name, hosts, &bundle(), launchers.path()),
+            _launchers: launchers,
+        }
+    }
+
+    /// Installs a version on a host and restarts khad there.
+    #[track_caller]
+    pub fn install(&self, host: &str, version: Version) {
+        let cluster = &self.cluster;
+        cluster.step(&format!("{host} gets khactl {}", version.number()));
+        cluster.end_agent(host, Signal::TERM);
+        cluster.write(
+            host,
+            INSTALLED,
+            &format!("{}\n", version.programs().display()),
+        );
+        cluster.start_agent(host);
+    }
+}

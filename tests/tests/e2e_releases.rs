@@ -1,0 +1,52 @@
+//! Getting Kubernetes: the oldest release that is accepted, and `scripts/kube` without micromamba.
+
+use std::fs;
+use std::process::Command;
+
+use khactl_tests::{Cluster, LONG, Mirror, Running, bundle_of, bundle_versions, repository};
+use serde_json::Value;
+
+#[test]
+fn kubernetes_1_20_forms_a_cluster_that_tolerates_one_failure() {
+    let cluster = Cluster::boot_with("e2eoldest", 3, &bundle_of("v1.20.3"));
+    cluster.form_at_once(&cluster.spec());
+    cluster.put("before");
+    cluster.host(&cluster.holder()).kill().expect("a power cut");
+    cluster.put("after");
+    cluster.assert_there(&["before", "after"]);
+}
+
+#[test]
+fn a_bundle_is_downloaded_from_upstreams_paths_and_rebuilt_when_its_etcd_is_outdated() {
+    let scratch = tempfile::tempdir().unwrap();
+    let mirror = Mirror::serve(scratch.path(), "127.0.0.1", |program| Command::new(program));
+    let (kubernetes, etcd) = bundle_versions();
+    let run = || {
+        let mut command = Command::new(repository().join("scripts/kube"));
+        command
+            .arg(&kubernetes)
+            .env("KHACTL_CACHE", scratch.path().join("cache"))
+            .env("KHACTL_MIRROR", mirror.url())
+            .env("KHACTL_ETCD", &etcd)
+            .env("no_proxy", "127.0.0.1")
+            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+        Running::start("scripts/kube", command).wait(LONG).ok()
+    };
+    let file = scratch
+        .path()
+        .join(format!("cache/kube/bundles/{kubernetes}/manifest.json"));
+    let manifest = || serde_json::from_slice::<Value>(&fs::read(&file).unwrap()).unwrap();
+
+    run();
+    assert!(mirror.served("/kube-apiserver.sha256") && mirror.served("/SHA256SUMS"));
+    let made = manifest();
+    assert_eq!([&made["kubernetes"], &made["etcd"]], [&kubernetes, &etcd]);
+
+    // From here on nothing can be downloaded.
+    fs::remove_dir_all(scratch.path().join("mirror/release")).unwrap();
+    let mut outdated = made.clone();
+    outdated["etcd"] = "3.5.2".into();
+    fs::write(&file, outdated.to_string()).unwrap();
+    run();
+    assert_eq!(manifest(), made);
+}

@@ -1,0 +1,228 @@
+//! A cluster of the released binaries is upgraded host by host under a writer, and can go back until its feature level is raised.
+
+use std::collections::BTreeMap;
+
+use khactl_lab::Signal;
+use khactl_model::status::ClusterStatus;
+use khactl_tests::{Cluster, MixedCluster, Outcome, SOON, SPEC, Version, Writer, until};
+
+const HOSTS: usize = 3;
+/// Writes that must be acknowledged after each step.
+const WRITES: usize = 20;
+const ENCRYPTED: &str =
+    "    apiServer: {extraArgs: {encryption-provider-config: /etc/khactl/encryption.yaml}}\n";
+
+#[test]
+fn a_released_cluster_is_upgraded_host_by_host_and_downgrades_end_with_the_feature_level() {
+    let mixed = MixedCluster::boot("e2eupgrade", HOSTS);
+    let cluster = &mixed.cluster;
+    cluster.form(&cluster.spec());
+    let writer = Writer::start(cluster);
+    let steps: [fn(&MixedCluster); 7] = [
+        the_first_host_is_upgraded_under_an_old_leader,
+        a_new_leader_writes_only_what_old_hosts_read,
+        encryption_waits_for_the_old_hosts,
+        hosts_of_both_versions_reboot,
+        an_upgraded_host_is_downgraded,
+        the_level_is_raised_once_every_host_supports_it,
+        the_released_version_refuses_the_raised_log,
+    ];
+    for step in steps {
+        step(&mixed);
+        writer.await_writes(WRITES);
+    }
+    let (acknowledged, lost) = writer.verify(cluster);
+    cluster.step(&format!("{acknowledged} writes were acknowledged"));
+    assert_eq!(lost, [""; 0], "acknowledged and lost");
+}
+
+fn the_first_host_is_upgraded_under_an_old_leader(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    replace(mixed, "cp1", Version::Current);
+    lead(cluster, "cp2");
+    assert_mixed(cluster);
+    cluster.step("a change through the new host, under an old leader");
+    apply(cluster, "cp1", "    scheduler: {extraArgs: {v: '1'}}\n").ok();
+    cluster.await_rollout(HOSTS);
+}
+
+fn a_new_leader_writes_only_what_old_hosts_read(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    lead(cluster, "cp1");
+    assert_mixed(cluster);
+    cluster.step("a change through an old host, under a new leader");
+    apply(cluster, "cp3", "    scheduler: {extraArgs: {v: '2'}}\n").ok();
+    cluster.await_rollout(HOSTS);
+
+    cluster.step("a field above the cluster's level is refused");
+    let before = cluster.active_spec("cp3");
+    let answer = format!("{:?}", cluster.propose_newer_spec("cp1"));
+    for part in [
+        "spec.vip.newField requires feature level 1",
+        "cp2 (khad 0.1.0)",
+        "khactl upgrade features",
+    ] {
+        assert!(answer.contains(part), "{part} in {answer}");
+    }
+    assert_eq!(cluster.active_spec("cp3"), before);
+}
+
+fn encryption_waits_for_the_old_hosts(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    cluster.step("old hosts cannot be checked: a warning, and no change to encryption");
+    let config = "resources: [{resources: [secrets], providers: [{identity: {}}]}]";
+    for host in cluster.names() {
+        cluster.write(&host, "encryption.yaml", config);
+    }
+    for host in ["cp1", "cp3"] {
+        let refusal = apply(cluster, host, ENCRYPTED).refused_with("KHA2334");
+        assert!(
+            refusal.wrong.contains("cp3 (its khad is older"),
+            "{refusal:?}"
+        );
+    }
+    let other = ENCRYPTED.replace("encryption-provider-config", "audit-policy-file");
+    cluster.write("cp1", SPEC, &(cluster.spec().yaml() + &other));
+    let told = cluster
+        .khactl("cp1", &["config", "apply", "--dry-run", "-f", SPEC])
+        .ok();
+    assert!(told.contains("could not be checked on cp2"), "{told}");
+}
+
+fn hosts_of_both_versions_reboot(mixed: &MixedCluster) {
+    replace(mixed, "cp2", Version::Current);
+    for host in ["cp2", "cp3"] {
+        mixed.cluster.reboot(host, HOSTS);
+    }
+}
+
+fn an_upgraded_host_is_downgraded(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    replace(mixed, "cp1", Version::Released);
+    lead(cluster, "cp1");
+    cluster.step("the downgraded host leads, and changes the spec");
+    apply(cluster, "cp1", "").ok();
+    cluster.await_rollout(HOSTS);
+}
+
+fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    for host in ["cp1", "cp3"] {
+        replace(mixed, host, Version::Current);
+    }
+    let status = cluster.leaders_status().expect("a status");
+    assert_eq!((status.feature_level, codes(&status)), (0, vec!["KHA3143"]));
+
+    cluster.step("a host that does not report holds the level back");
+    cluster.kill_agent("cp3");
+    cluster.await_silent("cp3");
+    let refusal = cluster
+        .khactl("cp1", &["upgrade", "features"])
+        .refused_with("KHA2341");
+    assert!(refusal.wrong.contains("cp3 (not reporting)"), "{refusal:?}");
+    cluster.start_agent("cp3");
+    cluster.await_ready(HOSTS);
+
+    cluster.step("the level is raised");
+    lead(cluster, "cp1");
+    for (option, applied, level) in [
+        ("--dry-run", false, 0),
+        ("--yes", true, 1),
+        ("--yes", false, 1),
+    ] {
+        let told = cluster.khactl("cp2", &["upgrade", "features", option]).ok();
+        assert!(told.contains(&format!("\"applied\": {applied}")), "{told}");
+        assert_eq!(
+            cluster.leaders_status().expect("a status").feature_level,
+            level
+        );
+    }
+    assert_eq!(cluster.leaders_status().expect("a status").advisories, []);
+}
+
+fn the_released_version_refuses_the_raised_log(mixed: &MixedCluster) {
+    let cluster = &mixed.cluster;
+    cluster.step("the released khad no longer starts, and harms nothing");
+    // A read through the quorum: cp3 has the entry.
+    cluster.active_spec("cp3");
+    cluster.end_agent("cp3", Signal::TERM);
+    let released = Version::Released.programs().join("khad");
+    let started = cluster.run("cp3", &released.to_string_lossy(), &[]);
+    assert!(
+        !started.is_ok() && started.stderr.contains("upgrade khad"),
+        "{started}"
+    );
+    cluster.await_silent("cp3");
+    cluster.start_agent("cp3");
+    cluster.await_ready(HOSTS);
+}
+
+/// Installs a version, and checks that khavip is replaced and no other component restarts.
+#[track_caller]
+fn replace(mixed: &MixedCluster, host: &str, version: Version) {
+    let cluster = &mixed.cluster;
+    let others = || {
+        let mut pids: BTreeMap<_, _> = cluster.component_pids(host);
+        pids.remove("khavip");
+        pids
+    };
+    let before = others();
+    mixed.install(host, version);
+    if version == Version::Released {
+        // As its package does; the current khad replaces khavip by itself.
+        cluster.host(host).signal("khavip", Signal::TERM);
+    }
+    until(&format!("{host} runs {}", version.number()), SOON, || {
+        let status = cluster.leaders_status()?;
+        let agent = status.hosts.iter().find(|found| found.name == host)?;
+        let versions = [&agent.version, &cluster.vip_status(host)?.version];
+        (versions == [version.number(); 2]).then_some(())
+    });
+    until("the lease is whole", SOON, || cluster.whole_lease(HOSTS));
+    cluster.await_ready(HOSTS);
+    assert_eq!(others(), before, "a component of {host} restarted");
+}
+
+#[track_caller]
+fn lead(cluster: &Cluster, host: &str) {
+    until(&format!("{host} leads"), SOON, || {
+        cluster
+            .khactl(host, &["leader", "transfer", host])
+            .is_ok()
+            .then_some(())
+    });
+    cluster.await_ready(HOSTS);
+}
+
+/// As cp1 shows it while it alone is upgraded, whoever leads.
+#[track_caller]
+fn assert_mixed(cluster: &Cluster) {
+    let status = cluster.status("cp1").expect("a status");
+    assert_eq!(
+        (status.feature_level, codes(&status)),
+        (0, vec!["KHA3142", "KHA3143"])
+    );
+    let refusal = cluster
+        .khactl("cp1", &["upgrade", "features"])
+        .refused_with("KHA2341");
+    assert!(
+        refusal
+            .wrong
+            .ends_with(": cp2 (khad 0.1.0), cp3 (khad 0.1.0)"),
+        "{refusal:?}"
+    );
+}
+
+fn codes(status: &ClusterStatus) -> Vec<&str> {
+    status
+        .advisories
+        .iter()
+        .map(|found| found.code.as_str())
+        .collect()
+}
+
+#[track_caller]
+fn apply(cluster: &Cluster, host: &str, components: &str) -> Outcome {
+    cluster.write(host, SPEC, &(cluster.spec().yaml() + components));
+    cluster.khactl(host, &["config", "apply", "-f", SPEC])
+}
