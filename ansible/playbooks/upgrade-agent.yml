@@ -57,7 +57,7 @@
 
         - name: Ask this host's own agent
           khactl.cluster.sh:
-            cmd: khactl -o json status
+            cmd: khactl status
           register: khactl_own
           changed_when: false
           failed_when: false
@@ -67,7 +67,7 @@
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: feature_level
-          when: khactl_own.rc == 0
+          when: khactl_version is version('0.2.0', '<')
 
         # One that does not answer, perhaps by an earlier package, can only gain: it would never get a better one if it had to
         # be well before.

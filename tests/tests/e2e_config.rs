@@ -33,10 +33,7 @@ fn no_change_of_the_spec_loses_data_or_leaves_a_host_unsupervised() {
     unusable_files_are_refused_before_any_restart(&cluster);
     a_failed_rollout_of_encryption_halts(&cluster);
     a_key_in_use_cannot_be_removed(&cluster);
-    // The rollout waits a minute for a component that has exited. The pure tests cover that it resumes.
-    if tier() > Tier::Quick {
-        cluster.await_rollout(2);
-    }
+    // The rollout still waits for cp2 to prove itself, so the joiner starts without the flag and needs its turn to become ready.
     a_joining_host_needs_the_same_keys(&cluster);
     a_host_that_cannot_be_checked_blocks_only_encryption(&cluster);
     if tier() > Tier::Quick {

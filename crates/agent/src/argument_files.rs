@@ -36,10 +36,16 @@ pub struct Survey {
 }
 
 impl Survey {
-    /// Asks every host that stays in the cluster about those of `files` that its role uses.
+    /// Asks the hosts about those of `files` that their roles use. Where encryption is concerned every host has to answer, also a
+    /// witness and one that is leaving: an older agent that comes to lead would roll the change back.
     pub async fn of(node: &Node, state: &ClusterState, files: &BTreeSet<FileUse>) -> Self {
-        let staying = state.hosts.values().filter(|host| host.removal.is_none());
-        let asked = staying.map(|host| async move { (host, ask(node, host, files).await) });
+        let everyone = files.iter().any(FileUse::is_encryption_config);
+        let concerned = |host: &&Host| {
+            everyone
+                || (host.removal.is_none() && files.iter().any(|file| file.applies_to(host.role)))
+        };
+        let hosts = state.hosts.values().filter(concerned);
+        let asked = hosts.map(|host| async move { (host, ask(node, host, files).await) });
         let mut survey = Self::default();
         for (host, answer) in join_all(asked).await {
             match answer {
@@ -77,7 +83,7 @@ impl Survey {
 async fn ask(node: &Node, host: &Host, files: &BTreeSet<FileUse>) -> Result<Inspection, String> {
     let mut files = files.clone();
     files.retain(|file| file.applies_to(host.role));
-    if files.is_empty() || host.id == node.member.host_id {
+    if host.id == node.member.host_id {
         return Ok(inspect(files).await);
     }
     let json = serde_json::to_string(&files).map_err(|error| error.to_string())?;
@@ -119,20 +125,21 @@ async fn state_of(file: &FileUse) -> Result<FileState, String> {
             state.sha256 = Some(sha256_hex(&content));
             if file.is_encryption_config() {
                 let config = EncryptionConfig::parse(&content);
-                state.encryption = Some(config.ok_or("it is not a valid EncryptionConfiguration")?);
+                state.encryption = Some(config.ok_or("it is not a valid EncryptionConfiguration, or a secret is not base64 of the right length")?);
             }
         }
     }
     Ok(state)
 }
 
-/// The same on a host that is no member yet: it leaves out the paths in directories that khad is still to create.
+/// The same on a host that is no member yet. It leaves out missing files in the directories that khad is still to fill.
 async fn inspect_new_host(config: &Config, mut files: BTreeSet<FileUse>) -> Inspection {
-    let managed = ["pki", "etcd"].map(|below| config.data(below));
     files.retain(|file| {
-        !managed
-            .iter()
-            .any(|own| Path::new(&file.path).starts_with(own))
+        let path = Path::new(&file.path);
+        let managed = [format!("pki/{}", file.component), "etcd".to_owned()];
+        let to_come =
+            managed.iter().any(|own| path.starts_with(config.data(own))) && !path.exists();
+        file.is_encryption_config() || !to_come
     });
     inspect(files).await
 }

@@ -7,11 +7,13 @@ use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::ClusterState;
 use khactl_plan::argument_files::{FileUse, states, uses};
 use khactl_plan::encryption::{self, EncryptionConfig, Stored};
-use khactl_plan::restarted_components;
+use khactl_plan::features::hosts_below;
+use khactl_plan::{restarted_components, storage_flag_changed};
 use std::collections::BTreeSet;
 
 use crate::argument_files::Survey;
 use crate::carry::host_refused;
+use crate::cluster_status;
 use crate::current_spec::running_specs;
 use crate::etcd_client;
 use crate::node::Node;
@@ -42,6 +44,18 @@ pub async fn check(
     let survey = Survey::of(node, state, &asked).await;
     survey.refuse_faults(doing, &wanted)?;
     let mut warnings = Vec::from_iter(survey.warning());
+    if let Some(flag) = running
+        .iter()
+        .find_map(|spec| storage_flag_changed(spec, next))
+    {
+        let older = hosts_below(&cluster_status::of_cluster(node).await, 1);
+        if state.feature_level == 0 && !older.is_empty() {
+            warnings.push(format!(
+                "--{flag} may alter stored data, and khad 0.1.0 would still roll it back on a failure while it leads: {}",
+                older.join(", ")
+            ));
+        }
+    }
     if !asked.iter().any(FileUse::is_encryption_config) {
         return Ok(warnings);
     }
@@ -175,6 +189,6 @@ fn unreadable(doing: &str, lost: &[String]) -> Refused {
         ),
         "keep it until no data needs it: (1) apply a configuration that lists it after the provider that is to write \
          (`identity` to stop encrypting), and wait for the rollout; (2) rewrite the data, for example `kubectl get secrets \
-         -A -o json | kubectl replace -f -`; (3) remove it. Nothing was changed",
+         -A -o json | kubectl replace -f -`; (3) remove it. For other cases see docs/encryption.md; nothing was changed",
     )
 }

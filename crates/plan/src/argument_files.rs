@@ -104,6 +104,15 @@ pub fn uses(spec: &ValidSpec) -> BTreeSet<FileUse> {
             .into_iter()
             .flatten()
         {
+            // Only for self-signed certificates, which the API server never needs.
+            let has_certificate = component == ComponentName::KubeApiserver
+                || spec
+                    .control_plane
+                    .extra_args(component)
+                    .is_some_and(|all| all.contains_key("tls-cert-file"));
+            if flag == "cert-dir" && has_certificate {
+                continue;
+            }
             let Some((access, paths)) = classify(flag, value) else {
                 continue;
             };
@@ -244,7 +253,7 @@ mod tests {
             ),
             ("apiServer", "audit-log-path: /log/a", &[("/log/a", Write)]),
             (
-                "apiServer",
+                "scheduler",
                 "cert-dir: /certs",
                 &[("/certs", WriteDirectory)],
             ),
@@ -269,6 +278,7 @@ mod tests {
                 "cluster-signing-key-file: /k",
                 &[("/k", ReadShared)],
             ),
+            ("apiServer", "cert-dir: /certs", &[]),
             ("controllerManager", "cluster-signing-duration: 1h", &[]),
             (
                 "scheduler",

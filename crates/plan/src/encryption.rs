@@ -2,6 +2,8 @@
 
 mod stored;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use khactl_model::spec::ValidSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,25 +71,36 @@ struct Secret {
 }
 
 impl Provider {
-    fn keys(&self, kind: &str) -> Vec<Key> {
+    /// `None` if the API server would not start with one of its secrets.
+    fn keys(&self, kind: &str) -> Option<Vec<Key>> {
         match kind {
-            "identity" => IDENTITY.to_vec(),
+            "identity" => Some(IDENTITY.to_vec()),
             "kms" => {
                 let version = self.api_version.as_deref().unwrap_or("v1");
-                vec![Key {
+                Some(vec![Key {
                     prefix: format!("k8s:enc:kms:{version}:{}:", self.name),
                     fingerprint: String::new(),
-                }]
+                }])
             }
-            _ => self
-                .keys
-                .iter()
-                .map(|key| Key {
-                    prefix: format!("k8s:enc:{kind}:v1:{}:", key.name),
-                    fingerprint: sha256_hex(key.secret.trim().as_bytes()),
-                })
-                .collect(),
+            _ => self.keys.iter().map(|key| key.summary(kind)).collect(),
         }
+    }
+}
+
+impl Secret {
+    fn summary(&self, kind: &str) -> Option<Key> {
+        let secret = STANDARD
+            .decode(self.secret.replace(['\r', '\n'], ""))
+            .ok()?;
+        let fits = match kind {
+            "secretbox" => secret.len() == 32,
+            "aescbc" | "aesgcm" => [16, 24, 32].contains(&secret.len()),
+            _ => true,
+        };
+        fits.then(|| Key {
+            prefix: format!("k8s:enc:{kind}:v1:{}:", self.name),
+            fingerprint: sha256_hex(&secret),
+        })
     }
 }
 
@@ -104,11 +117,12 @@ impl EncryptionConfig {
         let file: File = serde_saphyr::from_slice(text).ok()?;
         let mut config = Self::default();
         for rule in &file.resources {
-            let providers = rule.providers.iter().flatten();
-            let keys: Vec<Key> = providers
-                .filter_map(|(kind, provider)| Some(provider.as_ref()?.keys(kind)))
-                .flatten()
-                .collect();
+            let mut keys = Vec::new();
+            for (kind, provider) in rule.providers.iter().flatten() {
+                if let Some(provider) = provider {
+                    keys.extend(provider.keys(kind)?);
+                }
+            }
             if keys.is_empty() {
                 return None;
             }
@@ -203,9 +217,10 @@ fn describe(marker: &str) -> String {
 mod tests {
     use super::*;
 
-    const FIRST: &str = "{secretbox: {keys: [{name: first, secret: AAAA}]}}";
-    const FIRST_REPLACED: &str = "{secretbox: {keys: [{name: first, secret: BBBB}]}}";
-    const SECOND: &str = "{aescbc: {keys: [{name: second, secret: CCCC}]}}";
+    const FIRST: &str = "{secretbox: {keys: [{name: first, secret: AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=}]}}";
+    const FIRST_REPLACED: &str = "{secretbox: {keys: [{name: first, secret: BBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBBA=}]}}";
+    const SECOND: &str =
+        "{aescbc: {keys: [{name: second, secret: CCCCCCCCCCCCCCCCCCCCCCCCCCCCCCCC}]}}";
     const KMS: &str = "{kms: {apiVersion: v2, name: vault, endpoint: 'unix:///k'}}";
     const PLAIN: &str = "{identity: {}}";
 
@@ -330,6 +345,8 @@ mod tests {
         for text in [
             "",
             "kind: Policy",
+            "resources: [{resources: [secrets], providers: [{secretbox: {keys: [{name: a, secret: AAAA}]}}]}]",
+            "resources: [{resources: [secrets], providers: [{aesgcm: {keys: [{name: a, secret: '?'}]}}]}]",
             "resources: [{resources: [secrets], providers: []}]",
         ] {
             assert_eq!(EncryptionConfig::parse(text.as_bytes()), None, "{text}");

@@ -52,5 +52,5 @@ pub use process::crash_of;
 pub use registry::components;
 pub use spec_change::{
     ChangeRefusal, SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_strangers,
-    restarted_components, spec_changes, with_arguments_of,
+    restarted_components, spec_changes, storage_flag_changed, with_arguments_of,
 };

@@ -269,10 +269,7 @@ const STORAGE_FLAGS: [&str; 10] = [
 ];
 
 /// A flag that differs between two specs and may alter stored data.
-pub(crate) fn storage_flag_changed<'a>(
-    one: &'a ValidSpec,
-    other: &'a ValidSpec,
-) -> Option<&'a str> {
+pub fn storage_flag_changed<'a>(one: &'a ValidSpec, other: &'a ValidSpec) -> Option<&'a str> {
     let one = &one.control_plane.api_server.extra_args;
     let other = &other.control_plane.api_server.extra_args;
     one.keys()

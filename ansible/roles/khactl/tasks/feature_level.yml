@@ -1,6 +1,18 @@
 ---
+# Every host is asked, because this host's own agent may be the one that does not run.
+- name: Ask for the cluster's feature level
+  khactl.cluster.sh:
+    cmd: "khactl -o json status | grep -Eq '^  \"feature_level\": [1-9]'"
+  delegate_to: "{{ item }}"
+  loop: "{{ groups['khactl_hosts'] }}"
+  register: khactl_raised
+  changed_when: false
+  failed_when: false
+  check_mode: false
+  ignore_unreachable: true
+
 - name: Refuse a downgrade below the cluster's feature level
   ansible.builtin.assert:
-    that: (khactl_own.stdout | from_json).feature_level | default(0) == 0 or khactl_version is version('0.2.0', '>=')
+    that: 0 not in khactl_raised.results | map(attribute='rc', default=1)
     fail_msg: "khactl {{ khactl_version }} cannot run in this cluster: its feature level has been raised, which requires 0.2.0 or later"
     quiet: true

@@ -25,6 +25,7 @@ use std::collections::BTreeSet;
 
 use super::{ClusterCx, Step};
 use crate::effect::Effect;
+use crate::encryption;
 use crate::problem;
 use crate::spec_change::{restarted_components, storage_flag_changed, with_arguments_of};
 
@@ -106,17 +107,18 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Option<Problem> {
 
 /// A component keeps exiting with arguments that may have altered stored data.
 fn halted(cx: &ClusterCx<'_>) -> Option<Problem> {
-    let previous = with_those_of(cx, before(cx)?)?;
-    let flag = storage_flag_changed(&previous, cx.spec)?;
-    let changed = restarted_components(&previous, cx.spec);
-    let (host, failing) = having(cx).into_iter().find_map(|(host, report)| {
-        let mut components = report.components.iter();
-        let failing = components.find(|found| {
+    let (host, failing, flag) = having(cx).into_iter().find_map(|(host, report)| {
+        // The revision that `back` is given for this host.
+        let own = cx.state.arguments.hosts.get(&host.id)?;
+        let previous = with_those_of(cx, own.before.or_else(|| before(cx))?)?;
+        let flag = storage_flag_changed(&previous, cx.spec)?.to_owned();
+        let changed = restarted_components(&previous, cx.spec);
+        let failing = report.components.iter().find(|found| {
             !is_well(found)
                 && has_ended_too_often(found)
                 && changed.iter().any(|name| bears(*name, found.name))
         })?;
-        Some((host, failing.name))
+        Some((host, failing.name, flag))
     })?;
     Some(Problem {
         code: problem::ROLLOUT_HALTED.to_owned(),
@@ -128,7 +130,7 @@ fn halted(cx: &ClusterCx<'_>) -> Option<Problem> {
         ),
         advice: format!(
             "`khactl logs {failing} --host {}` shows the cause; fix it on that host and the rollout resumes, or apply a \
-             corrected spec that keeps --{flag}",
+             corrected spec that can still read the stored data",
             host.name
         ),
     })
@@ -390,8 +392,8 @@ fn unwell(cx: &ClusterCx<'_>, host: &Host, failing: &BTreeSet<ComponentName>) ->
         return Some(format!("{} cannot read the active spec", host.name));
     }
     let forgiven = |found: &ComponentReport| {
-        let fails =
-            failing.contains(&found.name) && (has_ended_too_often(found) || awaits_turn(report));
+        let fails = failing.contains(&found.name)
+            && (has_ended_too_often(found) || awaits_turn(report) || lacks_keys(cx, host, found));
         // For what fails, perhaps; etcd waits for nothing that comes by itself.
         let waits = found.state == ComponentState::Waiting && found.name != ComponentName::Etcd;
         fails || (waits && !failing.is_empty())
@@ -409,7 +411,10 @@ fn failing(cx: &ClusterCx<'_>, host: &Host) -> BTreeSet<ComponentName> {
     let ending: BTreeSet<ComponentName> = report
         .into_iter()
         .flat_map(|report| &report.components)
-        .filter(|found| !is_well(found) && (renewed || has_ended_too_often(found)))
+        .filter(|found| {
+            !is_well(found)
+                && (renewed || has_ended_too_often(found) || lacks_keys(cx, host, found))
+        })
         .map(|found| found.name)
         .collect();
     if ending.is_empty() || renewed {
@@ -419,13 +424,25 @@ fn failing(cx: &ClusterCx<'_>, host: &Host) -> BTreeSet<ComponentName> {
     ending.intersection(&changed).copied().collect()
 }
 
+/// Whether a running API server still has the earlier encryption configuration. If it has started since others began to encrypt,
+/// on a host that joined or rebooted, it never becomes ready and never exits: only its turn helps.
+fn lacks_keys(cx: &ClusterCx<'_>, host: &Host, component: &ComponentReport) -> bool {
+    component.name == ComponentName::KubeApiserver
+        && component.pid.is_some()
+        && spec_of(cx, host).is_some_and(|own| encryption::differs(&own, cx.spec))
+}
+
 /// Components that have other arguments in the newest spec than on that host.
 fn changed(cx: &ClusterCx<'_>, host: &Host) -> Option<BTreeSet<ComponentName>> {
+    Some(restarted_components(&spec_of(cx, host)?, cx.spec))
+}
+
+/// The spec whose arguments a host has during a rollout.
+fn spec_of(cx: &ClusterCx<'_>, host: &Host) -> Option<ValidSpec> {
     let revision = cx.state.arguments_of(host.id)?;
     let mut specs = cx.state.specs.iter();
     let own = specs.find(|spec| spec.revision == revision)?;
-    let own = ClusterSpec::parse_in_force(&own.yaml).ok()?;
-    Some(restarted_components(&own, cx.spec))
+    ClusterSpec::parse_in_force(&own.yaml).ok()
 }
 
 /// Whether other arguments of `changed` may be what ends `ended`: they are its own, or those of what it stands on.

@@ -321,6 +321,31 @@ fn a_change_that_may_have_altered_stored_data_halts_and_is_never_rolled_back() {
 }
 
 #[test]
+fn an_api_server_that_cannot_become_ready_without_the_new_keys_gets_its_turn() {
+    let mut cluster = three();
+    change(&mut cluster, "encryption-provider-config: /e.yaml");
+    while cluster.state.arguments_of(1) != Some(2) {
+        round(&mut cluster);
+    }
+    let mut order = Vec::new();
+    for _ in 0..2 * ROUNDS {
+        cluster.pass(500);
+        if !order.contains(&"cp3") {
+            let probes = &mut cluster.facts.get_mut("cp3").unwrap().probes;
+            probes.get_mut(&APISERVER).unwrap().ready = false;
+        }
+        for name in ["cp1", "cp2", "cp3"] {
+            for effect in cluster.plan(name).effects {
+                order.extend(matches!(effect, Effect::EnsureProcess(_)).then_some(name));
+                cluster.carry_out(name, &effect);
+            }
+        }
+        lead(&mut cluster);
+    }
+    assert_eq!(order, ["cp1", "cp3", "cp2"]);
+}
+
+#[test]
 fn a_component_that_ends_for_another_reason_takes_nothing_back() {
     let mut cluster = three();
     change(&mut cluster, "v: '4'");
