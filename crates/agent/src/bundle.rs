@@ -7,9 +7,8 @@
 //!              ▲───────── the next member, when this one has none or what came is wrong ◀──────┘
 //! ```
 
-pub mod fetched;
+pub(crate) mod fetched;
 mod pull;
-mod serve;
 
 use khactl_host::bundle::{MANIFEST, MANIFEST_BYTES_MAX, Manifest};
 use khactl_host::files;
@@ -19,19 +18,19 @@ use rustix::fs::{Access, access};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::node::Node;
+use crate::state::node::Node;
 
-pub use pull::spawn;
-pub use serve::BundleService;
+pub(crate) use pull::spawn;
 
 /// What helps where khad is [`kept_out`].
-pub const IMPORT_HERE: &str = "import it on this host too: `khactl bundle import --store` may write where khad only reads; or have the spec name a \
+pub(crate) const IMPORT_HERE: &str = "import it on this host too: `khactl bundle import --store` may write where khad only reads; or have the spec name a \
      folder below /var/lib/khactl";
 
 /// What a spec says of its bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Wanted {
-    folder: PathBuf,
+pub(crate) struct Wanted {
+    /// Its directory.
+    pub folder: PathBuf,
     kubernetes: String,
 }
 
@@ -44,12 +43,12 @@ impl Wanted {
     }
 
     /// Of the spec in force; none before the first, and where something else runs the control plane.
-    fn of_state(state: &ClusterState) -> Option<Self> {
+    pub(crate) fn of_state(state: &ClusterState) -> Option<Self> {
         Self::of(&state.readable_spec()?)
     }
 
     /// The manifest's bytes, if the bundle is there.
-    async fn manifest(&self) -> Option<Vec<u8>> {
+    pub(crate) async fn manifest(&self) -> Option<Vec<u8>> {
         files::read(self.folder.join(MANIFEST), MANIFEST_BYTES_MAX)
             .await
             .ok()
@@ -59,7 +58,7 @@ impl Wanted {
 
 /// Whether a host without the spec's bundle may count on getting it: nothing is in its place, and a member has one for
 /// this processor.
-pub async fn will_come(spec: &ValidSpec, member_arch: &str) -> bool {
+pub(crate) async fn will_come(spec: &ValidSpec, member_arch: &str) -> bool {
     let Some(wanted) = Wanted::of(spec) else {
         return false;
     };
@@ -68,7 +67,7 @@ pub async fn will_come(spec: &ValidSpec, member_arch: &str) -> bool {
 
 /// Why khad cannot bring a bundle to that folder, if it cannot: packaging's unit lets it only read below `/usr` and in
 /// homes.
-pub fn kept_out(folder: &Path) -> Option<String> {
+pub(crate) fn kept_out(folder: &Path) -> Option<String> {
     let above = folder.ancestors().skip(1).find(|above| above.exists())?;
     let error = io::Error::from(access(above, Access::WRITE_OK).err()?);
     Some(format!(
@@ -78,7 +77,7 @@ pub fn kept_out(folder: &Path) -> Option<String> {
 }
 
 /// The processor that this host's own bundle is for; empty if it has none.
-pub async fn own_arch(state: &ClusterState) -> String {
+pub(crate) async fn own_arch(state: &ClusterState) -> String {
     let Some(wanted) = Wanted::of_state(state) else {
         return String::new();
     };
@@ -87,7 +86,7 @@ pub async fn own_arch(state: &ClusterState) -> String {
 }
 
 /// The folder of the bundle that the spec names, if it is not there.
-pub async fn missing(node: &Node) -> Option<PathBuf> {
+pub(crate) async fn missing(node: &Node) -> Option<PathBuf> {
     let wanted = Wanted::of_state(&node.state())?;
     wanted.manifest().await.is_none().then_some(wanted.folder)
 }
@@ -96,7 +95,7 @@ pub async fn missing(node: &Node) -> Option<PathBuf> {
 ///
 /// # Errors
 /// What is in its way.
-pub fn came(node: &Node, folder: &Path) -> Result<(), String> {
+pub(crate) fn came(node: &Node, folder: &Path) -> Result<(), String> {
     if folder.join(MANIFEST).exists() {
         return Ok(());
     }

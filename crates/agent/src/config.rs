@@ -148,6 +148,14 @@ pub(crate) fn is_dns_label(name: &str) -> bool {
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
 }
 
+/// A program that is installed in the same folder as khad.
+pub(crate) fn beside_khad(program: &str) -> PathBuf {
+    std::env::current_exe()
+        .ok()
+        .and_then(|khad| khad.parent().map(|folder| folder.join(program)))
+        .unwrap_or_else(|| PathBuf::from("/usr/bin").join(program))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

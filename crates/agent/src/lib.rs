@@ -1,55 +1,40 @@
-//! khad: the agent of a control-plane host. It owns the loops and their tasks, serves people
-//! and the other agents, and leaves every decision to `khactl_plan`.
+//! khad: the agent of a control-plane host. It owns the loops and their tasks, and serves operators and the other agents. What
+//! hosts and the leader do next is decided in `khactl_plan`.
+//!
+//! Each module below is a layer, and imports only from the groups after its own. `scripts/layers` checks that.
 
-pub mod agent;
-pub mod argument_files;
-pub mod bundle;
-pub mod carry;
-pub mod cluster_loop;
-pub mod cluster_status;
-pub mod config;
-pub mod configure;
-pub mod current_spec;
-pub mod delay;
-pub mod departure;
-pub mod etcd_client;
-pub mod external;
-pub mod features;
-pub mod fencing;
-pub mod founding;
-pub mod going_down;
-pub mod health_ca;
-pub mod host_loop;
-pub mod issue;
-pub mod keeping;
-pub mod logs;
-pub mod machine;
-pub mod member;
+mod daemon;
+
+mod service;
+
+mod operation;
+
+mod reconcile;
+
+mod preflight;
+
+mod lifecycle;
+
+mod bundle;
+mod pki;
+mod status;
+mod vip;
+
+mod state;
+
+mod config;
 pub mod net;
-pub mod node;
-pub mod observe;
-pub mod operation;
-pub mod overview;
-pub mod placement_loop;
-pub mod preflight;
-pub mod prober;
-pub mod refused;
-pub mod renewal;
-pub mod reports;
-pub mod reset;
-pub mod rollout_checks;
-pub mod service;
-pub mod spare_sockets;
-pub mod standing;
-pub mod takeover;
-pub mod tasks;
-pub mod time;
-pub mod transfer;
-pub mod try_arguments;
-pub mod try_health;
-pub mod unready;
-pub mod vip_client;
-pub mod vip_loop;
-pub mod vip_release;
+mod refused;
+mod tasks;
+mod time;
 
-pub use refused::chain;
+pub use daemon::main;
+
+// For the integration tests.
+pub use config::Config;
+pub use operation::bootstrap::Bootstrap;
+pub use pki::issue::{authority_key, secret};
+pub use state::local_store::LocalStore;
+pub use state::machine::ClusterMachine;
+pub use state::reports::Reports;
+pub use vip::spare_sockets::SpareSockets;

@@ -1,11 +1,14 @@
 //! The journaled multi-step changes that this host goes through, init, join, leave and recover, or sees to, remove. Each step
 //! may be repeated; what a crash interrupts goes on where it stopped when it is run again.
 
-pub mod init;
-pub mod join;
-pub mod leave;
-pub mod recover;
-pub mod remove;
+pub(crate) mod bootstrap;
+pub(crate) mod configure;
+mod external;
+pub(crate) mod init;
+pub(crate) mod join;
+pub(crate) mod leave;
+pub(crate) mod recover;
+pub(crate) mod remove;
 
 use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::component::ComponentName;
@@ -17,9 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-use crate::agent::{Agent, ProgressSender};
-use crate::node::Node;
 use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
 use crate::time;
 
 /// The longest that a step may wait for a component. Slow disks take a minute; whoever waits
@@ -31,7 +34,7 @@ const WAITING_EVERY: Duration = Duration::from_secs(5);
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 /// Tells people, and the journal where there is one, how far an operation is.
-pub struct Journal<'a> {
+pub(crate) struct Journal<'a> {
     sender: &'a ProgressSender,
     actor: String,
     recorded: Option<Recorded>,
@@ -48,7 +51,7 @@ struct Recorded {
 
 impl<'a> Journal<'a> {
     /// One that only tells people, until [`Journal::record_in`].
-    pub fn new(sender: &'a ProgressSender, actor: &str) -> Self {
+    pub(crate) fn new(sender: &'a ProgressSender, actor: &str) -> Self {
         Self {
             sender,
             actor: actor.to_owned(),
@@ -57,13 +60,13 @@ impl<'a> Journal<'a> {
     }
 
     /// From now on steps go into the replicated journal, as steps of that operation.
-    pub fn record_in(&mut self, node: &Arc<Node>, operation: u64) {
+    pub(crate) fn record_in(&mut self, node: &Arc<Node>, operation: u64) {
         self.attach(node, operation, true);
     }
 
     /// From now on it goes by what the replicated journal says of that operation, and writes nothing: the entries that
     /// carry it out do.
-    pub fn read_in(&mut self, node: &Arc<Node>, operation: u64) {
+    pub(crate) fn read_in(&mut self, node: &Arc<Node>, operation: u64) {
         self.attach(node, operation, false);
     }
 
@@ -88,7 +91,7 @@ impl<'a> Journal<'a> {
     ///
     /// # Errors
     /// The journal does not take it.
-    pub async fn begin(&self, step: &str) -> Result<(), Refused> {
+    pub(crate) async fn begin(&self, step: &str) -> Result<(), Refused> {
         self.tell(step, State::Started, "", false).await;
         if self.finished_earlier(step) {
             return Ok(());
@@ -100,7 +103,7 @@ impl<'a> Journal<'a> {
     ///
     /// # Errors
     /// The journal does not take it.
-    pub async fn finish(&self, step: &str) -> Result<(), Refused> {
+    pub(crate) async fn finish(&self, step: &str) -> Result<(), Refused> {
         let earlier = self.finished_earlier(step);
         if !earlier {
             self.record(step, StepState::Finished, "").await?;
@@ -113,7 +116,7 @@ impl<'a> Journal<'a> {
     ///
     /// # Errors
     /// The journal does not take them.
-    pub async fn catch_up(&self, steps: &[&str]) -> Result<(), Refused> {
+    pub(crate) async fn catch_up(&self, steps: &[&str]) -> Result<(), Refused> {
         for step in steps {
             if !self.finished_earlier(step) {
                 self.record(step, StepState::Finished, "").await?;
@@ -126,19 +129,19 @@ impl<'a> Journal<'a> {
     ///
     /// # Errors
     /// The journal does not take it.
-    pub async fn done(&self, text: &str) -> Result<(), Refused> {
+    pub(crate) async fn done(&self, text: &str) -> Result<(), Refused> {
         self.record("done", StepState::Done, "").await?;
         self.tell("done", State::Done, text, false).await;
         Ok(())
     }
 
     /// Something that a person has to know, and that stops nothing.
-    pub async fn warn(&self, step: &str, text: &str) {
+    pub(crate) async fn warn(&self, step: &str, text: &str) {
         self.tell(step, State::Warning, text, false).await;
     }
 
     /// What a step waits for.
-    pub async fn waiting(&self, step: &str, text: &str) {
+    pub(crate) async fn waiting(&self, step: &str, text: &str) {
         self.tell(step, State::Waiting, text, false).await;
     }
 
@@ -153,7 +156,7 @@ impl<'a> Journal<'a> {
     ///
     /// # Errors
     /// That it was aborted, and by whom.
-    pub fn refuse_aborted(&self) -> Result<(), Refused> {
+    pub(crate) fn refuse_aborted(&self) -> Result<(), Refused> {
         let aborted = self.recorded.as_ref().and_then(|recorded| {
             recorded.node.machine.read(|machine| {
                 let operation = machine.state().operations.get(&recorded.operation)?;
@@ -207,7 +210,7 @@ impl<'a> Journal<'a> {
     ///
     /// # Errors
     /// It did not come about in time.
-    pub async fn wait_until(
+    pub(crate) async fn wait_until(
         &self,
         step: &str,
         node: &Node,
@@ -221,17 +224,17 @@ impl<'a> Journal<'a> {
     ///
     /// # Errors
     /// It did not come about in time.
-    pub async fn finish_when(
+    pub(crate) async fn finish_when(
         &self,
         step: &str,
         node: &Node,
         check: impl Fn(&Node) -> Result<(), String>,
     ) -> Result<(), Refused> {
         let mut view = node.host_view.subscribe();
-        let mut patience = Patience::new(step);
+        let mut deadline = StepDeadline::new(step);
         while let Err(missing) = check(node) {
             self.refuse_aborted()?;
-            patience.still_missing(self, &missing).await?;
+            deadline.still_missing(self, &missing).await?;
             // The host loop publishes at every change; membership may change without it.
             let _ = tokio::time::timeout(Duration::from_millis(200), view.changed()).await;
         }
@@ -242,7 +245,11 @@ impl<'a> Journal<'a> {
     ///
     /// # Errors
     /// It was not in time.
-    pub async fn wait_for(&self, component: ComponentName, node: &Node) -> Result<(), Refused> {
+    pub(crate) async fn wait_for(
+        &self,
+        component: ComponentName,
+        node: &Node,
+    ) -> Result<(), Refused> {
         self.wait_until(component.as_str(), node, |node| {
             component_ready(node, component.as_str())
         })
@@ -252,15 +259,15 @@ impl<'a> Journal<'a> {
 
 /// How long a step is waited for, and when somebody hears of it.
 #[derive(Debug)]
-pub struct Patience<'a> {
+pub(crate) struct StepDeadline<'a> {
     step: &'a str,
     deadline: Duration,
     told: Duration,
 }
 
-impl<'a> Patience<'a> {
+impl<'a> StepDeadline<'a> {
     /// Begins now.
-    pub fn new(step: &'a str) -> Self {
+    pub(crate) fn new(step: &'a str) -> Self {
         let now = khactl_sys::clock::boottime();
         Self {
             step,
@@ -270,7 +277,7 @@ impl<'a> Patience<'a> {
     }
 
     /// For what people do when it suits them.
-    pub fn without_end(step: &'a str) -> Self {
+    pub(crate) fn without_end(step: &'a str) -> Self {
         Self {
             deadline: Duration::MAX,
             ..Self::new(step)
@@ -281,7 +288,7 @@ impl<'a> Patience<'a> {
     ///
     /// # Errors
     /// It did not come about in time.
-    pub async fn still_missing(
+    pub(crate) async fn still_missing(
         &mut self,
         journal: &Journal<'_>,
         missing: &str,
@@ -308,7 +315,7 @@ impl<'a> Patience<'a> {
 ///
 /// # Errors
 /// Why not.
-pub fn component_ready(node: &Node, name: &str) -> Result<(), String> {
+pub(crate) fn component_ready(node: &Node, name: &str) -> Result<(), String> {
     let view = node.host_view.borrow();
     match view.plan.components.iter().find(|(n, _)| *n == name) {
         Some((_, ComponentStatus::Ready | ComponentStatus::Absent)) => Ok(()),
@@ -329,7 +336,11 @@ pub fn component_ready(node: &Node, name: &str) -> Result<(), String> {
 ///
 /// # Errors
 /// The journal does not take it.
-pub async fn operation(node: &Node, actor: &str, kind: OperationKind) -> Result<u64, Refused> {
+pub(crate) async fn operation(
+    node: &Node,
+    actor: &str,
+    kind: OperationKind,
+) -> Result<u64, Refused> {
     let host = &node.member.host_name;
     let known = node.machine.read(|machine| {
         let newest = machine.state().operation_of(kind, host);
@@ -357,7 +368,7 @@ pub async fn operation(node: &Node, actor: &str, kind: OperationKind) -> Result<
 ///
 /// # Errors
 /// It did not end in time.
-pub async fn one_at_a_time<'a>(
+pub(crate) async fn one_at_a_time<'a>(
     agent: &'a Agent,
     journal: &Journal<'_>,
     doing: &str,
@@ -384,7 +395,7 @@ pub async fn one_at_a_time<'a>(
 }
 
 /// A warning about a number of hosts that bears fewer faults than it seems to.
-pub fn count_warning(hosts: usize) -> Option<String> {
+pub(crate) fn count_warning(hosts: usize) -> Option<String> {
     (hosts.is_multiple_of(2)).then(|| {
         format!(
             "{hosts} hosts bear the loss of {} only, no more than {} would: add one more host or a witness \
@@ -399,7 +410,7 @@ pub fn count_warning(hosts: usize) -> Option<String> {
 ///
 /// # Errors
 /// It did not come in time.
-pub async fn applied(
+pub(crate) async fn applied(
     node: &Node,
     doing: &str,
     within: Duration,
@@ -432,7 +443,7 @@ pub async fn applied(
 ///
 /// # Errors
 /// No leader answered in time.
-pub async fn caught_up(node: &Node, doing: &str, within: Duration) -> Result<(), Refused> {
+pub(crate) async fn caught_up(node: &Node, doing: &str, within: Duration) -> Result<(), Refused> {
     let deadline = khactl_sys::clock::boottime() + within;
     loop {
         match node.barrier().await {
@@ -445,7 +456,5 @@ pub async fn caught_up(node: &Node, doing: &str, within: Duration) -> Result<(),
     }
 }
 
-/// The wall clock for a founding's certificates.
-pub(crate) fn now_s() -> i64 {
-    time::wall_ms() / 1000
-}
+/// A progress line's sender; a person who went away stops nothing.
+pub(crate) type ProgressSender = tokio::sync::mpsc::Sender<Result<v1::Progress, tonic::Status>>;

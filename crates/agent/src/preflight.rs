@@ -3,10 +3,17 @@
 //! `init` and `join` make those too that are quick. Those that measure the disk, names, delays and the paths to other hosts take
 //! seconds, and are made when somebody asks for all.
 
+pub(crate) mod argument_files;
 mod bundle;
+pub(crate) mod external;
+pub(crate) mod flags;
+mod gate;
+pub(crate) mod health_check;
 mod host;
 mod paths;
 mod question;
+pub(crate) mod rollout;
+mod scheduling_delay;
 mod vip;
 mod who_else;
 
@@ -21,15 +28,12 @@ use khactl_plan::Delay;
 use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use crate::agent::Agent;
-use crate::carry::beside_khad;
-use crate::delay;
-use crate::external;
-use crate::fencing;
+use crate::config::beside_khad;
 use crate::refused::{Refused, chain};
+use crate::state::agent::Agent;
 
-pub use paths::{from_here as paths_from, lease_silent_ms};
-pub use question::Question;
+pub(crate) use paths::{from_here as paths_from, lease_silent_ms};
+pub(crate) use question::Question;
 
 /// Below this the store, etcd and the logs have no room to live.
 const DISK_LEAST: u64 = 512 << 20;
@@ -40,7 +44,7 @@ const DISK_GOOD: u64 = 4 << 30;
 ///
 /// # Errors
 /// Nobody said which, and there is no default route to tell.
-pub fn own_address(agent: &Agent, doing: &str) -> Result<IpAddr, Refused> {
+pub(crate) fn own_address(agent: &Agent, doing: &str) -> Result<IpAddr, Refused> {
     agent.config.advertise_address.ok_or_else(|| {
         Refused::new(
             "KHA1101",
@@ -63,7 +67,7 @@ enum Ports {
 }
 
 /// Every check. Without a spec those that need none.
-pub async fn findings(agent: &Agent, question: &Question) -> Vec<Finding> {
+pub(crate) async fn findings(agent: &Agent, question: &Question) -> Vec<Finding> {
     let Question {
         spec_yaml, file, ..
     } = question;
@@ -100,19 +104,19 @@ pub async fn findings(agent: &Agent, question: &Question) -> Vec<Finding> {
     all.extend(
         delays(agent, paths.round_trip_us)
             .await
-            .map(|measured| delay::finding(&measured, lease_ms)),
+            .map(|measured| scheduling_delay::finding(&measured, lease_ms)),
     );
     all
 }
 
 /// What this host's khavip has measured, if it takes part in a lease; else a measurement, with the round trip to a majority
 /// in microseconds where it is known.
-async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<delay::Measured> {
+async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<scheduling_delay::Measured> {
     let told = agent.node().and_then(|node| {
         let view = node.vip_view.borrow();
         let vip = view.fact.as_ref()?;
         let delay = Delay::of(vip).filter(|delay| delay.round_trip_us > 0)?;
-        Some(delay::Measured {
+        Some(scheduling_delay::Measured {
             delay,
             refused: (!vip.realtime).then(|| "khavip did not get it".to_owned()),
             answered: true,
@@ -120,7 +124,7 @@ async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<delay::Meas
     });
     match told {
         Some(told) => Some(told),
-        None => delay::measure(round_trip_us).await,
+        None => scheduling_delay::measure(round_trip_us).await,
     }
 }
 
@@ -128,7 +132,7 @@ async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<delay::Meas
 ///
 /// # Errors
 /// What blocks.
-pub async fn refuse_blocking(
+pub(crate) async fn refuse_blocking(
     agent: &Agent,
     spec: Option<&ValidSpec>,
     file: &str,
@@ -152,7 +156,7 @@ pub async fn refuse_blocking(
 ///
 /// # Errors
 /// What blocks.
-pub async fn refuse_blocking_beside_agent_port(
+pub(crate) async fn refuse_blocking_beside_agent_port(
     agent: &Agent,
     spec: &ValidSpec,
     member_arch: &str,
@@ -164,7 +168,7 @@ pub async fn refuse_blocking_beside_agent_port(
 }
 
 /// A spec's mistakes as one refusal.
-pub fn spec_refused(problems: &SpecProblems, file: &str, doing: &str) -> Refused {
+pub(crate) fn spec_refused(problems: &SpecProblems, file: &str, doing: &str) -> Refused {
     let code = match problems.problems.as_slice() {
         [only] => only.code.to_string(),
         _ => "KHA1000".to_owned(),
@@ -228,7 +232,7 @@ async fn check(agent: &Agent, spec: Option<&ValidSpec>, file: &str, ports: Ports
         findings.extend(bundle::findings(spec, &agent.digests).await);
         findings.extend(external::findings(spec, agent.config.advertise_address).await);
     }
-    findings.push(fencing::finding(&beside_khad("khavip")).await);
+    findings.push(gate::finding(&beside_khad("khavip")).await);
     findings
 }
 

@@ -1,5 +1,6 @@
 //! Why the agent refused or failed a call: what was being done, what is wrong, what to try.
 
+use khactl_model::status::Problem;
 use khactl_proto::v1;
 use std::fmt;
 use tonic::{Code, Status};
@@ -100,7 +101,7 @@ impl From<Refused> for Status {
 }
 
 /// An error with all its causes in one line.
-pub fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -109,4 +110,24 @@ pub fn chain(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
+}
+
+/// Something of the host crate's that failed.
+pub(crate) fn host_refused(doing: &str, error: &khactl_host::HostError) -> Refused {
+    Refused::new(
+        "KHA3061",
+        doing,
+        chain(error),
+        "mend what is named; the agent tries again by itself",
+    )
+}
+
+/// A refusal as a problem of a host.
+pub(crate) fn problem(host: &str, refused: &Refused) -> Problem {
+    Problem {
+        code: refused.code.clone(),
+        host: host.to_owned(),
+        text: format!("{}: {}", refused.doing, refused.wrong),
+        advice: refused.advice.clone(),
+    }
 }

@@ -3,7 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The wall clock in milliseconds since the Unix epoch.
-pub fn wall_ms() -> i64 {
+pub(crate) fn wall_ms() -> i64 {
     let since = khactl_sys::clock::wall()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
@@ -11,18 +11,29 @@ pub fn wall_ms() -> i64 {
 }
 
 /// The boot clock in milliseconds.
-pub fn boot_ms() -> u64 {
+pub(crate) fn boot_ms() -> u64 {
     u64::try_from(khactl_sys::clock::boottime().as_millis()).unwrap_or(u64::MAX)
 }
 
 /// A call that gives up after that time.
-pub fn within<T>(timeout: Duration, message: T) -> tonic::Request<T> {
+pub(crate) fn within<T>(timeout: Duration, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(timeout);
     request
 }
 
 /// Lets time pass between two tries of something that nothing announces.
-pub async fn pause(time: Duration) {
+pub(crate) async fn pause(time: Duration) {
     tokio::time::sleep(time).await;
+}
+
+/// A wall-clock time for people.
+pub(crate) fn wall_text(at_ms: i64) -> String {
+    time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000)
+        .map_or_else(|_| format!("{at_ms} ms"), |at| at.to_string())
+}
+
+/// The wall clock in seconds since the Unix epoch.
+pub(crate) fn now_s() -> i64 {
+    wall_ms() / 1000
 }

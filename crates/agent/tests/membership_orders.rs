@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use khactl_agent::reports::Reports;
+use khactl_agent::Reports;
 use khactl_model::command::{AddToken, AdmitHost, Command, CreateCluster, Entry};
 use khactl_model::facts::{HostReport, VipFact, VipMeasured, VipPeerFact};
 use khactl_model::spec::{ClusterSpec, ValidSpec};

@@ -6,11 +6,10 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use khactl_agent::config::Config;
-use khactl_agent::founding::Founding;
-use khactl_agent::issue;
-use khactl_agent::keeping::Keeping;
-use khactl_agent::machine::ClusterMachine;
+use khactl_agent::Bootstrap;
+use khactl_agent::ClusterMachine;
+use khactl_agent::Config;
+use khactl_agent::LocalStore;
 use khactl_host::process::Processes;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ClusterSpec;
@@ -40,8 +39,8 @@ fn unpack() -> TempDir {
     directory
 }
 
-fn store_in(data_dir: &Path) -> Keeping {
-    Keeping::new(&Config {
+fn store_in(data_dir: &Path) -> LocalStore {
+    LocalStore::new(&Config {
         data_dir: data_dir.to_owned(),
         run_dir: data_dir.join("run"),
         log_dir: data_dir.join("log"),
@@ -124,10 +123,10 @@ async fn opens_whole(name: &str, has_snapshot: bool) {
     }
     let sealing = store.sealing_key().await.unwrap();
     for name in state.secrets.keys() {
-        issue::secret(&state, &sealing, name).unwrap();
+        khactl_agent::secret(&state, &sealing, name).unwrap();
     }
     for name in state.authorities.keys() {
-        issue::authority_key(&state, &sealing, name).unwrap();
+        khactl_agent::authority_key(&state, &sealing, name).unwrap();
     }
 }
 
@@ -150,11 +149,11 @@ async fn state_files_are_read_whole() {
     assert_read_whole(&member, &at("log/state/member.json"));
 
     fs::copy(at("departed.json"), at("log/state/departed.json")).unwrap();
-    let departure = store.departure().await.unwrap().unwrap();
-    assert_read_whole(&departure, &at("departed.json"));
+    let removal = store.removal().await.unwrap().unwrap();
+    assert_read_whole(&removal, &at("departed.json"));
 
-    let founding: Founding = serde_json::from_value(json_in(&at("founding.json"))).unwrap();
-    assert_read_whole(&founding, &at("founding.json"));
+    let bootstrap: Bootstrap = serde_json::from_value(json_in(&at("founding.json"))).unwrap();
+    assert_read_whole(&bootstrap, &at("founding.json"));
 
     let manifest = khactl_bundle::Manifest::parse(&fs::read(at("manifest.json")).unwrap()).unwrap();
     assert_read_whole(&manifest, &at("manifest.json"));

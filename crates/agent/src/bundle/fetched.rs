@@ -29,7 +29,7 @@ pub(super) async fn note(config: &Config, bundle: &Path, mark: PathBuf) -> Resul
 }
 
 /// All that were fetched, also those that are not whole.
-pub fn folders(config: &Config) -> BTreeSet<PathBuf> {
+pub(crate) fn folders(config: &Config) -> BTreeSet<PathBuf> {
     let entries = stores(config).into_iter().flat_map(fs::read_dir).flatten();
     entries
         .flatten()
@@ -44,7 +44,7 @@ pub fn folders(config: &Config) -> BTreeSet<PathBuf> {
 ///
 /// # Errors
 /// The file system's.
-pub async fn remove(config: &Config) -> Result<(), HostError> {
+pub(crate) async fn remove(config: &Config) -> Result<(), HostError> {
     for bundle in folders(config) {
         // The mark last, so that what is interrupted is found again.
         for entry in fs::read_dir(&bundle).into_iter().flatten().flatten() {

@@ -15,10 +15,9 @@ use std::time::Duration;
 use tonic::transport::Channel;
 
 use super::{IMPORT_HERE, Wanted, fetched, kept_out};
-use crate::agent::Agent;
-use crate::carry;
-use crate::node::Node;
 use crate::refused::{Refused, chain};
+use crate::state::agent::Agent;
+use crate::state::node::Node;
 use crate::time;
 
 const DOING: &str = "fetch the bundle from the other hosts";
@@ -32,7 +31,7 @@ const AGAIN: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 /// Starts the loop.
-pub fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let stopping = agent.tasks.stopping();
     let node = Arc::clone(node);
     agent.tasks.spawn("fetch the bundle", async move {
@@ -59,7 +58,7 @@ async fn keep(node: &Node) {
                     node.changed.notify_one();
                     None
                 }
-                Err(refused) => Some(carry::problem(&node.member.host_name, &refused)),
+                Err(refused) => Some(crate::refused::problem(&node.member.host_name, &refused)),
             },
         };
         let pause = if problem.is_some() { AGAIN } else { LOOK_EVERY };

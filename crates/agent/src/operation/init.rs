@@ -19,17 +19,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Journal, applied, caught_up, one_at_a_time, operation};
-use crate::agent::{Agent, ProgressSender};
-use crate::argument_files;
-use crate::departure;
-use crate::external;
-use crate::features;
-use crate::founding::Founding;
-use crate::member::{Member, RaftTimes};
-use crate::node::{Node, raft_refused};
+use crate::lifecycle::post_removal;
+use crate::operation::ProgressSender;
+use crate::operation::bootstrap::Bootstrap;
 use crate::preflight;
+use crate::preflight::{argument_files, external, flags};
 use crate::refused::Refused;
-use crate::try_arguments;
+use crate::state::agent::Agent;
+use crate::state::features;
+use crate::state::member::{Member, RaftTimes};
+use crate::state::node::{Node, raft_refused};
 
 const DOING: &str = "make this host the first of a cluster";
 /// A group of one elects itself within a second.
@@ -39,7 +38,7 @@ const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// The refusal that ended it; nothing is half done, and it may be run again.
-pub async fn run(
+pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
     request: &v1::InitRequest,
@@ -48,7 +47,7 @@ pub async fn run(
     let mut journal = Journal::new(sender, actor);
     journal.begin("check").await?;
     let one = one_at_a_time(agent, &journal, DOING).await?;
-    departure::refuse(agent, DOING)?;
+    post_removal::refuse(agent, DOING)?;
     let spec = parse(&request.spec_yaml, &request.file)?;
     let node = match agent.node() {
         Some(node) => {
@@ -70,8 +69,7 @@ pub async fn run(
     };
     if node.is_none() {
         preflight::refuse_blocking(agent, Some(&spec), &request.file, DOING).await?;
-        try_arguments::refuse_unknown(DOING, &spec, &try_arguments::all_of(&spec), &agent.digests)
-            .await?;
+        flags::refuse_unknown(DOING, &spec, &flags::all_of(&spec), &agent.digests).await?;
         argument_files::check_first_host(DOING, &agent.config, &spec).await?;
     }
     journal.finish("check").await?;
@@ -89,7 +87,7 @@ pub async fn run(
     journal
         .catch_up(&["check", "authorities", "consensus"])
         .await?;
-    Founding::forget(agent).await?;
+    Bootstrap::forget(agent).await?;
     journal.finish(INIT_ON_RECORD).await?;
     drop(one);
 
@@ -107,7 +105,7 @@ pub(super) async fn wait_until_served(
         Mode::Managed => wait_for_control_plane(journal, node).await,
         Mode::External => {
             journal.wait_for(ComponentName::Khavip, node).await?;
-            external::wait_for_vip(journal, node, spec).await
+            super::external::wait_for_vip(journal, node, spec).await
         }
     }
 }
@@ -239,7 +237,7 @@ async fn found(
 
     journal.begin("authorities").await?;
     let begun = running.as_ref().map(|node| node.member.cluster_id.as_str());
-    let founding = Founding::prepare(agent, spec, &host_name, address, begun).await?;
+    let bootstrap = Bootstrap::prepare(agent, spec, &host_name, address, begun).await?;
     journal.finish("authorities").await?;
 
     journal.begin("consensus").await?;
@@ -247,7 +245,7 @@ async fn found(
         node
     } else {
         let member = Member {
-            cluster_id: founding.cluster_id.clone(),
+            cluster_id: bootstrap.cluster_id.clone(),
             cluster_name: spec.name.clone(),
             host_id: 1,
             host_name: host_name.clone(),
@@ -255,7 +253,7 @@ async fn found(
             raft: RaftTimes::of(spec),
             contacts: Vec::new(),
         };
-        agent.keeping.keep_member(&member).await?;
+        agent.store.save_member(&member).await?;
         agent.start_member(member).await?
     };
     node.raft
@@ -271,14 +269,14 @@ async fn found(
         node.propose(
             actor,
             Command::CreateCluster(CreateCluster {
-                id: founding.cluster_id,
+                id: bootstrap.cluster_id,
                 name: spec.name.clone(),
                 spec_yaml: spec.to_yaml(),
                 host_name,
                 address,
-                key_pin: founding.key_pin,
-                authorities: founding.authorities,
-                secrets: founding.secrets,
+                key_pin: bootstrap.key_pin,
+                authorities: bootstrap.authorities,
+                secrets: bootstrap.secrets,
             }),
         )
         .await

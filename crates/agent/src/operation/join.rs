@@ -21,15 +21,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Journal, applied, caught_up, count_warning, one_at_a_time, operation};
-use crate::agent::{Agent, ProgressSender};
-use crate::argument_files::JoinCheck;
 use crate::bundle;
-use crate::departure;
-use crate::member::{Contact, Member, RaftTimes};
+use crate::lifecycle::post_removal;
 use crate::net::{DialError, ProbeAnswer, TlsFiles, connect_pinned};
-use crate::node::Node;
+use crate::operation::ProgressSender;
 use crate::preflight;
+use crate::preflight::argument_files::JoinCheck;
 use crate::refused::{Refused, chain};
+use crate::state::agent::Agent;
+use crate::state::member::{Contact, Member, RaftTimes};
+use crate::state::node::Node;
 use crate::time;
 
 const DOING: &str = "join a cluster";
@@ -40,7 +41,7 @@ const LOG_TIMEOUT: Duration = Duration::from_mins(1);
 ///
 /// # Errors
 /// The refusal that ended it; nothing is half done, and it may be run again.
-pub async fn run(
+pub(crate) async fn run(
     agent: &Arc<Agent>,
     request: &v1::JoinClusterRequest,
     sender: &ProgressSender,
@@ -49,7 +50,7 @@ pub async fn run(
     let mut journal = Journal::new(sender, &actor);
     journal.begin("check").await?;
     let one = one_at_a_time(agent, &journal, DOING).await?;
-    departure::refuse(agent, DOING)?;
+    post_removal::refuse(agent, DOING)?;
     let token = JoinToken::parse(&request.token).map_err(|error| {
         Refused::new(
             "KHA2065",
@@ -227,12 +228,12 @@ async fn enter(
     journal.finish("contact").await?;
 
     journal.begin("admit").await?;
-    agent.keeping.prepare().await?;
-    let key = if let Some(pem) = agent.keeping.key().await? {
+    agent.store.prepare().await?;
+    let key = if let Some(pem) = agent.store.key().await? {
         LeafKey::from_pem("agent", &pem).map_err(|e| keys(&e))?
     } else {
         let key = LeafKey::generate("agent").map_err(|e| keys(&e))?;
-        agent.keeping.keep_key(&key.pem()).await?;
+        agent.store.save_key(&key.pem()).await?;
         key
     };
     let ask = v1::AdmitRequest {
@@ -288,7 +289,7 @@ async fn enter(
         ca_pem: admitted.authority_pem,
         key_pem: key.pem(),
     };
-    agent.keeping.keep_identity(&tls, &sealing).await?;
+    agent.store.save_identity(&tls, &sealing).await?;
     journal.finish("admit").await?;
 
     let member = Member {
@@ -310,7 +311,7 @@ async fn enter(
             })
             .collect(),
     };
-    agent.keeping.keep_member(&member).await?;
+    agent.store.save_member(&member).await?;
     agent.start_member(member).await
 }
 

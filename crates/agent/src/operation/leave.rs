@@ -15,12 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::remove::Ask;
-use super::{Journal, Patience, applied};
-use crate::agent::{Agent, ProgressSender};
-use crate::departure::Departure;
-use crate::node::Node;
+use super::{Journal, StepDeadline, applied};
+use crate::lifecycle::membership;
+use crate::operation::ProgressSender;
 use crate::refused::Refused;
-use crate::standing;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+use crate::state::removal::RemovalRecord;
 use crate::time;
 
 const DOING: &str = "leave the cluster";
@@ -38,7 +39,7 @@ const CONTROL_PLANE: [ComponentName; 3] = [
 ///
 /// # Errors
 /// The refusal that ended it; nothing is half done, and it may be run again.
-pub async fn run(
+pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
     request: &v1::LeaveRequest,
@@ -46,7 +47,7 @@ pub async fn run(
 ) -> Result<(), Refused> {
     let mut journal = Journal::new(sender, actor);
     journal.begin("check").await?;
-    if agent.departed.known().is_none() {
+    if agent.post_removal.known().is_none() {
         let node = agent.node().ok_or_else(|| {
             Refused::new(
                 "KHA3050",
@@ -55,7 +56,7 @@ pub async fn run(
                 "nothing to do",
             )
         })?;
-        let removed = standing::was_removed(&node).await;
+        let removed = membership::was_removed(&node).await;
         if !removed.map_err(|refused| refused.while_doing(DOING))? {
             let operation = begin(&node, actor, request.force).await?;
             journal.finish("check").await?;
@@ -85,7 +86,7 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, Refused> {
     };
     let operation = ask.leader(node, actor).await?;
     applied(node, DOING, LOG_TIMEOUT, |state| {
-        state.operations.contains_key(&operation) || node.standing.removed().is_some()
+        state.operations.contains_key(&operation) || node.membership.removed().is_some()
     })
     .await?;
     Ok(operation)
@@ -95,7 +96,7 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, Refused> {
 async fn follow(agent: &Agent, node: &Node, journal: &Journal<'_>) -> Result<(), Refused> {
     let id = node.member.host_id;
     let until = |node: &Node, missing: &str, so: bool| {
-        if so || node.standing.removed().is_some() {
+        if so || node.membership.removed().is_some() {
             return Ok(());
         }
         let waiting = node.leader_view.borrow().waiting.clone();
@@ -164,20 +165,20 @@ async fn follow(agent: &Agent, node: &Node, journal: &Journal<'_>) -> Result<(),
 /// Until nothing of the cluster runs here any more and its keys are gone.
 async fn conclude(agent: &Agent, journal: &Journal<'_>) -> Result<(), Refused> {
     journal.begin("keys").await?;
-    let mut patience = Patience::new("keys");
-    while !agent.departed.is_concluded() {
-        let hindered = agent.departed.hindered();
-        patience.still_missing(journal, &hindered).await?;
+    let mut deadline = StepDeadline::new("keys");
+    while !agent.post_removal.is_concluded() {
+        let hindered = agent.post_removal.hindered();
+        deadline.still_missing(journal, &hindered).await?;
         time::pause(ASK_EVERY).await;
     }
     journal.finish("keys").await?;
-    let cluster = agent.departed.known();
+    let cluster = agent.post_removal.known();
     journal
         .done(&format!(
             "{} has left cluster {}, and its keys are gone from here. `khactl reset` takes away the rest; then it may \
              join again",
             agent.config.host_name,
-            cluster.as_ref().map_or("", Departure::cluster_name)
+            cluster.as_ref().map_or("", RemovalRecord::cluster_name)
         ))
         .await
 }

@@ -22,14 +22,15 @@ use tokio::net::TcpStream;
 
 use super::init::{me, wait_until_served};
 use super::{Journal, applied, one_at_a_time};
-use crate::agent::{Agent, ProgressSender};
-use crate::current_spec::CurrentSpec;
-use crate::departure;
-use crate::founding::LEASE_KEY;
-use crate::issue;
-use crate::node::{Node, raft_refused};
+use crate::lifecycle::post_removal;
+use crate::operation::ProgressSender;
+use crate::pki::issue;
+use crate::pki::issue::LEASE_KEY;
 use crate::preflight;
 use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::node::{Node, raft_refused};
 use crate::time;
 
 const DOING: &str = "let this host go on alone";
@@ -48,10 +49,14 @@ const ETCD_PEER_PORT: u16 = 2380;
 ///
 /// # Errors
 /// The refusal that ended it. Before `consensus` nothing was changed; afterwards it goes on when it is run again.
-pub async fn run(agent: &Arc<Agent>, actor: &str, sender: &ProgressSender) -> Result<(), Refused> {
+pub(crate) async fn run(
+    agent: &Arc<Agent>,
+    actor: &str,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
     let mut journal = Journal::new(sender, actor);
     let one = one_at_a_time(agent, &journal, DOING).await?;
-    departure::refuse(agent, DOING)?;
+    post_removal::refuse(agent, DOING)?;
     let node = agent.node().ok_or_else(|| {
         Refused::new(
             "KHA3050",

@@ -15,10 +15,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Journal, applied, count_warning};
-use crate::agent::{Agent, ProgressSender};
-use crate::cluster_loop;
-use crate::node::Node;
+use crate::operation::ProgressSender;
+use crate::reconcile::leader_loop;
 use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
 use crate::time;
 
 const DOING: &str = "remove a host";
@@ -35,7 +36,7 @@ const LOG_TIMEOUT: Duration = Duration::from_mins(1);
 ///
 /// # Errors
 /// The refusal that ended it; nothing is half done, and it may be run again.
-pub async fn run(
+pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
     request: &v1::RemoveHostRequest,
@@ -126,7 +127,7 @@ pub async fn run(
 ///
 /// # Errors
 /// The removal is refused, or this host does not lead.
-pub async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, Refused> {
+pub(crate) async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, Refused> {
     let host_name = &ask.host_name;
     // What a new leader has not heard yet it must not take for dead.
     let collected = || {
@@ -152,7 +153,7 @@ pub async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, Refused> 
         .get(host_name)
         .ok_or_else(|| no_host(host_name))?;
     if host.removal.is_none() {
-        ask.refuse(cluster_loop::judge(node, host.id)?)?;
+        ask.refuse(leader_loop::judge(node, host.id)?)?;
     }
     let command = Command::StartRemoval {
         host_name: host_name.clone(),
@@ -169,7 +170,7 @@ pub async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, Refused> 
 
 /// Which host is to go, and how it was asked for.
 #[derive(Debug, Clone)]
-pub struct Ask {
+pub(crate) struct Ask {
     /// The host.
     pub host_name: String,
     /// Also if fewer faults are borne afterwards.
@@ -208,7 +209,7 @@ impl Ask {
     ///
     /// # Errors
     /// The leader's refusal, or that there is none.
-    pub async fn leader(&self, node: &Node, actor: &str) -> Result<u64, Refused> {
+    pub(crate) async fn leader(&self, node: &Node, actor: &str) -> Result<u64, Refused> {
         let deadline = khactl_sys::clock::boottime() + LEADER_TIMEOUT;
         loop {
             let asked = match node.leader_address() {

@@ -11,8 +11,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::judged;
-use crate::agent::Agent;
 use crate::refused::chain;
+use crate::state::agent::Agent;
 
 /// What can be seen at once.
 pub(super) async fn seen(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Finding> {
@@ -20,7 +20,7 @@ pub(super) async fn seen(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Finding
         kernel: release,
         cgroups: groups,
         swap: areas,
-        clock: keeping,
+        clock: store,
         leftovers: left,
         users: accounts,
     } = gather::look(PathBuf::from("/")).await;
@@ -38,7 +38,7 @@ pub(super) async fn seen(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Finding
         cgroups::judge(&groups),
         swap::judge(&areas),
     ];
-    found.extend(clock::judge(&keeping));
+    found.extend(clock::judge(&store));
     found.extend(leftovers::judge(&left, declared));
     found.extend(users::judge(&accounts, mode));
     found.into_iter().map(judged).collect()

@@ -14,9 +14,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::judged;
-use crate::agent::Agent;
-use crate::node::Node;
 use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
 use crate::time;
 
 /// etcd's, for its members and their clients.
@@ -55,7 +55,7 @@ fn round_trip_us(paths: &[PathFacts]) -> Option<u32> {
 }
 
 /// From this member to all the others.
-pub async fn from_here(node: &Node) -> Vec<PathFacts> {
+pub(crate) async fn from_here(node: &Node) -> Vec<PathFacts> {
     let state = node.state();
     let here = node.member.host_id;
     let tried = others(&state, here).into_iter().map(|host| {
@@ -160,7 +160,7 @@ fn api_port(state: &ClusterState) -> u16 {
 
 /// For how long that host's khavip has been silent, as this host's tells; `None`: it does not, or that host takes no part
 /// in the lease.
-pub fn lease_silent_ms(node: &Node, host_id: u64) -> Option<u32> {
+pub(crate) fn lease_silent_ms(node: &Node, host_id: u64) -> Option<u32> {
     let view = node.vip_view.borrow();
     let peers = &view.fact.as_ref()?.measured.peers;
     let peer = peers.iter().find(|peer| peer.host_id == host_id)?;

@@ -10,7 +10,7 @@ const PEERS_MAX: usize = 16;
 
 /// What somebody wants to know of this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Question {
+pub(crate) struct Question {
     /// The spec's text; empty: the checks that need none.
     pub spec_yaml: String,
     /// Its file's name, for messages.

@@ -7,7 +7,7 @@ use khactl_plan::preflight::vip::judge;
 use khactl_proto::v1::Finding;
 
 use super::{judged, who_else};
-use crate::agent::Agent;
+use crate::state::agent::Agent;
 
 /// A host that is to join has a cluster that holds it, and one that has the address itself is told so by the spec's check.
 pub(super) async fn findings(agent: &Agent, spec: Option<&ValidSpec>, joins: bool) -> Vec<Finding> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use super::blocking;
-use crate::carry::beside_khad;
+use crate::config::beside_khad;
 
 /// It asks for a third of a second.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -11,22 +11,19 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
-use crate::agent::{Agent, ProgressSender};
-use crate::cluster_status;
-use crate::configure;
-use crate::features;
-use crate::going_down;
-use crate::issue;
-use crate::logs;
+use crate::lifecycle::{reset, shutdown};
 use crate::net::{require_admin, require_local};
-use crate::node::Node;
-use crate::operation::{init, join, leave, recover, remove};
+use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove};
+use crate::pki::issue;
 use crate::preflight;
 use crate::refused::Refused;
-use crate::reset;
+use crate::state::agent::Agent;
+use crate::state::features;
+use crate::state::node::Node;
+use crate::status::{cluster_status, logs};
 use crate::time;
-use crate::transfer;
-use crate::vip_client::VipClient;
+use crate::vip::client::VipClient;
+use crate::vip::transfer;
 
 /// A token lives a week at the most: one that is forgotten opens nothing for long.
 const TTL_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
@@ -35,7 +32,7 @@ const USES_MAX: u32 = 16;
 
 /// Answers people.
 #[derive(Debug)]
-pub struct AdminService {
+pub(crate) struct AdminService {
     agent: Arc<Agent>,
 }
 
@@ -43,14 +40,14 @@ type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::Progress, Status>> + 
 
 impl AdminService {
     /// For that agent.
-    pub fn new(agent: Arc<Agent>) -> Self {
+    pub(crate) fn new(agent: Arc<Agent>) -> Self {
         Self { agent }
     }
 
     fn node(&self, doing: &str) -> Result<Arc<Node>, Refused> {
         self.agent.node().ok_or_else(|| {
-            if let Some(departure) = self.agent.departed.known() {
-                let problem = departure.problem();
+            if let Some(removal) = self.agent.post_removal.known() {
+                let problem = removal.problem();
                 return Refused::new(&problem.code, doing, problem.text, problem.advice);
             }
             Refused::new(
@@ -202,7 +199,7 @@ impl Admin for AdminService {
             .spawn("end this host's components", async move {
                 let stopping = agent.tasks.stopping();
                 tokio::select! {
-                    outcome = going_down::go_down(&agent) => drop(sender.send(outcome).await),
+                    outcome = shutdown::shut_down(&agent) => drop(sender.send(outcome).await),
                     () = stopping => {}
                 }
             });
@@ -356,8 +353,8 @@ impl Admin for AdminService {
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
         require_admin(&request)?;
-        if let Some(departure) = self.agent.departed.known() {
-            let json = cluster_status::to_json(&departure.status())?;
+        if let Some(removal) = self.agent.post_removal.known() {
+            let json = cluster_status::to_json(&removal.status())?;
             return Ok(Response::new(v1::StatusResponse { json }));
         }
         let node = self.node("show the status")?;

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-use crate::argument_files::JoinCheck;
 use crate::bundle;
 use crate::config::is_dns_label;
-use crate::issue;
 use crate::net;
-use crate::node::Node;
+use crate::pki::issue;
+use crate::preflight::argument_files::JoinCheck;
 use crate::refused::Refused;
+use crate::state::node::Node;
 use crate::time;
 
 const DOING: &str = "admit a host";
@@ -23,13 +23,13 @@ const CLOCK_SKEW_MAX_MS: u64 = 2_000;
 
 /// Answers hosts that join.
 #[derive(Debug)]
-pub struct EnrolService {
+pub(crate) struct EnrolService {
     node: Arc<Node>,
 }
 
 impl EnrolService {
     /// For that member.
-    pub fn new(node: Arc<Node>) -> Self {
+    pub(crate) fn new(node: Arc<Node>) -> Self {
         Self { node }
     }
 
@@ -83,8 +83,8 @@ impl EnrolService {
                 DOING,
                 format!(
                     "the clocks differ: {} on the host that joins, {} here",
-                    issue::wall_text(request.clock_ms),
-                    issue::wall_text(received_ms)
+                    time::wall_text(request.clock_ms),
+                    time::wall_text(received_ms)
                 ),
                 "set both by NTP, then try again",
             ));

@@ -8,36 +8,34 @@ use std::sync::Arc;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-use crate::argument_files;
-use crate::cluster_status;
-use crate::features;
-use crate::issue;
-use crate::logs;
+use crate::lifecycle::membership::require_member;
 use crate::net;
-use crate::node::{Node, raft_refused};
 use crate::operation::remove;
+use crate::pki::issue;
 use crate::preflight;
+use crate::preflight::{argument_files, rollout};
 use crate::refused::Refused;
-use crate::rollout_checks;
-use crate::standing::require_standing;
+use crate::state::features;
+use crate::state::node::{Node, raft_refused};
+use crate::status::{cluster_status, logs};
 use crate::time;
-use crate::transfer;
+use crate::vip::transfer;
 
 /// Answers the other agents.
 #[derive(Debug)]
-pub struct PeerService {
+pub(crate) struct PeerService {
     node: Arc<Node>,
 }
 
 impl PeerService {
     /// For that member.
-    pub fn new(node: Arc<Node>) -> Self {
+    pub(crate) fn new(node: Arc<Node>) -> Self {
         Self { node }
     }
 
     /// The caller's record; its certificate says who it is.
     fn caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        let name = require_standing(&self.node, request)?;
+        let name = require_member(&self.node, request)?;
         let key_pin = net::caller(request).key_pin;
         // The name alone may be that of a host which was removed and joined anew.
         let known = self.node.machine.read(|machine| {
@@ -69,7 +67,7 @@ impl Peer for PeerService {
         let mut entry = entry::decode(&request.into_inner().entry)
             .map_err(|error| Refused::new("KHA3011", doing, error, "upgrade khad"))?;
         features::check(&self.node, doing, &entry.command).await?;
-        rollout_checks::check_forwarded(&self.node, &caller, &entry.command)?;
+        rollout::check_forwarded(&self.node, &caller, &entry.command)?;
         entry.actor = actor_of(&caller, entry.actor);
         entry.at_ms = time::wall_ms();
         let answer = self

@@ -1,0 +1,100 @@
+//! The process `khad`: reads its configuration, puts the layers together, and stops them gracefully.
+
+mod commands;
+mod member;
+mod watchdog;
+
+use crate::config::Config;
+use crate::lifecycle::reset;
+use crate::state::agent::Agent;
+use anyhow::Context;
+use clap::Parser;
+use khactl_daemons::khad::{Arguments, Once};
+use khactl_host::process::Processes;
+use std::io::IsTerminal;
+use tokio::signal::unix::{SignalKind, signal};
+use tracing_subscriber::EnvFilter;
+
+/// Runs khad with the arguments of this process.
+pub fn main() -> anyhow::Result<()> {
+    let arguments = Arguments::parse();
+    tracing_subscriber::fmt()
+        .with_env_filter(
+            EnvFilter::try_from_env("KHACTL_LOG")
+                .unwrap_or_else(|_| EnvFilter::new("info,openraft=warn")),
+        )
+        .with_writer(std::io::stderr)
+        .with_ansi(std::io::stderr().is_terminal())
+        .init();
+    rustls::crypto::aws_lc_rs::default_provider()
+        .install_default()
+        .map_err(|_| anyhow::anyhow!("another TLS provider is installed already"))?;
+    let machine = rustix::system::uname()
+        .nodename()
+        .to_string_lossy()
+        .into_owned();
+    let config = Config::load(
+        &arguments,
+        &machine,
+        khactl_host::network::default_address(),
+    )?;
+    // Two threads: one may wait for a disk while the other answers.
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .context("starting the runtime")?
+        .block_on(async move {
+            match arguments.once {
+                None => run(config).await,
+                Some(Once::Reset { force, logs }) => commands::reset(config, force, logs).await,
+                Some(Once::EndComponents) => commands::end_components(config).await,
+            }
+        })
+}
+
+async fn run(config: Config) -> anyhow::Result<()> {
+    let mut terminate = signal(SignalKind::terminate()).context("catching SIGTERM")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("catching SIGINT")?;
+    let processes = Processes::open(&config.data("state"), &config.log_dir)
+        .await
+        .context("looking for components that run")?;
+    let (start, start_requests) = tokio::sync::mpsc::channel(1);
+    let agent = Agent::new(config, processes, start);
+    agent.store.prepare().await?;
+    let socket = member::bind_root(&agent).await?;
+    if reset::is_begun(&agent.config).await? {
+        reset::clean(&agent.config, &agent.processes).await?;
+        drop(socket);
+        match commands::begin_anew()? {}
+    }
+    member::resume(&agent).await?;
+    member::serve_start_requests(&agent, start_requests);
+    member::serve_root(&agent, socket);
+    // Without systemd there is nobody to tell.
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    let looked_at = agent.clone();
+    let look = move || drop(looked_at.node());
+    let reset = tokio::select! {
+        _ = terminate.recv() => false,
+        _ = interrupt.recv() => false,
+        () = agent.reset_asked.notified() => true,
+        never = watchdog::keep_telling(look) => match never {},
+    };
+    if reset {
+        let cleaned = async {
+            member::stop(&agent).await;
+            reset::clean(&agent.config, &agent.processes).await
+        };
+        // etcd may take its time to end.
+        tokio::select! {
+            cleaned = cleaned => cleaned?,
+            never = watchdog::keep_telling(|| ()) => match never {},
+        }
+        match commands::begin_anew()? {}
+    }
+    let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    tracing::info!("ending: components and the VIP are left as they are");
+    member::stop(&agent).await;
+    Ok(())
+}

@@ -1,0 +1,344 @@
+//! Starts, serves and stops the member that this host is.
+
+use khactl_model::state::ClusterState;
+use khactl_proto::v1::admin_server::AdminServer;
+use khactl_proto::v1::bundle_server::BundleServer;
+use khactl_proto::v1::enrol_server::EnrolServer;
+use khactl_proto::v1::peer_server::PeerServer;
+use khactl_raft::{Dial, Peer, Raft, Replica};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tonic::service::Routes;
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::Channel;
+
+use crate::bundle;
+use crate::lifecycle::membership::require_member;
+use crate::lifecycle::{membership, post_removal};
+use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket, require_admin};
+use crate::pki::renewal;
+use crate::reconcile::{host_loop, leader_loop, placement_loop, takeover};
+use crate::refused::{Refused, chain};
+use crate::service::admin::AdminService;
+use crate::service::bundle::BundleService;
+use crate::service::enrol::EnrolService;
+use crate::service::peer::PeerService;
+use crate::state::agent::{Agent, StartRequest};
+use crate::state::machine::ClusterMachine;
+use crate::state::member::Member;
+use crate::state::node::{Node, raft_refused};
+use crate::time::{boot_ms, pause};
+use crate::vip::transfer::hand_leadership_over;
+
+/// How long an orderly end may take.
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// A request to join holds a certificate request and a few short texts.
+const ENROL_BYTES_MAX: usize = 64 * 1024;
+
+/// How long a killed agent may have its socket still.
+const PREDECESSOR_ENDS_MS: u64 = 2_000;
+
+struct PeersDial(Arc<Peers>);
+
+impl Dial for PeersDial {
+    fn channel(&self, peer: &Peer) -> Channel {
+        // An address that does not parse never gets into the membership: `AdmitHost` holds an
+        // `IpAddr`. Nothing listens at the discard port, so that calls fail and are tried again.
+        let nowhere = SocketAddr::from(([127, 0, 0, 1], 9));
+        self.0.channel(peer.address.parse().unwrap_or(nowhere))
+    }
+}
+
+/// Takes the Unix socket, so that no second khad starts beside this one. Whoever calls there
+/// waits until [`serve_root`]. A predecessor that was killed has it for some
+/// milliseconds more: the kernel closes what a process had one by one, and waits for packet sockets.
+///
+/// # Errors
+/// Another khad has the socket still after two seconds, or it cannot be made.
+pub(super) async fn bind_root(agent: &Agent) -> Result<UnixSocket, NetError> {
+    let give_up = boot_ms() + PREDECESSOR_ENDS_MS;
+    loop {
+        match UnixSocket::bind(&agent.config.socket()) {
+            Err(NetError::AlreadyRunning { .. }) if boot_ms() < give_up => {
+                pause(Duration::from_millis(10)).await;
+            }
+            bound => return bound,
+        }
+    }
+}
+
+/// Serves root on this host. Only after [`resume`]: a member that is not up yet would
+/// pass for a host that is none.
+pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
+    let routes = Routes::new(AdminServer::new(AdminService::new(Arc::clone(agent))));
+    let stopping = agent.tasks.stopping();
+    agent.tasks.spawn("serve root", async move {
+        if let Err(error) = socket.serve(routes, stopping).await {
+            tracing::error!(error = %chain(&error), "serving the Unix socket ended");
+        }
+    });
+}
+
+/// Goes on as the member that this host was before.
+///
+/// # Errors
+/// What is on the disk cannot be used.
+pub(super) async fn resume(agent: &Arc<Agent>) -> Result<(), Refused> {
+    if let Some(removal) = agent.store.removal().await? {
+        agent
+            .processes
+            .adopt_all(removal.cluster_id())
+            .await
+            .map_err(|error| {
+                crate::refused::host_refused("find the components that run", &error)
+            })?;
+        agent.post_removal.set(removal.clone());
+        let stopping = agent.tasks.stopping();
+        let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
+        tasks.spawn("depart", async move {
+            tokio::select! {
+                () = post_removal::clean_up(&agent, removal) => {}
+                () = stopping => {}
+            }
+        });
+        return Ok(());
+    }
+    if let Some(member) = agent.store.member().await? {
+        start_member(agent, member).await?;
+    }
+    Ok(())
+}
+
+/// Starts a member whenever `init` or `join` asks for one.
+pub(super) fn serve_start_requests(agent: &Arc<Agent>, mut requests: mpsc::Receiver<StartRequest>) {
+    let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
+    let stopping = tasks.stopping();
+    tasks.spawn("start a member", async move {
+        let serve = async {
+            while let Some((member, answer)) = requests.recv().await {
+                // Whoever asked may have gone; the member runs all the same.
+                let _ = answer.send(start_member(&agent, member).await);
+            }
+        };
+        tokio::select! {
+            () = serve => {}
+            () = stopping => {}
+        }
+    });
+}
+
+/// Starts consensus, the loops and the agents' port.
+///
+/// # Errors
+/// The store, the certificate or the port cannot be used.
+async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, Refused> {
+    let doing = "start as a member";
+    let files = agent.store.tls().await?;
+    let net = |error: crate::net::NetError| {
+        Refused::new(
+            "KHA3040",
+            doing,
+            chain(&error),
+            "free the port, or mend what is named",
+        )
+    };
+    let live = LiveCertificate::new(&files).map_err(net)?;
+    let listener = TlsListener::bind(
+        SocketAddr::new(member.address, khactl_model::AGENT_PORT),
+        &live,
+    )
+    .await
+    .map_err(net)?;
+    let peers = Peers::new(Arc::clone(&live));
+    peers.set_members(
+        member
+            .contacts
+            .iter()
+            .map(|contact| (contact.address, contact.name.clone())),
+    );
+    let mut config = khactl_raft::Config::new(
+        member.host_id,
+        member.cluster_id.clone(),
+        agent.config.data("raft"),
+        member.raft.heartbeat_ms,
+        (member.raft.election_min_ms, member.raft.election_max_ms),
+    );
+    config.has_store = agent.store.has_store().await?;
+    let is_first = !config.has_store;
+    agent
+        .processes
+        .adopt_all(&member.cluster_id)
+        .await
+        .map_err(|error| crate::refused::host_refused("find the components that run", &error))?;
+    let machine = Arc::new(Replica::new(ClusterMachine::default()));
+    let dial = Arc::new(PeersDial(Arc::clone(&peers)));
+    let raft = Raft::start(config, &machine, dial)
+        .await
+        .map_err(|error| raft_refused(doing, &error))?;
+    // Before anybody is answered: from then on it holds promises.
+    if is_first {
+        agent.store.save_has_store().await?;
+    }
+    let node = Arc::new(Node::new(
+        Arc::clone(&agent.config),
+        member,
+        raft,
+        machine,
+        peers,
+        agent.store.sealing_key().await?,
+    ));
+    serve_agents(agent, &node, listener);
+    follow_members(agent, &node);
+    takeover::spawn(agent, &node);
+    host_loop::spawn(agent, &node);
+    leader_loop::spawn(agent, &node);
+    placement_loop::spawn(agent, &node);
+    membership::spawn(agent, &node);
+    bundle::spawn(agent, &node);
+    renewal::spawn(agent, &node, live);
+    watch_consensus(agent, &node);
+    confirm(agent, &node);
+    agent.set_node(&node);
+    tracing::info!(
+        host = node.member.host_name,
+        cluster = node.member.cluster_name,
+        id = node.member.host_id,
+        "started as a member"
+    );
+    Ok(node)
+}
+
+fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
+    let judging = Arc::clone(node);
+    let for_hosts = move |request: tonic::Request<()>| {
+        require_member(&judging, &request)?;
+        Ok(request)
+    };
+    let for_admins = |request: tonic::Request<()>| {
+        require_admin(&request)?;
+        Ok(request)
+    };
+    // Before a message is read: whoever has no certificate reaches `Enrol` alone, with
+    // small messages.
+    let routes = Routes::new(InterceptedService::new(
+        node.raft.service(),
+        for_hosts.clone(),
+    ))
+    .add_service(InterceptedService::new(
+        PeerServer::new(PeerService::new(Arc::clone(node))),
+        for_hosts.clone(),
+    ))
+    .add_service(InterceptedService::new(
+        BundleServer::new(BundleService::new(Arc::clone(node))),
+        for_hosts,
+    ))
+    .add_service(
+        EnrolServer::new(EnrolService::new(Arc::clone(node)))
+            .max_decoding_message_size(ENROL_BYTES_MAX),
+    )
+    .add_service(InterceptedService::new(
+        AdminServer::new(AdminService::new(Arc::clone(agent))),
+        for_admins,
+    ));
+    let stopping = agent.tasks.stopping();
+    agent.tasks.spawn("serve agents", async move {
+        if let Err(error) = listener.serve(routes, stopping).await {
+            tracing::error!(error = %chain(&error), "serving the agents' port ended");
+        }
+    });
+}
+
+/// Keeps the known peers equal to the cluster's hosts, and wakes the loops at every entry.
+fn follow_members(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let node = Arc::clone(node);
+    let stopping = agent.tasks.stopping();
+    agent.tasks.spawn("follow the log", async move {
+        let mut applied = node.raft.applied();
+        let mut known = Vec::new();
+        let follow = async {
+            loop {
+                applied.borrow_and_update();
+                let hosts = node.machine.read(|m| members_of(m.state()));
+                if !hosts.is_empty() && hosts != known {
+                    node.peers.set_members(hosts.clone());
+                    known = hosts;
+                }
+                node.changed.notify_one();
+                node.vip_changed.notify_one();
+                node.cluster_changed.notify_one();
+                if applied.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            () = follow => {}
+            () = stopping => {}
+        }
+    });
+}
+
+/// Reads once through a quorum: what this host has on its disk may be old, and the lease
+/// takes part only in an epoch that is confirmed (docs/lease.md, A8).
+fn confirm(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let node = Arc::clone(node);
+    let stopping = agent.tasks.stopping();
+    agent.tasks.spawn("confirm the state", async move {
+        let confirm = async {
+            while node.barrier().await.is_err() {
+                if node.membership.removed().is_some() {
+                    return;
+                }
+                crate::time::pause(Duration::from_millis(100)).await;
+            }
+            node.confirmed.store(true, Ordering::Release);
+            node.vip_changed.notify_one();
+        };
+        tokio::select! {
+            () = confirm => {}
+            () = stopping => {}
+        }
+    });
+}
+
+/// Consensus that stopped (a disk that failed) cannot be started again inside this
+/// process: khad ends, its supervisor starts it anew, and the components go on meanwhile.
+fn watch_consensus(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let node = Arc::clone(node);
+    let stopping = agent.tasks.stopping();
+    agent.tasks.spawn("watch consensus", async move {
+        tokio::select! {
+            why = node.raft.stopped() => {
+                tracing::error!(%why, "consensus stopped; khad ends and must be started again");
+                std::process::exit(70);
+            }
+            () = stopping => {}
+        }
+    });
+}
+
+/// Ends in order: leadership first, then the services, then the store. Touches neither
+/// components nor the VIP.
+pub(super) async fn stop(agent: &Agent) {
+    if let Some(node) = agent.node() {
+        hand_leadership_over(&node).await;
+    }
+    agent.tasks.stop(STOP_TIMEOUT).await;
+    if let Some(node) = agent.node()
+        && let Err(error) = node.raft.shutdown().await
+    {
+        tracing::warn!(error = %chain(&error), "the store did not close in time");
+    }
+}
+
+fn members_of(state: &ClusterState) -> Vec<(SocketAddr, String)> {
+    state
+        .hosts
+        .values()
+        .map(|host| (host.agent_address(), host.name.clone()))
+        .collect()
+}

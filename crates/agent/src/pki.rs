@@ -1,0 +1,4 @@
+//! Issues and renews certificates.
+
+pub(crate) mod issue;
+pub(crate) mod renewal;

@@ -1,0 +1,233 @@
+//! Checks the files that components' arguments name, on every host, before any component starts with them.
+
+use futures::future::join_all;
+use khactl_host::access;
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::{ClusterState, Host, Role};
+use khactl_plan::argument_files::{
+    Access, FileState, FileUse, Inspection, disagreements, faults, states, uses,
+};
+use khactl_plan::encryption::EncryptionConfig;
+use khactl_plan::sha256_hex;
+use khactl_proto::v1;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::refused::Refused;
+use crate::state::current_spec::running_specs;
+use crate::state::node::Node;
+use crate::time;
+
+/// The largest file that is compared between hosts.
+const SHARED_BYTES_MAX: usize = 16 << 20;
+/// Longer than a host waits for one of its files.
+const HOST_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// What the hosts of a cluster found.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Survey {
+    /// By host name.
+    pub hosts: BTreeMap<String, Inspection>,
+    /// The hosts that could not be checked, each with the reason.
+    pub unchecked: Vec<String>,
+}
+
+impl Survey {
+    /// Asks the hosts about those of `files` that their roles use. Where encryption is concerned every host has to answer, also a
+    /// witness and one that is leaving: an older agent that comes to lead would roll the change back.
+    pub(crate) async fn of(node: &Node, state: &ClusterState, files: &BTreeSet<FileUse>) -> Self {
+        let everyone = files.iter().any(FileUse::is_encryption_config);
+        let concerned = |host: &&Host| {
+            everyone
+                || (host.removal.is_none() && files.iter().any(|file| file.applies_to(host.role)))
+        };
+        let hosts = state.hosts.values().filter(concerned);
+        let asked = hosts.map(|host| async move { (host, ask(node, host, files).await) });
+        let mut survey = Self::default();
+        for (host, answer) in join_all(asked).await {
+            match answer {
+                Ok(inspection) => drop(survey.hosts.insert(host.name.clone(), inspection)),
+                Err(why) => survey.unchecked.push(format!("{} ({why})", host.name)),
+            }
+        }
+        survey
+    }
+
+    /// Refuses if a host cannot use one of `wanted`, or hosts disagree on one.
+    ///
+    /// # Errors
+    /// Every such host and path.
+    pub(crate) fn refuse_faults(
+        &self,
+        doing: &str,
+        wanted: &BTreeSet<FileUse>,
+    ) -> Result<(), Refused> {
+        let hosts = self.hosts.iter();
+        let mut lines: Vec<_> = hosts
+            .flat_map(|(host, found)| faults(wanted, host, found))
+            .collect();
+        lines.extend(disagreements(wanted, &self.hosts));
+        refuse(doing, &lines)
+    }
+
+    /// What to tell the operator about the hosts that could not be checked.
+    pub(crate) fn warning(&self) -> Option<String> {
+        (!self.unchecked.is_empty()).then(|| {
+            format!(
+                "the files that the arguments name could not be checked on {}",
+                self.unchecked.join(", ")
+            )
+        })
+    }
+}
+
+async fn ask(node: &Node, host: &Host, files: &BTreeSet<FileUse>) -> Result<Inspection, String> {
+    let mut files = files.clone();
+    files.retain(|file| file.applies_to(host.role));
+    if host.id == node.member.host_id {
+        return Ok(inspect(files).await);
+    }
+    let json = serde_json::to_string(&files).map_err(|error| error.to_string())?;
+    let request = time::within(HOST_TIMEOUT, v1::InspectFilesRequest { json });
+    match node.peer(host.agent_address()).inspect_files(request).await {
+        Ok(answer) => serde_json::from_str(&answer.into_inner().json).map_err(|e| e.to_string()),
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            Err("its khad is older than 0.2.0".to_owned())
+        }
+        Err(_) => Err("it does not answer".to_owned()),
+    }
+}
+
+/// Looks at files on this host, each as its component's user.
+pub(crate) async fn inspect(files: BTreeSet<FileUse>) -> Inspection {
+    join_all(files.into_iter().map(|file| async move {
+        let state = state_of(&file).await.unwrap_or_else(|fault| FileState {
+            fault: Some(fault),
+            ..FileState::default()
+        });
+        (file, state)
+    }))
+    .await
+}
+
+async fn state_of(file: &FileUse) -> Result<FileState, String> {
+    let user = file.component.user().unwrap_or_default();
+    let mut state = FileState::default();
+    match file.access {
+        Access::Write => access::writable_as(user, &file.path, false).await?,
+        Access::WriteDirectory => access::writable_as(user, &file.path, true).await?,
+        Access::Read => drop(access::read_as(user, &file.path, 1).await?),
+        Access::ReadShared => {
+            let content = access::read_as(user, &file.path, SHARED_BYTES_MAX + 1).await?;
+            let content = zeroize::Zeroizing::new(content);
+            if content.len() > SHARED_BYTES_MAX {
+                return Err(format!("it is larger than {} MiB", SHARED_BYTES_MAX >> 20));
+            }
+            state.sha256 = Some(sha256_hex(&content));
+            if file.is_encryption_config() {
+                let config = EncryptionConfig::parse(&content);
+                state.encryption = Some(config.ok_or("it is not a valid EncryptionConfiguration, or a secret is not base64 of the right length")?);
+            }
+        }
+    }
+    Ok(state)
+}
+
+/// The same on a host that is no member yet. It leaves out missing files in the directories that khad is still to fill.
+async fn inspect_new_host(config: &Config, mut files: BTreeSet<FileUse>) -> Inspection {
+    files.retain(|file| {
+        let path = Path::new(&file.path);
+        let managed = [format!("pki/{}", file.component), "etcd".to_owned()];
+        let to_come =
+            managed.iter().any(|own| path.starts_with(config.data(own))) && !path.exists();
+        file.is_encryption_config() || !to_come
+    });
+    inspect(files).await
+}
+
+/// Checks the first host of a cluster.
+///
+/// # Errors
+/// Every path that a component could not use.
+pub(crate) async fn check_first_host(
+    doing: &str,
+    config: &Config,
+    spec: &ValidSpec,
+) -> Result<(), Refused> {
+    let wanted = uses(spec);
+    let found = inspect_new_host(config, wanted.clone()).await;
+    refuse(doing, &faults(&wanted, &config.host_name, &found))
+}
+
+/// What a joining host needs to check its files: the leader sends it before the token is used.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct JoinCheck {
+    wanted: BTreeSet<FileUse>,
+    members: Survey,
+}
+
+impl JoinCheck {
+    /// For a host of that name and role. During a rollout a joiner starts with the older arguments, so it needs the files of both.
+    pub(crate) async fn prepare(
+        node: &Node,
+        state: &ClusterState,
+        joiner: &str,
+        role: Role,
+    ) -> Self {
+        let mut wanted: BTreeSet<_> = running_specs(state).iter().flat_map(uses).collect();
+        wanted.retain(|file| file.applies_to(role));
+        let mut shared = wanted.clone();
+        shared.retain(|file| file.access == Access::ReadShared);
+        let mut others = state.clone();
+        others.hosts.remove(joiner);
+        let members = Survey::of(node, &others, &shared).await;
+        Self { wanted, members }
+    }
+
+    /// Checks this host, and gives a warning about members that could not be compared.
+    ///
+    /// # Errors
+    /// A component could not use a path, a file differs from the members', or no member can confirm the encryption keys.
+    pub(crate) async fn run(
+        mut self,
+        doing: &str,
+        config: &Config,
+    ) -> Result<Option<String>, Refused> {
+        let found = inspect_new_host(config, self.wanted.clone()).await;
+        let mut lines = faults(&self.wanted, &config.host_name, &found);
+        for file in self
+            .wanted
+            .iter()
+            .filter(|file| file.is_encryption_config())
+        {
+            let members: Vec<_> = states(file, &self.members.hosts).collect();
+            let others_use_it = !members.is_empty() || !self.members.unchecked.is_empty();
+            if others_use_it && members.iter().all(|(_, state)| state.sha256.is_none()) {
+                lines.push(format!(
+                    "{}: no member could read its own copy, so this host's keys cannot be compared",
+                    file.path
+                ));
+            }
+        }
+        self.members.hosts.insert(config.host_name.clone(), found);
+        lines.extend(disagreements(&self.wanted, &self.members.hosts));
+        refuse(doing, &lines)?;
+        Ok(self.members.warning())
+    }
+}
+
+fn refuse(doing: &str, lines: &[String]) -> Result<(), Refused> {
+    if lines.is_empty() {
+        return Ok(());
+    }
+    Err(Refused::new(
+        "KHA2333",
+        doing,
+        lines.join("\n"),
+        "put each file on the named hosts, owned by the component's user (supplementary groups do not count), then run the \
+         command again; nothing was changed",
+    ))
+}

@@ -1,0 +1,193 @@
+//! What must hold before a change of arguments restarts anything: its files are usable everywhere, and no stored data becomes
+//! unreadable.
+
+use khactl_model::command::Command;
+use khactl_model::component::ComponentName;
+use khactl_model::spec::{ClusterSpec, ValidSpec};
+use khactl_model::state::ClusterState;
+use khactl_plan::argument_files::{FileUse, states, uses};
+use khactl_plan::encryption::{self, EncryptionConfig, Stored};
+use khactl_plan::features::hosts_below;
+use khactl_plan::{restarted_components, storage_flag_changed};
+use std::collections::BTreeSet;
+
+use crate::preflight::argument_files::Survey;
+use crate::refused::{Refused, host_refused};
+use crate::state::current_spec::running_specs;
+use crate::state::etcd_client;
+use crate::state::node::Node;
+use crate::status::cluster_status;
+use crate::time;
+
+/// Checks a spec whose arguments are about to be rolled out. Gives warnings for the operator.
+///
+/// # Errors
+/// A file is unusable, a host cannot be checked for a change to encryption, or data would become unreadable.
+pub(crate) async fn check(
+    doing: &str,
+    node: &Node,
+    state: &ClusterState,
+    next: &ValidSpec,
+) -> Result<Vec<String>, Refused> {
+    let running = running_specs(state);
+    let restarted: BTreeSet<ComponentName> = running
+        .iter()
+        .flat_map(|spec| restarted_components(spec, next))
+        .collect();
+    let mut wanted = uses(next);
+    wanted.retain(|file| restarted.contains(&file.component));
+    let mut asked = wanted.clone();
+    if restarted.contains(&ComponentName::KubeApiserver) {
+        asked.extend(running.iter().filter_map(encryption_file));
+    }
+    let survey = Survey::of(node, state, &asked).await;
+    survey.refuse_faults(doing, &wanted)?;
+    let mut warnings = Vec::from_iter(survey.warning());
+    if let Some(flag) = running
+        .iter()
+        .find_map(|spec| storage_flag_changed(spec, next))
+    {
+        let older = hosts_below(&cluster_status::of_cluster(node).await, 1);
+        if state.feature_level == 0 && !older.is_empty() {
+            warnings.push(format!(
+                "--{flag} may alter stored data, and khad 0.1.0 would still roll it back on a failure while it leads: {}",
+                older.join(", ")
+            ));
+        }
+    }
+    if !asked.iter().any(FileUse::is_encryption_config) {
+        return Ok(warnings);
+    }
+    if !survey.unchecked.is_empty() && running.iter().any(|spec| encryption::differs(spec, next)) {
+        return Err(unchecked(doing, &survey.unchecked.join(", ")));
+    }
+    let mut before = Vec::new();
+    for spec in &running {
+        before.extend(configs(doing, spec, &survey)?);
+    }
+    // The hosts agree on it; there is none if no host that runs an API server answered.
+    let Some(after) = configs(doing, next, &survey)?.pop() else {
+        return Ok(warnings);
+    };
+    let stored = count_stored(node, state).await;
+    let mut lost = encryption::losses(&before, &after, stored.as_ref().ok());
+    if let Err(why) = &stored {
+        let told = format!("the stored data could not be checked: {why}");
+        if lost.is_empty() {
+            &mut warnings
+        } else {
+            &mut lost
+        }
+        .push(told);
+    }
+    if !lost.is_empty() {
+        return Err(unreadable(doing, &lost));
+    }
+    if encryption::writes_ahead(&before, &after) {
+        warnings.push(
+            "until every API server has restarted, those that have not cannot read what the others write; to avoid that, \
+             roll a new key out in last place first"
+                .to_owned(),
+        );
+    }
+    Ok(warnings)
+}
+
+/// As the leader: refuses a change to encryption that comes from an agent of level 0, which has checked nothing.
+///
+/// # Errors
+/// That refusal.
+pub(crate) fn check_forwarded(node: &Node, caller: &str, command: &Command) -> Result<(), Refused> {
+    let (Command::ChangeArguments { yaml, .. } | Command::SetSpec { yaml, .. }) = command else {
+        return Ok(());
+    };
+    let state = node.state();
+    let reports = node.reports().aged(time::boot_ms());
+    let report = state
+        .hosts
+        .get(caller)
+        .and_then(|host| reports.get(&host.id));
+    let checked =
+        state.feature_level > 0 || report.is_some_and(|(report, _)| report.feature_level > 0);
+    let differs = |next: ValidSpec| {
+        let present = state.readable_spec();
+        present.is_some_and(|present| encryption::differs(&present, &next))
+    };
+    if !checked && ClusterSpec::parse_in_force(yaml).is_ok_and(differs) {
+        let host = format!("{caller} (its khad is older than 0.2.0)");
+        return Err(unchecked("change the cluster's spec", &host));
+    }
+    Ok(())
+}
+
+fn encryption_file(spec: &ValidSpec) -> Option<FileUse> {
+    uses(spec).into_iter().find(FileUse::is_encryption_config)
+}
+
+/// The encryption configurations that the hosts have for a spec.
+fn configs(
+    doing: &str,
+    spec: &ValidSpec,
+    survey: &Survey,
+) -> Result<Vec<EncryptionConfig>, Refused> {
+    let Some(file) = encryption_file(spec) else {
+        return Ok(vec![EncryptionConfig::default()]);
+    };
+    let found: Vec<_> = states(&file, &survey.hosts).collect();
+    let configs: Vec<_> = found
+        .iter()
+        .filter_map(|(_, state)| state.encryption.clone())
+        .collect();
+    if configs.is_empty() && !found.is_empty() {
+        return Err(Refused::new(
+            "KHA2335",
+            doing,
+            format!(
+                "no host has a usable {}, so the keys that the running API servers use are unknown",
+                file.path
+            ),
+            "put that file back until the rollout has finished; nothing was changed",
+        ));
+    }
+    Ok(configs)
+}
+
+/// Reads every object in etcd. The error is for people.
+async fn count_stored(node: &Node, state: &ClusterState) -> Result<Stored, String> {
+    let doing = "read the stored objects";
+    let prefix = state
+        .readable_spec()
+        .and_then(|spec| encryption::storage_prefix(&spec));
+    let prefix = prefix.ok_or("the API servers keep data in an etcd that khactl does not run")?;
+    let endpoints = etcd_client::voters(state, node.member.host_id);
+    let client = etcd_client::connect(&node.config, &endpoints, doing).map_err(|r| r.wrong)?;
+    let mut stored = Stored::default();
+    client
+        .scan(prefix.as_bytes(), |key, value| stored.add(key, value))
+        .await
+        .map_err(|error| host_refused(doing, &error).wrong)?;
+    Ok(stored)
+}
+
+fn unchecked(doing: &str, hosts: &str) -> Refused {
+    Refused::new(
+        "KHA2334",
+        doing,
+        format!("a change to encryption must be checked on every host, and cannot be on {hosts}"),
+        "upgrade and start khad there, or remove a host that is lost for good; nothing was changed",
+    )
+}
+
+fn unreadable(doing: &str, lost: &[String]) -> Refused {
+    Refused::new(
+        "KHA2335",
+        doing,
+        format!(
+            "the API servers would lose an encryption provider or key that is still in use:\n{}",
+            lost.join("\n")
+        ),
+        "keep it until no data needs it: (1) apply a configuration that lists it after the provider that is to write \
+         (`identity` to stop encrypting), and wait for the rollout; (2) rewrite the data, for example `kubectl get secrets \
+         -A -o json | kubectl replace -f -`; (3) remove it. For other cases see docs/encryption.md; nothing was changed",
+    )
+}

@@ -1,0 +1,10 @@
+//! The loops that compare what is with what should be, and execute the effects that `khactl_plan` returns.
+
+pub(crate) mod executor;
+pub(crate) mod host_loop;
+pub(crate) mod leader_loop;
+pub(crate) mod observe;
+pub(crate) mod placement_loop;
+pub(crate) mod prober;
+pub(crate) mod takeover;
+pub(crate) mod vip_loop;

@@ -1,0 +1,17 @@
+//! What the layers above share: the agent, the running member, and what it stores and remembers.
+
+pub(crate) mod agent;
+pub(crate) mod current_spec;
+pub(crate) mod etcd_client;
+pub(crate) mod features;
+pub(crate) mod fences;
+pub(crate) mod identities;
+pub(crate) mod leader_status;
+pub(crate) mod local_store;
+pub(crate) mod machine;
+pub(crate) mod member;
+pub(crate) mod node;
+pub(crate) mod removal;
+pub(crate) mod reports;
+pub(crate) mod unready;
+pub(crate) mod views;

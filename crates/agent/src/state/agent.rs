@@ -1,0 +1,99 @@
+//! khad: idle until it is told, then a member of one cluster.
+//!
+//! ```text
+//! idle ──init / join──► member ──(next start)──► member
+//! ```
+
+use khactl_host::bundle::DigestCache;
+use khactl_host::process::Processes;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
+
+use crate::config::Config;
+use crate::refused::Refused;
+use crate::state::local_store::LocalStore;
+use crate::state::member::Member;
+use crate::state::node::Node;
+use crate::state::removal::PostRemoval;
+use crate::tasks::Tasks;
+
+/// Asks the daemon to start as that member, and says where to answer.
+pub(crate) type StartRequest = (Member, oneshot::Sender<Result<Arc<Node>, Refused>>);
+
+/// The agent of this host.
+#[derive(Debug)]
+pub struct Agent {
+    /// How it was started.
+    pub config: Arc<Config>,
+    /// What it keeps on the disk for itself.
+    pub store: LocalStore,
+    /// The supervised processes.
+    pub processes: Processes,
+    /// The digests of the bundle's programs: checks and starts read some hundred megabytes once between them.
+    pub digests: DigestCache,
+    /// Its tasks.
+    pub tasks: Tasks,
+    /// Whether this host left its cluster.
+    pub post_removal: PostRemoval,
+    /// `khactl reset` may clean this host: khad ends, cleans and starts anew.
+    pub reset_asked: Notify,
+    /// The host goes down: its API server is to get nothing new.
+    pub shutting_down: AtomicBool,
+    /// One init or join at a time.
+    pub operation: Mutex<()>,
+    node: watch::Sender<Option<Arc<Node>>>,
+    start: mpsc::Sender<StartRequest>,
+}
+
+impl Agent {
+    /// An idle agent, whose requests to start a member go to `start`.
+    pub fn new(
+        config: Config,
+        processes: Processes,
+        start: mpsc::Sender<StartRequest>,
+    ) -> Arc<Self> {
+        let config = Arc::new(config);
+        Arc::new(Self {
+            store: LocalStore::new(&config),
+            config,
+            processes,
+            digests: DigestCache::default(),
+            tasks: Tasks::default(),
+            post_removal: PostRemoval::default(),
+            reset_asked: Notify::new(),
+            shutting_down: AtomicBool::new(false),
+            operation: Mutex::default(),
+            node: watch::channel(None).0,
+            start,
+        })
+    }
+
+    /// The running member, if this host is one.
+    pub fn node(&self) -> Option<Arc<Node>> {
+        self.node.borrow().clone()
+    }
+
+    /// The daemon has started this member.
+    pub fn set_node(&self, node: &Arc<Node>) {
+        self.node.send_replace(Some(Arc::clone(node)));
+    }
+
+    /// Has the daemon start consensus, the loops and the agents' port.
+    ///
+    /// # Errors
+    /// The store, the certificate or the port cannot be used, or khad is shutting down.
+    pub async fn start_member(&self, member: Member) -> Result<Arc<Node>, Refused> {
+        let (answer, answered) = oneshot::channel();
+        // A request that is not taken drops its sender, which is noticed below.
+        let _ = self.start.send((member, answer)).await;
+        answered.await.unwrap_or_else(|_| {
+            Err(Refused::new(
+                "KHA3040",
+                "start as a member",
+                "khad is shutting down",
+                "run the command again once khad runs",
+            ))
+        })
+    }
+}

@@ -1,0 +1,159 @@
+//! The active spec, parsed once per revision: every loop looks at it at each turn.
+//!
+//! An agent that cannot read the active spec goes by the newest revision that it can read.
+
+use khactl_model::spec::{ClusterSpec, ValidSpec};
+use khactl_model::state::ClusterState;
+use khactl_model::status::Problem;
+use khactl_plan::with_arguments_of;
+use std::sync::Arc;
+
+/// The parsed form of the revisions that were last looked at.
+#[derive(Debug, Default)]
+pub(crate) struct CurrentSpec {
+    /// The active revision; 0 before the first.
+    active: u64,
+    /// The newest readable spec.
+    readable: Option<Revision>,
+    /// Under the active revision and the one whose arguments the host is to have.
+    on_host: Option<((u64, u64), Revision)>,
+}
+
+/// A spec and the number of a revision.
+type Revision = (u64, Arc<ValidSpec>);
+
+/// Those before the newest whose arguments components may run with still: hosts take them in turn.
+pub(crate) fn still_run_with(state: &ClusterState) -> impl Iterator<Item = ValidSpec> {
+    let revisions = state.arguments.revisions();
+    revisions
+        .filter_map(|revision| state.specs.iter().find(|spec| spec.revision == revision))
+        .filter_map(|spec| ClusterSpec::parse_in_force(&spec.yaml).ok())
+}
+
+/// Every spec whose arguments a host runs with or is about to: the active one and those of a rollout in progress.
+pub(crate) fn running_specs(state: &ClusterState) -> Vec<ValidSpec> {
+    still_run_with(state).chain(state.readable_spec()).collect()
+}
+
+impl CurrentSpec {
+    /// The newest spec that this agent can read; none before the first.
+    pub(crate) fn of(&mut self, state: &ClusterState) -> Option<Arc<ValidSpec>> {
+        let active = state.specs.last()?.revision;
+        if active != self.active {
+            self.active = active;
+            // The state keeps a limited number of revisions; the last readable one may have left it.
+            if let Some((revision, spec)) = state.readable_up_to(active) {
+                self.readable = Some((revision, Arc::new(spec)));
+            }
+        }
+        self.readable.as_ref().map(|(_, spec)| Arc::clone(spec))
+    }
+
+    /// The active spec itself, for decisions that an older revision would make unsafe.
+    pub(crate) fn active(&mut self, state: &ClusterState) -> Option<Arc<ValidSpec>> {
+        self.of(state).filter(|_| self.fallback().is_none())
+    }
+
+    /// The older revision that [`Self::of`] last gave in place of an unreadable active one.
+    fn fallback(&self) -> Option<u64> {
+        let (revision, _) = self.readable.as_ref()?;
+        (*revision != self.active).then_some(*revision)
+    }
+
+    /// What `status` says of a host that went by an older revision at the last look.
+    pub(crate) fn problem(&self, host: &str) -> Option<Problem> {
+        Some(Problem {
+            code: khactl_plan::problem::SPEC_UNREADABLE.to_owned(),
+            host: host.to_owned(),
+            text: format!(
+                "khad {} cannot read spec revision {}, and supervises this host by revision {}",
+                env!("CARGO_PKG_VERSION"),
+                self.active,
+                self.fallback()?
+            ),
+            advice: "upgrade khad on this host to the version of the other hosts".to_owned(),
+        })
+    }
+
+    /// The spec as one host goes by it: with the components' arguments that the host has, until it is its turn to take the
+    /// newest. The number is the revision of those arguments; 0 while no rollout is in progress.
+    pub(crate) fn on_host(&mut self, state: &ClusterState, host_id: u64) -> Option<Revision> {
+        let newest = self.of(state)?;
+        let Some(assigned) = state.arguments_of(host_id) else {
+            return Some((0, newest));
+        };
+        let key = (self.active, assigned);
+        if let Some((known, merged)) = &self.on_host
+            && *known == key
+        {
+            return Some(merged.clone());
+        }
+        let merged = match state.readable_up_to(assigned) {
+            // Where the two do not go together it stays as it is: all such hosts would take the newest at the same time.
+            Some((revision, own)) => (
+                revision,
+                Arc::new(with_arguments_of(&newest, &own).unwrap_or(own)),
+            ),
+            None => (0, newest),
+        };
+        self.on_host = Some((key, merged.clone()));
+        Some(merged)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use khactl_model::state::{HostArguments, SpecRevision};
+
+    fn state_with(revisions: &[&str]) -> ClusterState {
+        let specs = revisions.iter().zip(1..).map(|(extra, revision)| SpecRevision {
+            revision,
+            yaml: format!(
+                "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: prod}}\nspec:\n  \
+                 vip: {{addresses: [10.77.0.100/24]}}\n  \
+                 controlPlane: {{kubernetesVersion: v1.34.3, bundle: /b, {extra}}}\n"
+            ),
+            actor: String::new(),
+            at_ms: 0,
+        });
+        ClusterState {
+            specs: specs.collect(),
+            ..ClusterState::default()
+        }
+    }
+
+    const READABLE: &str = "scheduler: {extraArgs: {v: '2'}}";
+    const NEWER: &str = "scheduler: {extraArgs: {v: '3'}}, newField: 1";
+
+    #[test]
+    fn an_unreadable_spec_is_reported_and_the_last_readable_one_is_used() {
+        let mut current = CurrentSpec::default();
+        let state = state_with(&["", READABLE, NEWER]);
+        let spec = current.of(&state).unwrap();
+        assert_eq!(spec.control_plane.scheduler.extra_args["v"], "2");
+        assert!(current.active(&state).is_none());
+        let text = current.problem("cp1").unwrap().text;
+        assert!(text.contains("revision 3") && text.ends_with("revision 2"));
+
+        assert!(
+            current
+                .active(&state_with(&["", READABLE, NEWER, ""]))
+                .is_some()
+        );
+        assert_eq!(current.problem("cp1"), None);
+    }
+
+    #[test]
+    fn a_host_does_not_claim_arguments_that_it_cannot_read() {
+        let mut state = state_with(&["", READABLE, NEWER]);
+        let in_turn = HostArguments {
+            revision: 3,
+            before: Some(2),
+        };
+        state.arguments.hosts.insert(1, in_turn);
+        let (revision, spec) = CurrentSpec::default().on_host(&state, 1).unwrap();
+        assert_eq!(revision, 2);
+        assert_eq!(spec.control_plane.scheduler.extra_args["v"], "2");
+    }
+}

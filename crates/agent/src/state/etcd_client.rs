@@ -1,0 +1,53 @@
+//! The agent's own client of the cluster's etcd.
+
+use khactl_host::etcd::EtcdClient;
+use khactl_host::tls::{Alpn, TlsMaterial};
+use khactl_model::state::{ClusterState, EtcdStage, Host};
+use std::time::Duration;
+
+use crate::config::Config;
+use crate::refused::{Refused, host_refused};
+
+/// Of one call to etcd.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The endpoints of the members with a vote, this host's own first. A host may lead the agents before its own member has a vote.
+pub(crate) fn voters(state: &ClusterState, own_id: u64) -> Vec<String> {
+    let mut voters: Vec<&Host> = state
+        .hosts
+        .values()
+        .filter(|h| h.etcd.stage == EtcdStage::Voter && h.removal.is_none())
+        .collect();
+    voters.sort_by_key(|h| (h.id != own_id, h.id));
+    voters.into_iter().map(Host::etcd_client_url).collect()
+}
+
+/// A client of those endpoints, with this host's present certificate.
+///
+/// # Errors
+/// The certificate is not issued yet, or is unusable.
+pub(crate) fn connect(
+    config: &Config,
+    endpoints: &[String],
+    doing: &str,
+) -> Result<EtcdClient, Refused> {
+    let read = |file: &str| {
+        let path = config.data(&format!("pki/khad/{file}"));
+        std::fs::read(&path).map_err(|error| {
+            Refused::new(
+                "KHA3062",
+                doing,
+                format!("{}: {error}", path.display()),
+                "wait until this host's certificates are issued",
+            )
+        })
+    };
+    let material = TlsMaterial {
+        ca_pem: read("etcd-ca.crt")?,
+        identity: Some((read("etcd-client.crt")?, read("etcd-client.key")?)),
+    };
+    let tls = material
+        .client_config("asking etcd", Alpn::H2)
+        .map_err(|error| host_refused(doing, &error))?;
+    EtcdClient::new(endpoints, &tls, TIMEOUT).map_err(|error| host_refused(doing, &error))
+}

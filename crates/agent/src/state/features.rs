@@ -1,0 +1,132 @@
+//! Keeps out of the log what some agent of the cluster could not read, and raises the feature level.
+
+use khactl_model::command::Command;
+use khactl_model::status::{ClusterStatus, HostStatus};
+use khactl_plan::REPORT_FRESH_MS;
+use khactl_plan::features::{Requirement, SUPPORTED_LEVEL, hosts_below, requirement, steps_to};
+use khactl_proto::v1;
+
+use crate::refused::Refused;
+use crate::state::leader_status;
+use crate::state::node::Node;
+use crate::time;
+
+const RAISE: &str = "raise the cluster's feature level";
+
+/// Checks a command before it is proposed. The host that makes a command checks it, because an older leader accepts any spec;
+/// the leader checks what it is forwarded, because it has the hosts' reports.
+///
+/// # Errors
+/// The command needs a higher level than the cluster has, or raises the level above what a host supports.
+pub(crate) async fn check(node: &Node, doing: &str, command: &Command) -> Result<(), Refused> {
+    match command {
+        Command::RaiseFeatureLevel { level, .. } => check_hosts(node, *level).await,
+        command => require(node, doing, requirement(command)).await,
+    }
+}
+
+/// Refuses a feature above the cluster's level.
+///
+/// # Errors
+/// The feature, the hosts to upgrade and the command to run.
+pub(crate) async fn require(
+    node: &Node,
+    doing: &str,
+    requirement: Option<Requirement>,
+) -> Result<(), Refused> {
+    let present = node.state().feature_level;
+    let Some(Requirement { level, feature }) = requirement.filter(|needs| needs.level > present)
+    else {
+        return Ok(());
+    };
+    Err(Refused::new(
+        "KHA2340",
+        doing,
+        format!("{feature} requires feature level {level}, and the cluster is at level {present}"),
+        steps_to(&host_levels(node).await, level),
+    ))
+}
+
+async fn check_hosts(node: &Node, level: u32) -> Result<(), Refused> {
+    if node.state().feature_level >= level {
+        return Ok(());
+    }
+    let status = host_levels(node).await;
+    let below = hosts_below(&status, level);
+    if below.is_empty() {
+        return Ok(());
+    }
+    Err(Refused::new(
+        "KHA2341",
+        RAISE,
+        format!(
+            "not every host is known to support feature level {level}: {}",
+            below.join(", ")
+        ),
+        format!(
+            "{}; remove a host that is lost for good with `khactl remove`",
+            steps_to(&status, level)
+        ),
+    ))
+}
+
+/// A status with at least the hosts' versions and levels: the leader's, or one made of the reports that this host has.
+async fn host_levels(node: &Node) -> ClusterStatus {
+    if let Some(status) = leader_status::read(node).await {
+        return status;
+    }
+    let reports = node.reports().aged(time::boot_ms());
+    let state = node.state();
+    let hosts = state.hosts.values().map(|host| {
+        let fresh = reports
+            .get(&host.id)
+            .filter(|(_, age_ms)| *age_ms <= REPORT_FRESH_MS);
+        HostStatus {
+            name: host.name.clone(),
+            version: fresh
+                .map(|(report, _)| report.version.clone())
+                .unwrap_or_default(),
+            feature_level: fresh.map(|(report, _)| report.feature_level),
+            ..HostStatus::default()
+        }
+    });
+    ClusterStatus {
+        hosts: hosts.collect(),
+        ..ClusterStatus::default()
+    }
+}
+
+/// `khactl upgrade features`: raises the cluster to the level that this agent supports.
+///
+/// # Errors
+/// No quorum, or a host is older or does not report.
+pub(crate) async fn upgrade(
+    node: &Node,
+    actor: &str,
+    dry_run: bool,
+) -> Result<v1::UpgradeFeaturesResponse, Refused> {
+    node.barrier().await.map_err(|r| r.while_doing(RAISE))?;
+    let previous_level = node.state().feature_level;
+    if dry_run {
+        check_hosts(node, SUPPORTED_LEVEL).await?;
+    } else if previous_level < SUPPORTED_LEVEL {
+        raise(node, actor).await?;
+    }
+    Ok(v1::UpgradeFeaturesResponse {
+        previous_level,
+        level: previous_level.max(SUPPORTED_LEVEL),
+    })
+}
+
+/// Proposes the level that this agent supports, for the hosts on record now.
+///
+/// # Errors
+/// As [`upgrade`].
+pub(crate) async fn raise(node: &Node, actor: &str) -> Result<(), Refused> {
+    let command = Command::RaiseFeatureLevel {
+        level: SUPPORTED_LEVEL,
+        host_ids: node.state().hosts.values().map(|host| host.id).collect(),
+    };
+    let raised = node.propose(actor, command).await;
+    raised.map(drop).map_err(|r| r.while_doing(RAISE))
+}

@@ -1,0 +1,46 @@
+//! Asks the leader for the cluster's status.
+
+use khactl_model::status::ClusterStatus;
+use khactl_plan::features::{SUPPORTED_LEVEL, advisories};
+use khactl_proto::v1;
+use std::time::Duration;
+
+use crate::state::node::Node;
+use crate::time;
+
+const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The leader's status; `None` if this host leads, or no leader answers.
+pub(crate) async fn read(node: &Node) -> Option<ClusterStatus> {
+    serde_json::from_str(&json(node).await?).ok()
+}
+
+/// The same as JSON, with the fields that only a newer leader knows.
+pub(crate) async fn json(node: &Node) -> Option<String> {
+    let mut leader = node.peer(node.leader_address()?);
+    let request = time::within(LEADER_TIMEOUT, v1::StatusRequest {});
+    let answer = leader.status(request).await.inspect_err(|error| {
+        tracing::debug!(%error, "the leader did not answer; using this host's view");
+    });
+    let json = answer.ok()?.into_inner().json;
+    Some(complete_level_0(&json).unwrap_or(json))
+}
+
+/// Adds what a leader of level 0 does not know to its status; `None` if the leader is newer. Such a leader drops the levels from
+/// the hosts' reports, but passes their versions on.
+fn complete_level_0(json: &str) -> Option<String> {
+    let tree: serde_json::Value = serde_json::from_str(json).ok()?;
+    if tree.get("feature_level").is_some() {
+        return None;
+    }
+    let mut status: ClusterStatus = serde_json::from_value(tree).ok()?;
+    for host in &mut status.hosts {
+        host.feature_level = match host.version.as_str() {
+            "" => None,
+            env!("CARGO_PKG_VERSION") => Some(SUPPORTED_LEVEL),
+            _ => Some(0),
+        };
+    }
+    status.advisories = advisories(&status);
+    serde_json::to_string(&status).ok()
+}

@@ -1,0 +1,5 @@
+//! What `khactl status` and `khactl logs` show.
+
+pub(crate) mod cluster_status;
+pub(crate) mod logs;
+pub(crate) mod overview;

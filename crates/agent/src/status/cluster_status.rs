@@ -1,0 +1,68 @@
+//! Gathers the cluster's status: from the leader where one answers, and otherwise from this host.
+
+use khactl_model::status::ClusterStatus;
+
+use crate::refused::Refused;
+use crate::state::leader_status;
+use crate::state::node::Node;
+use crate::status::overview::{View, overview};
+use crate::time;
+
+/// The status as this host sees it; on the leader that is the cluster's.
+pub(crate) fn local(node: &Node) -> ClusterStatus {
+    let state = node.state();
+    let raft = node.raft_view();
+    let now_ms = time::boot_ms();
+    let (mut reports, stuck) = {
+        let memory = node.reports();
+        (memory.aged(now_ms), memory.stuck_followers(now_ms))
+    };
+    if let Some(own) = node.host_view.borrow().report.clone() {
+        reports.insert(node.member.host_id, (own, 0));
+    }
+    let (vip, lease_ms) = state
+        .readable_spec()
+        .map(|spec| {
+            let addresses = spec.vip.addresses.iter().map(ToString::to_string).collect();
+            ((addresses, spec.balancer.port), spec.vip.lease_ms())
+        })
+        .unwrap_or_default();
+    let leader_view = node.leader_view.borrow().clone();
+    overview(&View {
+        state: &state,
+        raft: &raft,
+        reports: &reports,
+        stuck: &stuck,
+        vip,
+        lease_ms,
+        seen_by: &node.member.host_name,
+        waiting: leader_view.waiting,
+        problems: leader_view.problems,
+    })
+}
+
+/// The cluster's status, for decisions.
+pub(crate) async fn of_cluster(node: &Node) -> ClusterStatus {
+    let read = leader_status::read(node).await;
+    read.unwrap_or_else(|| local(node))
+}
+
+/// The cluster's status, for `khactl status`. It keeps the fields that only a newer leader knows.
+///
+/// # Errors
+/// As [`to_json`].
+pub(crate) async fn json_of_cluster(node: &Node) -> Result<String, Refused> {
+    match leader_status::json(node).await {
+        Some(json) => Ok(json),
+        None => to_json(&local(node)),
+    }
+}
+
+/// The status as it is sent.
+///
+/// # Errors
+/// None in practice: the status has no foreign types.
+pub(crate) fn to_json(status: &ClusterStatus) -> Result<String, Refused> {
+    serde_json::to_string(status)
+        .map_err(|error| Refused::new("KHA3051", "show the status", error, "report this as a bug"))
+}

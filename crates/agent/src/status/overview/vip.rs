@@ -1,0 +1,124 @@
+//! What the status says of the VIP: how its holder is enforced, whether the hosts bear the lease, and why a host does
+//! not hold it.
+
+use khactl_model::facts::{HostReport, VipFact};
+use khactl_model::spec::Profile;
+use khactl_model::state::{ClusterState, Host};
+use khactl_model::status::Problem;
+use khactl_plan::Delay;
+
+use super::{SILENT_MS, View};
+
+/// A host's own words.
+pub(super) fn membership(vip: &VipFact) -> String {
+    if vip.holding {
+        "holds".to_owned()
+    } else {
+        vip.reason.clone()
+    }
+}
+
+/// The kernel's part on every host that tells.
+pub(super) fn fencing(view: &View<'_>) -> String {
+    let gates: Vec<_> = fresh(view)
+        .filter(|(_, vip)| !vip.gate.kind.is_empty())
+        .collect();
+    let weaker = |kind: &str| -> Vec<String> {
+        gates
+            .iter()
+            .filter(|(_, vip)| vip.gate.kind == kind)
+            .map(|(id, _)| name(view.state, *id))
+            .collect()
+    };
+    let (nft, none) = (weaker("nft"), weaker("none"));
+    let mut words = match gates.len() - nft.len() - none.len() {
+        0 => Vec::new(),
+        _ => vec!["kernel gate".to_owned()],
+    };
+    // Why there is no better one stands among the problems.
+    for (hosts, instead) in [(nft, "nftables' timeout"), (none, "no gate")] {
+        if !hosts.is_empty() {
+            words.push(format!("weak on {}: {instead}", hosts.join(", ")));
+        }
+    }
+    words.join("; ")
+}
+
+/// The quickest profile that every host bears that tells.
+pub(super) fn bears(view: &View<'_>) -> String {
+    let delays: Vec<_> = fresh(view).filter_map(|(_, vip)| Delay::of(vip)).collect();
+    let all = |profile: &Profile| delays.iter().all(|delay| delay.bears(profile.lease_ms()));
+    [Profile::Fast, Profile::Lan, Profile::Wan]
+        .into_iter()
+        .find(|profile| !delays.is_empty() && all(profile))
+        .map(|profile| profile.name().to_owned())
+        .unwrap_or_default()
+}
+
+/// What weakens the VIP on a host.
+pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec<Problem> {
+    let Some(vip) = &report.vip else {
+        return Vec::new();
+    };
+    let mut problems = Vec::new();
+    let weak = match vip.gate.kind.as_str() {
+        "none" => Some((
+            "no gate of the kernel holds the VIP's packets back",
+            "a khavip that stands still keeps the VIP until the address' lifetime ends; mend what is named, or \
+             install nftables, then `pkill khavip`: the next one takes the best gate that it finds",
+        )),
+        // G3
+        "nft" => Some((
+            "nftables hold the VIP's packets back by a timeout instead of a deadline",
+            "a khavip that stands still while it sets the timeout keeps the VIP for longer by as much; mend what is \
+             named, then `pkill khavip`: the next one takes the best gate that it finds",
+        )),
+        _ => None,
+    };
+    if let Some((what, advice)) = weak {
+        problems.push(Problem {
+            code: "KHA3004".into(),
+            host: host.name.clone(),
+            text: format!("fencing is weak: {what}: {}", vip.gate.reason),
+            advice: advice.into(),
+        });
+    }
+    let delay = Delay::of(vip).filter(|delay| view.lease_ms > 0 && !delay.bears(view.lease_ms));
+    if let Some(delay) = delay {
+        let bears = delay
+            .profile()
+            .map_or("no profile".to_owned(), |p| format!("profile {}", p.name()));
+        problems.push(Problem {
+            code: "KHA3005".into(),
+            host: host.name.clone(),
+            text: format!(
+                "a lease of {} ms is too short here: a majority answers within {} and the lease thread wakes up \
+                 {} late at the worst; it bears {bears}",
+                view.lease_ms,
+                millis(delay.round_trip_us),
+                millis(delay.lateness_us)
+            ),
+            advice: "see what delays the host or its network, or take the slower profile: `khactl config apply -f \
+                     cluster.yaml`"
+                .into(),
+        });
+    }
+    problems
+}
+
+fn fresh<'a>(view: &View<'a>) -> impl Iterator<Item = (u64, &'a VipFact)> {
+    view.reports
+        .values()
+        .filter(|(_, age)| *age < SILENT_MS)
+        .filter_map(|(report, _)| Some((report.host_id, report.vip.as_ref()?)))
+}
+
+fn name(state: &ClusterState, id: u64) -> String {
+    state
+        .host_by_id(id)
+        .map_or_else(|| format!("host {id}"), |host| host.name.clone())
+}
+
+fn millis(us: u32) -> String {
+    format!("{}.{} ms", us / 1_000, us % 1_000 / 100)
+}
