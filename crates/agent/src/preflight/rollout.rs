@@ -58,7 +58,10 @@ pub(crate) async fn check(
     if !asked.iter().any(FileUse::is_encryption_config) {
         return Ok(warnings);
     }
-    if !survey.unchecked.is_empty() && running.iter().any(|spec| encryption::differs(spec, next)) {
+    let active = state.readable_spec();
+    if !survey.unchecked.is_empty()
+        && active.is_none_or(|active| encryption::differs(&active, next))
+    {
         return Err(unchecked(doing, &survey.unchecked.join(", ")));
     }
     let mut before = Vec::new();
