@@ -36,11 +36,66 @@ fn a_released_cluster_is_upgraded_host_by_host_and_downgrades_end_with_the_featu
     assert_eq!(lost, [""; 0], "acknowledged and lost");
 }
 
+#[test]
+fn operations_cross_versions_in_both_directions() {
+    let mixed = MixedCluster::boot("e2ecross", 4);
+    let cluster = &mixed.cluster;
+    cluster.init("cp1").ok();
+    let token = cluster.token("cp1", &["--uses", "3"]);
+    cluster.join_at_once(&cluster.names()[1..3], "cp1", &token);
+    cluster.step("the released khad crashes in a join, which it never finishes by itself");
+    let join = cluster.start(
+        "cp4",
+        "khactl",
+        &["join", &cluster.endpoint("cp1"), "--token", &token],
+    );
+    assert!(
+        join.shows(SOON, |line| line == "join: etcd: started"),
+        "{:?}",
+        join.lines()
+    );
+    cluster.restart_agent("cp4");
+    cluster.await_ready(4);
+    let states = |kind: &str, host: &str| -> Vec<String> {
+        let all = cluster
+            .leaders_status()
+            .into_iter()
+            .flat_map(|status| status.operations);
+        all.filter(|known| known.kind == kind && known.host == host)
+            .map(|known| known.state)
+            .collect()
+    };
+    assert_eq!(states("join", "cp4"), ["running"]);
+
+    mixed.install("cp1", Version::Current);
+    lead(cluster, "cp1", 4);
+    until("the new leader finishes it", SOON, || {
+        (states("join", "cp4") == ["done"]).then_some(())
+    });
+    cluster.step("an old host leaves under a new leader");
+    cluster.khactl("cp4", &["leave", "--yes", "--force"]).ok();
+    lead(cluster, "cp2", 3);
+    cluster.step("a new host removes one under an old leader");
+    let told = cluster
+        .khactl("cp1", &["remove", "cp3", "--yes", "--force"])
+        .ok();
+    assert!(told.contains("remove: record: finished"), "{told}");
+    cluster.await_ready(2);
+}
+
 fn the_first_host_is_upgraded_under_an_old_leader(mixed: &MixedCluster) {
     let cluster = &mixed.cluster;
     replace(mixed, "cp1", Version::Current);
-    lead(cluster, "cp2");
+    lead(cluster, "cp2", HOSTS);
     assert_mixed(cluster);
+    let refusal = cluster
+        .khactl("cp1", &["restart", "kube-scheduler"])
+        .refused_with("KHA2340");
+    assert!(
+        refusal.advice.contains("cp2 (khad 0.1.0)")
+            && refusal.advice.contains("khactl upgrade features"),
+        "{refusal:?}"
+    );
     cluster.step("a change through the new host, under an old leader");
     apply(cluster, "cp1", "    scheduler: {extraArgs: {v: '1'}}\n").ok();
     cluster.await_rollout(HOSTS);
@@ -48,7 +103,7 @@ fn the_first_host_is_upgraded_under_an_old_leader(mixed: &MixedCluster) {
 
 fn a_new_leader_writes_only_what_old_hosts_read(mixed: &MixedCluster) {
     let cluster = &mixed.cluster;
-    lead(cluster, "cp1");
+    lead(cluster, "cp1", HOSTS);
     assert_mixed(cluster);
     cluster.step("a change through an old host, under a new leader");
     apply(cluster, "cp3", "    scheduler: {extraArgs: {v: '2'}}\n").ok();
@@ -99,7 +154,7 @@ fn hosts_of_both_versions_reboot(mixed: &MixedCluster) {
 fn an_upgraded_host_is_downgraded(mixed: &MixedCluster) {
     let cluster = &mixed.cluster;
     replace(mixed, "cp1", Version::Released);
-    lead(cluster, "cp1");
+    lead(cluster, "cp1", HOSTS);
     cluster.step("the downgraded host leads, and changes the spec");
     apply(cluster, "cp1", "").ok();
     cluster.await_rollout(HOSTS);
@@ -124,7 +179,7 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
     cluster.await_ready(HOSTS);
 
     cluster.step("the level is raised");
-    lead(cluster, "cp1");
+    lead(cluster, "cp1", HOSTS);
     for (option, applied, level) in [
         ("--dry-run", false, 0),
         ("--yes", true, 1),
@@ -138,6 +193,9 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
         );
     }
     assert_eq!(cluster.leaders_status().expect("a status").advisories, []);
+    cluster
+        .khactl("cp2", &["restart", "kube-apiserver", "--host", "cp3"])
+        .ok();
 }
 
 fn the_released_version_refuses_the_raised_log(mixed: &MixedCluster) {
@@ -184,14 +242,14 @@ fn replace(mixed: &MixedCluster, host: &str, version: Version) {
 }
 
 #[track_caller]
-fn lead(cluster: &Cluster, host: &str) {
+fn lead(cluster: &Cluster, host: &str, hosts: usize) {
     until(&format!("{host} leads"), SOON, || {
         cluster
             .khactl(host, &["leader", "transfer", host])
             .is_ok()
             .then_some(())
     });
-    cluster.await_ready(HOSTS);
+    cluster.await_ready(hosts);
 }
 
 /// As cp1 shows it while it alone is upgraded, whoever leads.

@@ -85,22 +85,14 @@ pub(crate) async fn own_arch(state: &ClusterState) -> String {
     Manifest::parse(&text).map_or_else(|_| String::new(), |manifest| manifest.arch)
 }
 
-/// The folder of the bundle that the spec names, if it is not there.
-pub(crate) async fn missing(node: &Node) -> Option<PathBuf> {
+/// Why the bundle that the spec names is not on this host yet; `None` if it is.
+pub(crate) async fn missing(node: &Node) -> Option<String> {
     let wanted = Wanted::of_state(&node.state())?;
-    wanted.manifest().await.is_none().then_some(wanted.folder)
-}
-
-/// Whether it has come meanwhile, or what is in its way.
-///
-/// # Errors
-/// What is in its way.
-pub(crate) fn came(node: &Node, folder: &Path) -> Result<(), String> {
-    if folder.join(MANIFEST).exists() {
-        return Ok(());
+    if wanted.manifest().await.is_some() {
+        return None;
     }
     let problem = node.bundle_problem.borrow();
-    Err(problem.as_ref().map_or_else(
+    Some(problem.as_ref().map_or_else(
         || "it comes from the other hosts".to_owned(),
         |problem| problem.text.clone(),
     ))

@@ -4,6 +4,7 @@ pub(crate) mod executor;
 pub(crate) mod host_loop;
 pub(crate) mod leader_loop;
 pub(crate) mod observe;
+pub(crate) mod own_steps;
 pub(crate) mod placement_loop;
 pub(crate) mod prober;
 pub(crate) mod takeover;

@@ -235,7 +235,7 @@ impl World {
             arguments: 0,
             unready: false,
             full: false,
-            feature_level: 1,
+            ..HostReport::default()
         };
         let now_ms = self.now_ms;
         self.reports.insert(report, now_ms);
@@ -280,6 +280,7 @@ impl World {
             leader_id: self.leader_id,
             etcd_members: None,
             fence_majority_since_ms: self.reports.fence_majority_since_ms(),
+            unheard_ms: const { &BTreeMap::new() },
             turn_since_ms: None,
             leader_since_ms: self.reports.leading_since_ms().unwrap_or(now_ms),
             now_ms,

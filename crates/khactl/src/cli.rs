@@ -14,8 +14,8 @@ use clap_complete::Shell;
 
 pub use bundle::{BundleCommand, BundleCreateArgs, BundleImportArgs};
 pub use cluster::{
-    ConfigCommand, KubeconfigArgs, LeaderCommand, LogsArgs, OperationCommand, StatusArgs,
-    TransferArgs, UpgradeCommand, VipCommand,
+    ConfigCommand, KubeconfigArgs, LeaderCommand, LogsArgs, OperationCommand, RestartArgs,
+    StatusArgs, TransferArgs, UpgradeCommand, VipCommand,
 };
 pub use host::{InitArgs, JoinArgs, LeaveArgs, PreflightArgs, RecoverArgs, RemoveArgs, ResetArgs};
 pub use lab::{
@@ -107,6 +107,8 @@ pub enum Command {
     Recover(RecoverArgs),
     /// Take away everything that khactl made on this host, and nothing else; run again, it goes on
     Reset(ResetArgs),
+    /// Restart a component on one host after the other; run again, it follows the same restart
+    Restart(RestartArgs),
     /// The journal of what was done to the cluster
     #[command(subcommand)]
     Operation(OperationCommand),

@@ -200,6 +200,9 @@ impl Admin for Fake {
         _: Request<ReadJournalRequest>,
     ) -> Result<Response<ReadJournalResponse>, Status> {
         let operation = Operation {
+            params: std::collections::BTreeMap::new(),
+            cursor: None,
+            paused: false,
             kind: OperationKind::Leave,
             host_name: "cp2".into(),
             actor: "root@cp2".into(),
@@ -285,6 +288,22 @@ impl Admin for Fake {
         request: Request<TransferRequest>,
     ) -> Result<Response<TransferResponse>, Status> {
         transferred(&request.into_inner().host)
+    }
+
+    type RestartStream = Self::RecoverStream;
+
+    async fn restart(
+        &self,
+        _: Request<khactl_proto::v1::RestartRequest>,
+    ) -> Result<Response<Self::RestartStream>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn pause_operation(
+        &self,
+        _: Request<khactl_proto::v1::PauseOperationRequest>,
+    ) -> Result<Response<khactl_proto::v1::PauseOperationResponse>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     /// As khad 0.1.0 answers.

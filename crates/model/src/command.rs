@@ -1,6 +1,7 @@
 //! The commands that change the replicated state: what a log entry holds once it is read.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use crate::state::{EtcdStage, Role};
@@ -118,7 +119,41 @@ pub enum Command {
         /// The hosts that support it. Refused if the cluster has any other host.
         host_ids: Vec<u64>,
     },
+    /// Opens an operation with parameters, unless another of its kind is running. Gives its id.
+    BeginOperation {
+        /// What it does.
+        kind: OperationKind,
+        /// The host that it is limited to; empty: all hosts.
+        host_name: String,
+        /// What its kind needs to know.
+        params: BTreeMap<String, String>,
+    },
+    /// Moves an operation that goes from host to host on to its next step.
+    AdvanceOperation(Advance),
+    /// Pauses or resumes an operation.
+    PauseOperation {
+        /// Its id.
+        operation: u64,
+        /// False: it resumes.
+        paused: bool,
+    },
 }
+
+/// See [`Command::AdvanceOperation`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Advance {
+    /// The operation's id.
+    pub operation: u64,
+    /// The number of steps in its journal when the leader planned this. Refused if it has another number by now.
+    pub from: u64,
+    /// The step that begins; empty: the present one only ends.
+    pub step: String,
+    /// The host whose turn it is from now on.
+    pub cursor: Option<u64>,
+}
+
+/// The parameter of a restart that names its component.
+pub const COMPONENT: &str = "component";
 
 /// See [`Command::CreateCluster`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -235,9 +270,24 @@ pub enum OperationKind {
     Leave,
     /// Lets one host go on alone.
     Recover,
+    /// Gives components other arguments, host by host.
+    Rollout,
+    /// Restarts a component, host by host.
+    Restart,
 }
 
 impl OperationKind {
+    /// Every kind.
+    pub const ALL: [Self; 7] = [
+        Self::Init,
+        Self::Join,
+        Self::Remove,
+        Self::Leave,
+        Self::Recover,
+        Self::Rollout,
+        Self::Restart,
+    ];
+
     /// Its name in the log and on the command line.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -246,20 +296,14 @@ impl OperationKind {
             Self::Remove => "remove",
             Self::Leave => "leave",
             Self::Recover => "recover",
+            Self::Rollout => "rollout",
+            Self::Restart => "restart",
         }
     }
 
     /// The kind of that name.
     pub fn parse(name: &str) -> Option<Self> {
-        [
-            Self::Init,
-            Self::Join,
-            Self::Remove,
-            Self::Leave,
-            Self::Recover,
-        ]
-        .into_iter()
-        .find(|k| k.as_str() == name)
+        Self::ALL.into_iter().find(|k| k.as_str() == name)
     }
 }
 

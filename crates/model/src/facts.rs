@@ -304,6 +304,12 @@ pub struct HostReport {
     /// The highest feature level that its agent supports.
     #[serde(default)]
     pub feature_level: u32,
+    /// The restarts that it had been told of when it made this report: [`crate::state::Host::restarts`].
+    #[serde(default)]
+    pub restarts: BTreeMap<ComponentName, u64>,
+    /// While its own init, join or recovery runs: the steps that only the host can check, each with what it waits for, if anything.
+    #[serde(default)]
+    pub steps: BTreeMap<String, Option<String>>,
 }
 
 /// How a component of a host is.

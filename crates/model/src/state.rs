@@ -7,6 +7,7 @@ mod apply;
 mod arguments;
 mod features;
 mod host;
+mod journal;
 mod operation;
 mod recovery;
 mod removal;
@@ -24,8 +25,9 @@ pub use crate::command::{SealedAuthority, SealedSecret};
 pub use apply::{AUDIT_MAX, HOSTS_MAX, REMOVED_MAX, Refused, TOKENS_MAX};
 pub use arguments::{Arguments, HostArguments, RolledBack};
 pub use host::{EtcdMember, EtcdStage, Host, Role};
+pub use journal::{DRAIN, RESTART};
 pub use operation::{Operation, OperationState, Step};
-pub use removal::{IRREVOCABLE, Removal, RemovedHost};
+pub use removal::{ABORTED, IRREVOCABLE, Removal, RemovedHost};
 pub use token::{Token, TokenFault};
 
 /// Everything the cluster has agreed on.

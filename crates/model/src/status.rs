@@ -148,7 +148,7 @@ pub struct CertificateStatus {
 pub struct OperationStatus {
     /// Its id.
     pub id: u64,
-    /// `init`, `join`, `remove`, `leave`.
+    /// `init`, `join`, `remove`, `leave`, `recover`, `rollout` or `restart`.
     pub kind: String,
     /// The host it is about.
     pub host: String,
@@ -158,6 +158,12 @@ pub struct OperationStatus {
     pub step: String,
     /// Milliseconds since the Unix epoch.
     pub started_at_ms: i64,
+    /// It is running, and the leader takes no step of it.
+    #[serde(default)]
+    pub paused: bool,
+    /// What it waits for, as far as the leader can tell.
+    #[serde(default)]
+    pub waiting: String,
 }
 
 /// An operation of the journal with all its steps.

@@ -23,6 +23,7 @@ mod host_plan;
 mod khavip;
 mod lease_profile;
 mod membership;
+pub mod operation;
 mod pki;
 mod placement;
 pub mod preflight;

@@ -8,29 +8,28 @@
 //! It is level-triggered: what Raft and etcd list themselves is compared with what is recorded,
 //! so that a leader which died between a change and its record leaves nothing behind. Every
 //! plan holds one effect at the most. A host leaves only when somebody asked for it, in the reverse
-//! order (see `removal`).
+//! order (see `crate::operation`).
 
-mod arguments;
 mod cx;
-mod etcd;
+pub(crate) mod etcd;
 mod external;
-mod lease;
-mod quorum;
-mod raft;
-mod removal;
+pub(crate) mod lease;
+pub(crate) mod quorum;
+pub(crate) mod raft;
 
 use khactl_model::spec::Mode;
 use khactl_model::status::Problem;
 
 use crate::component::{Plan, Status};
 use crate::effect::Effect;
+use crate::operation;
 use crate::problem;
 
 pub use cx::{ClusterCx, REPORT_FRESH_MS, RaftFacts};
 pub use lease::{LEASE_S_MS, fence_majority};
 pub use quorum::{Verdict, judge_removal};
 
-/// What a stage of joining or leaving has to say about the cluster.
+/// What a stage of joining, or a step of an operation, has to say about the cluster.
 pub(crate) enum Step {
     /// Do this, then look again.
     Do(Effect, String),
@@ -38,16 +37,20 @@ pub(crate) enum Step {
     Wait(String, Option<u64>),
     /// Everyone has passed this stage.
     Passed,
+    /// The operation cannot succeed, and ends: why.
+    Fail(String),
 }
 
 /// Plans the next change of membership. Only the leader carries it out.
 pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
     // Who leaves goes first: a dead member in etcd keeps others from joining it. The lease before
     // etcd: its change is one quick record, and an etcd learner may take long to catch up.
-    let mut stages = vec![removal::step(cx), raft::step(cx), lease::step(cx)];
+    let mut stages = operation::removals(cx);
+    stages.extend(operation::arrivals(cx));
+    stages.extend([raft::step(cx), lease::step(cx)]);
+    // Restarts before etcd for the same reason: what new arguments break on one host is rolled back at once.
+    stages.extend(operation::restarts(cx));
     if cx.spec.control_plane.mode == Mode::Managed {
-        // Arguments before etcd for the same reason: what they break on one host is taken back at once.
-        stages.push(arguments::step(cx));
         stages.push(etcd::step(cx));
     }
     let mut plan = Plan::only(Status::Ready);
@@ -68,7 +71,7 @@ pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
                 }
                 plan.wake = [plan.wake, wake].into_iter().flatten().min();
             }
-            Step::Passed => {}
+            Step::Passed | Step::Fail(_) => {}
         }
     }
     plan
@@ -76,7 +79,7 @@ pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
 
 fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let mut problems = etcd::problems(cx);
-    problems.extend(arguments::problems(cx));
+    problems.extend(operation::problems(cx));
     problems.extend(external::problems(cx));
     let hosts = cx.state.hosts.len();
     if hosts > 0 && hosts.is_multiple_of(2) {

@@ -36,3 +36,5 @@ pub const MIXED_VERSIONS: &str = "KHA3142";
 pub const LEVEL_AVAILABLE: &str = "KHA3143";
 /// A rollout has failed, and is not rolled back because it may have altered stored data.
 pub const ROLLOUT_HALTED: &str = "KHA3133";
+/// An API server has run for so long that its loopback certificate may expire, and khad does not restart it.
+pub const LOOPBACK_EXPIRES: &str = "KHA3134";

@@ -92,8 +92,13 @@ pub(crate) fn keep_fenced(cx: &Cx<'_>, spec: ProcessSpec) -> Plan {
 }
 
 /// The same with another patience.
-pub(crate) fn keep_with(cx: &Cx<'_>, spec: ProcessSpec, patience: Patience) -> Plan {
+pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) -> Plan {
     let name = spec.name;
+    // A restart changes the digest, so it happens exactly once, whenever khad crashes.
+    if let Some(operation) = cx.host.restarts.get(&name) {
+        spec.env
+            .push(("KHACTL_RESTART".to_owned(), operation.to_string()));
+    }
     match cx.process(name) {
         None => start(spec, "it is started for the first time"),
         Some(process)
@@ -180,7 +185,7 @@ fn awaits_turn(cx: &Cx<'_>, process: &ProcessFact, name: ComponentName) -> bool 
     let mut hosts = cx.state.hosts.values();
     let others = hosts.any(|other| other.etcd.started && other.id != host);
     let known = !process.digest.is_empty() && name != ComponentName::Khavip;
-    known && others && !in_turn
+    known && others && !in_turn && !cx.state.is_restarting(host, name)
 }
 
 /// How long a process is left alone from the moment at which it passes for hung.

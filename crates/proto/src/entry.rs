@@ -1,8 +1,8 @@
 //! Log entries: versioned protobuf on the wire and on the disk, `khactl_model` in memory.
 
 use khactl_model::command::{
-    AddToken, AdmitHost, Command, CreateCluster, Entry, OperationKind, Recover, SealedAuthority,
-    SealedSecret, SetEtcdStage, StepState,
+    AddToken, AdmitHost, Advance, Command, CreateCluster, Entry, OperationKind, Recover,
+    SealedAuthority, SealedSecret, SetEtcdStage, StepState,
 };
 use khactl_model::state::{EtcdStage, Refused, Role};
 use prost::Message;
@@ -167,6 +167,24 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
             host_id: r.host_id,
             lease_key: Some(secret_to(r.lease_key)),
         }),
+        Command::BeginOperation {
+            kind,
+            host_name,
+            params,
+        } => Wire::BeginOperation(v1::BeginOperation {
+            kind: kind.as_str().to_owned(),
+            host_name,
+            params: params.into_iter().collect(),
+        }),
+        Command::AdvanceOperation(a) => Wire::AdvanceOperation(v1::AdvanceOperation {
+            operation: a.operation,
+            from: a.from,
+            step: a.step,
+            cursor: a.cursor,
+        }),
+        Command::PauseOperation { operation, paused } => {
+            Wire::PauseOperation(v1::PauseOperation { operation, paused })
+        }
         Command::RaiseFeatureLevel { level, host_ids } => {
             Wire::RaiseFeatureLevel(v1::RaiseFeatureLevel { level, host_ids })
         }
@@ -277,6 +295,21 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
             level: r.level,
             host_ids: r.host_ids,
         },
+        Wire::BeginOperation(o) => Command::BeginOperation {
+            kind: field("kind", &o.kind, OperationKind::parse(&o.kind))?,
+            host_name: o.host_name,
+            params: o.params.into_iter().collect(),
+        },
+        Wire::AdvanceOperation(a) => Command::AdvanceOperation(Advance {
+            operation: a.operation,
+            from: a.from,
+            step: a.step,
+            cursor: a.cursor,
+        }),
+        Wire::PauseOperation(p) => Command::PauseOperation {
+            operation: p.operation,
+            paused: p.paused,
+        },
         Wire::Recover(r) => Command::Recover(Recover {
             host_id: r.host_id,
             lease_key: field("lease_key", "", r.lease_key.map(secret_from))?,
@@ -369,6 +402,21 @@ mod tests {
             },
             Command::AbortRemoval { operation: 3 },
             Command::FinishRemoval { host_id: 2 },
+            Command::BeginOperation {
+                kind: OperationKind::Restart,
+                host_name: "cp2".into(),
+                params: [("component".into(), "etcd".into())].into(),
+            },
+            Command::AdvanceOperation(Advance {
+                operation: 4,
+                from: 2,
+                step: "drain".into(),
+                cursor: Some(3),
+            }),
+            Command::PauseOperation {
+                operation: 4,
+                paused: true,
+            },
             Command::RaiseFeatureLevel {
                 level: 1,
                 host_ids: vec![1, 3],

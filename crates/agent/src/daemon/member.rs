@@ -20,7 +20,7 @@ use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket, require_admin};
 use crate::pki::renewal;
-use crate::reconcile::{host_loop, leader_loop, placement_loop, takeover};
+use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover};
 use crate::refused::{Refused, chain};
 use crate::service::admin::AdminService;
 use crate::service::bundle::BundleService;
@@ -196,6 +196,7 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
     takeover::spawn(agent, &node);
     host_loop::spawn(agent, &node);
     leader_loop::spawn(agent, &node);
+    own_steps::spawn(agent, &node);
     placement_loop::spawn(agent, &node);
     membership::spawn(agent, &node);
     bundle::spawn(agent, &node);

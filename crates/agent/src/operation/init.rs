@@ -10,15 +10,17 @@
 //! is in `founding.json`, sealed.
 
 use khactl_model::command::{Command, CreateCluster, INIT_ON_RECORD, OperationKind};
-use khactl_model::component::ComponentName;
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
 use khactl_model::state::{ClusterState, OperationState};
+use khactl_plan::operation::API_AT_VIP;
 use khactl_proto::v1;
 use khactl_raft::Peer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Journal, applied, caught_up, one_at_a_time, operation};
+use super::follow::Follower;
+use super::progress::Progress;
+use super::{caught_up, one_at_a_time, own_operation, resumable};
 use crate::lifecycle::post_removal;
 use crate::operation::ProgressSender;
 use crate::operation::bootstrap::Bootstrap;
@@ -44,11 +46,12 @@ pub(crate) async fn run(
     request: &v1::InitRequest,
     sender: &ProgressSender,
 ) -> Result<(), Refused> {
-    let mut journal = Journal::new(sender, actor);
-    journal.begin("check").await?;
-    let one = one_at_a_time(agent, &journal, DOING).await?;
+    let progress = Progress::new(sender);
+    progress.begin("check").await;
+    let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let spec = parse(&request.spec_yaml, &request.file)?;
+    let unreported = agent.store.is_unreported(OperationKind::Init).await?;
     let node = match agent.node() {
         Some(node) => {
             // The first entry may be in the log and not applied yet. Once it is, the group may have
@@ -59,90 +62,50 @@ pub(crate) async fn run(
                     .await
                     .map_err(|error| raft_refused("start consensus", &error))?;
             }
-            may_resume(&node.state(), &node, &spec)?;
+            may_resume(&node.state(), &node, &spec, unreported)?;
             // Refused above without a quorum where what is known is enough; what is not known yet is waited for.
             caught_up(&node, DOING, LOG_TIMEOUT).await?;
-            may_resume(&node.state(), &node, &spec)?;
+            may_resume(&node.state(), &node, &spec, unreported)?;
             Some(node)
         }
         None => None,
     };
+    let resumed = node.is_some();
     if node.is_none() {
         preflight::refuse_blocking(agent, Some(&spec), &request.file, DOING).await?;
         flags::refuse_unknown(DOING, &spec, &flags::all_of(&spec), &agent.digests).await?;
         argument_files::check_first_host(DOING, &agent.config, &spec).await?;
     }
-    journal.finish("check").await?;
+    progress.finish("check").await;
 
     let node = match node {
         Some(node) if node.state().cluster.is_some() => node,
-        _ => found(agent, actor, &spec, node, &journal).await?,
+        _ => found(agent, actor, &spec, node, &progress).await?,
     };
-    let operation = operation(&node, actor, OperationKind::Init).await?;
-    applied(&node, DOING, LOG_TIMEOUT, |state| {
-        state.operations.contains_key(&operation)
-    })
-    .await?;
-    journal.record_in(&node, operation);
-    journal
-        .catch_up(&["check", "authorities", "consensus"])
-        .await?;
     Bootstrap::forget(agent).await?;
-    journal.finish(INIT_ON_RECORD).await?;
+    agent
+        .store
+        .set_unreported(Some(OperationKind::Init))
+        .await?;
+    let id = own_operation(&node, DOING, actor, OperationKind::Init).await?;
     drop(one);
 
-    wait_until_served(&journal, &node, &spec).await?;
-    journal.done(&what_next(&node, &spec)).await
-}
-
-/// Until this host does all that the spec asks of it, and clients are served at the VIP.
-pub(super) async fn wait_until_served(
-    journal: &Journal<'_>,
-    node: &Node,
-    spec: &ValidSpec,
-) -> Result<(), Refused> {
-    match spec.control_plane.mode {
-        Mode::Managed => wait_for_control_plane(journal, node).await,
-        Mode::External => {
-            journal.wait_for(ComponentName::Khavip, node).await?;
-            super::external::wait_for_vip(journal, node, spec).await
-        }
-    }
-}
-
-async fn wait_for_control_plane(journal: &Journal<'_>, node: &Node) -> Result<(), Refused> {
-    journal
-        .wait_until("certificates", node, |node| {
-            super::component_ready(node, "pki")
-        })
+    Follower::new(&node, &progress, id, resumed)
+        .steps_from(INIT_ON_RECORD)
         .await?;
-    for component in [
-        ComponentName::Etcd,
-        ComponentName::KubeApiserver,
-        ComponentName::KubeControllerManager,
-        ComponentName::KubeScheduler,
-        ComponentName::Khavip,
-    ] {
-        journal.wait_for(component, node).await?;
+    warn_of_certificate(&progress, &spec).await;
+    agent.store.set_unreported(None).await?;
+    progress.done(&what_next(&node, &spec)).await;
+    Ok(())
+}
+
+/// In external mode the API servers' certificates may not be valid for the VIP.
+pub(super) async fn warn_of_certificate(progress: &Progress<'_>, spec: &ValidSpec) {
+    if spec.control_plane.mode == Mode::External
+        && let Some(warning) = external::doubt(spec).await
+    {
+        progress.warn(API_AT_VIP, &warning).await;
     }
-    journal
-        .wait_until("vip", node, |node| {
-            let view = node.host_view.borrow();
-            let vip = view.report.as_ref().and_then(|r| r.vip.as_ref());
-            match vip {
-                Some(vip)
-                    if vip.holder.is_some() && vip.backends.iter().any(|(_, healthy)| *healthy) =>
-                {
-                    Ok(())
-                }
-                Some(vip) if vip.holder.is_some() => {
-                    Err("no apiserver behind it is healthy yet".into())
-                }
-                Some(vip) => Err(external::held_by_nobody(vip)),
-                None => Err("khavip does not answer yet".into()),
-            }
-        })
-        .await
 }
 
 fn what_next(node: &Node, spec: &ValidSpec) -> String {
@@ -177,7 +140,12 @@ fn parse(text: &str, file: &str) -> Result<ValidSpec, Refused> {
     ClusterSpec::parse(text).map_err(|problems| preflight::spec_refused(&problems, file, DOING))
 }
 
-fn may_resume(state: &ClusterState, node: &Node, spec: &ValidSpec) -> Result<(), Refused> {
+fn may_resume(
+    state: &ClusterState,
+    node: &Node,
+    spec: &ValidSpec,
+    unreported: bool,
+) -> Result<(), Refused> {
     let member = |name: &str| {
         Refused::new(
             "KHA2002",
@@ -196,7 +164,7 @@ fn may_resume(state: &ClusterState, node: &Node, spec: &ValidSpec) -> Result<(),
     };
     let ours = state.operation_of(OperationKind::Init, &node.member.host_name);
     match ours {
-        Some((_, operation)) if operation.state != OperationState::Running => {
+        Some(_) if resumable(state, node, OperationKind::Init, unreported).is_none() => {
             return Err(member(&cluster.name));
         }
         // A joined host has no init of its own; the founder's is begun right after the state.
@@ -211,6 +179,8 @@ fn may_resume(state: &ClusterState, node: &Node, spec: &ValidSpec) -> Result<(),
         .is_some_and(|known| *known == **spec);
     if same {
         Ok(())
+    } else if ours.is_some_and(|(_, operation)| operation.state == OperationState::Done) {
+        Err(member(&cluster.name))
     } else {
         Err(Refused::new(
             "KHA2061",
@@ -230,17 +200,17 @@ async fn found(
     actor: &str,
     spec: &ValidSpec,
     running: Option<Arc<Node>>,
-    journal: &Journal<'_>,
+    progress: &Progress<'_>,
 ) -> Result<Arc<Node>, Refused> {
     let host_name = agent.config.host_name.clone();
     let address = preflight::own_address(agent, DOING)?;
 
-    journal.begin("authorities").await?;
+    progress.begin("authorities").await;
     let begun = running.as_ref().map(|node| node.member.cluster_id.as_str());
     let bootstrap = Bootstrap::prepare(agent, spec, &host_name, address, begun).await?;
-    journal.finish("authorities").await?;
+    progress.finish("authorities").await;
 
-    journal.begin("consensus").await?;
+    progress.begin("consensus").await;
     let node = if let Some(node) = running {
         node
     } else {
@@ -260,9 +230,9 @@ async fn found(
         .initialize(&me(&node))
         .await
         .map_err(|error| raft_refused("start consensus", &error))?;
-    journal.finish("consensus").await?;
+    progress.finish("consensus").await;
 
-    journal.begin(INIT_ON_RECORD).await?;
+    progress.begin(INIT_ON_RECORD).await;
     if node.state().cluster.is_none() {
         // First, so that no crash leaves a new cluster below the highest level.
         features::raise(&node, actor).await?;

@@ -9,19 +9,18 @@
 //! leader does all of that; this host waits for it and tells.
 
 use khactl_model::command::OperationKind;
-use khactl_model::component::ComponentName;
-use khactl_model::facts::VipFact;
 use khactl_model::spec::ClusterSpec;
-use khactl_model::state::{EtcdStage, OperationState, Role};
 use khactl_pki::{JoinToken, LeafKey};
-use khactl_plan::LEASE_HEARD_MS;
 use khactl_proto::v1::{self, enrol_client::EnrolClient};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Journal, applied, caught_up, count_warning, one_at_a_time, operation};
-use crate::bundle;
+use super::follow::Follower;
+use super::progress::Progress;
+use super::{
+    LOG_TIMEOUT, applied, caught_up, count_warning, one_at_a_time, own_operation, resumable,
+};
 use crate::lifecycle::post_removal;
 use crate::net::{DialError, ProbeAnswer, TlsFiles, connect_pinned};
 use crate::operation::ProgressSender;
@@ -34,8 +33,6 @@ use crate::state::node::Node;
 use crate::time;
 
 const DOING: &str = "join a cluster";
-/// The log reaches a new learner within an election and a few messages.
-const LOG_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs or resumes it.
 ///
@@ -47,9 +44,9 @@ pub(crate) async fn run(
     sender: &ProgressSender,
 ) -> Result<(), Refused> {
     let actor = format!("root@{}", agent.config.host_name);
-    let mut journal = Journal::new(sender, &actor);
-    journal.begin("check").await?;
-    let one = one_at_a_time(agent, &journal, DOING).await?;
+    let progress = Progress::new(sender);
+    progress.begin("check").await;
+    let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let token = JoinToken::parse(&request.token).map_err(|error| {
         Refused::new(
@@ -59,133 +56,57 @@ pub(crate) async fn run(
             "copy the whole token as `khactl token create` printed it",
         )
     })?;
+    let unreported = agent.store.is_unreported(OperationKind::Join).await?;
+    let resumed = agent.node().is_some();
     let node = if let Some(node) = agent.node() {
-        may_resume(&node)?;
+        may_resume(&node, unreported)?;
         // Refused above without a quorum where what is known is enough; what is not known yet is waited for.
         caught_up(&node, DOING, LOG_TIMEOUT).await?;
-        may_resume(&node)?;
-        journal.finish("check").await?;
+        may_resume(&node, unreported)?;
+        progress.finish("check").await;
         node
     } else {
         preflight::refuse_blocking(agent, None, "", DOING).await?;
-        journal.finish("check").await?;
-        enter(agent, request, &token, &journal).await?
+        progress.finish("check").await;
+        enter(agent, request, &token, &progress).await?
     };
 
+    agent
+        .store
+        .set_unreported(Some(OperationKind::Join))
+        .await?;
     drop(one);
 
-    journal.begin("consensus").await?;
+    progress.begin("consensus").await;
     let id = node.member.host_id;
     applied(&node, DOING, LOG_TIMEOUT, |state| {
         state.host_by_id(id).is_some()
     })
     .await?;
-    let operation = operation(&node, &actor, OperationKind::Join).await?;
-    applied(&node, DOING, LOG_TIMEOUT, |state| {
-        state.operations.contains_key(&operation)
-    })
-    .await?;
-    journal.record_in(&node, operation);
-    journal.catch_up(&["check", "contact", "admit"]).await?;
-    journal
-        .finish_when("consensus", &node, |node| {
-            if node.raft.status().borrow().is_voter(node.member.host_id) {
-                Ok(())
-            } else {
-                Err("the leader has not made this host a voter yet".into())
-            }
-        })
+    let operation = own_operation(&node, DOING, &actor, OperationKind::Join).await?;
+    Follower::new(&node, &progress, operation, resumed)
+        .steps_from("consensus")
         .await?;
-    if let Some(folder) = bundle::missing(&node).await {
-        journal
-            .wait_until("bundle", &node, |node| bundle::came(node, &folder))
-            .await?;
-    }
-    // Founded without etcd, the cluster has a control plane that something else runs.
-    if node.state().runs_etcd() {
-        wait_for_control_plane(&journal, &node).await?;
-    }
-    journal.wait_for(ComponentName::Khavip, &node).await?;
-    journal.wait_until("lease", &node, in_lease).await?;
     let hosts = node.state().hosts.len();
     if let Some(warning) = count_warning(hosts) {
-        journal.warn("lease", &warning).await;
+        progress.warn("lease", &warning).await;
     }
-    journal
-        .done(&format!(
-            "{} is one of {hosts} hosts of cluster {}. `khactl status` shows them",
-            node.member.host_name, node.member.cluster_name
-        ))
-        .await
-}
-
-async fn wait_for_control_plane(journal: &Journal<'_>, node: &Node) -> Result<(), Refused> {
-    journal
-        .wait_until("certificates", node, |node| {
-            super::component_ready(node, "pki")
-        })
-        .await?;
-    journal
-        .wait_until("etcd", node, |node| {
-            let stage = node.host().map(|h| h.etcd.stage);
-            match stage {
-                Some(EtcdStage::Voter) => super::component_ready(node, "etcd"),
-                Some(EtcdStage::Learner) => {
-                    Err("its member copies the data and has no vote yet".into())
-                }
-                _ => Err("the leader has not added its member yet".into()),
-            }
-        })
-        .await?;
-    if node.host().is_some_and(|h| h.role == Role::ControlPlane) {
-        for component in [
-            ComponentName::KubeApiserver,
-            ComponentName::KubeControllerManager,
-            ComponentName::KubeScheduler,
-        ] {
-            journal.wait_for(component, node).await?;
-        }
-    }
+    agent.store.set_unreported(None).await?;
+    let text = format!(
+        "{} is one of {hosts} hosts of cluster {}. `khactl status` shows them",
+        node.member.host_name, node.member.cluster_name
+    );
+    progress.done(&text).await;
     Ok(())
 }
 
-/// Whether this host takes part in the VIP's lease: recorded, told to khavip, and past its silence there.
-fn in_lease(node: &Node) -> Result<(), String> {
-    let (member, epoch) = node.machine.read(|machine| {
-        let lease = &machine.state().lease;
-        (lease.members.contains(&node.member.host_id), lease.epoch)
-    });
-    let view = node.host_view.borrow();
-    let vip = view.report.as_ref().and_then(|report| report.vip.as_ref());
-    if !member {
-        return Err(if vip.is_some_and(is_deaf) {
-            "no member of the VIP's lease answers this host's khavip: 9443/udp must be open between the hosts, both ways"
-        } else {
-            "the leader adds one host at a time to the VIP's lease, 3 s apart"
-        }
-        .into());
-    }
-    match vip {
-        Some(vip) if vip.ready && vip.epoch >= epoch => Ok(()),
-        Some(vip) if vip.ready => Err("khavip was not told the newest members yet".into()),
-        Some(_) => Err("khavip keeps the silence that a start asks of it".into()),
-        None => Err("khavip does not answer yet".into()),
-    }
-}
-
-/// Whether khavip asks the lease's members, once a second, and gets no answer.
-fn is_deaf(vip: &VipFact) -> bool {
-    let peers = &vip.measured.peers;
-    vip.ready && !peers.is_empty() && peers.iter().all(|peer| peer.silent_ms > LEASE_HEARD_MS)
-}
-
-fn may_resume(node: &Node) -> Result<(), Refused> {
+fn may_resume(node: &Node, unreported: bool) -> Result<(), Refused> {
     let state = node.state();
     let ours = state.operation_of(OperationKind::Join, &node.member.host_name);
     let host = state.host_by_id(node.member.host_id);
     let under_way = match (host, ours) {
         (Some(host), Some((_, operation))) if operation.started_at_ms >= host.admitted_at_ms => {
-            operation.state == OperationState::Running
+            resumable(&state, node, OperationKind::Join, unreported).is_some()
         }
         // The log has not reached this host yet, or what it has is the join of a host that had the name before; a
         // founder has its own from the beginning.
@@ -210,10 +131,10 @@ async fn enter(
     agent: &Arc<Agent>,
     request: &v1::JoinClusterRequest,
     token: &JoinToken,
-    journal: &Journal<'_>,
+    progress: &Progress<'_>,
 ) -> Result<Arc<Node>, Refused> {
     let address = preflight::own_address(agent, DOING)?;
-    journal.begin("contact").await?;
+    progress.begin("contact").await;
     let channel = connect_pinned(&request.endpoint, *token.pin().bytes())
         .await
         .map_err(|error| {
@@ -225,9 +146,9 @@ async fn enter(
             )
         })?;
     let mut client = EnrolClient::new(channel);
-    journal.finish("contact").await?;
+    progress.finish("contact").await;
 
-    journal.begin("admit").await?;
+    progress.begin("admit").await;
     agent.store.prepare().await?;
     let key = if let Some(pem) = agent.store.key().await? {
         LeafKey::from_pem("agent", &pem).map_err(|e| keys(&e))?
@@ -275,7 +196,7 @@ async fn enter(
             )
         })?;
         if let Some(warning) = files.run(DOING, &agent.config).await? {
-            journal.warn("admit", &warning).await;
+            progress.warn("admit", &warning).await;
         }
         admit(&mut client, &ask, false).await?
     };
@@ -290,7 +211,7 @@ async fn enter(
         key_pem: key.pem(),
     };
     agent.store.save_identity(&tls, &sealing).await?;
-    journal.finish("admit").await?;
+    progress.finish("admit").await;
 
     let member = Member {
         cluster_id: admitted.cluster_id,

@@ -12,7 +12,7 @@
 
 use futures::future::join_all;
 use khactl_model::command::{Command, Entry, OperationKind, Recover, SealedSecret};
-use khactl_model::state::{ClusterState, Host, OperationState, Role};
+use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::LEASE_S_MS;
 use khactl_proto::entry;
 use std::net::SocketAddr;
@@ -20,8 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 
-use super::init::{me, wait_until_served};
-use super::{Journal, applied, one_at_a_time};
+use super::follow::Follower;
+use super::init::{me, warn_of_certificate};
+use super::progress::Progress;
+use super::{applied, one_at_a_time, resumable};
 use crate::lifecycle::post_removal;
 use crate::operation::ProgressSender;
 use crate::pki::issue;
@@ -29,7 +31,6 @@ use crate::pki::issue::LEASE_KEY;
 use crate::preflight;
 use crate::refused::Refused;
 use crate::state::agent::Agent;
-use crate::state::current_spec::CurrentSpec;
 use crate::state::node::{Node, raft_refused};
 use crate::time;
 
@@ -38,8 +39,6 @@ const DOING: &str = "let this host go on alone";
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// A host that lives answers a connect in far less.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The steps that the write itself journals.
-const BEFORE: [&str; 3] = ["check", "leases", "consensus"];
 /// khavips that live hear of each other about once a second.
 const HEARD_MS: u32 = 2_500;
 /// Where etcd's members meet.
@@ -54,8 +53,8 @@ pub(crate) async fn run(
     actor: &str,
     sender: &ProgressSender,
 ) -> Result<(), Refused> {
-    let mut journal = Journal::new(sender, actor);
-    let one = one_at_a_time(agent, &journal, DOING).await?;
+    let progress = Progress::new(sender);
+    let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let node = agent.node().ok_or_else(|| {
         Refused::new(
@@ -67,25 +66,21 @@ pub(crate) async fn run(
     })?;
     // Others may have joined since an earlier one: a majority that is lost then is another loss.
     let resumes = node.state().hosts.len() == 1 || node.barrier().await.is_ok();
-    if let Some(operation) = under_way(&node).filter(|_| resumes) {
-        journal.record_in(&node, operation);
-        for step in BEFORE {
-            journal.finish(step).await?;
-        }
-    } else {
-        let operation = go_on_alone(&node, actor, &journal).await?;
-        journal.record_in(&node, operation);
-        journal.finish("consensus").await?;
-    }
+    let unreported = agent.store.is_unreported(OperationKind::Recover).await?;
+    let earlier =
+        resumable(&node.state(), &node, OperationKind::Recover, unreported).filter(|_| resumes);
+    let (id, first) = match earlier {
+        Some(id) => (id, "check"),
+        None => (
+            go_on_alone(agent, &node, actor, &progress).await?,
+            "consensus",
+        ),
+    };
     drop(one);
-    if node.state().runs_etcd() {
-        journal
-            .wait_until("members", &node, |node| match node.host() {
-                Some(host) if host.etcd.alone => Err("etcd begins anew with one member".to_owned()),
-                _ => Ok(()),
-            })
-            .await?;
-    }
+    Follower::new(&node, &progress, id, earlier.is_some())
+        .steps_from(first)
+        .await?;
+    agent.store.set_unreported(None).await?;
     let next = SocketAddr::new(node.member.address, khactl_model::AGENT_PORT);
     let name = &node.member.host_name;
     let joins = format!("`khactl reset`, then `khactl join {next} --token TOKEN`");
@@ -93,38 +88,28 @@ pub(crate) async fn run(
         let text = format!(
             "{name} has the data, and serves nobody: it is a witness. On another host {joins}"
         );
-        return journal.done(&text).await;
+        progress.done(&text).await;
+        return Ok(());
     }
-    let spec = CurrentSpec::default().of(&node.state()).ok_or_else(|| {
-        Refused::new(
-            "KHA3011",
-            DOING,
-            "this khad cannot read the cluster's spec",
-            "upgrade khad, then run it again",
-        )
-    })?;
-    wait_until_served(&journal, &node, &spec).await?;
+    if let Some(spec) = node.state().readable_spec() {
+        warn_of_certificate(&progress, &spec).await;
+    }
     let cluster = &node.member.cluster_name;
     let text = format!(
         "{name} serves cluster {cluster} alone, and bears no fault. On each other host {joins}"
     );
-    journal.done(&text).await
-}
-
-/// A recovery of this host that an earlier run began.
-fn under_way(node: &Node) -> Option<u64> {
-    node.machine.read(|machine| {
-        let name = &node.member.host_name;
-        let known = machine.state().operation_of(OperationKind::Recover, name);
-        known
-            .filter(|(_, operation)| operation.state == OperationState::Running)
-            .map(|(id, _)| id)
-    })
+    progress.done(&text).await;
+    Ok(())
 }
 
 /// Gives the operation's id.
-async fn go_on_alone(node: &Arc<Node>, actor: &str, journal: &Journal<'_>) -> Result<u64, Refused> {
-    journal.begin("check").await?;
+async fn go_on_alone(
+    agent: &Agent,
+    node: &Arc<Node>,
+    actor: &str,
+    progress: &Progress<'_>,
+) -> Result<u64, Refused> {
+    progress.begin("check").await;
     let entry = Entry {
         actor: actor.to_owned(),
         at_ms: time::wall_ms(),
@@ -136,9 +121,9 @@ async fn go_on_alone(node: &Arc<Node>, actor: &str, journal: &Journal<'_>) -> Re
     let rehearsed = ClusterState::clone(&node.state()).apply(&entry);
     rehearsed.map_err(|r| Refused::new(r.code, DOING, r.wrong, r.advice))?;
     judge(node).await?;
-    journal.finish("check").await?;
+    progress.finish("check").await;
 
-    journal.begin("leases").await?;
+    progress.begin("leases").await;
     time::pause(Duration::from_millis(LEASE_S_MS)).await;
     // Who has no agent any more may have a khavip still, and with it a part in the old lease.
     let spoke = |host: &&Host| {
@@ -151,15 +136,19 @@ async fn go_on_alone(node: &Arc<Node>, actor: &str, journal: &Journal<'_>) -> Re
         .map(|host| format!("{}'s khavip answers", host.name))
         .collect();
     refuse_living(node, &living).await?;
-    journal.finish("leases").await?;
+    progress.finish("leases").await;
 
-    journal.begin("consensus").await?;
+    progress.begin("consensus").await;
+    agent
+        .store
+        .set_unreported(Some(OperationKind::Recover))
+        .await?;
     node.raft
         .go_on_alone(&me(node), entry::encode(&entry))
         .await
         .map_err(|error| raft_refused(DOING, &error))?;
     applied(node, DOING, LOG_TIMEOUT, |state| state.hosts.len() == 1).await?;
-    under_way(node).ok_or_else(|| {
+    resumable(&node.state(), node, OperationKind::Recover, true).ok_or_else(|| {
         Refused::new(
             "KHA2064",
             DOING,

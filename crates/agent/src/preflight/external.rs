@@ -4,8 +4,8 @@
 use khactl_host::HostError;
 use khactl_host::probe::{Probe, Readiness};
 use khactl_host::tls::{Alpn, TlsMaterial};
-use khactl_model::facts::VipFact;
 use khactl_model::spec::{ClusterSpec, HealthScheme, HealthSpec, Mode, ValidSpec};
+use khactl_plan::operation::held_by_nobody;
 use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -106,6 +106,10 @@ fn judged(address: SocketAddr, path: &str, pem: String) -> Result<Probe, HostErr
     Ok(Probe::https(address, path, tls))
 }
 
+/// Whether an API server answers at every VIP.
+///
+/// # Errors
+/// What is missing, for people.
 pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), String> {
     let vip = {
         let view = node.host_view.borrow();
@@ -134,15 +138,6 @@ pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), 
         ask(&spec.balancer.health, address, None).await?;
     }
     Ok(())
-}
-
-/// For people who wait for a holder: with what keeps this host from it, such as another machine that has the VIP.
-pub(crate) fn held_by_nobody(vip: &VipFact) -> String {
-    let missing = "no host holds it yet";
-    match vip.reason.as_str() {
-        "" => missing.to_owned(),
-        reason => format!("{missing}: {reason}"),
-    }
 }
 
 fn at_vip(spec: &ValidSpec) -> impl Iterator<Item = SocketAddr> {

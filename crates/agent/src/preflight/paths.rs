@@ -189,6 +189,7 @@ mod tests {
             },
             admitted_at_ms: 0,
             removal: None,
+            restarts: std::collections::BTreeMap::new(),
         }
     }
 

@@ -208,6 +208,8 @@ impl HostLoop {
         let mut report = report(host.id, arguments, &facts, &plan, &failures);
         report.unready |= self.agent.shutting_down.load(Ordering::Relaxed);
         report.problems.extend(self.spec.problem(&host.name));
+        report.restarts.clone_from(&host.restarts);
+        report.steps.clone_from(&self.node.own_steps.borrow());
         report.full = self.node.raft.is_full();
         report
             .problems
@@ -410,8 +412,8 @@ fn report(
             .probes
             .get(&ComponentName::KubeApiserver)
             .is_some_and(|probe| probe.failing),
-        full: false,
         feature_level: khactl_plan::features::SUPPORTED_LEVEL,
+        ..HostReport::default()
     }
 }
 

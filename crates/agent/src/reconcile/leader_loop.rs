@@ -7,7 +7,7 @@ use khactl_model::spec::Mode;
 use khactl_model::state::{ClusterState, EtcdStage};
 use khactl_plan::effect::Effect;
 use khactl_plan::{
-    ClusterCx, RaftFacts, Status as PlanStatus, Verdict, fence_majority, judge_removal,
+    ClusterCx, RaftFacts, Status as PlanStatus, fence_majority,
     plan_cluster,
 };
 use khactl_raft::Peer;
@@ -135,7 +135,7 @@ impl LeaderLoop {
         let (fence_majority_since_ms, turn_since_ms, leader_since_ms) = {
             let mut memory = self.node.reports();
             memory.fenced(majority, (status.term, state.lease.epoch), now_ms);
-            memory.in_turn(state.arguments.in_turn(), now_ms);
+            memory.in_turn(state.host_in_turn(), now_ms);
             (
                 memory.fence_majority_since_ms(),
                 memory.turn_since_ms(),
@@ -143,7 +143,12 @@ impl LeaderLoop {
             )
         };
         let raft = raft_facts(&status);
-        let plan = plan_cluster(&ClusterCx {
+        let unheard_ms = self
+            .node
+            .reports()
+            .unheard(state.hosts.values().map(|host| host.id), now_ms);
+        let cx = ClusterCx {
+            unheard_ms: &unheard_ms,
             spec: &spec,
             state: &state,
             reports: &reports,
@@ -154,7 +159,9 @@ impl LeaderLoop {
             turn_since_ms,
             leader_since_ms,
             now_ms,
-        });
+        };
+        let plan = plan_cluster(&cx);
+        let mut operations = khactl_plan::operation::waiting(&cx);
         let mut problems = plan.problems.clone();
         let mut waiting = match plan.status {
             PlanStatus::Waiting { why } => why,
@@ -179,6 +186,9 @@ impl LeaderLoop {
                         tracing::info!(%refused, "a membership change waits");
                     }
                     problems.push(problem("", &refused));
+                    for why in operations.values_mut() {
+                        *why = format!("{why} ({waiting})");
+                    }
                     failed = true;
                     break;
                 }
@@ -187,6 +197,7 @@ impl LeaderLoop {
         self.node.leader_view.send_replace(LeaderView {
             etcd_members,
             waiting,
+            operations,
             problems,
         });
         if failed {
@@ -328,12 +339,15 @@ impl LeaderLoop {
     }
 }
 
-/// What a removal would do, as this leader sees the cluster now.
+/// Gives `verdict` the cluster as this leader sees it now.
 ///
 /// # Errors
 /// This host does not lead, or it cannot read the spec.
-pub(crate) fn judge(node: &Node, host_id: u64) -> Result<Verdict, Refused> {
-    let doing = "judge a removal";
+pub(crate) fn judge<T>(
+    node: &Node,
+    doing: &str,
+    verdict: impl FnOnce(&ClusterCx<'_>) -> T,
+) -> Result<T, Refused> {
     let status = node.raft.status().borrow().clone();
     if !status.is_leader {
         let error = khactl_raft::Error::NotLeader {
@@ -353,21 +367,19 @@ pub(crate) fn judge(node: &Node, host_id: u64) -> Result<Verdict, Refused> {
     let now_ms = time::boot_ms();
     let reports = node.reports().aged(now_ms);
     let etcd_members = node.leader_view.borrow().etcd_members.clone();
-    Ok(judge_removal(
-        &ClusterCx {
-            spec: &spec,
-            state: &state,
-            reports: &reports,
-            raft: &raft_facts(&status),
-            leader_id: node.member.host_id,
-            etcd_members: etcd_members.as_deref(),
-            fence_majority_since_ms: None,
-            turn_since_ms: None,
-            leader_since_ms: now_ms,
-            now_ms,
-        },
-        host_id,
-    ))
+    Ok(verdict(&ClusterCx {
+        unheard_ms: &std::collections::BTreeMap::new(),
+        spec: &spec,
+        state: &state,
+        reports: &reports,
+        raft: &raft_facts(&status),
+        leader_id: node.member.host_id,
+        etcd_members: etcd_members.as_deref(),
+        fence_majority_since_ms: None,
+        turn_since_ms: None,
+        leader_since_ms: now_ms,
+        now_ms,
+    }))
 }
 
 fn raft_facts(status: &khactl_raft::Status) -> RaftFacts {

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 
 use crate::lifecycle::{reset, shutdown};
 use crate::net::{require_admin, require_local};
-use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove};
+use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove, restart};
 use crate::pki::issue;
 use crate::preflight;
 use crate::refused::Refused;
@@ -234,11 +234,43 @@ impl Admin for AdminService {
         let doing = "abort an operation";
         let actor = self.actor(&request)?;
         let operation = request.into_inner().operation;
-        self.node(doing)?
-            .propose(&actor, Command::AbortRemoval { operation })
+        let node = self.node(doing)?;
+        node.barrier().await.map_err(|r| r.while_doing(doing))?;
+        let abort = khactl_plan::operation::abort(&node.state(), operation, &actor);
+        node.propose(&actor, abort)
             .await
             .map_err(|r| r.while_doing(doing))?;
         Ok(Response::new(v1::AbortOperationResponse {}))
+    }
+
+    async fn pause_operation(
+        &self,
+        request: Request<v1::PauseOperationRequest>,
+    ) -> Result<Response<v1::PauseOperationResponse>, Status> {
+        let doing = "pause or resume an operation";
+        let actor = self.actor(&request)?;
+        let v1::PauseOperationRequest { operation, paused } = request.into_inner();
+        let node = self.node(doing)?;
+        node.barrier().await.map_err(|r| r.while_doing(doing))?;
+        let command = Command::PauseOperation { operation, paused };
+        node.propose(&actor, command)
+            .await
+            .map_err(|r| r.while_doing(doing))?;
+        Ok(Response::new(v1::PauseOperationResponse {}))
+    }
+
+    type RestartStream = ProgressStream;
+
+    async fn restart(
+        &self,
+        request: Request<v1::RestartRequest>,
+    ) -> Result<Response<Self::RestartStream>, Status> {
+        let actor = self.actor(&request)?;
+        let node = self.node(restart::DOING)?;
+        let request = request.into_inner();
+        Ok(self.carry_out("restart", |_, sender| async move {
+            restart::run(&node, &actor, &request, &sender).await
+        }))
     }
 
     async fn create_token(
@@ -487,5 +519,61 @@ impl Admin for AdminService {
         Ok(Response::new(
             features::upgrade(&node, &actor, dry_run).await?,
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use khactl_host::process::Processes;
+    use khactl_model::component::ComponentName;
+    use khactl_proto::v1::EndComponentsRequest;
+    use tokio::task::JoinSet;
+
+    use super::*;
+    use crate::config::Config;
+    use crate::lifecycle::shutdown::tests::{stand_in, until, until_up};
+    use crate::net::{Caller, Identity};
+
+    #[tokio::test]
+    async fn a_host_is_ended_though_whoever_asked_for_it_is_gone() {
+        let folder = tempfile::tempdir().unwrap();
+        let below = |name: &str| folder.path().join(name);
+        let (log, said) = (below("log"), below("said"));
+        let processes = Processes::open(&below("state"), &log).await.unwrap();
+        processes.adopt_all("c").await.unwrap();
+        for name in [ComponentName::KubeApiserver, ComponentName::Etcd] {
+            processes.ensure(stand_in(name, &said)).await.unwrap();
+            until_up(&log, name).await;
+        }
+        let config = Config {
+            data_dir: below("data"),
+            run_dir: below("run"),
+            log_dir: log,
+            host_name: "cp1".to_owned(),
+            advertise_address: None,
+        };
+        let agent = Agent::new(config, processes.clone(), tokio::sync::mpsc::channel(1).0);
+        let mut request = Request::new(EndComponentsRequest {});
+        request.extensions_mut().insert(Caller {
+            identity: Identity::Admin {
+                name: "root".to_owned(),
+            },
+            local: true,
+            ..Caller::default()
+        });
+        let service = AdminService::new(Arc::clone(&agent));
+        let mut asking = JoinSet::new();
+        asking.spawn(async move { service.end_components(request).await });
+        until("it has begun", || processes.is_closed()).await;
+        // While the API server, for which etcd waits, still takes its time.
+        asking.shutdown().await;
+
+        until("etcd has ended too", || {
+            !processes.facts()[&ComponentName::Etcd].running
+        })
+        .await;
+        assert_eq!(fs::read_to_string(&said).unwrap(), "kube-apiserver\netcd\n");
     }
 }

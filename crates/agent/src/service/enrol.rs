@@ -136,10 +136,13 @@ impl EnrolService {
             .propose(&actor, Command::AdmitHost(command))
             .await
             .map_err(|r| r.while_doing(DOING))?;
+        // An earlier host of this name may have left a join in the journal.
+        let is_new = !state.hosts.contains_key(&request.host_name);
         let state = self.node.state();
-        if state
-            .operation_of(OperationKind::Join, &request.host_name)
-            .is_none()
+        if is_new
+            || state
+                .operation_of(OperationKind::Join, &request.host_name)
+                .is_none()
         {
             self.node
                 .propose(

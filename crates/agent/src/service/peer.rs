@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use crate::lifecycle::membership::require_member;
 use crate::net;
-use crate::operation::remove;
+use crate::operation::{remove, restart};
 use crate::pki::issue;
 use crate::preflight;
 use crate::preflight::{argument_files, rollout};
@@ -155,6 +155,18 @@ impl Peer for PeerService {
         };
         let operation = remove::begin(&self.node, &actor, &ask).await?;
         Ok(Response::new(v1::RemoveResponse { operation }))
+    }
+
+    async fn begin_restart(
+        &self,
+        request: Request<v1::BeginRestartRequest>,
+    ) -> Result<Response<v1::BeginRestartResponse>, Status> {
+        let caller = self.caller(&request)?;
+        let request = request.into_inner();
+        let actor = actor_of(&caller, request.actor);
+        let operation =
+            restart::begin(&self.node, &actor, &request.restart.unwrap_or_default()).await?;
+        Ok(Response::new(v1::BeginRestartResponse { operation }))
     }
 
     async fn status(

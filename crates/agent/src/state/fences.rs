@@ -164,7 +164,7 @@ mod tests {
             arguments: 0,
             unready: false,
             full: false,
-            feature_level: 1,
+            ..HostReport::default()
         };
         fences.reported(&report, 1_000);
         assert_eq!(fences.armed()[&2], armed(3, 1_000));

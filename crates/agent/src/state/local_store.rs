@@ -10,6 +10,7 @@
 //! ```
 
 use khactl_host::files::{self, Attributes};
+use khactl_model::command::OperationKind;
 use std::path::PathBuf;
 use zeroize::Zeroizing;
 
@@ -22,6 +23,8 @@ use khactl_pki::SealingKey;
 
 /// Empty; it is there once the consensus store is.
 const HAS_STORE: &str = "state/has-store";
+/// The kind of this host's own operation, from its start until a command has reported its end.
+const UNREPORTED: &str = "state/unreported";
 /// None of these files comes near it.
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -134,6 +137,28 @@ impl LocalStore {
     pub async fn save_removal(&self, removal: &RemovalRecord) -> Result<(), Refused> {
         let text = serde_json::to_vec_pretty(removal).expect("a departure holds texts alone");
         self.write("state/departed.json", text, 0o600).await
+    }
+
+    /// Whether this host began such an operation, and no command has reported its end.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub(crate) async fn is_unreported(&self, kind: OperationKind) -> Result<bool, Refused> {
+        let found = self.read(UNREPORTED).await?;
+        Ok(found.is_some_and(|found| found == kind.as_str().as_bytes()))
+    }
+
+    /// Notes such an operation, or that there is none.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub(crate) async fn set_unreported(&self, kind: Option<OperationKind>) -> Result<(), Refused> {
+        match kind {
+            Some(kind) => self.write(UNREPORTED, kind.as_str().into(), 0o600).await,
+            None => files::remove(self.at(UNREPORTED))
+                .await
+                .map_err(|error| kept("note the end of an operation", &error)),
+        }
     }
 
     /// Removes every key and certificate, the components' too.

@@ -10,7 +10,7 @@ use khactl_model::status::Problem;
 use khactl_proto::entry;
 use khactl_proto::v1::{self, peer_client::PeerClient};
 use khactl_raft::{Raft, Replica};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -66,6 +66,8 @@ pub struct Node {
     pub vip_view: watch::Sender<VipView>,
     /// Why the bundle that the spec names is not on this host yet; none while it is there.
     pub bundle_problem: watch::Sender<Option<Problem>>,
+    /// The steps of this host's own operation that only it can check, each with what it waits for.
+    pub own_steps: watch::Sender<BTreeMap<String, Option<String>>>,
     /// The agent's own certificate.
     pub leaf: watch::Sender<AgentCertificate>,
     /// Something happened: plan again.
@@ -108,6 +110,7 @@ impl Node {
             vip_view: watch::channel(VipView::default()).0,
             bundle_problem: watch::channel(None).0,
             leaf: watch::channel(AgentCertificate::default()).0,
+            own_steps: watch::Sender::default(),
             changed: Notify::new(),
             vip_changed: Notify::new(),
             cluster_changed: Notify::new(),
@@ -205,6 +208,7 @@ impl Node {
                 | Command::StartRemoval { .. }
                 | Command::AbortRemoval { .. }
                 | Command::RaiseFeatureLevel { .. }
+                | Command::PauseOperation { .. }
         );
         let bytes = entry::encode(&Entry {
             actor: actor.to_owned(),

@@ -29,6 +29,8 @@ pub struct Reports {
     fence_majority: Option<((u64, u64), u64)>,
     /// Whose turn it is to take other arguments, and since when.
     turn: Option<(u64, u64)>,
+    /// The hosts that have never reported to this leader, and since when it has known of them.
+    unheard: BTreeMap<u64, u64>,
     /// The followers that report and lack entries, by host id.
     lags: BTreeMap<u64, Lag>,
 }
@@ -97,6 +99,18 @@ impl Reports {
             .iter()
             .filter(|(_, lag)| now_ms.saturating_sub(lag.since_ms) >= STUCK_MS)
             .map(|(id, lag)| (*id, lag.behind))
+            .collect()
+    }
+
+    /// Of these hosts, those that have never reported to this leader, each with how long it has known of them.
+    pub fn unheard(&mut self, hosts: impl Iterator<Item = u64>, now_ms: u64) -> BTreeMap<u64, u64> {
+        let unheard = hosts.filter(|id| !self.by_host.contains_key(id));
+        self.unheard = unheard
+            .map(|id| (id, self.unheard.get(&id).copied().unwrap_or(now_ms)))
+            .collect();
+        self.unheard
+            .iter()
+            .map(|(id, since_ms)| (*id, now_ms.saturating_sub(*since_ms)))
             .collect()
     }
 

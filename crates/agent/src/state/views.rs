@@ -4,7 +4,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{EtcdMemberFact, HealthCaFact, HostReport, VipFact};
 use khactl_model::status::Problem;
 use khactl_plan::HostPlan;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What the host loop last saw and planned.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +35,8 @@ pub struct LeaderView {
     pub etcd_members: Option<Vec<EtcdMemberFact>>,
     /// What the next change of membership waits for; empty if none is due.
     pub waiting: String,
+    /// What each running operation waits for, by its id.
+    pub operations: BTreeMap<u64, String>,
     /// What the plan, or carrying it out, found wrong.
     pub problems: Vec<Problem>,
 }

@@ -37,6 +37,7 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         lease_ms,
         seen_by: &node.member.host_name,
         waiting: leader_view.waiting,
+        operations: &leader_view.operations,
         problems: leader_view.problems,
     })
 }

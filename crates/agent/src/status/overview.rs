@@ -35,6 +35,8 @@ pub(crate) struct View<'a> {
     pub seen_by: &'a str,
     /// What the leader's next change of membership waits for; empty if none is due.
     pub waiting: String,
+    /// What each running operation waits for, by its id.
+    pub operations: &'a BTreeMap<u64, String>,
     /// What the leader's plan found wrong.
     pub problems: Vec<Problem>,
 }
@@ -146,7 +148,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
             })
             .collect(),
         certificates,
-        operations: operations(state),
+        operations: operations(view),
         waiting: view.waiting.clone(),
         problems,
         seen_by: view.seen_by.to_owned(),
@@ -241,12 +243,12 @@ fn host_status(view: &View<'_>, host: &Host, report: Option<&HostReport>) -> Hos
     }
 }
 
-fn operations(state: &ClusterState) -> Vec<OperationStatus> {
-    state
-        .operations
-        .iter()
-        .rev()
-        .take(10)
+/// The ten newest, and every one that is running.
+fn operations(view: &View<'_>) -> Vec<OperationStatus> {
+    let newest_first = view.state.operations.iter().rev().enumerate();
+    newest_first
+        .filter(|(age, (_, operation))| *age < 10 || operation.state == OperationState::Running)
+        .map(|(_, known)| known)
         .map(|(id, operation)| OperationStatus {
             id: *id,
             kind: operation.kind.as_str().to_owned(),
@@ -263,6 +265,8 @@ fn operations(state: &ClusterState) -> Vec<OperationStatus> {
                 .map(|s| s.name.clone())
                 .unwrap_or_default(),
             started_at_ms: operation.started_at_ms,
+            paused: operation.paused && operation.state == OperationState::Running,
+            waiting: view.operations.get(id).cloned().unwrap_or_default(),
         })
         .collect()
 }
@@ -327,6 +331,7 @@ mod tests {
             unready: false,
             full: false,
             feature_level: 1,
+            ..HostReport::default()
         }
     }
 
@@ -344,6 +349,7 @@ mod tests {
             raft: &raft,
             reports: &BTreeMap::from([(1, (report, age_ms))]),
             stuck: &BTreeMap::new(),
+            operations: &BTreeMap::new(),
             vip: (vec!["10.77.0.100/24".into()], 6443),
             lease_ms: 250,
             seen_by: "cp1",

@@ -18,7 +18,19 @@ pub enum OperationCommand {
         #[arg(value_name = "ID")]
         id: u64,
     },
-    /// Give up a removal that is not past its point of no return: the host stays
+    /// Pause a restart, a rollout or a removal: the leader takes no further step of it
+    Pause {
+        /// As `khactl operation list` shows it
+        #[arg(value_name = "ID")]
+        id: u64,
+    },
+    /// Resume a paused operation
+    Resume {
+        /// As `khactl operation list` shows it
+        #[arg(value_name = "ID")]
+        id: u64,
+    },
+    /// Abort a restart, or a removal that is not past its point of no return
     Abort {
         /// As `khactl operation list` shows it
         #[arg(value_name = "ID")]
@@ -129,4 +141,20 @@ pub enum UpgradeCommand {
         #[arg(long)]
         yes: bool,
     },
+}
+
+/// `khactl restart`
+#[derive(Debug, Args)]
+pub struct RestartArgs {
+    /// etcd, kube-apiserver, kube-controller-manager, kube-scheduler or khavip
+    pub component: String,
+    /// Restart it on this host only
+    #[arg(long)]
+    pub host: Option<String>,
+    /// Do not ask if there is no second instance to serve meanwhile
+    #[arg(long)]
+    pub yes: bool,
+    /// How long to wait until it has finished
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = timespan::parse)]
+    pub timeout: Duration,
 }

@@ -1,7 +1,8 @@
 //! `khactl operation`: the journal.
 
+use khactl_model::state::{Operation, OperationState};
 use khactl_model::status::JournalEntry;
-use khactl_proto::v1::{AbortOperationRequest, ReadJournalRequest};
+use khactl_proto::v1::{AbortOperationRequest, PauseOperationRequest, ReadJournalRequest};
 use serde_json::json;
 
 use crate::cli::OperationCommand;
@@ -32,6 +33,8 @@ pub(super) async fn run(
             };
             output.show(&entry, || show(&entry))
         }
+        OperationCommand::Pause { id } => pause(agent, *id, true, output).await,
+        OperationCommand::Resume { id } => pause(agent, *id, false, output).await,
         OperationCommand::Abort { id } => {
             let mut client = agent.connect().await?;
             client
@@ -40,10 +43,28 @@ pub(super) async fn run(
                 .map_err(|status| failure(agent, "abort an operation", &status))?;
             let aborted = json!({"id": id, "state": "failed"});
             output.show(&aborted, || {
-                format!("operation {id} is aborted: the host stays, and takes its part again")
+                format!("operation {id} is aborted: no further host is restarted or removed by it")
             })
         }
     }
+}
+
+async fn pause(agent: &Agent, id: u64, paused: bool, output: Output) -> Result<(), Failure> {
+    let mut client = agent.connect().await?;
+    client
+        .pause_operation(PauseOperationRequest {
+            operation: id,
+            paused,
+        })
+        .await
+        .map_err(|status| failure(agent, "pause or resume an operation", &status))?;
+    output.show(&json!({"id": id, "state": "running", "paused": paused}), || {
+        if paused {
+            format!("operation {id} is paused; a host that is in turn stays drained until `khactl operation resume {id}`")
+        } else {
+            format!("operation {id} resumes")
+        }
+    })
 }
 
 async fn read(agent: &Agent) -> Result<Vec<JournalEntry>, Failure> {
@@ -69,8 +90,8 @@ fn list(entries: &[JournalEntry]) -> String {
         vec![
             id.to_string(),
             operation.kind.as_str().to_owned(),
-            operation.host_name.clone(),
-            state(operation.state),
+            subject(operation),
+            state(operation),
             operation
                 .steps
                 .last()
@@ -90,8 +111,8 @@ fn show(JournalEntry { id, operation }: &JournalEntry) -> String {
     let head = format!(
         "{id}: {} of {}, {}, begun {} by {}",
         operation.kind.as_str(),
-        operation.host_name,
-        state(operation.state),
+        subject(operation),
+        state(operation),
         time(operation.started_at_ms),
         operation.actor
     );
@@ -106,9 +127,23 @@ fn show(JournalEntry { id, operation }: &JournalEntry) -> String {
     format!("{head}\n\n{}", table(&["STEP", "STATE", "AT", ""], rows))
 }
 
-fn state(state: khactl_model::state::OperationState) -> String {
-    use khactl_model::state::OperationState;
-    match state {
+/// Its host or all hosts, and its parameters.
+fn subject(operation: &Operation) -> String {
+    let hosts = if operation.host_name.is_empty() {
+        "all hosts"
+    } else {
+        &operation.host_name
+    };
+    let params = operation
+        .params
+        .iter()
+        .map(|(name, value)| format!(", {name} {value}"));
+    [hosts.to_owned()].into_iter().chain(params).collect()
+}
+
+fn state(operation: &Operation) -> String {
+    match operation.state {
+        OperationState::Running if operation.paused => "paused",
         OperationState::Running => "running",
         OperationState::Done => "done",
         OperationState::Failed => "given up",

@@ -18,6 +18,7 @@ mod preflight;
 mod recover;
 mod remove;
 mod reset;
+mod restart;
 mod spec_file;
 mod status;
 mod token;
@@ -46,6 +47,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Leave(args) => wait_for(leave::run(&agent()?, args, output)),
         Command::Recover(args) => wait_for(recover::run(&agent()?, args, output)),
         Command::Reset(args) => wait_for(reset::run(&agent()?, args, output)),
+        Command::Restart(args) => wait_for(restart::run(&agent()?, args, output)),
         Command::Operation(command) => wait_for(journal::run(&agent()?, command, output)),
         Command::Token(command) => wait_for(token::run(&agent()?, command, output)),
         Command::Status(args) => wait_for(status::run(&agent()?, args, output)),

@@ -1,6 +1,6 @@
 //! Applies one entry to the state, or refuses it and changes nothing but the audit trail.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::{
@@ -99,12 +99,14 @@ impl ClusterState {
                 yaml,
                 why,
             } => self.change_arguments(entry, *based_on, yaml, why),
-            Command::DrainHost { host_id, revision } => self.drain_host(*host_id, *revision),
+            Command::DrainHost { host_id, revision } => {
+                self.drain_host(*host_id, *revision, entry.at_ms)
+            }
             Command::StepArguments {
                 host_id,
                 revision,
                 keep,
-            } => self.step_arguments(*host_id, *revision, *keep),
+            } => self.step_arguments(*host_id, *revision, *keep, entry.at_ms),
             Command::StartRemoval {
                 host_name,
                 forced,
@@ -114,7 +116,16 @@ impl ClusterState {
             Command::FinishRemoval { host_id } => self.finish_removal(*host_id, entry.at_ms),
             Command::Recover(recover) => self.recover(entry, recover),
             Command::RaiseFeatureLevel { level, host_ids } => {
-                self.raise_feature_level(*level, host_ids)
+                self.raise_feature_level(entry, *level, host_ids)
+            }
+            Command::BeginOperation {
+                kind,
+                host_name,
+                params,
+            } => self.begin_operation(entry, *kind, host_name, params),
+            Command::AdvanceOperation(advance) => self.advance_operation(advance, entry.at_ms),
+            Command::PauseOperation { operation, paused } => {
+                self.pause_operation(*operation, *paused)
             }
             Command::RecordStep {
                 operation,
@@ -149,8 +160,10 @@ impl ClusterState {
         }
         let id = self.next_operation_id.max(1);
         self.next_operation_id = id + 1;
-        while self.operations.len() >= OPERATIONS_MAX {
-            self.operations.pop_first();
+        while self.operations.len() >= OPERATIONS_MAX
+            && let Some(oldest) = self.evictable()
+        {
+            self.operations.remove(&oldest);
         }
         self.operations.insert(
             id,
@@ -161,6 +174,9 @@ impl ClusterState {
                 started_at_ms: entry.at_ms,
                 steps: Vec::new(),
                 state: OperationState::Running,
+                params: BTreeMap::new(),
+                cursor: None,
+                paused: false,
             },
         );
         id
@@ -214,6 +230,7 @@ impl ClusterState {
             },
             admitted_at_ms: entry.at_ms,
             removal: None,
+            restarts: BTreeMap::new(),
         };
         if stage == EtcdStage::Voter {
             host.etcd.initial_cluster = format!("{}={}", host.name, host.etcd_peer_url());
@@ -309,6 +326,7 @@ impl ClusterState {
                 },
                 admitted_at_ms: now_ms,
                 removal: None,
+                restarts: BTreeMap::new(),
             },
         );
         self.arguments.admit(id);
@@ -550,7 +568,25 @@ fn audit_text(command: &Command) -> Option<String> {
         Command::FinishRemoval { host_id } => format!("host id {host_id} is removed"),
         Command::Recover(recover) => format!("host id {} goes on alone", recover.host_id),
         Command::RaiseFeatureLevel { level, .. } => format!("raise the feature level to {level}"),
+        Command::BeginOperation {
+            kind,
+            host_name,
+            params,
+        } => {
+            let hosts = if host_name.is_empty() {
+                "all hosts"
+            } else {
+                host_name
+            };
+            format!("start {} {params:?} on {hosts}", kind.as_str())
+        }
+        Command::PauseOperation { operation, paused } => {
+            format!(
+                "{} operation {operation}",
+                if *paused { "pause" } else { "resume" }
+            )
+        }
         // The journal itself tells the steps.
-        Command::RecordStep { .. } => return None,
+        Command::RecordStep { .. } | Command::AdvanceOperation(_) => return None,
     })
 }

@@ -12,7 +12,7 @@
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use super::{ClusterState, Refused};
+use super::{ClusterState, DRAIN, RESTART, Refused};
 use crate::command::Entry;
 
 /// The arguments of components on their way through the cluster.
@@ -121,12 +121,19 @@ impl ClusterState {
             revision: given_up,
             why: why.to_owned(),
         });
+        self.open_rollout(entry);
         Ok(revision)
     }
 
-    pub(super) fn drain_host(&mut self, host_id: u64, revision: u64) -> Result<u64, Refused> {
+    pub(super) fn drain_host(
+        &mut self,
+        host_id: u64,
+        revision: u64,
+        at_ms: i64,
+    ) -> Result<u64, Refused> {
         let host = self.in_turn_with(host_id, revision)?;
         host.before = host.before.or(Some(host.revision));
+        self.journal_rollout(host_id, DRAIN, at_ms);
         Ok(host_id)
     }
 
@@ -135,6 +142,7 @@ impl ClusterState {
         host_id: u64,
         revision: u64,
         keep: bool,
+        at_ms: i64,
     ) -> Result<u64, Refused> {
         let host = self.in_turn_with(host_id, revision)?;
         if keep {
@@ -149,11 +157,13 @@ impl ClusterState {
             host.revision = revision;
         }
         self.arguments.conclude();
+        self.journal_rollout(host_id, if keep { "" } else { RESTART }, at_ms);
         Ok(host_id)
     }
 
     /// A host's place, if it may be its turn with that revision.
     fn in_turn_with(&mut self, host_id: u64, revision: u64) -> Result<&mut HostArguments, Refused> {
+        self.admit_rollout_step()?;
         let known = &self.hosts;
         self.arguments
             .hosts

@@ -1,11 +1,13 @@
 //! Raising the cluster's feature level.
 
 use super::{ClusterState, Refused};
+use crate::command::Entry;
 
 impl ClusterState {
     /// `host_ids` are the hosts that the proposer found to support the level: a host admitted since then was not asked.
     pub(super) fn raise_feature_level(
         &mut self,
+        entry: &Entry,
         level: u32,
         host_ids: &[u64],
     ) -> Result<u64, Refused> {
@@ -17,7 +19,11 @@ impl ClusterState {
                     "run `khactl upgrade features` again",
                 ));
             }
+            let was_journaled = self.feature_level > 0;
             self.feature_level = level;
+            if !was_journaled {
+                self.open_rollout(entry);
+            }
         }
         Ok(self.feature_level.into())
     }

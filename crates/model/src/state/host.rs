@@ -1,9 +1,11 @@
 //! A host of the cluster and how far it has joined.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::Removal;
+use crate::component::ComponentName;
 
 /// What a host does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +101,9 @@ pub struct Host {
     /// It is being removed; `None`: it is to stay.
     #[serde(default)]
     pub removal: Option<Removal>,
+    /// For each component, the last operation that told this host to restart it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub restarts: BTreeMap<ComponentName, u64>,
 }
 
 impl Host {

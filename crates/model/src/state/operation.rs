@@ -1,15 +1,17 @@
 //! The journal: operations and their steps.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
-use crate::command::{OperationKind, StepState};
+use crate::command::{COMPONENT, OperationKind, StepState};
+use crate::component::ComponentName;
 
 /// A journaled multi-step change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     /// What it does.
     pub kind: OperationKind,
-    /// The host it is about.
+    /// The host it is about; empty: all hosts.
     pub host_name: String,
     /// Who began it.
     pub actor: String,
@@ -19,6 +21,15 @@ pub struct Operation {
     pub steps: Vec<Step>,
     /// How it stands.
     pub state: OperationState,
+    /// What its kind needs to know.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub params: BTreeMap<String, String>,
+    /// While it runs: the id of the host whose turn it is.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<u64>,
+    /// While it runs: the leader takes no step of it.
+    #[serde(default)]
+    pub paused: bool,
 }
 
 /// A step of an operation.
@@ -40,7 +51,7 @@ pub struct Step {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OperationState {
-    /// Under way, or interrupted and waiting to be run again.
+    /// In progress, or paused.
     Running,
     /// Complete.
     Done,
@@ -57,8 +68,34 @@ impl Operation {
     }
 
     /// Whether that step has begun at least.
-    pub(super) fn step_began(&self, step: &str) -> bool {
+    pub fn step_began(&self, step: &str) -> bool {
         self.steps.iter().any(|s| s.name == step)
+    }
+
+    /// The component that a restart is about.
+    pub fn component(&self) -> Option<ComponentName> {
+        ComponentName::parse(self.params.get(COMPONENT)?)
+    }
+
+    /// In an operation that repeats its steps for each host: finishes the present step, and begins `step` unless it is empty.
+    pub(super) fn next_step(&mut self, step: &str, host_name: &str, at_ms: i64) {
+        if let Some(present) = self
+            .steps
+            .last_mut()
+            .filter(|s| s.state == StepState::Started)
+        {
+            present.state = StepState::Finished;
+            present.changed_at_ms = at_ms;
+        }
+        if !step.is_empty() {
+            self.steps.push(Step {
+                name: step.to_owned(),
+                state: StepState::Started,
+                text: host_name.to_owned(),
+                started_at_ms: at_ms,
+                changed_at_ms: at_ms,
+            });
+        }
     }
 
     pub(super) fn record(&mut self, step: &str, state: StepState, text: &str, at_ms: i64) {

@@ -8,7 +8,7 @@ use crate::command::{Entry, OperationKind, StepState};
 /// The step of a removal from which on it can only go on: etcd forgets the member's data, and Raft its vote.
 pub const IRREVOCABLE: &str = "irrevocable";
 /// The last step of an operation that was given up.
-pub(super) const ABORTED: &str = "aborted";
+pub const ABORTED: &str = "aborted";
 
 /// A removal under way, in the host's own record. From here on the host takes part in nothing new.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,7 +142,10 @@ impl ClusterState {
         let Some(removal) = self.hosts.get(name).and_then(|host| host.removal.clone()) else {
             return refused(
                 "KHA2087",
-                format!("the {what} cannot be aborted, only a removal can"),
+                format!(
+                    "operation {id} ({}) cannot be aborted, only a removal or a restart can; `khactl config rollback` replaces a rollout, and `khactl remove` undoes a join",
+                    operation.kind.as_str()
+                ),
             );
         };
         if removal.operation != id || !self.is_revocable(&removal) {

@@ -1,6 +1,6 @@
 //! The feature level that a command or a spec requires.
 
-use khactl_model::command::Command;
+use khactl_model::command::{Command, OperationKind};
 use serde_json::Value;
 
 const PROBE: &[&str] = &[
@@ -108,7 +108,20 @@ pub struct Requirement {
 /// What a command requires of the cluster; `None` if level 0 reads it. The match has no wildcard, so that whoever adds a
 /// command has to decide.
 pub fn requirement(command: &Command) -> Option<Requirement> {
+    let level_1 = |feature: &str| {
+        Some(Requirement {
+            level: 1,
+            feature: feature.to_owned(),
+        })
+    };
     match command {
+        Command::BeginOperation { kind, .. }
+        | Command::StartOperation {
+            kind: kind @ (OperationKind::Rollout | OperationKind::Restart),
+            ..
+        } => level_1(&format!("the operation `{}`", kind.as_str())),
+        Command::AdvanceOperation(_) => level_1("advancing an operation"),
+        Command::PauseOperation { .. } => level_1("pausing an operation"),
         Command::CreateCluster(create) => spec_requirement(&create.spec_yaml),
         Command::SetSpec { yaml, .. } | Command::ChangeArguments { yaml, .. } => {
             spec_requirement(yaml)

@@ -114,7 +114,7 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
             // Who leaves, or is restarted with other arguments, is drained first; and who fails a probe that may ask for
             // more than the balancers' checks do. Where that is everybody, the balancer uses whoever passes its checks.
             draining: host.removal.is_some()
-                || cx.state.arguments.in_turn() == Some(host.id)
+                || cx.state.is_drained(host.id)
                 || cx.facts.unready.contains(&host.id),
         })
         .collect()

@@ -20,6 +20,8 @@ pub struct ClusterCx<'a> {
     /// The newest report of each host by its id, with its age in milliseconds, the leader's own
     /// included.
     pub reports: &'a BTreeMap<u64, (HostReport, u64)>,
+    /// For each host without a report: how long this leader has known of it, in milliseconds.
+    pub unheard_ms: &'a BTreeMap<u64, u64>,
     /// Raft's own view.
     pub raft: &'a RaftFacts,
     /// The host that plans: it leads.
@@ -29,7 +31,7 @@ pub struct ClusterCx<'a> {
     /// Since when [`crate::fence_majority`] has held without a break, as this leader saw it;
     /// `None`: it does not hold. In milliseconds of CLOCK_BOOTTIME.
     pub fence_majority_since_ms: Option<u64>,
-    /// Since when it has been the present host's turn to take other arguments, as this leader saw it; `None`: it is
+    /// Since when it has been the present host's turn to restart components, as this leader saw it; `None`: it is
     /// nobody's. In milliseconds of CLOCK_BOOTTIME.
     pub turn_since_ms: Option<u64>,
     /// Since when this host has led, in milliseconds of CLOCK_BOOTTIME.
@@ -55,13 +57,36 @@ pub struct RaftFacts {
 
 impl<'a> ClusterCx<'a> {
     /// The host's report, if it is of the present.
-    pub(super) fn report(&self, host_id: u64) -> Option<&'a HostReport> {
+    pub(crate) fn report(&self, host_id: u64) -> Option<&'a HostReport> {
         let (report, age_ms) = self.reports.get(&host_id)?;
         (*age_ms <= REPORT_FRESH_MS).then_some(report)
     }
 
+    /// For how long this leader has not heard from a host.
+    pub(crate) fn silent_ms(&self, host_id: u64) -> u64 {
+        let leading_ms = self.now_ms.saturating_sub(self.leader_since_ms);
+        match self.reports.get(&host_id) {
+            Some((_, age_ms)) => leading_ms.min(*age_ms),
+            None => self.unheard_ms.get(&host_id).copied().unwrap_or(0),
+        }
+    }
+
+    /// For a step that waits for a host's report.
+    pub(crate) fn not_reporting(&self, host: &Host) -> String {
+        let leader = self.state.host_by_id(self.leader_id);
+        let leader = leader.map_or_else(
+            || "port 9443".to_owned(),
+            |leader| leader.agent_address().to_string(),
+        );
+        format!(
+            "{} does not report: its khad must run, reach the leader at {leader}, and be reachable at {}",
+            host.name,
+            host.agent_address()
+        )
+    }
+
     /// What the host says of a component, if it is of the present.
-    pub(super) fn component(
+    pub(crate) fn component(
         &self,
         host_id: u64,
         name: ComponentName,
@@ -73,13 +98,13 @@ impl<'a> ClusterCx<'a> {
     }
 
     /// Whether the host's etcd member serves.
-    pub(super) fn etcd_ready(&self, host: &Host) -> bool {
+    pub(crate) fn etcd_ready(&self, host: &Host) -> bool {
         self.component(host.id, ComponentName::Etcd)
             .is_some_and(|etcd| etcd.state == ComponentState::Ready)
     }
 
     /// Whether the host's etcd member runs, ready or not.
-    pub(super) fn etcd_runs(&self, host: &Host) -> bool {
+    pub(crate) fn etcd_runs(&self, host: &Host) -> bool {
         self.component(host.id, ComponentName::Etcd)
             .is_some_and(|etcd| {
                 etcd.pid.is_some()
@@ -88,14 +113,14 @@ impl<'a> ClusterCx<'a> {
     }
 
     /// Hosts that are to stay, in the order of their admission.
-    pub(super) fn staying(&self) -> Vec<&'a Host> {
+    pub(crate) fn staying(&self) -> Vec<&'a Host> {
         let mut hosts = self.hosts();
         hosts.retain(|host| host.removal.is_none());
         hosts
     }
 
     /// All hosts in the order of their admission.
-    pub(super) fn hosts(&self) -> Vec<&'a Host> {
+    pub(crate) fn hosts(&self) -> Vec<&'a Host> {
         let mut hosts: Vec<&Host> = self.state.hosts.values().collect();
         hosts.sort_by_key(|host| host.id);
         hosts

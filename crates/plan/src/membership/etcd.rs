@@ -14,7 +14,7 @@ use crate::effect::Effect;
 use crate::problem;
 
 /// The next change of etcd's membership or of its record.
-pub(super) fn step(cx: &ClusterCx<'_>) -> Step {
+pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
     let all = cx.hosts();
     let hosts = cx.staying();
     let Some(members) = cx.etcd_members else {
@@ -52,7 +52,7 @@ pub(super) fn step(cx: &ClusterCx<'_>) -> Step {
 }
 
 /// etcd's id of the member that a host has, by etcd's own list.
-pub(super) fn listed(cx: &ClusterCx<'_>, host: &Host) -> Result<Option<u64>, String> {
+pub(crate) fn listed(cx: &ClusterCx<'_>, host: &Host) -> Result<Option<u64>, String> {
     match cx.etcd_members {
         None => Err("etcd does not tell its members".to_owned()),
         Some(members) => Ok(member_of(host, members).map(|member| member.id)),
@@ -140,7 +140,7 @@ fn add(cx: &ClusterCx<'_>, host: &Host, hosts: &[&Host], members: &[EtcdMemberFa
 }
 
 /// Recorded members that etcd does not know, and its members that belong to no host.
-pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
+pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let Some(members) = cx.etcd_members else {
         return Vec::new();
     };

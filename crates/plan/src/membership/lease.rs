@@ -32,7 +32,7 @@ pub fn fence_majority(state: &ClusterState, reports: &BTreeMap<u64, (HostReport,
 }
 
 /// The next change of the lease's membership.
-pub(super) fn step(cx: &ClusterCx<'_>) -> Step {
+pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
     let lease = &cx.state.lease;
     let hosts = cx.staying();
     let mut outside = hosts
@@ -57,7 +57,7 @@ pub(super) fn step(cx: &ClusterCx<'_>) -> Step {
 
 /// The change that takes a host out. Whether it answers does not matter: a majority of the
 /// others is fenced, and its own lease has run out, before the next change.
-pub(super) fn leave(cx: &ClusterCx<'_>, host: &Host) -> Step {
+pub(crate) fn leave(cx: &ClusterCx<'_>, host: &Host) -> Step {
     let mut members = cx.state.lease.members.clone();
     members.retain(|id| *id != host.id);
     change(cx, members, &format!("{} leaves the lease", host.name))
@@ -105,7 +105,7 @@ fn lacks(cx: &ClusterCx<'_>, host_id: u64) -> Option<&'static str> {
 }
 
 /// Whether a host's khavip would answer at once.
-pub(super) fn vip_ready(cx: &ClusterCx<'_>, host_id: u64) -> bool {
+pub(crate) fn vip_ready(cx: &ClusterCx<'_>, host_id: u64) -> bool {
     cx.report(host_id)
         .and_then(|report| report.vip.as_ref())
         .is_some_and(|vip| vip.ready)

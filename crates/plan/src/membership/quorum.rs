@@ -6,7 +6,7 @@ use super::{ClusterCx, etcd};
 
 /// A group of hosts that decides by majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Group {
+pub(crate) enum Group {
     /// The agents' consensus.
     Raft,
     /// The store of Kubernetes.
@@ -17,7 +17,7 @@ pub(super) enum Group {
 
 /// The members of a group, and how many of them run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Count {
+pub(crate) struct Count {
     members: usize,
     running: usize,
 }
@@ -36,7 +36,7 @@ pub enum Verdict {
 impl Group {
     const ALL: [Self; 3] = [Self::Raft, Self::Etcd, Self::Lease];
 
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Raft => "Raft",
             Self::Etcd => "etcd",
@@ -73,12 +73,20 @@ impl Group {
         }
     }
 
-    pub(super) fn holds(self, cx: &ClusterCx<'_>, host_id: u64) -> bool {
+    pub(crate) fn holds(self, cx: &ClusterCx<'_>, host_id: u64) -> bool {
         self.members(cx).contains(&host_id)
     }
 
+    /// The group while one host is down and remains a member.
+    pub(crate) fn while_down(self, cx: &ClusterCx<'_>, host_id: u64) -> Count {
+        Count {
+            members: self.members(cx).len(),
+            ..self.without(cx, &[host_id])
+        }
+    }
+
     /// The group as it would be without these hosts.
-    pub(super) fn without(self, cx: &ClusterCx<'_>, gone: &[u64]) -> Count {
+    pub(crate) fn without(self, cx: &ClusterCx<'_>, gone: &[u64]) -> Count {
         let left: Vec<u64> = self
             .members(cx)
             .into_iter()
@@ -96,7 +104,7 @@ impl Count {
         self.members / 2 + 1
     }
 
-    pub(super) fn has_majority(self) -> bool {
+    pub(crate) fn has_majority(self) -> bool {
         self.running >= self.majority()
     }
 
@@ -105,7 +113,7 @@ impl Count {
         self.running.saturating_sub(self.majority())
     }
 
-    pub(super) fn in_words(self) -> String {
+    pub(crate) fn in_words(self) -> String {
         format!(
             "of {} members {} would run, and {} must",
             self.members,

@@ -8,7 +8,7 @@ use khactl_model::state::Host;
 const LAG_MAX: u64 = 8;
 
 /// The next change of Raft's membership.
-pub(super) fn step(cx: &ClusterCx<'_>) -> Step {
+pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
     if cx.raft.changing {
         return Step::Wait("Raft is changing its membership".to_owned(), None);
     }
@@ -25,7 +25,7 @@ pub(super) fn step(cx: &ClusterCx<'_>) -> Step {
     wait.map_or(Step::Passed, |why| Step::Wait(why, None))
 }
 
-fn of_host(cx: &ClusterCx<'_>, host: &Host) -> Result<(Effect, String), String> {
+pub(crate) fn of_host(cx: &ClusterCx<'_>, host: &Host) -> Result<(Effect, String), String> {
     let name = &host.name;
     if !cx.raft.learners.contains(&host.id) {
         return Ok((
@@ -35,11 +35,14 @@ fn of_host(cx: &ClusterCx<'_>, host: &Host) -> Result<(Effect, String), String> 
     }
     // A vote raises the quorum: only for a host that is there, and holds the log.
     if cx.report(host.id).is_none() {
-        return Err(format!("{name} is a Raft learner and does not report"));
+        return Err(format!("the Raft learner {}", cx.not_reporting(host)));
     }
     let matched = cx.raft.matched.get(&host.id).copied().unwrap_or(0);
     if matched.saturating_add(LAG_MAX) < cx.raft.last_log {
-        return Err(format!("{name} is copying the Raft log"));
+        return Err(format!(
+            "{name} is copying the Raft log; the leader must reach it at {}",
+            host.agent_address()
+        ));
     }
     Ok((
         Effect::RaftPromote { host_id: host.id },

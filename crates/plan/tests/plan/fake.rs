@@ -61,6 +61,9 @@ pub(crate) struct FakeCluster {
     pub(crate) starts: BTreeMap<(String, ComponentName), u32>,
     /// What hosts go by whose turn it is not yet to take other arguments.
     on_host: BTreeMap<String, ValidSpec>,
+    /// For how long the leader has not heard from silent hosts.
+    pub(crate) unheard_ms: BTreeMap<u64, u64>,
+    leader_since_ms: u64,
     fence_since_ms: Option<u64>,
     turn_since_ms: Option<u64>,
 }
@@ -86,6 +89,8 @@ impl FakeCluster {
             wall_s: WALL_S,
             starts: BTreeMap::new(),
             on_host: BTreeMap::new(),
+            unheard_ms: BTreeMap::new(),
+            leader_since_ms: 0,
             fence_since_ms: None,
             turn_since_ms: None,
         };
@@ -111,6 +116,70 @@ impl FakeCluster {
         cluster.facts.insert("cp1".to_owned(), Facts::default());
         cluster.raft.voters.insert(1);
         cluster
+    }
+
+    /// Hosts `cp1` to `cpN`, all joined, with no start counted.
+    pub(crate) fn of(hosts: u8) -> Self {
+        let mut cluster = Self::new(spec("v1.34.3"));
+        for number in 2..=hosts {
+            cluster.admit(number, Role::ControlPlane);
+        }
+        cluster.settle(60 * u32::from(hosts), |_| 1);
+        cluster.starts.clear();
+        cluster
+    }
+
+    pub(crate) fn raise_level(&mut self, level: u32) {
+        let host_ids = self.state.hosts.values().map(|host| host.id).collect();
+        self.propose(Command::RaiseFeatureLevel { level, host_ids });
+    }
+
+    /// What `khactl config apply` proposes for the first arguments of the API server.
+    pub(crate) fn change_of_arguments(&self, arguments: &str) -> Command {
+        let yaml = self
+            .spec
+            .to_yaml()
+            .replace("extraArgs: {}", &format!("extraArgs: {{{arguments}}}"));
+        let next = parse(&yaml);
+        assert_ne!(next, self.spec, "{yaml}");
+        Command::ChangeArguments {
+            based_on: self.state.specs.last().unwrap().revision,
+            yaml: next.to_yaml(),
+            why: String::new(),
+        }
+    }
+
+    /// That host leads from now on, and remembers nothing.
+    pub(crate) fn elect(&mut self, id: u64) {
+        self.leader_id = id;
+        self.leader_since_ms = self.now_ms;
+        (self.fence_since_ms, self.turn_since_ms) = (None, None);
+    }
+
+    /// Half a second passes, and every host that is not silent acts once. The first one holds the VIP.
+    pub(crate) fn hosts_act(&mut self) {
+        self.pass(500);
+        let live = self
+            .state
+            .hosts
+            .values()
+            .filter(|host| !self.silent.contains(&host.id));
+        for name in live.map(|host| host.name.clone()).collect::<Vec<_>>() {
+            if let Some(vip) = &mut self.facts.get_mut(&name).unwrap().vip {
+                vip.holder = Some(1);
+            }
+            for effect in self.plan(&name).effects {
+                self.carry_out(&name, &effect);
+            }
+        }
+    }
+
+    /// The same, and then the leader acts once.
+    pub(crate) fn round(&mut self) {
+        self.hosts_act();
+        for effect in self.plan_cluster().effects {
+            self.carry_out("cp1", &effect);
+        }
     }
 
     /// Admits the host `cpN`.
@@ -156,8 +225,12 @@ impl FakeCluster {
     }
 
     pub(crate) fn plan_cluster(&self) -> Plan {
+        self.as_leader(plan_cluster)
+    }
+
+    pub(crate) fn as_leader<T>(&self, look: impl FnOnce(&ClusterCx<'_>) -> T) -> T {
         let reports = self.reports();
-        plan_cluster(&ClusterCx {
+        look(&ClusterCx {
             spec: &self.spec,
             state: &self.state,
             reports: &reports,
@@ -167,8 +240,9 @@ impl FakeCluster {
                 .runs("cp1", ComponentName::Etcd)
                 .then_some(&self.etcd[..]),
             fence_majority_since_ms: self.fence_since_ms,
+            unheard_ms: &self.unheard_ms,
             turn_since_ms: self.turn_since_ms,
-            leader_since_ms: 0,
+            leader_since_ms: self.leader_since_ms,
             now_ms: self.now_ms,
         })
     }
@@ -214,7 +288,7 @@ impl FakeCluster {
             self.fence_since_ms = None;
         }
         // A pass goes by between two turns.
-        let turns = self.state.arguments.in_turn().is_some();
+        let turns = self.state.host_in_turn().is_some();
         self.turn_since_ms = turns.then(|| self.turn_since_ms.unwrap_or(self.now_ms));
     }
 
@@ -302,6 +376,8 @@ impl FakeCluster {
     fn report(&self, host: &Host) -> HostReport {
         let facts = &self.facts[&host.name];
         let plan = self.plan(&host.name);
+        let certificates =
+            (*status(&plan, "pki") != Status::Ready).then(|| "no certificates".to_owned());
         let components = plan.components.iter().filter_map(|(name, status)| {
             let name = ComponentName::parse(name)?;
             let process = facts.processes.get(&name).filter(|process| process.running);
@@ -328,6 +404,11 @@ impl FakeCluster {
             unready: false,
             full: false,
             feature_level: 1,
+            restarts: host.restarts.clone(),
+            steps: BTreeMap::from([(
+                khactl_plan::operation::CERTIFICATES.to_owned(),
+                certificates,
+            )]),
         }
     }
 

@@ -3,6 +3,7 @@
 
 mod arguments;
 mod ending;
+mod engine;
 mod etcd_data;
 mod external;
 mod fake;
@@ -11,6 +12,7 @@ mod joining;
 mod keys;
 mod membership;
 mod needs;
+mod operations;
 mod placing;
 mod recovering;
 mod removal;

@@ -74,7 +74,7 @@ impl Run {
                     arguments: 0,
                     unready: false,
                     full: false,
-                    feature_level: 1,
+                    ..HostReport::default()
                 };
                 (id, (report, if heard(id) { 100 } else { 60_000 }))
             })

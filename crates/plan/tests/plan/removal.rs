@@ -3,7 +3,7 @@
 use khactl_model::command::{Command, Entry};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{HostReport, VipFact};
-use khactl_model::state::{EtcdStage, Role};
+use khactl_model::state::{EtcdStage, IRREVOCABLE, Role};
 use khactl_plan::effect::Effect;
 use khactl_plan::{ClusterCx, Status, Verdict, judge_removal, plan_cluster};
 use std::collections::BTreeMap;
@@ -59,7 +59,13 @@ fn steps(cluster: &mut FakeCluster) -> Vec<String> {
             Effect::Propose(Command::SetEtcdStage(set)) => {
                 format!("{} {}", set.host_name, set.stage.as_str())
             }
-            Effect::Propose(Command::RecordStep { step, .. }) => step.clone(),
+            Effect::Propose(Command::RecordStep { step, .. }) if step == IRREVOCABLE => {
+                step.clone()
+            }
+            Effect::Propose(Command::RecordStep { .. }) => {
+                cluster.carry_out("cp1", effect);
+                continue;
+            }
             Effect::Propose(Command::FinishRemoval { host_id }) => format!("{host_id} gone"),
             other => panic!("{other:?}"),
         });
@@ -98,6 +104,7 @@ fn cx<'a>(
         leader_id: cluster.leader_id,
         etcd_members: Some(&cluster.etcd),
         fence_majority_since_ms: Some(0),
+        unheard_ms: const { &BTreeMap::new() },
         turn_since_ms: None,
         leader_since_ms: 0,
         now_ms: cluster.now_ms,

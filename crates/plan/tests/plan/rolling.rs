@@ -1,13 +1,12 @@
 //! Other arguments of components: host by host, and back again where they do not work.
 
-use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;
 use khactl_plan::Status;
 use khactl_plan::effect::Effect;
 use std::collections::BTreeMap;
 
-use crate::fake::{FakeCluster, USELESS, parse, spec};
+use crate::fake::{FakeCluster, USELESS, spec};
 
 const APISERVER: ComponentName = ComponentName::KubeApiserver;
 const ROUNDS: usize = 60;
@@ -23,18 +22,7 @@ fn three() -> FakeCluster {
 
 /// As `khactl config apply` does.
 fn change(cluster: &mut FakeCluster, arguments: &str) {
-    let yaml = cluster
-        .spec
-        .to_yaml()
-        .replace("extraArgs: {}", &format!("extraArgs: {{{arguments}}}"));
-    let next = parse(&yaml);
-    assert_ne!(next, cluster.spec, "{yaml}");
-    let based_on = cluster.state.specs.last().unwrap().revision;
-    cluster.propose(Command::ChangeArguments {
-        based_on,
-        yaml: next.to_yaml(),
-        why: String::new(),
-    });
+    cluster.propose(cluster.change_of_arguments(arguments));
 }
 
 /// No host but the first ever had them, and every one serves without them.

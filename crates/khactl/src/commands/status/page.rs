@@ -169,19 +169,32 @@ fn state(state: ComponentState) -> &'static str {
 }
 
 fn operations(operations: &[OperationStatus], now: Timestamp) -> String {
+    // A restart or rollout that has failed matters only until the next one.
+    let outdated = |operation: &OperationStatus| {
+        matches!(operation.kind.as_str(), "restart" | "rollout")
+            && operation.state == "failed"
+            && operations
+                .iter()
+                .any(|later| later.kind == operation.kind && later.id > operation.id)
+    };
     let mut rows = operations
         .iter()
-        .filter(|operation| operation.state != "done")
+        .filter(|operation| operation.state != "done" && !outdated(operation))
         .map(|operation| {
             let age_ms = now.as_millisecond().saturating_sub(operation.started_at_ms);
             let age = Duration::from_millis(u64::try_from(age_ms).unwrap_or(0));
             vec![
                 operation.id.to_string(),
                 operation.kind.clone(),
-                operation.host.clone(),
-                operation.state.clone(),
+                or_dash(&operation.host),
+                if operation.paused {
+                    "paused".to_owned()
+                } else {
+                    operation.state.clone()
+                },
                 operation.step.clone(),
                 timespan::show(age),
+                operation.waiting.replace('\n', "; "),
             ]
         })
         .peekable();
@@ -189,7 +202,7 @@ fn operations(operations: &[OperationStatus], now: Timestamp) -> String {
         return String::new();
     }
     table(
-        &["OPERATION", "KIND", "HOST", "STATE", "STEP", "SINCE"],
+        &["OPERATION", "KIND", "HOST", "STATE", "STEP", "SINCE", ""],
         rows,
     )
 }
@@ -329,6 +342,8 @@ mod tests {
                 not_after_s: 1_700_400_000,
             }],
             operations: vec![OperationStatus {
+                paused: false,
+                waiting: "cp3 is copying the Raft log".into(),
                 id: 4,
                 kind: "join".into(),
                 host: "cp3".into(),

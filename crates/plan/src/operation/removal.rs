@@ -1,4 +1,4 @@
-//! Leaving, in the reverse order of joining: leadership, VIP, lease, control plane, etcd, Raft, the host's record.
+//! `remove` and `leave`, in the reverse order of joining: leadership, VIP, lease, control plane, etcd, Raft, the host's record.
 //!
 //! ```text
 //! removal asked for -> leadership handed over -> VIP handed over -> out of the lease -> its API server ended
@@ -13,50 +13,121 @@
 //! Whether the host lives makes no difference. No step is taken that would leave one of the three
 //! groups without a majority of members that run.
 
-use khactl_model::command::{Command, SetEtcdStage, StepState};
+use khactl_model::command::{Command, OperationKind, SetEtcdStage, StepState};
 use khactl_model::component::ComponentName;
 use khactl_model::spec::Mode;
 use khactl_model::state::{EtcdStage, Host, IRREVOCABLE, Role};
 
-use super::cx::REPORT_FRESH_MS;
-use super::quorum::Group;
-use super::{ClusterCx, Step, etcd, lease};
+use super::{Journal, Run, StepDef, Table};
 use crate::effect::Effect;
+use crate::membership::quorum::Group;
+use crate::membership::{ClusterCx, REPORT_FRESH_MS, Step, etcd, lease};
 
-/// The next step of the first removal that has one to take: what one waits for may be that another, who is dead, is out.
-pub(super) fn step(cx: &ClusterCx<'_>) -> Step {
-    let mut waits = Step::Passed;
-    for host in cx.hosts() {
-        if host.removal.is_none() {
-            continue;
-        }
-        match (step_of(cx, host), &waits) {
-            (step @ Step::Do(..), _) => return step,
-            (step, Step::Passed) => waits = step,
-            _ => {}
-        }
-    }
-    waits
+pub(super) static TABLE: Table = Table {
+    recheck: true,
+    steps: &[
+        StepDef::prologue("check").reversible(),
+        StepDef::new("leadership", |cx, run| of_host(cx, run, leadership))
+            .reversible()
+            .journal(Journal::Never),
+        StepDef::new("vip", |cx, run| of_host(cx, run, vip))
+            .reversible()
+            .journal(Journal::OnLeave),
+        StepDef::new("lease", |cx, run| of_host(cx, run, leave_lease)).reversible(),
+        StepDef::new("control-plane", |cx, run| of_host(cx, run, control_plane))
+            .only(|scope| scope.managed)
+            .reversible()
+            .journal(Journal::OnLeave),
+        StepDef::new(IRREVOCABLE, |cx, run| of_host(cx, run, irrevocable))
+            .reversible()
+            .journal(Journal::Never),
+        StepDef::new("etcd", |cx, run| of_host(cx, run, from_etcd)).only(|scope| scope.managed),
+        StepDef::new("consensus", |cx, run| of_host(cx, run, consensus)),
+        StepDef::new("record", |cx, run| of_host(cx, run, finish)),
+    ],
+};
+
+/// A removal runs as long as its host's record says so, also if the journal has forgotten it.
+pub(super) fn runs<'a>(cx: &ClusterCx<'a>) -> Vec<Run<'a>> {
+    let leaving = cx.hosts().into_iter().filter_map(|host| {
+        let id = host.removal.as_ref()?.operation;
+        let record = cx
+            .state
+            .running_operations()
+            .find(|(known, _)| *known == id);
+        Some(Run {
+            kind: record.map_or(OperationKind::Remove, |(_, known)| known.kind),
+            host: Some(host),
+            record,
+        })
+    });
+    leaving.collect()
 }
 
-fn step_of(cx: &ClusterCx<'_>, host: &Host) -> Step {
-    if cx.leader_id == host.id {
-        return hand_leadership_over(cx, host);
+fn of_host(
+    cx: &ClusterCx<'_>,
+    run: &Run<'_>,
+    step: fn(&ClusterCx<'_>, &Host) -> Option<Step>,
+) -> Step {
+    run.host
+        .and_then(|host| step(cx, host))
+        .unwrap_or(Step::Passed)
+}
+
+fn leadership(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
+    (cx.leader_id == host.id).then(|| hand_leadership_over(cx, host))
+}
+
+fn vip(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
+    (cx.state.lease.members.contains(&host.id) && hands_vip_over(cx, host))
+        .then(|| Step::Wait(format!("{} hands the VIP over", host.name), None))
+}
+
+fn leave_lease(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
+    if !cx.state.lease.members.contains(&host.id) {
+        return None;
     }
-    if cx.state.lease.members.contains(&host.id) {
-        if hands_vip_over(cx, host) {
-            return Step::Wait(format!("{} hands the VIP over", host.name), None);
-        }
-        return unless_lost(cx, host, Group::Lease, lease::leave);
+    // A dead host does not wait: the restart may be stuck because of it.
+    let restart = cx.state.running(OperationKind::Restart);
+    if let Some((id, restart)) = restart.filter(|_| cx.report(host.id).is_some())
+        && let Some(other) = cx
+            .staying()
+            .into_iter()
+            .find(|other| restart.cursor == Some(other.id))
+        && restart
+            .component()
+            .is_some_and(|component| cx.state.is_restarting(other.id, component))
+    {
+        let why = format!(
+            "{} leaves once operation {id} has finished its restart on {}",
+            host.name, other.name
+        );
+        return Some(Step::Wait(why, None));
+    }
+    Some(unless_lost(cx, host, Group::Lease, lease::leave))
+}
+
+fn control_plane(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
+    if host.etcd.stage == EtcdStage::Absent {
+        return None;
     }
     let due_ms = cx.leader_since_ms.saturating_add(REPORT_FRESH_MS);
-    if host.etcd.stage != EtcdStage::Absent && cx.report(host.id).is_none() && cx.now_ms < due_ms {
+    if cx.report(host.id).is_none() && cx.now_ms < due_ms {
         let why = format!("{} has not reported to this leader yet", host.name);
-        return Step::Wait(why, Some(due_ms));
+        return Some(Step::Wait(why, Some(due_ms)));
     }
-    if host.etcd.stage != EtcdStage::Absent && serves_api(cx, host) {
-        return Step::Wait(format!("{} ends its kube-apiserver", host.name), None);
+    serves_api(cx, host).then(|| Step::Wait(format!("{} ends its kube-apiserver", host.name), None))
+}
+
+/// What would hold up the next step holds up this one: nothing irreversible has been done yet, so it may wait forever.
+fn irrevocable(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
+    match from_etcd(cx, host) {
+        wait @ Some(Step::Wait(..)) => wait,
+        _ => pass_the_point_of_no_return(cx, host),
     }
+}
+
+fn from_etcd(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     // One that was added a moment ago and is not recorded would be nobody's, and only etcd can tell. Who has no vote in Raft is never
     // added.
     let may_be_added = host.etcd.stage == EtcdStage::Absent
@@ -64,32 +135,38 @@ fn step_of(cx: &ClusterCx<'_>, host: &Host) -> Step {
         && cx.raft.voters.contains(&host.id);
     let may_be_member = match etcd::listed(cx, host) {
         Ok(member) => member.is_some(),
-        // Before the point of no return: it may still be aborted.
-        Err(why) if may_be_added => return Step::Wait(why, None),
+        Err(why) if may_be_added => return Some(Step::Wait(why, None)),
         Err(_) => false,
     };
-    let is_member = host.etcd.stage != EtcdStage::Absent || may_be_member;
-    let from_etcd = is_member.then(|| leave_etcd(cx, host));
-    // Nothing that could not be taken back has been done then, and it may wait for ever.
-    if let Some(wait @ Step::Wait(..)) = from_etcd {
-        return wait;
-    }
-    if let Some(step) = pass_the_point_of_no_return(cx, host).or(from_etcd) {
-        return step;
-    }
+    (host.etcd.stage != EtcdStage::Absent || may_be_member).then(|| leave_etcd(cx, host))
+}
+
+fn consensus(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     if cx.raft.changing {
-        return Step::Wait("Raft is changing its membership".to_owned(), None);
+        return Some(Step::Wait(
+            "Raft is changing its membership".to_owned(),
+            None,
+        ));
     }
-    if cx.raft.voters.contains(&host.id) || cx.raft.learners.contains(&host.id) {
-        return unless_lost(cx, host, Group::Raft, |_, host| {
+    let member = cx.raft.voters.contains(&host.id) || cx.raft.learners.contains(&host.id);
+    member.then(|| {
+        unless_lost(cx, host, Group::Raft, |_, host| {
             let effect = Effect::RaftRemove { host_id: host.id };
             Step::Do(effect, format!("{} leaves Raft", host.name))
-        });
-    }
-    Step::Do(
+        })
+    })
+}
+
+/// Its entry also completes the operation.
+fn finish(_: &ClusterCx<'_>, host: &Host) -> Option<Step> {
+    let what = host
+        .removal
+        .as_ref()
+        .map(|_| format!("{} is no longer a host", host.name))?;
+    Some(Step::Do(
         Effect::Propose(Command::FinishRemoval { host_id: host.id }),
-        format!("{} is a host no more", host.name),
-    )
+        what,
+    ))
 }
 
 /// The holder gives it up first, where another host can take it.

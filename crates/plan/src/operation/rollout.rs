@@ -1,4 +1,4 @@
-//! Other arguments of components, host by host: the next one takes them only when every host is well, the one
+//! The rollout of other arguments of components, host by host: the next one takes them only when every host is well, the one
 //! before runs with them, and no balancer sends it anything new. If on a host that took them a component ends again and
 //! again that they bear upon, everyone goes back; while one has ended and not run for long since, no other host takes them,
 //! and the last one does not keep them: with its turn what to go back to is forgotten.
@@ -15,58 +15,96 @@
 //!                                                                 ChangeArguments            with a reason
 //! ```
 
-use khactl_model::command::Command;
+use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentReport, ComponentState, HostReport};
 use khactl_model::spec::{ClusterSpec, ValidSpec};
-use khactl_model::state::{Host, HostArguments, Role};
+use khactl_model::state::{DRAIN, Host, HostArguments, RESTART};
 use khactl_model::status::Problem;
 use std::collections::BTreeSet;
 
-use super::{ClusterCx, Step};
+use super::rolling::{self, has_ended_too_often, is_well};
+use super::{Journal, Run, StepDef, Table};
 use crate::effect::Effect;
 use crate::encryption;
+use crate::membership::{ClusterCx, Step};
 use crate::problem;
 use crate::spec_change::{restarted_components, storage_flag_changed, with_arguments_of};
 
-/// One end soon after the start may be a mishap: a port that is still in use.
-const ENDS_TOO_MANY: u32 = 2;
+/// Its entries journal the steps, once for each host. It is not aborted, but superseded by a newer one.
+pub(super) static TABLE: Table = Table {
+    recheck: true,
+    steps: &[
+        StepDef::new("roll-back", |cx, _| regret(cx).unwrap_or(Step::Passed))
+            .journal(Journal::Never),
+        StepDef::new(DRAIN, |cx, _| drain_next(cx)).journal(Journal::Never),
+        StepDef::new(RESTART, |cx, _| restart(cx).unwrap_or(Step::Passed)).journal(Journal::Never),
+        StepDef::new("verify", |cx, _| verify(cx).unwrap_or(Step::Passed)).journal(Journal::Never),
+    ],
+};
 
-/// So long all components have run when their host keeps what it took: one that cannot do with its arguments may serve
-/// for a moment before it ends.
-const PROVEN_MS: u64 = 5_000;
-
-/// So long balancers are waited for: one that cannot be told must not hold a change up, and costs its clients no more
-/// than a connect that is repeated.
-const DRAIN_MS: u64 = 3_000;
-
-/// The next step of a change of arguments.
-pub(super) fn step(cx: &ClusterCx<'_>) -> Step {
-    let arguments = &cx.state.arguments;
-    let hosts = cx.staying();
-    let of = |host: &Host| arguments.hosts.get(&host.id).copied();
-    if let Some(step) = regret(cx) {
-        return step;
+/// Which host has which arguments is cluster state of its own, so a rollout also runs without a record in the journal.
+pub(super) fn run<'a>(cx: &ClusterCx<'a>) -> Run<'a> {
+    Run {
+        kind: OperationKind::Rollout,
+        host: None,
+        record: cx.state.running(OperationKind::Rollout),
     }
-    let in_turn = hosts.iter().find_map(|&host| {
-        let own = of(host)?;
+}
+
+/// The host whose turn it is, its arguments, and the revision that it had before.
+fn in_turn<'a>(cx: &ClusterCx<'a>) -> Option<(&'a Host, HostArguments, u64)> {
+    cx.staying().into_iter().find_map(|host| {
+        let own = *cx.state.arguments.hosts.get(&host.id)?;
         Some((host, own, own.before?))
-    });
-    if let Some((host, own, before)) = in_turn {
-        return turn(cx, host, own, before);
-    }
+    })
+}
+
+fn drain_next(cx: &ClusterCx<'_>) -> Step {
     let mut left = left(cx);
     // Who cannot do with what it has goes first: until it has other arguments the others wait for it.
     left.sort_by_key(|host| failing(cx, host).is_empty());
-    let Some(next) = left.first() else {
-        return renew(cx).unwrap_or(Step::Passed);
+    match left.first().filter(|_| in_turn(cx).is_none()) {
+        Some(next) => held_up(cx, next).unwrap_or_else(|| drain(next, cx.state.arguments.revision)),
+        None => Step::Passed,
+    }
+}
+
+fn restart(cx: &ClusterCx<'_>) -> Option<Step> {
+    let newest = cx.state.arguments.revision;
+    let (host, own, before) = in_turn(cx).filter(|(_, own, _)| own.revision != newest)?;
+    // While it runs with what it had, what holds the next one up holds it up too.
+    let untouched = own.revision == before;
+    let wait = untouched.then(|| held_up(cx, host)).flatten();
+    Some(
+        wait.or_else(|| rolling::undrained(cx, host))
+            .unwrap_or_else(|| take(host, newest)),
+    )
+}
+
+fn verify(cx: &ClusterCx<'_>) -> Option<Step> {
+    let newest = cx.state.arguments.revision;
+    let (host, _, before) = in_turn(cx)?;
+    let Some(report) = taken(cx, host, newest) else {
+        let why = match cx.report(host.id) {
+            Some(_) => format!("{} takes the arguments of revision {newest}", host.name),
+            None => cx.not_reporting(host),
+        };
+        return Some(Step::Wait(why, None));
     };
-    held_up(cx, next).unwrap_or_else(|| drain(next, arguments.revision))
+    let how = format!("with the arguments of revision {newest}");
+    back(cx, host, report, before)
+        .or_else(|| rolling::unverified(cx, host, report.components.iter(), &how))
+        .or_else(|| Some(keep(cx, host, newest)))
 }
 
 /// The same arguments once more, where components have what another khad made of them: they are replaced when it is their host's
 /// turn, those that do not serve first.
-fn renew(cx: &ClusterCx<'_>) -> Option<Step> {
+pub(super) fn renew(cx: &ClusterCx<'_>) -> Step {
+    renewal(cx).unwrap_or(Step::Passed)
+}
+
+fn renewal(cx: &ClusterCx<'_>) -> Option<Step> {
     let hosts = cx.staying();
     let reports = || hosts.iter().filter_map(|host| cx.report(host.id));
     let mut waiting = hosts.clone();
@@ -161,42 +199,6 @@ fn left<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
     hosts
 }
 
-fn turn(cx: &ClusterCx<'_>, host: &Host, own: HostArguments, before: u64) -> Step {
-    let newest = cx.state.arguments.revision;
-    if own.revision != newest {
-        // While it runs with what it had, what holds the next one up holds it up too.
-        let untouched = own.revision == before;
-        let wait = untouched.then(|| held_up(cx, host)).flatten();
-        return wait
-            .or_else(|| undrained(cx, host))
-            .unwrap_or_else(|| take(host, newest));
-    }
-    let Some(report) = taken(cx, host, own.revision) else {
-        let why = format!("{} takes the arguments of revision {newest}", host.name);
-        return Step::Wait(why, None);
-    };
-    if let Some(step) = back(cx, host, report, before) {
-        return step;
-    }
-    match report.components.iter().find(|found| !is_well(found)) {
-        Some(found) => {
-            let why = format!(
-                "{} of {} is not ready with the arguments of revision {newest}: {}",
-                found.name, host.name, found.detail
-            );
-            Step::Wait(why, None)
-        }
-        None if report.components.iter().any(is_young) => {
-            let why = format!(
-                "{} runs with the arguments of revision {newest} and is to prove them",
-                host.name
-            );
-            Step::Wait(why, Some(cx.now_ms + PROVEN_MS))
-        }
-        None => keep(cx, host, newest),
-    }
-}
-
 /// Arguments may end a component only while it leads, and from a host that has them the lead goes to one that has not: only when
 /// the last host has them too it shows what they do.
 fn keep(cx: &ClusterCx<'_>, host: &Host, newest: u64) -> Step {
@@ -233,9 +235,7 @@ fn held_up(cx: &ClusterCx<'_>, next: &Host) -> Option<Step> {
 fn hindrance(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
     let hosts = cx.staying();
     let failing = failing(cx, next);
-    // Who leaves restarts what it has at its own time.
-    let leaves = (cx.hosts().len() > hosts.len()).then(|| "a host leaves".to_owned());
-    leaves
+    rolling::other_change(cx, cx.state.arguments.in_turn())
         .or_else(|| hosts.iter().find_map(|host| unwell(cx, host, &failing)))
         .or_else(|| failing.is_empty().then(|| unproven(cx)).flatten())
 }
@@ -251,28 +251,6 @@ fn drain(host: &Host, revision: u64) -> Step {
             host.name
         ),
     )
-}
-
-/// Waits for a balancer that may still send new connections to that host.
-fn undrained(cx: &ClusterCx<'_>, drained: &Host) -> Option<Step> {
-    let until_ms = cx.turn_since_ms.unwrap_or(cx.now_ms) + DRAIN_MS;
-    // Nobody sends a witness anything.
-    if drained.role == Role::Witness || cx.now_ms >= until_ms {
-        return None;
-    }
-    let hosts = cx.hosts();
-    let sends = hosts.iter().find(|host| !drains(cx, host, drained))?;
-    let why = format!(
-        "{} takes other arguments when the balancer of {} sends it nothing new",
-        drained.name, sends.name
-    );
-    Some(Step::Wait(why, Some(until_ms)))
-}
-
-fn drains(cx: &ClusterCx<'_>, host: &Host, drained: &Host) -> bool {
-    cx.report(host.id)
-        .and_then(|report| report.vip.as_ref())
-        .is_some_and(|vip| vip.draining.contains(&drained.name))
 }
 
 fn take(host: &Host, revision: u64) -> Step {
@@ -451,22 +429,6 @@ fn bears(changed: ComponentName, ended: ComponentName) -> bool {
     changed == ended || (carries && changed < ended)
 }
 
-fn is_well(component: &ComponentReport) -> bool {
-    matches!(
-        component.state,
-        ComponentState::Ready | ComponentState::Absent
-    )
-}
-
-fn is_young(component: &ComponentReport) -> bool {
-    component.pid.is_some() && component.ran_ms < PROVEN_MS
-}
-
 fn ends(component: &ComponentReport) -> bool {
     component.state == ComponentState::BackOff && has_ended_too_often(component)
-}
-
-fn has_ended_too_often(component: &ComponentReport) -> bool {
-    let crash = component.crash.as_ref();
-    crash.is_some_and(|crash| crash.ends >= ENDS_TOO_MANY)
 }

@@ -1,0 +1,203 @@
+//! Follows an operation in the journal for whoever asked for it. The leader drives it, with or without a follower.
+
+use khactl_model::command::{OperationKind, StepState};
+use khactl_model::state::{ABORTED, Operation, OperationState};
+use khactl_model::status::ClusterStatus;
+use khactl_plan::operation::{API_AT_VIP, Journal, StepDef, journaled_steps};
+use std::time::Duration;
+
+use super::progress::{Progress, StepDeadline};
+use crate::refused::Refused;
+use crate::state::node::Node;
+use crate::status::cluster_status;
+
+/// A host hears of its own removal without an entry.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+const DOING: &str = "follow the operation";
+
+/// Follows one operation, whose entry this host has applied.
+pub(super) struct Follower<'a> {
+    node: &'a Node,
+    progress: &'a Progress<'a>,
+    id: u64,
+    /// The record when a command that was run again found it.
+    earlier: Option<Operation>,
+}
+
+impl<'a> Follower<'a> {
+    /// `resumed`: an earlier command began the operation.
+    pub(super) fn new(node: &'a Node, progress: &'a Progress<'a>, id: u64, resumed: bool) -> Self {
+        let earlier = node
+            .state()
+            .operations
+            .get(&id)
+            .filter(|_| resumed)
+            .cloned();
+        Self {
+            node,
+            progress,
+            id,
+            earlier,
+        }
+    }
+
+    /// Tells the steps of the operation's table from `first` on, and returns when it is done.
+    ///
+    /// # Errors
+    /// It was aborted, or a step has waited for too long.
+    pub(super) async fn steps_from(&self, first: &str) -> Result<(), Refused> {
+        let record = self.record()?;
+        let steps = journaled_steps(&self.node.state(), record.kind, &record.host_name);
+        for (at, step) in steps
+            .iter()
+            .enumerate()
+            .skip_while(|(_, step)| step.name != first)
+        {
+            // An older leader journals only some steps of a removal.
+            let passed = |record: &Operation| {
+                let later = |later: &&StepDef| record.finished(later.name);
+                record.state == OperationState::Done || steps[at..].iter().any(later)
+            };
+            let reached = |record: &Operation| {
+                steps[at..]
+                    .iter()
+                    .any(|later| record.step_began(later.name))
+            };
+            let seen = self
+                .until(step.name, |record| reached(record) || passed(record))
+                .await?;
+            if step.journal == Journal::IfItWaits
+                && !seen.is_some_and(|record| record.step_began(step.name))
+            {
+                continue;
+            }
+            self.progress.begin(step.name).await;
+            self.until(step.name, passed).await?;
+            self.progress
+                .finished(step.name, self.earlier.as_ref().is_some_and(passed))
+                .await;
+        }
+        self.until("done", |record| record.state == OperationState::Done)
+            .await
+            .map(drop)
+    }
+
+    /// The same for an operation that repeats its steps for each host. They are told as `drain/cp1`.
+    ///
+    /// # Errors
+    /// As [`Self::steps_from`].
+    pub(super) async fn turns(&self) -> Result<(), Refused> {
+        for at in 0.. {
+            let next = self
+                .until("next-host", |record| record.steps.len() > at)
+                .await?;
+            let Some(step) = next
+                .map(|record| record.steps[at].clone())
+                .filter(|step| step.state != StepState::Done)
+            else {
+                break;
+            };
+            let name = format!("{}/{}", step.name, step.text);
+            let finished = |record: &Operation| {
+                record
+                    .steps
+                    .get(at)
+                    .is_some_and(|step| step.state == StepState::Finished)
+            };
+            self.progress.begin(&name).await;
+            self.until(&name, finished).await?;
+            self.progress
+                .finished(&name, self.earlier.as_ref().is_some_and(finished))
+                .await;
+        }
+        Ok(())
+    }
+
+    /// Waits until the record is so. `None` if this host will never see that, and need not.
+    async fn until(
+        &self,
+        step: &str,
+        so: impl Fn(&Operation) -> bool,
+    ) -> Result<Option<Operation>, Refused> {
+        let mut applied = self.node.raft.applied();
+        let mut deadline = StepDeadline::new(step);
+        loop {
+            let record = self.record()?;
+            if self.node.membership.removed().is_some() && record.kind == OperationKind::Leave {
+                return Ok(None);
+            }
+            if record.state == OperationState::Failed {
+                return Err(aborted(&record));
+            }
+            if so(&record) {
+                return Ok(Some(record));
+            }
+            // In a migration the VIP is somebody else's until an operator takes it away there.
+            if record.paused || (step == API_AT_VIP && !self.node.state().runs_etcd()) {
+                deadline.extend();
+            }
+            if deadline.is_due() {
+                let status = cluster_status::of_cluster(self.node).await;
+                if has_joined_under_older_leader(&status, &record) {
+                    return Ok(None);
+                }
+                deadline
+                    .report(self.progress, &self.missing(&status))
+                    .await?;
+            }
+            let _ = tokio::time::timeout(LOOK_EVERY, applied.changed()).await;
+        }
+    }
+
+    fn record(&self) -> Result<Operation, Refused> {
+        self.node
+            .state()
+            .operations
+            .get(&self.id)
+            .cloned()
+            .ok_or_else(|| {
+                Refused::new(
+                    "KHA2001",
+                    DOING,
+                    format!("operation {} is not in the journal", self.id),
+                    "`khactl status` shows the state of the cluster",
+                )
+            })
+    }
+
+    /// What the operation waits for, in the leader's words.
+    fn missing(&self, status: &ClusterStatus) -> String {
+        if let Some(why) = self.node.membership.removed() {
+            return why.to_owned();
+        }
+        if status.leader.as_ref() != Some(&status.seen_by) {
+            return "no leader answers this host: a majority of the agents must run and reach each other at 9443/tcp".to_owned();
+        }
+        let own = status.operations.iter().find(|known| known.id == self.id);
+        let reasons = own
+            .map(|own| &own.waiting)
+            .into_iter()
+            .chain([&status.waiting]);
+        let known = reasons.into_iter().find(|why| !why.is_empty());
+        known.map_or_else(|| "the leader is taking this step".to_owned(), Clone::clone)
+    }
+}
+
+/// A leader of level 0 makes a joiner a member, but does not journal it. The next newer leader does.
+fn has_joined_under_older_leader(status: &ClusterStatus, record: &Operation) -> bool {
+    let host = |name: &String| status.hosts.iter().find(|host| host.name == *name);
+    let leader = status.leader.as_ref().and_then(host);
+    record.kind == OperationKind::Join
+        && leader.is_some_and(|leader| leader.feature_level == Some(0))
+        && host(&record.host_name).is_some_and(|joiner| joiner.state == "ready")
+}
+
+fn aborted(record: &Operation) -> Refused {
+    let step = record.steps.iter().find(|step| step.name == ABORTED);
+    Refused::new(
+        "KHA2086",
+        DOING,
+        format!("it was aborted {}", step.map_or("", |step| &step.text)),
+        "`khactl operation list` shows it; run the command again to start anew",
+    )
+}

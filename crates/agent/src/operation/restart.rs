@@ -1,0 +1,127 @@
+//! `khactl restart`: the leader validates and begins it, and this host follows it.
+
+use khactl_model::command::OperationKind;
+use khactl_model::component::ComponentName;
+use khactl_plan::features::requirement;
+use khactl_plan::operation::{RestartVerdict, begin_restart, judge_restart};
+use khactl_proto::v1;
+
+use super::follow::Follower;
+use super::progress::Progress;
+use super::{LOG_TIMEOUT, ProgressSender, applied, heard_from_hosts, no_host, on_leader};
+use crate::reconcile::leader_loop;
+use crate::refused::Refused;
+use crate::state::features;
+use crate::state::node::Node;
+
+pub(crate) const DOING: &str = "restart a component";
+
+/// Runs it, or follows the same one that is in progress.
+///
+/// # Errors
+/// It is refused, has failed or was aborted.
+pub(crate) async fn run(
+    node: &Node,
+    actor: &str,
+    request: &v1::RestartRequest,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let progress = Progress::new(sender);
+    let component = component_of(request)?;
+    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    // Here too, because an older leader does not know the call.
+    features::require(
+        node,
+        DOING,
+        requirement(&begin_restart(component, &request.host)),
+    )
+    .await?;
+    let earlier = node
+        .state()
+        .running(OperationKind::Restart)
+        .map(|(id, _)| id);
+    let message = v1::BeginRestartRequest {
+        restart: Some(request.clone()),
+        actor: actor.to_owned(),
+    };
+    let id =
+        on_leader(
+            node,
+            DOING,
+            || begin(node, actor, request),
+            &message,
+            |mut leader, call| async move {
+                Ok(leader.begin_restart(call).await?.into_inner().operation)
+            },
+        )
+        .await?;
+    applied(node, DOING, LOG_TIMEOUT, |state| {
+        state.operations.contains_key(&id)
+    })
+    .await?;
+    Follower::new(node, &progress, id, earlier == Some(id))
+        .turns()
+        .await?;
+    let hosts = if request.host.is_empty() {
+        "every host"
+    } else {
+        &request.host
+    };
+    progress
+        .done(&format!("{component} has restarted on {hosts}"))
+        .await;
+    Ok(())
+}
+
+/// Validates a restart and begins it. On the leader only.
+///
+/// # Errors
+/// It is refused, or this host does not lead.
+pub(crate) async fn begin(
+    node: &Node,
+    actor: &str,
+    request: &v1::RestartRequest,
+) -> Result<u64, Refused> {
+    let component = component_of(request)?;
+    heard_from_hosts(node).await;
+    let state = node.state();
+    if !request.host.is_empty() && !state.hosts.contains_key(&request.host) {
+        return Err(no_host(DOING, &request.host));
+    }
+    // One that is running was validated when it began; the state refuses another beside it.
+    if state.running(OperationKind::Restart).is_none() {
+        match leader_loop::judge(node, DOING, |cx| {
+            judge_restart(cx, component, &request.host)
+        })? {
+            RestartVerdict::Unsafe(why) => {
+                let advice = "bring the other hosts back to health, or name a single host with `--host`; nothing was restarted";
+                return Err(Refused::new("KHA2351", DOING, why, advice));
+            }
+            RestartVerdict::Interrupts(why) if !request.accept_interruption => {
+                return Err(Refused::new(
+                    "KHA2353",
+                    DOING,
+                    why,
+                    "run the command again with `--yes`",
+                ));
+            }
+            RestartVerdict::Safe | RestartVerdict::Interrupts(_) => {}
+        }
+    }
+    let begun = node
+        .propose_here(actor, begin_restart(component, &request.host))
+        .await;
+    begun.map_err(|r| r.while_doing(DOING))
+}
+
+fn component_of(request: &v1::RestartRequest) -> Result<ComponentName, Refused> {
+    ComponentName::parse(&request.component).ok_or_else(|| {
+        let known = ComponentName::ALL.map(ComponentName::as_str).join(", ");
+        Refused::new(
+            "KHA2350",
+            DOING,
+            format!("there is no component {:?}", request.component),
+            format!("name one of {known}"),
+        )
+    })
+}

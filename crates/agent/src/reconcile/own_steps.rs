@@ -1,0 +1,88 @@
+//! Checks the steps of this host's own init, join or recovery that only the host can tell about. The results go to the leader in
+//! its report. It has a task of its own because a check may take seconds, and a report must not.
+
+use khactl_model::command::OperationKind;
+use khactl_plan::Status;
+use khactl_plan::operation::{API_AT_VIP, BUNDLE, CERTIFICATES};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::bundle;
+use crate::preflight::external;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+use crate::time;
+
+/// Nothing announces that a bundle has arrived or an API server answers.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+
+/// Starts the task.
+pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let node = Arc::clone(node);
+    let stopping = agent.tasks.stopping();
+    agent.tasks.spawn("check this host's steps", async move {
+        let run = async {
+            let mut applied = node.raft.applied();
+            loop {
+                applied.borrow_and_update();
+                let steps = check(&node).await;
+                let idle = steps.is_empty();
+                if node.own_steps.send_replace(steps) != *node.own_steps.borrow() {
+                    node.changed.notify_one();
+                }
+                if !idle {
+                    time::pause(CHECK_EVERY).await;
+                } else if applied.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            () = run => {}
+            () = stopping => {}
+        }
+    });
+}
+
+/// Each step with what it waits for; empty while this host has no such operation.
+async fn check(node: &Node) -> BTreeMap<String, Option<String>> {
+    let state = node.state();
+    let kinds = [
+        OperationKind::Init,
+        OperationKind::Join,
+        OperationKind::Recover,
+    ];
+    let own = state
+        .running_operations()
+        .find(|(_, known)| kinds.contains(&known.kind) && known.host_name == node.member.host_name);
+    let Some((_, operation)) = own else {
+        return BTreeMap::new();
+    };
+    let mut steps = BTreeMap::from([(CERTIFICATES.to_owned(), certificates(node).err())]);
+    if operation.kind == OperationKind::Join {
+        steps.insert(BUNDLE.to_owned(), bundle::missing(node).await);
+    } else if let Some(spec) = state.readable_spec().filter(|_| !state.runs_etcd()) {
+        steps.insert(
+            API_AT_VIP.to_owned(),
+            external::answers_at_vip(node, &spec).await.err(),
+        );
+    }
+    steps
+}
+
+fn certificates(node: &Node) -> Result<(), String> {
+    let view = node.host_view.borrow();
+    match view.plan.components.iter().find(|(name, _)| *name == "pki") {
+        Some((_, Status::Ready | Status::Absent)) => Ok(()),
+        Some((_, status)) => {
+            let failures = view.failures.iter().map(|failure| failure.text.as_str());
+            Err([status.why()]
+                .into_iter()
+                .chain(failures)
+                .collect::<Vec<_>>()
+                .join("; "))
+        }
+        None => Err("the agent is still planning".to_owned()),
+    }
+}

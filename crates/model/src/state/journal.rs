@@ -1,0 +1,225 @@
+//! The journal's rules from feature level 1 on: operations with parameters, turns, pausing, and journaled rollouts.
+//!
+//! Nothing here has an effect at level 0, so that earlier entries replay as they did in khactl 0.1.0.
+
+use std::collections::BTreeMap;
+
+use super::{ClusterState, Operation, OperationState, Refused};
+use crate::command::{Advance, Entry, OperationKind, StepState};
+use crate::component::ComponentName;
+
+/// The step of a host's turn in which balancers stop sending it new connections.
+pub const DRAIN: &str = "drain";
+/// The step of a host's turn in which its components restart and prove healthy.
+pub const RESTART: &str = "restart";
+/// The last step of a rollout that a newer one replaced.
+const SUPERSEDED: &str = "superseded";
+
+impl ClusterState {
+    /// The running operations, oldest first.
+    pub fn running_operations(&self) -> impl Iterator<Item = (u64, &Operation)> {
+        let all = self.operations.iter().map(|(id, known)| (*id, known));
+        all.filter(|(_, known)| known.state == OperationState::Running)
+    }
+
+    /// The running operation of that kind.
+    pub fn running(&self, kind: OperationKind) -> Option<(u64, &Operation)> {
+        self.running_operations()
+            .find(|(_, known)| known.kind == kind)
+    }
+
+    /// The one host whose components may restart now, for a rollout or any other operation.
+    pub fn host_in_turn(&self) -> Option<u64> {
+        self.arguments.in_turn().or_else(|| self.operation_turn())
+    }
+
+    fn operation_turn(&self) -> Option<u64> {
+        self.running_operations()
+            .find_map(|(_, known)| known.cursor)
+    }
+
+    /// Whether a host's API server gets no new connections, because it or its etcd member restarts.
+    pub fn is_drained(&self, host_id: u64) -> bool {
+        let restart = self.running(OperationKind::Restart);
+        self.arguments.in_turn() == Some(host_id)
+            || restart.is_some_and(|(_, restart)| {
+                restart.cursor == Some(host_id)
+                    && matches!(
+                        restart.component(),
+                        Some(ComponentName::Etcd | ComponentName::KubeApiserver)
+                    )
+            })
+    }
+
+    /// Whether it is a host's turn to restart that component, and the host has been told to.
+    pub fn is_restarting(&self, host_id: u64, component: ComponentName) -> bool {
+        self.running(OperationKind::Restart)
+            .is_some_and(|(id, restart)| {
+                let told = self
+                    .host_by_id(host_id)
+                    .and_then(|host| host.restarts.get(&component));
+                restart.cursor == Some(host_id) && told == Some(&id)
+            })
+    }
+
+    /// The oldest operation that may leave a full journal.
+    pub(super) fn evictable(&self) -> Option<u64> {
+        let mut oldest_first = self.operations.iter();
+        let found = oldest_first
+            .find(|(_, known)| self.feature_level == 0 || known.state != OperationState::Running);
+        found.map(|(id, _)| *id)
+    }
+
+    /// One operation of a kind runs at a time; asking for the same one again gives its id.
+    pub(super) fn begin_operation(
+        &mut self,
+        entry: &Entry,
+        kind: OperationKind,
+        host_name: &str,
+        params: &BTreeMap<String, String>,
+    ) -> Result<u64, Refused> {
+        if let Some((id, known)) = self.running(kind) {
+            if known.host_name == host_name && known.params == *params {
+                return Ok(id);
+            }
+            return Err(Refused::new(
+                "KHA2352",
+                format!(
+                    "operation {id}, another {}, is still running",
+                    kind.as_str()
+                ),
+                format!("wait until it has finished, or run `khactl operation abort {id}`"),
+            ));
+        }
+        let id = self.start_operation(entry, kind, host_name);
+        if let Some(begun) = self.operations.get_mut(&id) {
+            begun.params.clone_from(params);
+        }
+        Ok(id)
+    }
+
+    pub(super) fn advance_operation(
+        &mut self,
+        advance: &Advance,
+        at_ms: i64,
+    ) -> Result<u64, Refused> {
+        let id = advance.operation;
+        let in_turn = self.host_in_turn();
+        let host_name = advance
+            .cursor
+            .and_then(|host_id| Some(self.host_by_id(host_id)?.name.clone()));
+        let current = |known: &&mut Operation| {
+            known.state == OperationState::Running
+                && !known.paused
+                && known.steps.len() as u64 == advance.from
+                && advance.cursor.is_some() == host_name.is_some()
+                && (advance.cursor.is_none() || in_turn.is_none() || known.cursor == advance.cursor)
+        };
+        let Some(known) = self.operations.get_mut(&id).filter(current) else {
+            return Err(outdated(format!(
+                "operation {id} is no longer where the leader saw it"
+            )));
+        };
+        known.cursor = advance.cursor;
+        known.next_step(&advance.step, &host_name.unwrap_or_default(), at_ms);
+        let restarted = known.component().filter(|_| advance.step == RESTART);
+        let mut hosts = self.hosts.values_mut();
+        if let Some((component, host)) =
+            restarted.zip(hosts.find(|host| Some(host.id) == advance.cursor))
+        {
+            host.restarts.insert(component, id);
+        }
+        Ok(id)
+    }
+
+    pub(super) fn pause_operation(&mut self, id: u64, paused: bool) -> Result<u64, Refused> {
+        let advice = "`khactl operation list` shows the operations";
+        let Some(known) = self.operations.get_mut(&id) else {
+            return Err(Refused::new(
+                "KHA2001",
+                format!("operation {id} is not in the journal"),
+                advice,
+            ));
+        };
+        if known.state != OperationState::Running {
+            return Err(Refused::new(
+                "KHA2088",
+                format!("operation {id} is no longer running"),
+                advice,
+            ));
+        }
+        if matches!(
+            known.kind,
+            OperationKind::Init | OperationKind::Join | OperationKind::Recover
+        ) {
+            return Err(Refused::new(
+                "KHA2354",
+                format!(
+                    "operation {id} ({}) cannot be paused: its host starts the components by itself",
+                    known.kind.as_str()
+                ),
+                "let it finish; to undo a join, run `khactl remove` for its host",
+            ));
+        }
+        known.paused = paused;
+        Ok(id)
+    }
+
+    /// Journals the rollout of the newest arguments, in place of the one before it.
+    pub(super) fn open_rollout(&mut self, entry: &Entry) {
+        if self.feature_level == 0 || self.arguments.hosts.is_empty() {
+            return;
+        }
+        let revision = self.arguments.revision;
+        let text = match &self.arguments.rolled_back {
+            Some(back) => format!("rolled back by revision {revision}: {}", back.why),
+            None => format!("by revision {revision}"),
+        };
+        if let Some(earlier) = self.rollout_mut() {
+            earlier.record(SUPERSEDED, StepState::Failed, &text, entry.at_ms);
+        }
+        self.start_operation(entry, OperationKind::Rollout, "");
+        if let Some(begun) = self.rollout_mut() {
+            begun
+                .params
+                .insert("revision".to_owned(), revision.to_string());
+        }
+    }
+
+    /// Refuses a step of a rollout that is paused, or while another operation has a host in turn.
+    pub(super) fn admit_rollout_step(&self) -> Result<(), Refused> {
+        if self
+            .running(OperationKind::Rollout)
+            .is_some_and(|(_, rollout)| rollout.paused)
+        {
+            return Err(outdated("the rollout is paused".to_owned()));
+        }
+        match self.operation_turn() {
+            Some(host_id) => Err(outdated(format!(
+                "host id {host_id} is restarting a component"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Journals a step of a host's turn; an empty one ends the turn.
+    pub(super) fn journal_rollout(&mut self, host_id: u64, step: &str, at_ms: i64) {
+        let host_name = self.host_by_id(host_id).map(|host| host.name.clone());
+        if let Some(rollout) = self.rollout_mut() {
+            rollout.next_step(step, &host_name.unwrap_or_default(), at_ms);
+        }
+    }
+
+    fn rollout_mut(&mut self) -> Option<&mut Operation> {
+        let (id, _) = self.running(OperationKind::Rollout)?;
+        self.operations.get_mut(&id)
+    }
+}
+
+fn outdated(wrong: String) -> Refused {
+    Refused::new(
+        "KHA2355",
+        wrong,
+        "no action is needed: the leader plans again",
+    )
+}

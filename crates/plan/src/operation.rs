@@ -1,0 +1,275 @@
+//! The operation engine. Each kind of operation is a table of steps in a file of its own.
+//!
+//! The leader evaluates the table of every running operation from the top. The first step that has not passed says what to do or
+//! what it waits for. Steps are pure functions of replicated state and the hosts' reports, and the engine keeps nothing else, so a
+//! new leader resumes where the last one stopped.
+
+mod bootstrap;
+mod join;
+mod removal;
+mod restart;
+mod rolling;
+mod rollout;
+
+use khactl_model::command::{Command, OperationKind, StepState};
+use khactl_model::state::{ABORTED, ClusterState, Host, Operation, OperationState, Role};
+use khactl_model::status::Problem;
+use std::collections::BTreeMap;
+
+use crate::effect::Effect;
+use crate::membership::{ClusterCx, Step};
+
+pub use bootstrap::{API_AT_VIP, CERTIFICATES, held_by_nobody};
+pub use join::{BUNDLE, VANISHED_MS};
+pub use restart::{RestartVerdict, begin_restart, judge_restart};
+
+/// The steps of a kind of operation.
+#[derive(Debug)]
+pub struct Table {
+    /// In their order.
+    pub steps: &'static [StepDef],
+    /// Steps that the journal calls finished are evaluated again all the same, because a later step relies on their result.
+    recheck: bool,
+}
+
+/// One step of a table.
+#[derive(Debug)]
+pub struct StepDef {
+    /// Its name in the journal and in progress lines. Scripts depend on it.
+    pub name: &'static str,
+    /// The operation can be aborted until this step has passed.
+    pub reversible: bool,
+    /// Whether the engine journals it.
+    pub journal: Journal,
+    applies: fn(Scope) -> bool,
+    plan: fn(&ClusterCx<'_>, &Run<'_>) -> Step,
+}
+
+/// When the engine writes a step into the journal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Journal {
+    /// When it begins and when it has passed.
+    Always,
+    /// The same, unless it passes at once.
+    IfItWaits,
+    /// The same in `leave`, and not in `remove`.
+    OnLeave,
+    /// Never: it is a guard, or the entries that it proposes journal it.
+    Never,
+}
+
+/// What decides which steps an operation has.
+#[derive(Debug, Clone, Copy)]
+struct Scope {
+    /// khactl runs etcd and the control plane.
+    managed: bool,
+    /// The operation's host is a witness.
+    witness: bool,
+}
+
+/// One operation in progress.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Run<'a> {
+    kind: OperationKind,
+    /// The host that it is about, while the cluster has it.
+    host: Option<&'a Host>,
+    /// Its id and record. At feature level 0 a rollout has none, and a removal's may have left the journal.
+    record: Option<(u64, &'a Operation)>,
+}
+
+impl StepDef {
+    const fn new(name: &'static str, plan: fn(&ClusterCx<'_>, &Run<'_>) -> Step) -> Self {
+        Self {
+            name,
+            reversible: false,
+            journal: Journal::Always,
+            applies: |_| true,
+            plan,
+        }
+    }
+
+    /// A step that the host took on its own before it had the log.
+    const fn prologue(name: &'static str) -> Self {
+        Self::new(name, |_, _| Step::Passed)
+    }
+
+    const fn reversible(mut self) -> Self {
+        self.reversible = true;
+        self
+    }
+
+    const fn journal(mut self, journal: Journal) -> Self {
+        self.journal = journal;
+        self
+    }
+
+    const fn only(mut self, applies: fn(Scope) -> bool) -> Self {
+        self.applies = applies;
+        self
+    }
+
+    fn is_journaled(&self, kind: OperationKind) -> bool {
+        match self.journal {
+            Journal::Always | Journal::IfItWaits => true,
+            Journal::OnLeave => kind == OperationKind::Leave,
+            Journal::Never => false,
+        }
+    }
+}
+
+/// The table of a kind.
+pub fn table(kind: OperationKind) -> &'static Table {
+    match kind {
+        OperationKind::Init => &bootstrap::INIT,
+        OperationKind::Recover => &bootstrap::RECOVER,
+        OperationKind::Join => &join::TABLE,
+        OperationKind::Remove | OperationKind::Leave => &removal::TABLE,
+        OperationKind::Rollout => &rollout::TABLE,
+        OperationKind::Restart => &restart::TABLE,
+    }
+}
+
+fn steps_for(
+    state: &ClusterState,
+    kind: OperationKind,
+    host: Option<&Host>,
+) -> impl Iterator<Item = &'static StepDef> + use<> {
+    let scope = Scope {
+        managed: state.runs_etcd(),
+        witness: host.is_some_and(|host| host.role == Role::Witness),
+    };
+    table(kind)
+        .steps
+        .iter()
+        .filter(move |step| (step.applies)(scope))
+}
+
+/// The steps that the engine journals for an operation of that kind about that host, in their order.
+pub fn journaled_steps(
+    state: &ClusterState,
+    kind: OperationKind,
+    host_name: &str,
+) -> Vec<&'static StepDef> {
+    let steps = steps_for(state, kind, state.hosts.get(host_name));
+    steps.filter(|step| step.is_journaled(kind)).collect()
+}
+
+/// The command that aborts an operation, or that the state refuses with the reason.
+pub fn abort(state: &ClusterState, operation: u64, actor: &str) -> Command {
+    let reversible = state.operations.get(&operation).is_some_and(|known| {
+        known.state == OperationState::Running
+            && table(known.kind).steps.iter().all(|step| step.reversible)
+    });
+    if reversible {
+        record(operation, ABORTED, StepState::Failed, format!("by {actor}"))
+    } else {
+        // Whether a removal has passed its point of no return is decided in the order of the log.
+        Command::AbortRemoval { operation }
+    }
+}
+
+/// The next steps of all removals. What one waits for may be that another, dead host is out, so none holds up the others.
+pub(crate) fn removals(cx: &ClusterCx<'_>) -> Vec<Step> {
+    removal::runs(cx).iter().map(|run| next(cx, run)).collect()
+}
+
+/// What there is to do for inits, joins and recoveries. What they wait for is told by [`waiting`] alone: it holds up no change.
+pub(crate) fn arrivals(cx: &ClusterCx<'_>) -> Vec<Step> {
+    let kinds = [
+        OperationKind::Init,
+        OperationKind::Join,
+        OperationKind::Recover,
+    ];
+    let steps = recorded(cx, &kinds).map(|run| next(cx, &run));
+    steps.filter(|step| matches!(step, Step::Do(..))).collect()
+}
+
+/// The next steps of what restarts components, and what begins such an operation.
+pub(crate) fn restarts(cx: &ClusterCx<'_>) -> Vec<Step> {
+    let rollout = match next(cx, &rollout::run(cx)) {
+        Step::Passed => rollout::renew(cx),
+        step => step,
+    };
+    let restart = match recorded(cx, &[OperationKind::Restart]).next() {
+        Some(run) => next(cx, &run),
+        None => restart::before_loopback_expiry(cx),
+    };
+    vec![rollout, restart]
+}
+
+pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
+    rollout::problems(cx)
+        .into_iter()
+        .chain(restart::problems(cx))
+        .collect()
+}
+
+/// What each running operation waits for or is doing, by its id.
+pub fn waiting(cx: &ClusterCx<'_>) -> BTreeMap<u64, String> {
+    let described = recorded(cx, &OperationKind::ALL).filter_map(|run| {
+        let (id, _) = run.record?;
+        match next(cx, &run) {
+            Step::Wait(why, _) | Step::Do(_, why) => Some((id, why)),
+            Step::Fail(_) | Step::Passed => None,
+        }
+    });
+    described.collect()
+}
+
+fn recorded<'a>(cx: &ClusterCx<'a>, kinds: &'a [OperationKind]) -> impl Iterator<Item = Run<'a>> {
+    let state = cx.state;
+    let running = state.running_operations();
+    running
+        .filter(|(_, known)| kinds.contains(&known.kind))
+        .map(|(id, known)| Run {
+            kind: known.kind,
+            host: state.hosts.get(&known.host_name),
+            record: Some((id, known)),
+        })
+}
+
+/// The next step of one operation; never [`Step::Fail`], which becomes the entry that records it.
+fn next(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    let Some((id, known)) = run.record else {
+        let mut steps = steps_for(cx.state, run.kind, run.host).map(|step| (step.plan)(cx, run));
+        return steps
+            .find(|step| !matches!(step, Step::Passed))
+            .unwrap_or(Step::Passed);
+    };
+    let kind = run.kind.as_str();
+    if known.paused {
+        let why = format!("operation {id} ({kind}) is paused until `khactl operation resume {id}`");
+        return Step::Wait(why, None);
+    }
+    let write = |step: &str, state: StepState, text: String| {
+        let what = format!("operation {id} ({kind}): {step} {}", state.as_str());
+        Step::Do(Effect::Propose(record(id, step, state, text)), what)
+    };
+    for step in steps_for(cx.state, run.kind, run.host) {
+        let journaled = step.is_journaled(run.kind);
+        let finished = journaled && known.finished(step.name);
+        if finished && !table(run.kind).recheck {
+            continue;
+        }
+        let began = known.step_began(step.name);
+        match (step.plan)(cx, run) {
+            Step::Fail(why) => return write(ABORTED, StepState::Failed, format!("because {why}")),
+            Step::Passed
+                if !journaled || finished || (step.journal == Journal::IfItWaits && !began) => {}
+            Step::Passed => return write(step.name, StepState::Finished, String::new()),
+            _ if journaled && !began => return write(step.name, StepState::Started, String::new()),
+            next => return next,
+        }
+    }
+    write("done", StepState::Done, String::new())
+}
+
+/// An entry of level 0, so that an older agent reads the journal of the operations that it knows.
+fn record(operation: u64, step: &str, state: StepState, text: String) -> Command {
+    Command::RecordStep {
+        operation,
+        step: step.to_owned(),
+        state,
+        text,
+    }
+}

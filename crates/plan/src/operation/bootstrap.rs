@@ -1,0 +1,155 @@
+//! `init` and `recover`: one host comes to serve the API on its own. The host starts its components by itself; these steps wait
+//! for them. `join` shares the steps that do so.
+
+use khactl_model::component::ComponentName::{
+    self, Etcd, Khavip, KubeApiserver, KubeControllerManager, KubeScheduler,
+};
+use khactl_model::facts::{ComponentState, HostReport, VipFact};
+use khactl_model::state::Host;
+
+use super::{Journal, Run, Scope, StepDef, Table};
+use crate::membership::{ClusterCx, Step};
+
+/// A step that a host reports itself: its components have their certificates.
+pub const CERTIFICATES: &str = "certificates";
+/// The last step. In external mode the host reports it itself: an API server answers at every VIP.
+pub const API_AT_VIP: &str = "vip";
+
+const PRESENT: StepDef = StepDef::new("present", present).journal(Journal::Never);
+const SERVES_API: fn(Scope) -> bool = |scope| scope.managed && !scope.witness;
+pub(super) const HAS_CERTIFICATES: StepDef =
+    StepDef::new(CERTIFICATES, |cx, run| reported(cx, run, CERTIFICATES));
+pub(super) const API_SERVER: StepDef =
+    StepDef::new("kube-apiserver", |cx, run| ready(cx, run, KubeApiserver)).only(SERVES_API);
+pub(super) const CONTROLLER_MANAGER: StepDef =
+    StepDef::new("kube-controller-manager", |cx, run| {
+        ready(cx, run, KubeControllerManager)
+    })
+    .only(SERVES_API);
+pub(super) const SCHEDULER: StepDef =
+    StepDef::new("kube-scheduler", |cx, run| ready(cx, run, KubeScheduler)).only(SERVES_API);
+pub(super) const KHAVIP: StepDef = StepDef::new("khavip", |cx, run| ready(cx, run, Khavip));
+const ETCD: StepDef = StepDef::new("etcd", |cx, run| ready(cx, run, Etcd)).only(SERVES_API);
+
+pub(super) static INIT: Table = Table {
+    recheck: false,
+    steps: &[
+        PRESENT,
+        StepDef::prologue("check"),
+        StepDef::prologue("authorities"),
+        StepDef::prologue("consensus"),
+        StepDef::prologue(khactl_model::command::INIT_ON_RECORD),
+        HAS_CERTIFICATES.only(SERVES_API),
+        ETCD,
+        API_SERVER,
+        CONTROLLER_MANAGER,
+        SCHEDULER,
+        KHAVIP,
+        StepDef::new(API_AT_VIP, vip),
+    ],
+};
+
+/// A witness has the data after `members`, and serves nobody.
+pub(super) static RECOVER: Table = Table {
+    recheck: false,
+    steps: &[
+        PRESENT,
+        StepDef::prologue("check"),
+        StepDef::prologue("leases"),
+        StepDef::prologue("consensus"),
+        StepDef::new("members", members).only(|scope| scope.managed),
+        HAS_CERTIFICATES.only(SERVES_API),
+        ETCD,
+        API_SERVER,
+        CONTROLLER_MANAGER,
+        SCHEDULER,
+        KHAVIP.only(|scope| !scope.witness),
+        StepDef::new(API_AT_VIP, vip).only(|scope| !scope.witness),
+    ],
+};
+
+pub(super) fn present(_: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    match run.host {
+        None => Step::Fail("its host was removed".to_owned()),
+        Some(host) if host.removal.is_some() => {
+            Step::Wait(format!("{} is being removed", host.name), None)
+        }
+        Some(_) => Step::Passed,
+    }
+}
+
+/// A step that passes once `check` finds nothing missing in the report of the operation's host.
+pub(super) fn when(
+    cx: &ClusterCx<'_>,
+    run: &Run<'_>,
+    check: impl FnOnce(&Host, &HostReport) -> Result<(), String>,
+) -> Step {
+    let Some(host) = run.host else {
+        return Step::Passed;
+    };
+    let report = cx.report(host.id).ok_or_else(|| cx.not_reporting(host));
+    match report.and_then(|report| check(host, report)) {
+        Ok(()) => Step::Passed,
+        Err(why) => Step::Wait(why, None),
+    }
+}
+
+/// A step that only the host can tell about. An agent of level 0 tells nothing, and is not waited for.
+fn reported(cx: &ClusterCx<'_>, run: &Run<'_>, step: &str) -> Step {
+    when(cx, run, |host, report| match report.steps.get(step) {
+        None if report.feature_level > 0 => Err(format!("{} has not checked it yet", host.name)),
+        Some(Some(missing)) => Err(missing.clone()),
+        None | Some(None) => Ok(()),
+    })
+}
+
+pub(super) fn ready(cx: &ClusterCx<'_>, run: &Run<'_>, name: ComponentName) -> Step {
+    when(cx, run, |host, report| {
+        let Some(component) = report.components.iter().find(|found| found.name == name) else {
+            return Err(format!("{} is still planning", host.name));
+        };
+        if matches!(
+            component.state,
+            ComponentState::Ready | ComponentState::Absent
+        ) {
+            return Ok(());
+        }
+        let causes = report.problems.iter().map(|problem| problem.text.as_str());
+        let causes: Vec<_> = [component.detail.as_str()]
+            .into_iter()
+            .chain(causes)
+            .collect();
+        Err(causes.join("; "))
+    })
+}
+
+fn members(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    when(cx, run, |host, _| {
+        if host.etcd.alone {
+            Err("etcd is restarting as a cluster of one member".to_owned())
+        } else {
+            Ok(())
+        }
+    })
+}
+
+fn vip(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    if !cx.state.runs_etcd() {
+        return reported(cx, run, API_AT_VIP);
+    }
+    when(cx, run, |_, report| match &report.vip {
+        None => Err("khavip does not answer yet".to_owned()),
+        Some(vip) if vip.holder.is_none() => Err(held_by_nobody(vip)),
+        Some(vip) if vip.backends.iter().any(|(_, healthy)| *healthy) => Ok(()),
+        Some(_) => Err("no API server behind it is healthy yet".to_owned()),
+    })
+}
+
+/// For operators who wait for a holder: with what keeps this host from it, such as another machine that has the VIP.
+pub fn held_by_nobody(vip: &VipFact) -> String {
+    let missing = "no host holds it yet";
+    match vip.reason.as_str() {
+        "" => missing.to_owned(),
+        reason => format!("{missing}: {reason}"),
+    }
+}

@@ -1,0 +1,140 @@
+//! `join`: an admitted host becomes a member of Raft, etcd and the lease, and serves.
+//!
+//! The changes of membership are made by `crate::membership`, for every host that is to stay: a host whose removal was aborted
+//! needs them too. These steps wait for them, say why they stall, and back out a joiner that has vanished.
+
+use khactl_model::command::Command;
+use khactl_model::component::ComponentName;
+use khactl_model::facts::VipFact;
+use khactl_model::state::{EtcdStage, Host};
+
+use super::bootstrap::{
+    API_SERVER, CONTROLLER_MANAGER, HAS_CERTIFICATES, KHAVIP, SCHEDULER, present, ready, when,
+};
+use super::{Journal, Run, StepDef, Table};
+use crate::effect::Effect;
+use crate::lease_profile::LEASE_HEARD_MS;
+use crate::membership::{ClusterCx, Step, Verdict, etcd, judge_removal, raft};
+
+/// A step that a host reports itself: it has the bundle that the spec names.
+pub const BUNDLE: &str = "bundle";
+
+/// A joiner that has not reported for this long is removed again. A reboot fits into it.
+pub const VANISHED_MS: u64 = 300_000;
+/// The same while other work may be waiting for it: etcd takes one learner at a time, and a rollout waits for every host.
+const BLOCKING_MS: u64 = 60_000;
+
+pub(super) static TABLE: Table = Table {
+    recheck: false,
+    steps: &[
+        StepDef::new("present", present_or_backed_out).journal(Journal::Never),
+        StepDef::prologue("check"),
+        StepDef::prologue("contact"),
+        StepDef::prologue("admit"),
+        StepDef::new("consensus", consensus),
+        StepDef::new(BUNDLE, bundle).journal(Journal::IfItWaits),
+        HAS_CERTIFICATES.only(|scope| scope.managed),
+        StepDef::new("etcd", etcd_member).only(|scope| scope.managed),
+        API_SERVER,
+        CONTROLLER_MANAGER,
+        SCHEDULER,
+        KHAVIP,
+        StepDef::new("lease", lease),
+    ],
+};
+
+fn present_or_backed_out(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    match run.host {
+        Some(host) if host.removal.is_none() && has_vanished(cx, host) => Step::Do(
+            Effect::Propose(Command::StartRemoval {
+                host_name: host.name.clone(),
+                forced: true,
+                leaves: false,
+            }),
+            format!(
+                "{} stopped reporting while it joined, and is removed",
+                host.name
+            ),
+        ),
+        _ => present(cx, run),
+    }
+}
+
+/// Never a member of the lease: that is a full member, even if khactl 0.1.0 left its join running after a crash.
+fn has_vanished(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    let mut running = cx.state.running_operations();
+    let blocks = running.any(|(_, other)| other.host_name != host.name)
+        || !cx.state.arguments.hosts.is_empty();
+    let limit_ms = if blocks { BLOCKING_MS } else { VANISHED_MS };
+    cx.silent_ms(host.id) >= limit_ms
+        && !cx.state.lease.members.contains(&host.id)
+        && !matches!(judge_removal(cx, host.id), Verdict::Stops(_))
+}
+
+fn consensus(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    match run.host.filter(|host| !cx.raft.voters.contains(&host.id)) {
+        None => Step::Passed,
+        Some(host) => Step::Wait(
+            raft::of_host(cx, host).map_or_else(|why| why, |(_, what)| what),
+            None,
+        ),
+    }
+}
+
+fn bundle(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    let report = run.host.and_then(|host| cx.report(host.id));
+    match report.and_then(|report| report.steps.get(BUNDLE)) {
+        Some(Some(missing)) => Step::Wait(missing.clone(), None),
+        None | Some(None) => Step::Passed,
+    }
+}
+
+fn etcd_member(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    let Some(host) = run.host else {
+        return Step::Passed;
+    };
+    if host.etcd.stage == EtcdStage::Voter
+        || (host.etcd.stage == EtcdStage::Learner && !cx.etcd_runs(host))
+    {
+        return ready(cx, run, ComponentName::Etcd);
+    }
+    when(cx, run, |host, _| {
+        Err(match (host.etcd.stage, etcd::step(cx)) {
+            (EtcdStage::Learner, _) => format!(
+                "its member copies the data and has no vote yet; it and the other members must reach each other at 2380/tcp ({})",
+                host.etcd_peer_url()
+            ),
+            (_, Step::Wait(why, _) | Step::Do(_, why)) => {
+                format!("the leader has not added its member yet: {why}")
+            }
+            _ => "the leader has not added its member yet".to_owned(),
+        })
+    })
+}
+
+/// Recorded as a member, told to khavip, and past its silence there.
+fn lease(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    let lease = &cx.state.lease;
+    when(cx, run, |host, report| {
+        let member = lease.members.contains(&host.id);
+        Err(match &report.vip {
+            Some(vip) if !member && is_deaf(vip) => format!(
+                "no member of the VIP's lease answers the khavip of {}: 9443/udp must be open between the hosts, both ways",
+                host.name
+            ),
+            _ if !member => {
+                "the leader adds one host at a time to the VIP's lease, 3 s apart".to_owned()
+            }
+            Some(vip) if vip.ready && vip.epoch >= lease.epoch => return Ok(()),
+            Some(vip) if vip.ready => "khavip has not been told the newest members yet".to_owned(),
+            Some(_) => "khavip is in its quiet period after a start".to_owned(),
+            None => "khavip does not answer yet".to_owned(),
+        })
+    })
+}
+
+/// Whether khavip asks the lease's members, once a second, and gets no answer.
+fn is_deaf(vip: &VipFact) -> bool {
+    let peers = &vip.measured.peers;
+    vip.ready && !peers.is_empty() && peers.iter().all(|peer| peer.silent_ms > LEASE_HEARD_MS)
+}

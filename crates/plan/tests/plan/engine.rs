@@ -1,0 +1,278 @@
+//! Every table, with a crash, a new leader, a pause and an abort before each thing that the leader does. A new kind of operation
+//! needs one arm in `begin` and one in `assert_achieved`.
+
+use khactl_model::command::{Command, OperationKind, Recover, SealedSecret};
+use khactl_model::component::ComponentName;
+use khactl_model::facts::ComponentState;
+use khactl_model::state::{EtcdStage, OperationState, Role};
+use khactl_plan::Status;
+use khactl_plan::effect::Effect;
+use khactl_plan::operation::{Journal, abort, begin_restart, journaled_steps, table};
+
+use crate::fake::{FakeCluster, spec};
+
+const ROUNDS: usize = 200;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    /// The leader crashes before its effect takes place.
+    EffectLost,
+    /// It crashes afterwards, and the effect takes place twice.
+    EffectRepeated,
+    /// Another host leads, and remembers nothing.
+    NewLeader,
+    Pause,
+    Abort,
+}
+
+fn begin(kind: OperationKind, level: u32) -> FakeCluster {
+    let mut cluster = match kind {
+        OperationKind::Init => FakeCluster::new(spec("v1.34.3")),
+        OperationKind::Join => FakeCluster::of(2),
+        _ => FakeCluster::of(3),
+    };
+    cluster.raise_level(level);
+    let start = |host_name: &str| Command::StartOperation {
+        kind,
+        host_name: host_name.to_owned(),
+    };
+    let command = match kind {
+        OperationKind::Init => start("cp1"),
+        OperationKind::Join => {
+            cluster.admit(3, Role::ControlPlane);
+            start("cp3")
+        }
+        OperationKind::Remove | OperationKind::Leave => {
+            if kind == OperationKind::Remove {
+                cluster.silent.insert(3);
+            } else {
+                cluster.elect(3);
+            }
+            Command::StartRemoval {
+                host_name: "cp3".to_owned(),
+                forced: true,
+                leaves: kind == OperationKind::Leave,
+            }
+        }
+        OperationKind::Recover => {
+            cluster.raft.voters = [1].into();
+            let lease_key = SealedSecret {
+                name: "lease-key".to_owned(),
+                sealed: vec![4],
+                public_pem: String::new(),
+            };
+            Command::Recover(Recover {
+                host_id: 1,
+                lease_key,
+            })
+        }
+        OperationKind::Rollout => cluster.change_of_arguments("v: '4'"),
+        OperationKind::Restart => begin_restart(ComponentName::Etcd, ""),
+    };
+    cluster.propose(command);
+    cluster
+}
+
+#[track_caller]
+fn assert_achieved(cluster: &FakeCluster, kind: OperationKind, case: &str) {
+    let hosts: Vec<_> = cluster.state.hosts.keys().map(String::as_str).collect();
+    let starts = |component| -> Vec<u32> {
+        let of = |host: &&str| {
+            cluster
+                .starts
+                .get(&((*host).to_owned(), component))
+                .copied()
+        };
+        hosts.iter().map(|host| of(host).unwrap_or(0)).collect()
+    };
+    match kind {
+        OperationKind::Init | OperationKind::Recover => assert_eq!(hosts, ["cp1"], "{case}"),
+        OperationKind::Join => assert_eq!(hosts, ["cp1", "cp2", "cp3"], "{case}"),
+        OperationKind::Remove | OperationKind::Leave => assert_eq!(hosts, ["cp1", "cp2"], "{case}"),
+        OperationKind::Rollout => {
+            assert_eq!(starts(ComponentName::KubeApiserver), [1; 3], "{case}")
+        }
+        OperationKind::Restart => assert_eq!(starts(ComponentName::Etcd), [1; 3], "{case}"),
+    }
+}
+
+/// However an operation ended: every host is a full member and serves, and nothing is left to do.
+#[track_caller]
+fn assert_whole(cluster: &FakeCluster, case: &str) {
+    let state = &cluster.state;
+    assert_eq!(
+        state.running_operations().count(),
+        0,
+        "{case}: {:?}",
+        cluster.plan_cluster()
+    );
+    assert_eq!(state.host_in_turn(), None, "{case}");
+    let members = [
+        cluster.etcd.len(),
+        cluster.raft.voters.len(),
+        state.lease.members.len(),
+    ];
+    assert_eq!(members, [state.hosts.len(); 3], "{case}");
+    assert!(
+        state
+            .hosts
+            .values()
+            .all(|host| host.etcd.stage == EtcdStage::Voter),
+        "{case}"
+    );
+    assert_eq!(unready_hosts(cluster), 0, "{case}");
+    assert_eq!(cluster.plan_cluster().status, Status::Ready, "{case}");
+}
+
+fn unready_hosts(cluster: &FakeCluster) -> usize {
+    let reports = cluster.reports().into_values();
+    let serves = |state| matches!(state, ComponentState::Ready | ComponentState::Absent);
+    reports
+        .filter(|(report, _)| !report.components.iter().all(|found| serves(found.state)))
+        .count()
+}
+
+/// Runs an operation to its end, with a fault before the leader's effect of that number. False if it has fewer effects.
+fn run(kind: OperationKind, level: u32, fault: Fault, at: usize) -> bool {
+    let case = format!("{kind:?} at level {level}, {fault:?} at effect {at}");
+    let mut cluster = begin(kind, level);
+    let (id, begun) = cluster.state.running(kind).expect("it is in the journal");
+    let steps = journaled_steps(&cluster.state, kind, &begun.host_name);
+    let (mut effects, mut aborted) = (0, false);
+    for _ in 0..ROUNDS {
+        cluster.hosts_act();
+        if matches!(kind, OperationKind::Rollout | OperationKind::Restart) {
+            assert!(
+                unready_hosts(&cluster) <= 1,
+                "{case}: two hosts restart at once"
+            );
+        }
+        let plan = cluster.plan_cluster();
+        let running = cluster.state.operations[&id].state == OperationState::Running;
+        let Some(effect) = plan.effects.first() else {
+            if !running && plan.status == Status::Ready && unready_hosts(&cluster) == 0 {
+                break;
+            }
+            continue;
+        };
+        if let Effect::Propose(command) = effect {
+            let needs = khactl_plan::features::requirement(command);
+            assert!(
+                needs.is_none_or(|needs| needs.level <= level),
+                "{case}: {command:?}"
+            );
+        }
+        effects += usize::from(running);
+        if !running || effects != at + 1 {
+            cluster.carry_out("cp1", effect);
+            continue;
+        }
+        match fault {
+            Fault::EffectLost => cluster.elect(cluster.leader_id),
+            Fault::EffectRepeated => {
+                cluster.carry_out("cp1", effect);
+                cluster.carry_out("cp1", effect);
+            }
+            Fault::NewLeader => {
+                let mut live = cluster.raft.voters.difference(&cluster.silent).copied();
+                let other = live.find(|other| *other != cluster.leader_id);
+                cluster.elect(other.unwrap_or(cluster.leader_id));
+            }
+            Fault::Pause => pause_and_resume(&mut cluster, id, &case),
+            Fault::Abort => {
+                let known = &cluster.state.operations[&id];
+                let mut in_order = table(kind).steps.iter();
+                let last_reversible = in_order.rfind(|step| step.reversible);
+                let in_time = last_reversible.is_some_and(|step| !known.finished(step.name));
+                cluster.propose(abort(&cluster.state, id, "test"));
+                aborted = cluster.state.operations[&id].state == OperationState::Failed;
+                assert_eq!(aborted, in_time, "{case}");
+                if aborted {
+                    cluster.silent.clear();
+                }
+            }
+        }
+    }
+    assert_whole(&cluster, &case);
+    let ended = &cluster.state.operations[&id];
+    if !aborted {
+        assert_eq!(ended.state, OperationState::Done, "{case}");
+        assert_achieved(&cluster, kind, &case);
+        for step in steps
+            .iter()
+            .filter(|step| step.journal != Journal::IfItWaits)
+        {
+            assert!(
+                ended.finished(step.name),
+                "{case}: {} in {:?}",
+                step.name,
+                ended.steps
+            );
+        }
+    }
+    effects > at
+}
+
+fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
+    cluster.propose(Command::PauseOperation {
+        operation,
+        paused: true,
+    });
+    if !cluster.state.operations[&operation].paused {
+        return;
+    }
+    for _ in 0..15 {
+        cluster.hosts_act();
+        let plan = cluster.plan_cluster();
+        assert_eq!(plan.effects, [], "{case}");
+        assert!(
+            plan.status.why().contains("khactl operation resume"),
+            "{case}: {plan:?}"
+        );
+    }
+    cluster.propose(Command::PauseOperation {
+        operation,
+        paused: false,
+    });
+}
+
+fn at_every_effect(fault: Fault) {
+    for kind in OperationKind::ALL {
+        let needs_level_1 = fault == Fault::Pause
+            || matches!(kind, OperationKind::Rollout | OperationKind::Restart);
+        for level in u32::from(needs_level_1)..=1 {
+            let effects = (0..ROUNDS)
+                .take_while(|at| run(kind, level, fault, *at))
+                .count();
+            assert!(
+                effects >= table(kind).steps.len() / 2,
+                "{kind:?}: only {effects} effects"
+            );
+        }
+    }
+}
+
+#[test]
+fn every_operation_survives_a_crash_before_each_effect() {
+    at_every_effect(Fault::EffectLost);
+}
+
+#[test]
+fn every_operation_survives_a_crash_after_each_effect() {
+    at_every_effect(Fault::EffectRepeated);
+}
+
+#[test]
+fn every_operation_survives_a_new_leader_at_each_effect() {
+    at_every_effect(Fault::NewLeader);
+}
+
+#[test]
+fn every_operation_stands_while_it_is_paused_and_then_resumes() {
+    at_every_effect(Fault::Pause);
+}
+
+#[test]
+fn an_abort_at_each_effect_is_refused_or_leaves_a_whole_cluster() {
+    at_every_effect(Fault::Abort);
+}

@@ -1,0 +1,301 @@
+//! What is particular to restarts, journaled rollouts and joiners that vanish.
+
+use khactl_model::command::{Command, OperationKind, StepState};
+use khactl_model::component::ComponentName::{Etcd, Khavip, KubeApiserver, KubeScheduler};
+use khactl_model::state::{EtcdStage, OperationState, Role};
+use khactl_plan::operation::{RestartVerdict, VANISHED_MS, begin_restart, judge_restart, waiting};
+
+use crate::fake::FakeCluster;
+
+const DAY_MS: u64 = 24 * 3_600_000;
+
+fn at_level_1(hosts: u8) -> FakeCluster {
+    let mut cluster = FakeCluster::of(hosts);
+    cluster.raise_level(1);
+    cluster
+}
+
+fn run_until(cluster: &mut FakeCluster, so: impl Fn(&FakeCluster) -> bool) {
+    for _ in 0..400 {
+        if so(cluster) {
+            return;
+        }
+        cluster.round();
+    }
+    panic!("it does not come about: {:?}", cluster.plan_cluster());
+}
+
+fn finish(cluster: &mut FakeCluster) {
+    run_until(cluster, |cluster| {
+        cluster.state.running_operations().next().is_none()
+    });
+}
+
+fn journal(cluster: &FakeCluster) -> Vec<(OperationKind, OperationState)> {
+    cluster
+        .state
+        .operations
+        .values()
+        .map(|known| (known.kind, known.state))
+        .collect()
+}
+
+fn begin_join(cluster: &mut FakeCluster, number: u8) {
+    cluster.admit(number, Role::ControlPlane);
+    cluster.propose(Command::StartOperation {
+        kind: OperationKind::Join,
+        host_name: format!("cp{number}"),
+    });
+}
+
+#[test]
+fn a_restart_that_would_lose_quorum_is_refused_and_one_without_a_second_instance_is_asked_about() {
+    for (hosts, dead, component, host, expected) in [
+        (3, None, Etcd, "", "safe"),
+        (3, Some(3), KubeScheduler, "cp1", "safe"),
+        (
+            3,
+            Some(3),
+            Etcd,
+            "cp1",
+            "etcd would lose quorum: of 3 members 1 would run",
+        ),
+        (3, Some(3), Khavip, "cp1", "lease would lose quorum"),
+        (3, Some(3), KubeApiserver, "", "cp3 does not report"),
+        (2, None, Etcd, "", "etcd would lose quorum"),
+        (2, None, KubeApiserver, "", "safe"),
+        (1, None, Etcd, "", "asks"),
+        (1, None, Khavip, "", "asks"),
+        (1, None, KubeScheduler, "", "asks"),
+    ] {
+        let mut cluster = at_level_1(hosts);
+        cluster.silent.extend(dead);
+        let told = match cluster.as_leader(|cx| judge_restart(cx, component, host)) {
+            RestartVerdict::Safe => "safe".to_owned(),
+            RestartVerdict::Interrupts(_) => "asks".to_owned(),
+            RestartVerdict::Unsafe(why) => why,
+        };
+        assert!(
+            told.contains(expected),
+            "{hosts} hosts, {component}: {told}"
+        );
+    }
+}
+
+#[test]
+fn a_host_is_drained_before_its_api_server_restarts_and_no_other_is_touched() {
+    let mut cluster = at_level_1(3);
+    cluster.propose(begin_restart(KubeApiserver, "cp2"));
+    run_until(&mut cluster, |cluster| {
+        cluster.state.is_restarting(2, KubeApiserver)
+    });
+    for facts in cluster.facts.values() {
+        assert_eq!(facts.vip.as_ref().unwrap().draining, ["cp2"]);
+    }
+    finish(&mut cluster);
+    assert_eq!(
+        Vec::from_iter(cluster.starts),
+        [(("cp2".to_owned(), KubeApiserver), 1)]
+    );
+}
+
+#[test]
+fn a_restart_waits_while_a_host_is_lost_and_fails_at_a_crash_loop() {
+    let mut cluster = at_level_1(3);
+    cluster.propose(begin_restart(Etcd, ""));
+    cluster.round();
+    cluster.silent.insert(3);
+    for _ in 0..30 {
+        cluster.round();
+    }
+    assert!(cluster.starts.is_empty());
+    assert!(cluster.as_leader(waiting)[&1].contains("would lose quorum"));
+    cluster.silent.clear();
+    run_until(&mut cluster, |cluster| !cluster.starts.is_empty());
+    cluster.end("cp1", Etcd, 2);
+    finish(&mut cluster);
+    assert_eq!(
+        journal(&cluster),
+        [(OperationKind::Restart, OperationState::Failed)]
+    );
+    assert!(cluster.starts.keys().all(|(host, _)| host == "cp1"));
+}
+
+#[test]
+fn a_restart_and_a_rollout_never_have_two_hosts_in_turn() {
+    let mut cluster = at_level_1(3);
+    cluster.propose(begin_restart(Etcd, ""));
+    cluster.round();
+    cluster.propose(cluster.change_of_arguments("v: '4'"));
+    run_until(&mut cluster, |cluster| {
+        let state = &cluster.state;
+        let restarting = state
+            .running(OperationKind::Restart)
+            .and_then(|(_, restart)| restart.cursor);
+        assert!(restarting.is_none() || state.arguments.in_turn().is_none());
+        state.running_operations().next().is_none()
+    });
+    assert_eq!(cluster.starts.values().sum::<u32>(), 6);
+}
+
+#[test]
+fn an_old_api_server_is_restarted_before_its_loopback_certificate_expires() {
+    let mut cluster = FakeCluster::of(3);
+    cluster.pass(299 * DAY_MS);
+    let codes = |cluster: &FakeCluster| -> Vec<String> {
+        cluster
+            .plan_cluster()
+            .problems
+            .into_iter()
+            .map(|found| found.code)
+            .collect()
+    };
+    assert!(codes(&cluster).is_empty());
+    cluster.pass(DAY_MS);
+    assert_eq!(cluster.plan_cluster().effects, []);
+    assert_eq!(codes(&cluster), ["KHA3134"; 3], "level 0 has no restarts");
+    cluster.raise_level(1);
+    for _ in 0..100 {
+        cluster.round();
+    }
+    assert_eq!(
+        journal(&cluster),
+        [(OperationKind::Restart, OperationState::Done); 3]
+    );
+    let restarted: Vec<_> = cluster
+        .starts
+        .into_iter()
+        .map(|((_, name), starts)| (name, starts))
+        .collect();
+    assert_eq!(restarted, [(KubeApiserver, 1); 3]);
+}
+
+#[test]
+fn a_rollout_is_journaled_from_level_1_on_and_a_newer_one_supersedes_it_even_while_paused() {
+    let mut cluster = FakeCluster::of(3);
+    cluster.propose(cluster.change_of_arguments("v: '4'"));
+    run_until(&mut cluster, |cluster| !cluster.starts.is_empty());
+    assert_eq!(journal(&cluster), []);
+    cluster.raise_level(1);
+    cluster.propose(Command::PauseOperation {
+        operation: 1,
+        paused: true,
+    });
+    // What the leader had planned before it saw the pause.
+    let before = cluster.state.arguments.clone();
+    cluster.propose(Command::StepArguments {
+        host_id: 1,
+        revision: 2,
+        keep: true,
+    });
+    assert_eq!(cluster.state.arguments, before);
+
+    let yaml = cluster.state.specs[0].yaml.clone();
+    cluster.propose(Command::ChangeArguments {
+        based_on: 2,
+        yaml,
+        why: String::new(),
+    });
+    begin_join(&mut cluster, 4);
+    finish(&mut cluster);
+    let (rollout, done) = (OperationKind::Rollout, OperationState::Done);
+    assert_eq!(
+        journal(&cluster),
+        [
+            (rollout, OperationState::Failed),
+            (rollout, done),
+            (OperationKind::Join, done)
+        ]
+    );
+    assert!(cluster.state.arguments.hosts.is_empty());
+}
+
+#[test]
+fn a_running_operation_is_evicted_only_at_level_0() {
+    for level in [0, 1] {
+        let mut cluster = FakeCluster::of(1);
+        cluster.raise_level(level);
+        for operation in 1..=250 {
+            cluster.propose(Command::StartOperation {
+                kind: OperationKind::Join,
+                host_name: format!("h{operation}"),
+            });
+            if operation > 1 {
+                let (step, text) = ("done".to_owned(), String::new());
+                cluster.propose(Command::RecordStep {
+                    operation,
+                    step,
+                    state: StepState::Done,
+                    text,
+                });
+            }
+        }
+        assert_eq!(cluster.state.operations.len(), 200);
+        assert_eq!(cluster.state.operations.contains_key(&1), level == 1);
+    }
+}
+
+/// Three hosts, and a fourth that is an etcd learner when it falls silent.
+fn with_a_vanished_joiner() -> FakeCluster {
+    let mut cluster = FakeCluster::of(3);
+    begin_join(&mut cluster, 4);
+    run_until(&mut cluster, |cluster| {
+        cluster.host("cp4").etcd.stage == EtcdStage::Learner
+    });
+    cluster.silent.insert(4);
+    cluster
+}
+
+#[test]
+fn a_joiner_that_vanished_says_why_it_stalls_and_is_backed_out_after_the_stated_time() {
+    let mut cluster = with_a_vanished_joiner();
+    cluster.unheard_ms.insert(4, VANISHED_MS - 1);
+    for _ in 0..20 {
+        cluster.round();
+    }
+    let why = &cluster.as_leader(waiting)[&1];
+    assert!(
+        why.contains("cp4 does not report") && why.contains("10.77.0.14:9443"),
+        "{why}"
+    );
+    cluster.unheard_ms.insert(4, VANISHED_MS);
+    finish(&mut cluster);
+    assert_eq!(
+        journal(&cluster),
+        [
+            (OperationKind::Join, OperationState::Failed),
+            (OperationKind::Remove, OperationState::Done)
+        ]
+    );
+    assert_eq!((cluster.etcd.len(), cluster.raft.voters.len()), (3, 3));
+}
+
+#[test]
+fn a_joiner_that_vanished_gives_way_to_the_next_after_a_minute() {
+    let mut cluster = with_a_vanished_joiner();
+    cluster.unheard_ms.insert(4, 60_000);
+    begin_join(&mut cluster, 5);
+    finish(&mut cluster);
+    assert_eq!(cluster.state.lease.members, [1, 2, 3, 5]);
+}
+
+#[test]
+fn a_member_whose_join_an_older_agent_left_running_is_never_backed_out() {
+    let mut cluster = FakeCluster::of(3);
+    cluster.propose(Command::StartOperation {
+        kind: OperationKind::Join,
+        host_name: "cp3".to_owned(),
+    });
+    cluster.silent.insert(3);
+    cluster.unheard_ms.insert(3, DAY_MS);
+    for _ in 0..30 {
+        cluster.round();
+    }
+    assert_eq!(cluster.host("cp3").removal, None);
+    cluster.silent.clear();
+    finish(&mut cluster);
+    assert_eq!(
+        journal(&cluster),
+        [(OperationKind::Join, OperationState::Done)]
+    );
+}

@@ -1,0 +1,196 @@
+//! Operations on real hosts: driven by the leader, without the command that began them.
+
+use khactl_model::status::OperationStatus;
+use khactl_tests::{Cluster, LONG, SOON, SPEC, Writer, until};
+
+const HOSTS: usize = 3;
+
+#[test]
+fn restarts_and_rollouts_are_paused_superseded_and_finished_by_another_leader() {
+    let cluster = Cluster::boot("e2eoperations", HOSTS);
+    cluster.init("cp1").ok();
+    a_single_host_asks_first(&cluster);
+    let token = cluster.token("cp1", &["--uses", "2"]);
+    cluster.join_at_once(&cluster.names()[1..], "cp1", &token);
+    cluster.client_kubeconfig("cp1");
+    cluster.await_ready(HOSTS);
+
+    let writer = Writer::start(&cluster);
+    a_restart_outlives_its_command_a_pause_and_its_leader(&cluster);
+    khavip_restarts_on_one_host(&cluster);
+    a_rollback_supersedes_a_paused_rollout(&cluster);
+    a_restart_that_would_lose_quorum_is_refused(&cluster);
+    writer.await_writes(20);
+    assert_eq!(writer.verify(&cluster).1, [""; 0], "acknowledged and lost");
+}
+
+fn a_single_host_asks_first(cluster: &Cluster) {
+    cluster.step("a single host restarts only with --yes, and only what exists");
+    let before = pids(cluster, "kube-scheduler");
+    let refusal = cluster
+        .khactl("cp1", &["restart", "kubelet"])
+        .refused_with("KHA2350");
+    assert!(refusal.advice.contains("kube-scheduler"), "{refusal:?}");
+    cluster
+        .khactl("cp1", &["restart", "etcd", "--host", "cp9"])
+        .refused_with("KHA2020");
+    cluster
+        .khactl("cp1", &["restart", "kube-scheduler"])
+        .refused_with("KHA2353");
+    assert_eq!(pids(cluster, "kube-scheduler"), before);
+    let told = cluster
+        .khactl("cp1", &["restart", "kube-scheduler", "--yes"])
+        .ok();
+    assert!(told.contains("restart: restart/cp1: finished"), "{told}");
+    assert_ne!(pids(cluster, "kube-scheduler"), before);
+}
+
+fn a_restart_outlives_its_command_a_pause_and_its_leader(cluster: &Cluster) {
+    cluster.step("etcd restarts; the command is killed, and the restart is paused");
+    let (before, servers) = (pids(cluster, "etcd"), pids(cluster, "kube-apiserver"));
+    let command = cluster.start("cp2", "khactl", &["restart", "etcd"]);
+    assert!(
+        command.shows(SOON, |line| line == "restart: restart/cp1: started"),
+        "{:?}",
+        command.lines()
+    );
+    command.kill();
+    let id = newest(cluster, "restart").id.to_string();
+    cluster.khactl("cp3", &["operation", "pause", &id]).ok();
+    cluster
+        .khactl("cp1", &["restart", "khavip"])
+        .refused_with("KHA2352");
+
+    cluster.step("another leader finds it paused, and finishes it once it is resumed");
+    let leader = cluster.leader();
+    cluster.kill_agent(&leader);
+    cluster.await_silent(&leader);
+    cluster.start_agent(&leader);
+    cluster.await_ready(HOSTS);
+    let paused = newest(cluster, "restart");
+    assert!(
+        paused.paused && paused.waiting.contains("khactl operation resume"),
+        "{paused:?}"
+    );
+    assert_eq!(pids(cluster, "etcd")[2], before[2], "it went on");
+    cluster.khactl("cp1", &["operation", "resume", &id]).ok();
+    await_done(cluster, "restart");
+    let after = pids(cluster, "etcd");
+    assert!(
+        before
+            .iter()
+            .zip(&after)
+            .all(|(before, after)| before != after),
+        "{before:?} {after:?}"
+    );
+    assert_eq!(pids(cluster, "kube-apiserver"), servers);
+}
+
+fn khavip_restarts_on_one_host(cluster: &Cluster) {
+    cluster.step("khavip restarts on the VIP's holder alone");
+    let (before, holder) = (pids(cluster, "khavip"), cluster.holder());
+    cluster
+        .khactl("cp2", &["restart", "khavip", "--host", &holder])
+        .ok();
+    for ((host, before), after) in cluster
+        .names()
+        .iter()
+        .zip(before)
+        .zip(pids(cluster, "khavip"))
+    {
+        assert_eq!(before != after, *host == holder, "{host}");
+    }
+}
+
+fn a_rollback_supersedes_a_paused_rollout(cluster: &Cluster) {
+    cluster.step("a rollout is paused, and a rollback takes its place");
+    cluster.write(
+        "cp1",
+        SPEC,
+        &(cluster.spec().yaml() + "    scheduler: {extraArgs: {v: '1'}}\n"),
+    );
+    cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
+    let id = newest(cluster, "rollout").id.to_string();
+    cluster.khactl("cp1", &["operation", "pause", &id]).ok();
+    cluster.khactl("cp1", &["config", "rollback", "1"]).ok();
+    await_done(cluster, "rollout");
+    cluster.await_rollout(HOSTS);
+    let shown = cluster.khactl("cp1", &["operation", "show", &id]).ok();
+    assert!(shown.contains("\"superseded\""), "{shown}");
+}
+
+fn a_restart_that_would_lose_quorum_is_refused(cluster: &Cluster) {
+    cluster.step("with one host lost, etcd does not restart");
+    cluster.host("cp3").kill().expect("a power cut");
+    cluster.await_silent("cp3");
+    let refusal = cluster
+        .khactl("cp2", &["restart", "etcd", "--host", "cp1", "--yes"])
+        .refused_with("KHA2351");
+    assert!(refusal.wrong.contains("would lose quorum"), "{refusal:?}");
+}
+
+#[test]
+fn a_joiner_that_vanishes_is_backed_out_and_the_next_one_joins() {
+    let cluster = Cluster::boot("e2evanish", 4);
+    cluster.init("cp1").ok();
+    let token = cluster.token("cp1", &["--uses", "3"]);
+    cluster.join("cp2", "cp1", &token).ok();
+    cluster.step("cp3 becomes an etcd learner that no member reaches, and loses its power");
+    let wall = "add table inet wall; add chain inet wall in { type filter hook input priority 0; }; \
+                add rule inet wall in tcp dport 2380 drop; add rule inet wall in tcp sport 2380 drop";
+    let join = cluster.start(
+        "cp3",
+        "khactl",
+        &["join", &cluster.endpoint("cp1"), "--token", &token],
+    );
+    assert!(
+        join.shows(SOON, |line| line.starts_with("join: admit: finished")),
+        "{:?}",
+        join.lines()
+    );
+    cluster.run("cp3", "nft", &[wall]).ok();
+    assert!(
+        join.shows(SOON, |line| line.contains("2380/tcp")),
+        "{:?}",
+        join.lines()
+    );
+    cluster.host("cp3").kill().expect("a power cut");
+    until("the status says what the join waits for", SOON, || {
+        newest(&cluster, "join")
+            .waiting
+            .contains("10.77.0.13:9443")
+            .then_some(())
+    });
+    cluster.step("cp4 needs the learner's place");
+    cluster.join("cp4", "cp1", &token).ok();
+    cluster.await_ready(3);
+}
+
+/// By host.
+fn pids(cluster: &Cluster, component: &str) -> Vec<Vec<u32>> {
+    let of = |host: &String| {
+        cluster
+            .component_pids(host)
+            .remove(component)
+            .unwrap_or_default()
+    };
+    cluster.names().iter().map(of).collect()
+}
+
+#[track_caller]
+fn newest(cluster: &Cluster, kind: &str) -> OperationStatus {
+    until(&format!("the status has a {kind}"), SOON, || {
+        cluster
+            .leaders_status()?
+            .operations
+            .into_iter()
+            .find(|known| known.kind == kind)
+    })
+}
+
+#[track_caller]
+fn await_done(cluster: &Cluster, kind: &str) {
+    until(&format!("the {kind} is done"), LONG, || {
+        (newest(cluster, kind).state == "done").then_some(())
+    });
+}
