@@ -41,14 +41,6 @@ fn pin(key: &KeyPair) -> [u8; 32] {
     hash.as_ref().try_into().unwrap()
 }
 
-fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        write!(text, "{byte:02x}").unwrap();
-        text
-    })
-}
-
 fn validity(params: &mut CertificateParams, from: i64, to: i64) {
     let day = i64::try_from(DAY.as_secs()).unwrap();
     let at = |days: i64| {
@@ -451,10 +443,10 @@ async fn probe_back_wants_the_very_key_the_joiner_asked_with() {
         .await
         .unwrap();
     let address = answer.address();
-    let expected = format!("sha256:{}", hex(&pin(&key)));
+    let expected = format!("sha256:{}", hex::encode(pin(&key)));
     probe_back(address, &expected).await.unwrap();
 
-    let other = hex(&pin(&KeyPair::generate().unwrap()));
+    let other = hex::encode(pin(&KeyPair::generate().unwrap()));
     let error = probe_back(address, &other).await.unwrap_err();
     assert!(matches!(error, DialError::WrongKey { .. }), "{error}");
 

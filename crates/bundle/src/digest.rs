@@ -1,6 +1,5 @@
 //! SHA-256 digests as lower-case hexadecimal, the form that manifests and records use.
 
-use std::fmt::Write as _;
 use std::io::{self, Read};
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -27,7 +26,7 @@ impl Sha256 {
 
     /// 64 hexadecimal digits.
     pub fn finish(self) -> String {
-        hex(self.0.finish().as_ref())
+        hex::encode(self.0.finish())
     }
 }
 
@@ -57,16 +56,6 @@ pub fn of_reader(mut reader: impl Read) -> io::Result<String> {
             Err(error) => return Err(error),
         }
     }
-}
-
-/// Lower-case hexadecimal.
-pub fn hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len() * 2);
-    for byte in bytes {
-        // Writing into a string cannot fail.
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
 }
 
 /// Whether it is a digest as this module writes them.

@@ -9,7 +9,7 @@ use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Name;
 
-use crate::{Pin, PkiError, hex};
+use crate::{Pin, PkiError};
 
 /// Files of certificates are a few KiB; a larger one is something else.
 const PEM_BYTES_MAX: usize = 1024 * 1024;

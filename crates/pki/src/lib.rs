@@ -13,7 +13,6 @@
 mod authority;
 mod csr;
 mod error;
-mod hex;
 mod kubeconfig;
 mod leaf_facts;
 mod leaf_key;

@@ -4,12 +4,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use hex::FromHex;
 use subtle::ConstantTimeEq;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
-
-use crate::hex;
 
 /// Chains of more than this many certificates are refused: ours have two.
 const CHAIN_MAX: usize = 8;
@@ -100,7 +99,7 @@ impl Pin {
 
     /// The 64 digits without `sha256:`.
     pub fn to_hex(self) -> String {
-        hex::encode(&self.0)
+        hex::encode(self.0)
     }
 
     /// Trusts a chain (leaf first, DER) only if it holds an authority with this pin that signed the leaf, and
@@ -193,6 +192,6 @@ impl FromStr for Pin {
     /// With or without `sha256:`.
     fn from_str(text: &str) -> Result<Self, NotAPin> {
         let digits = text.strip_prefix("sha256:").unwrap_or(text);
-        hex::decode(digits).map(Self).ok_or(NotAPin)
+        FromHex::from_hex(digits).map(Self).map_err(|_| NotAPin)
     }
 }

@@ -7,10 +7,11 @@
 use std::fmt;
 
 use aws_lc_rs::digest::{Context, SHA256};
+use hex::FromHex;
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
-use crate::{Pin, hex};
+use crate::Pin;
 
 const ID_CHARS: usize = 6;
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
@@ -88,11 +89,11 @@ impl JoinToken {
             return Err(TokenRefusal::Id);
         }
         let chars = secret.chars().count();
-        let secret = hex::decode(secret).ok_or(TokenRefusal::Secret { chars })?;
+        let secret = FromHex::from_hex(secret).map_err(|_| TokenRefusal::Secret { chars })?;
         let chars = pin.chars().count();
-        let pin = hex::decode(pin)
+        let pin = FromHex::from_hex(pin)
             .map(Pin::new)
-            .ok_or(TokenRefusal::Pin { chars })?;
+            .map_err(|_| TokenRefusal::Pin { chars })?;
         Ok(Self {
             id: (*id).to_owned(),
             secret: Zeroizing::new(secret),

@@ -2,7 +2,6 @@
 //! be. Always SHA-256 in hexadecimal.
 
 use sha2::{Digest, Sha256};
-use std::fmt::Write;
 
 use crate::effect::{ProcessSpec, VipFeed};
 
@@ -12,11 +11,7 @@ const FIRST_START_ONLY: [&str; 2] = ["--initial-cluster=", "--initial-cluster-st
 
 /// SHA-256 of bytes, in hexadecimal.
 pub fn sha256_hex(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(64);
-    for byte in Sha256::digest(bytes) {
-        write!(text, "{byte:02x}").expect("a string takes every character");
-    }
-    text
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// Digest of everything for whose change a process is restarted. The executor records it with

@@ -267,12 +267,7 @@ pub(crate) fn boot_id() -> Result<[u8; 16], VipError> {
 
 fn parse_boot_id(text: &str) -> Option<[u8; 16]> {
     let digits: String = text.trim().chars().filter(|c| *c != '-').collect();
-    if digits.len() != 32 {
-        return None;
-    }
-    u128::from_str_radix(&digits, 16)
-        .ok()
-        .map(u128::to_be_bytes)
+    hex::FromHex::from_hex(digits).ok()
 }
 
 #[cfg(test)]

@@ -48,14 +48,7 @@ pub async fn probe_back(address: SocketAddr, key_pin_hex: &str) -> Result<(), Di
 
 fn from_hex(text: &str) -> Option<[u8; 32]> {
     let digits = text.strip_prefix("sha256:").unwrap_or(text);
-    if digits.len() != 64 || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
-        return None;
-    }
-    let mut bytes = [0; 32];
-    for (at, byte) in bytes.iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).ok()?;
-    }
-    Some(bytes)
+    hex::FromHex::from_hex(digits).ok()
 }
 
 #[derive(Debug)]

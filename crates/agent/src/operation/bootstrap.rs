@@ -109,7 +109,7 @@ impl Bootstrap {
         address: IpAddr,
     ) -> Result<Self, Refused> {
         let pki = |error: khactl_pki::PkiError| issue::pki_refused(DOING, &error);
-        let cluster_id = issue::hex(&issue::entropy::<16>()?);
+        let cluster_id = hex::encode(issue::entropy::<16>()?);
         let sealing = SealingKey::new(issue::entropy()?);
         let now_s = now_s();
         let mut authorities = Vec::new();

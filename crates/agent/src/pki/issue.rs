@@ -49,16 +49,6 @@ pub(crate) fn serial() -> Result<Serial, Refused> {
     Ok(Serial::new(entropy()?))
 }
 
-/// Lower-case hexadecimal.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string does not fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 /// The authority's pin for tokens.
 ///
 /// # Errors

@@ -217,11 +217,7 @@ async fn with_stranger(said: String) -> String {
 /// # Errors
 /// A field does not convert.
 pub(crate) fn request(feed: &VipFeed, lease_key: &[u8]) -> Result<v1::VipFeedRequest, FeedError> {
-    let id = &feed.cluster_id;
-    let cluster_id: Vec<u8> = (0..id.len() / 2)
-        .map(|i| u8::from_str_radix(id.get(2 * i..2 * i + 2).unwrap_or("x"), 16))
-        .collect::<Result<_, _>>()
-        .map_err(|_| FeedError::Field("cluster id"))?;
+    let cluster_id = hex::decode(&feed.cluster_id).map_err(|_| FeedError::Field("cluster id"))?;
     Ok(v1::VipFeedRequest {
         digest: prost::bytes::Bytes::new(),
         cluster_id: cluster_id.into(),

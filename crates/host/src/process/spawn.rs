@@ -16,7 +16,6 @@ use khactl_sys::pidfd::PidFd;
 use khactl_sys::process_stat::ProcessStat;
 use rustix::fs::{FlockOperation, flock};
 
-use crate::digest::hex;
 use crate::error::HostError;
 use crate::files::{self, Attributes};
 use crate::logs;
@@ -452,5 +451,5 @@ fn judge_program(record: &mut Record, fd: &PidFd) {
 }
 
 fn random_id() -> io::Result<String> {
-    Ok(hex(&khactl_sys::entropy::bytes::<16>()?))
+    Ok(hex::encode(khactl_sys::entropy::bytes::<16>()?))
 }
