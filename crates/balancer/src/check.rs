@@ -8,17 +8,15 @@ use std::sync::Arc;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::Request;
 use hyper::body::Bytes;
-use hyper::client::conn::http1::{self, SendRequest};
+use hyper::client::conn::http1::SendRequest;
 use hyper::header::{HOST, USER_AGENT};
-use hyper_util::rt::TokioIo;
 use khactl_sys::clock::monotonic;
+use khactl_tls::http::{ConnectError, Connection, Tls};
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 
 use crate::backend::Backend;
 use crate::config::{BalancerConfig, HealthConfig};
@@ -134,17 +132,16 @@ impl Check {
                 .await
                 .map_err(|cause| format!("connecting failed: {cause}"))?;
         }
-        match &self.tls {
-            None => handshake(stream).await,
-            Some(tls) => {
-                let name = ServerName::IpAddress(address.ip().into());
-                let stream = TlsConnector::from(tls.clone())
-                    .connect(name, stream)
-                    .await
-                    .map_err(|cause| format!("TLS failed: {cause}"))?;
-                handshake(stream).await
-            }
-        }
+        let tls = self.tls.clone().map(|tls| Tls::for_address(tls, address));
+        let (requests, driver) = Connection::over(stream, tls)
+            .await
+            .map_err(|cause| match cause {
+                ConnectError::Tcp(cause) => format!("connecting failed: {cause}"),
+                ConnectError::Tls(cause) => format!("TLS failed: {cause}"),
+                ConnectError::Http(cause) => format!("HTTP failed: {cause}"),
+            })?
+            .spawn();
+        Ok(Kept { requests, driver })
     }
 }
 
@@ -158,19 +155,4 @@ impl Kept {
             None => pending().await,
         }
     }
-}
-
-async fn handshake<S>(stream: S) -> Result<Kept, String>
-where
-    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
-{
-    let (requests, connection) = http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|cause| format!("HTTP failed: {cause}"))?;
-    let mut driver = JoinSet::new();
-    driver.spawn(async move {
-        // How it ended shows in the next request.
-        let _ended = connection.await;
-    });
-    Ok(Kept { requests, driver })
 }

@@ -12,15 +12,12 @@ use http::{Method, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::Request;
 use hyper::body::Bytes;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
 use khactl_model::component::ComponentName;
 use khactl_model::leader_lease::{LeaderLease, NAMESPACE};
+use khactl_tls::http::{ConnectError, Connection, Tls};
 use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio_rustls::TlsConnector;
 
 use crate::error::HostError;
 use crate::tls::{Alpn, TlsMaterial};
@@ -54,12 +51,12 @@ pub struct LeaseClient {
     address: SocketAddr,
     tls: Arc<ClientConfig>,
     timeout: Duration,
-    connection: Option<Connection>,
+    connection: Option<Open>,
 }
 
 /// A connection, and the task that drives it and ends with it.
 #[derive(Debug)]
-struct Connection {
+struct Open {
     sender: SendRequest<Full<Bytes>>,
     _driver: JoinSet<()>,
 }
@@ -149,27 +146,17 @@ impl LeaseClient {
         }
     }
 
-    async fn connect(&self) -> Result<Connection, String> {
-        let stream = TcpStream::connect(self.address)
+    async fn connect(&self) -> Result<Open, String> {
+        let tls = Tls::for_address(Arc::clone(&self.tls), self.address);
+        let (sender, driver) = Connection::open(self.address, Some(tls))
             .await
-            .map_err(|error| format!("connecting to {}: {error}", self.address))?;
-        stream
-            .set_nodelay(true)
-            .map_err(|error| format!("connecting: {error}"))?;
-        let name = ServerName::IpAddress(self.address.ip().into());
-        let stream = TlsConnector::from(Arc::clone(&self.tls))
-            .connect(name, stream)
-            .await
-            .map_err(|error| format!("TLS: {error}"))?;
-        let (sender, connection) = handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| error.to_string())?;
-        let mut driver = JoinSet::new();
-        driver.spawn(async move {
-            // Its error is the next request's too.
-            let _ = connection.await;
-        });
-        Ok(Connection {
+            .map_err(|error| match error {
+                ConnectError::Tcp(error) => format!("connecting to {}: {error}", self.address),
+                ConnectError::Tls(error) => format!("TLS: {error}"),
+                ConnectError::Http(error) => error.to_string(),
+            })?
+            .spawn();
+        Ok(Open {
             sender,
             _driver: driver,
         })

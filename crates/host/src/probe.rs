@@ -10,10 +10,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use khactl_tls::http::{ConnectError, Connection, Tls};
 use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 use crate::error::HostError;
 use crate::tls;
@@ -55,14 +54,8 @@ pub struct Probe {
 enum Kind {
     Exec(exec::Program),
     Tcp,
-    Http {
-        path: String,
-    },
-    Https {
-        path: String,
-        name: ServerName<'static>,
-        tls: Arc<ClientConfig>,
-    },
+    Http { path: String },
+    Https { path: String, tls: Tls },
 }
 
 impl Probe {
@@ -80,9 +73,9 @@ impl Probe {
     /// As [`Probe::http`], over TLS as `tls` wants it; the certificate must be for the
     /// address. Make `tls` with [`tls::Alpn::HTTP_1`].
     pub fn https(address: SocketAddr, path: &str, tls: Arc<ClientConfig>) -> Self {
-        let name = ServerName::IpAddress(address.ip().into());
+        let tls = Tls::for_address(tls, address);
         let path = path.to_owned();
-        Self::of(address, Kind::Https { path, name, tls })
+        Self::of(address, Kind::Https { path, tls })
     }
 
     /// As [`Probe::https`], with whatever certificate the server shows: for components that make
@@ -163,17 +156,17 @@ impl Probe {
             }
         }
         let stream = self.connect().await?;
-        let line = match &self.kind {
-            Kind::Https { name, tls, .. } => {
-                let stream = TlsConnector::from(tls.clone())
-                    .connect(name.clone(), stream)
-                    .await
-                    .map_err(|error| format!("TLS with {}: {error}", self.address))?;
-                Line::open(stream).await
-            }
-            _ => Line::open(stream).await,
+        let tls = match &self.kind {
+            Kind::Https { tls, .. } => Some(tls.clone()),
+            _ => None,
         };
-        let line = line.map_err(|error| format!("GET {path} at {}: {error}", self.address))?;
+        let line = match Connection::over(stream, tls).await {
+            Ok(connection) => Line::new(connection),
+            Err(ConnectError::Tls(error)) => {
+                return Err(format!("TLS with {}: {error}", self.address));
+            }
+            Err(error) => return Err(format!("GET {path} at {}: {error}", self.address)),
+        };
         let answer = line.get(self.address, path, self.good).await;
         answer.map_err(Failure::into_reason)
     }

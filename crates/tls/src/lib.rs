@@ -1,8 +1,10 @@
-//! TLS for asking whether something answers: a client that takes whatever certificate it is shown.
+//! Client connections: the HTTP/1.1 connector ([`http`]), and a TLS client that accepts any certificate ([`unjudged`]).
 //!
-//! It is here alone, so that whoever looks for it finds all who use it. Sound only where nothing secret is said and
+//! That TLS client is defined only here, so that a search finds all of its users. Sound only where nothing secret is said and
 //! nothing that is heard is believed further than "it answers": probes and health checks. What is said to peers, to etcd and
 //! to the API as a client never goes through it.
+
+pub mod http;
 
 use std::sync::Arc;
 

@@ -3,17 +3,15 @@
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::time::Duration;
 
 use http::StatusCode;
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::Request;
 use hyper::body::Bytes;
-use hyper::client::conn::http1::{self, SendRequest};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::http1::SendRequest;
 use khactl_sys::clock::monotonic;
-use tokio::io::{AsyncRead, AsyncWrite};
+use khactl_tls::http::{Connection, Driver};
 
 /// Health endpoints answer with a few lines; of a longer answer the beginning is enough.
 const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -21,8 +19,6 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 /// A process that takes no connections any more is found out by a new one alone, and so is a certificate that has
 /// expired. Once in so long a TLS handshake costs nothing that one could measure.
 const AGE_MAX: Duration = Duration::from_secs(30);
-
-type Driver = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
 /// The connection.
 pub(super) struct Line {
@@ -71,17 +67,13 @@ impl fmt::Debug for Line {
 }
 
 impl Line {
-    /// By a stream that nobody has said anything on.
-    pub(super) async fn open<S>(stream: S) -> hyper::Result<Self>
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
-        let (requests, driver) = http1::handshake(TokioIo::new(stream)).await?;
-        Ok(Self {
-            requests,
-            driver: Some(Box::pin(driver)),
+    /// Takes over a new connection.
+    pub(super) fn new(connection: Connection<Empty<Bytes>>) -> Self {
+        Self {
+            requests: connection.sender,
+            driver: Some(connection.driver),
             opened_at: monotonic(),
-        })
+        }
     }
 
     /// Whether it is too old for one more request.

@@ -6,14 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{SendRequest, handshake};
+use hyper::client::conn::http1::SendRequest;
 use hyper::{Method, Request, StatusCode, header};
-use hyper_util::rt::TokioIo;
+use khactl_tls::http::{Connection, Tls};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio_rustls::TlsConnector;
 
 use super::kubeconfig::Access;
 use crate::failure::chain;
@@ -106,22 +104,11 @@ impl Api {
             .trim_start_matches('[')
             .trim_end_matches(']');
         let name = ServerName::try_from(host.to_owned()).map_err(|error| chain(&error))?;
-        let stream = TcpStream::connect(&self.server)
+        let config = Arc::clone(&self.config);
+        let (sender, tasks) = Connection::open(&self.server, Some(Tls { config, name }))
             .await
-            .map_err(|error| chain(&error))?;
-        stream.set_nodelay(true).map_err(|error| chain(&error))?;
-        let stream = TlsConnector::from(Arc::clone(&self.config))
-            .connect(name, stream)
-            .await
-            .map_err(|error| chain(&error))?;
-        let (sender, connection) = handshake(TokioIo::new(stream))
-            .await
-            .map_err(|error| chain(&error))?;
-        let mut tasks = JoinSet::new();
-        tasks.spawn(async move {
-            // Its error comes out of the call that was waiting.
-            let _ = connection.await;
-        });
+            .map_err(|error| chain(&error))?
+            .spawn();
         Ok(Open {
             sender,
             _connection: tasks,
