@@ -15,7 +15,6 @@ use clap::{Command as CommandLine, CommandFactory};
 use khactl::cli::Cli;
 use khactl_daemons::{khad, khavip};
 use khactl_model::spec::{ClusterSpec, Code};
-use serde_json::Value;
 
 /// Where a source file's tests begin: they stand last.
 const TESTS_BEGIN: &str = "#[cfg(test)]\nmod ";
@@ -361,12 +360,6 @@ fn codes(text: &str) -> BTreeSet<String> {
             (digits && ends).then(|| code.to_owned())
         })
         .collect()
-}
-
-/// docs/reference/cluster.schema.json
-fn schema() -> Value {
-    let text = read(&root().join("docs/reference/cluster.schema.json"));
-    serde_json::from_str(&text).expect("the schema is JSON")
 }
 
 /// README.md, the collection's, and everything below docs.

@@ -9,7 +9,7 @@ use clap::{Arg, Command, CommandFactory};
 use khactl::cli::Cli;
 use khactl_model::AGENT_PORT;
 use khactl_model::component::ComponentName;
-use khactl_model::spec::{API_PORT, ProbeAction, ProbeSpec, Probes};
+use khactl_model::spec::{API_PORT, ProbeAction, ProbeSpec, Probes, json_schema};
 use serde_json::Value;
 
 use super::schema::Place;
@@ -37,8 +37,13 @@ fn the_reference_of_commands_is_what_the_command_line_says_of_itself() {
 }
 
 #[test]
+fn the_reference_schema_is_generated_from_the_spec_types() {
+    holds("cluster.schema.json", &format!("{:#}\n", json_schema()));
+}
+
+#[test]
 fn the_reference_of_the_spec_is_what_its_schema_says() {
-    let schema = super::schema();
+    let schema = json_schema();
     let mut page = String::from(concat!(
         "# The spec\n\n",
         "Every field of `cluster.yaml`, written from [its JSON schema](cluster.schema.json). A test holds the schema against the program: fields, ",
@@ -235,11 +240,11 @@ fn value(schema: &Value) -> String {
         return format!("`{}`", plain(only));
     }
     match schema["type"].as_str() {
-        None => quoted("enum"),
+        _ if schema["enum"].is_array() => quoted("enum"),
         Some("integer") => format!("{} to {}", schema["minimum"], schema["maximum"]),
         Some("boolean") => "`true`, `false`".to_owned(),
-        Some(_) if schema["examples"].is_array() => format!("such as {}", quoted("examples")),
-        Some(_) => "text".to_owned(),
+        _ if schema["examples"].is_array() => format!("such as {}", quoted("examples")),
+        _ => "text".to_owned(),
     }
 }
 

@@ -1,9 +1,9 @@
-//! Holds docs/reference/cluster.schema.json against the program that reads specs: the same fields, limits, words
+//! Holds the generated JSON schema against the program that reads specs: the same fields, limits, words
 //! and defaults. The program is asked, by specs that are wrong at one place; its source is not looked at.
 
 use std::collections::BTreeSet;
 
-use khactl_model::spec::{ClusterSpec, Code, Problem};
+use khactl_model::spec::{ClusterSpec, Code, Problem, json_schema};
 use serde_json::{Value, json};
 
 /// No field's name, and like none.
@@ -97,7 +97,7 @@ impl<'s> Place<'s> {
 
 #[test]
 fn the_schema_has_the_fields_that_the_program_reads() {
-    let schema = super::schema();
+    let schema = json_schema();
     let mut seen = 0;
     for place in Place::root(&schema).all() {
         if let Some(properties) = place.schema["properties"].as_object() {
@@ -120,7 +120,7 @@ fn the_schema_has_the_fields_that_the_program_reads() {
 
 #[test]
 fn the_schema_has_the_limits_and_words_that_the_program_keeps() {
-    let schema = super::schema();
+    let schema = json_schema();
     let mut seen = 0;
     for place in Place::root(&schema).all() {
         // One of the three probes shows the limits of all: the others have narrower ones besides.
@@ -171,7 +171,7 @@ fn the_schema_has_the_limits_and_words_that_the_program_keeps() {
 
 #[test]
 fn the_schema_has_the_defaults_that_the_program_fills_in() {
-    let schema = super::schema();
+    let schema = json_schema();
     let spec = ClusterSpec::parse(&smallest().to_string()).expect("the smallest spec");
     let filled_in = serde_json::to_value(&spec).expect("a spec is JSON");
     let mut seen = 0;

@@ -37,20 +37,30 @@ pub struct ClusterSpec {
 /// `spec.vip`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct VipSpec {
-    /// One per family at the most, one at the least.
+    /// At most one address per IP family, with the prefix length of the hosts' network. The prefix is used to find the
+    /// interface.
+    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>", length(min = 1), extend("items" = super::schema::strings(&["10.77.0.100/24"]))))]
     pub addresses: Vec<AddressPrefix>,
-    /// Where the address is put.
+    /// The interface that the VIP is assigned to. `auto` selects the interface whose network contains the VIP.
+    #[cfg_attr(feature = "schema", schemars(with = "String", default, example = &"eth0"))]
     pub interface: Interface,
-    /// Lease times by name; none if `lease_ms` says them.
+    /// A preset lease duration: `fast` (60 ms) for one switch and idle hosts, `lan` (250 ms) for one site, `wan` (2 s)
+    /// for several sites. After a host fails, the VIP is unavailable for about this long.
+    // `None` if `lease_ms` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(extend("default" = Profile::default())))]
     pub profile: Option<Profile>,
-    /// Lease time in milliseconds; none if `profile` says it.
+    /// The lease duration in milliseconds. An alternative to `profile`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(range(min = 40, max = 2000)))]
     pub lease_ms: Option<u32>,
-    /// Host names, first preferred.
+    /// Host names, in order of preference for acquiring the VIP when no host holds it.
+    #[cfg_attr(feature = "schema", schemars(default, extend("items" = super::schema::strings(&["cp1"]))))]
     pub preference: Vec<String>,
-    /// Does a preferred host take the VIP back?
+    /// Whether a preferred host takes the VIP back from another host once it can serve again.
+    #[cfg_attr(feature = "schema", schemars(default))]
     pub failback: bool,
 }
 
@@ -90,6 +100,7 @@ impl Serialize for Interface {
 /// `spec.vip.profile`: how quickly the lease changes hands, against how much delay it bears.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum Profile {
     /// One switch, idle hosts.
     Fast,
@@ -123,24 +134,29 @@ impl Profile {
 /// `spec.balancer`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(default))]
 pub struct BalancerSpec {
-    /// On the VIP and on loopback.
+    /// The port that the balancer listens on, on the VIP and on 127.0.0.1.
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 65_535)))]
     pub port: u16,
-    /// How a backend is picked.
+    /// How the balancer selects an API server for a connection.
     pub method: BalanceMethod,
-    /// How a backend is probed.
+    /// Health checks of the API servers.
     pub health: HealthSpec,
-    /// Host name to weight, 1 to 100; absent hosts weigh 1.
+    /// Weights by host name, for the methods that use weights. A host that is not listed has weight 1.
+    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = {"type": "integer", "minimum": 1, "maximum": 100})))]
     pub weights: BTreeMap<String, u8>,
-    /// Whether backends are told who their clients are (PROXY protocol, version 2).
+    /// Whether to send the client address to backends in a PROXY protocol version 2 header. Only in `external` mode.
     pub proxy_protocol: bool,
-    /// What clients may take of it.
+    /// Limits on client connections.
     pub limits: BalancerLimits,
 }
 
 /// `spec.balancer.method`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "kebab-case")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum BalanceMethod {
     /// Each in turn.
     #[default]
@@ -168,27 +184,36 @@ impl BalanceMethod {
 /// `spec.balancer.health`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(default))]
 pub struct HealthSpec {
-    /// How the probe speaks.
+    /// Whether the check uses TLS.
     pub scheme: HealthScheme,
-    /// The path that answers 200 while the backend is ready; begins with a slash.
+    /// The request path. Only status 200 counts as healthy.
+    #[cfg_attr(feature = "schema", schemars(example = &"/healthz"))]
     pub path: String,
-    /// The authority of the backends' certificates: an absolute path on every host. Empty: the cluster's own in
-    /// managed mode; in external mode certificates are not judged.
+    /// The CA that verifies the API servers' certificates, as an absolute path on every host. If empty, `managed` mode
+    /// uses the cluster CA and `external` mode does not verify certificates.
+    #[cfg_attr(feature = "schema", schemars(example = &"/etc/kubernetes/pki/ca.crt"))]
     pub ca_file: String,
-    /// Milliseconds between two probes of one backend.
+    /// The interval between checks, in milliseconds.
+    #[cfg_attr(feature = "schema", schemars(range(min = 10, max = 60_000)))]
     pub period_ms: u32,
-    /// Milliseconds after which a probe has failed.
+    /// The time after which an unanswered check fails, in milliseconds.
+    #[cfg_attr(feature = "schema", schemars(range(min = 10, max = 60_000)))]
     pub timeout_ms: u32,
-    /// Good probes in a row that make a backend healthy.
+    /// Consecutive successful checks that mark an API server healthy.
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 20)))]
     pub rise: u8,
-    /// Bad probes in a row that make it unhealthy.
+    /// Consecutive failed checks that mark an API server unhealthy.
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 20)))]
     pub fall: u8,
 }
 
 /// `spec.balancer.health.scheme`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum HealthScheme {
     /// TLS.
     #[default]
@@ -210,38 +235,51 @@ impl HealthScheme {
 /// `spec.raft`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(default))]
 pub struct RaftSpec {
-    /// Milliseconds between two heartbeats of the leader.
+    /// The interval between the leader's heartbeats, in milliseconds. At most half of the minimum election timeout.
+    #[cfg_attr(feature = "schema", schemars(range(min = 10, max = 60_000)))]
     pub heartbeat_ms: u32,
-    /// Milliseconds of silence after which a follower campaigns: between the first and the second.
+    /// The minimum and maximum time without a message from the leader before a follower starts an election, in
+    /// milliseconds.
+    #[cfg_attr(feature = "schema", schemars(inner(range(min = 10, max = 60_000))))]
     pub election_timeout_ms: [u32; 2],
 }
 
 /// `spec.controlPlane`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct ControlPlaneSpec {
-    /// Who runs the control plane.
+    /// Who runs the control plane. In `managed` mode, khactl does. In `external` mode, another tool does, and khactl
+    /// provides only the VIP and the balancer.
+    #[cfg_attr(feature = "schema", schemars(default))]
     pub mode: Mode,
-    /// What the external control plane is; none in managed mode.
+    /// The control plane that another tool runs. Only in `external` mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external: Option<ExternalSpec>,
-    /// The version in the bundle; some in managed mode.
+    /// The Kubernetes version in the bundle, v1.20.0 or later. Required in `managed` mode, and allowed only there.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"v1.34.3"))]
     pub kubernetes_version: Option<KubernetesVersion>,
-    /// The absolute path of the bundle, the same on every host; some in managed mode.
+    /// The absolute path of the bundle directory, the same on every host. Required in `managed` mode, and allowed only
+    /// there.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"/opt/khactl/bundles/v1.34.3"))]
     pub bundle: Option<String>,
-    /// `kube-apiserver`
+    /// Settings for kube-apiserver.
     pub api_server: ApiServerSpec,
-    /// `kube-controller-manager`
+    /// Settings for kube-controller-manager.
     #[serde(skip_serializing_if = "ComponentSpec::is_default")]
     pub controller_manager: ComponentSpec,
-    /// `kube-scheduler`
+    /// Settings for kube-scheduler.
     #[serde(skip_serializing_if = "ComponentSpec::is_default")]
     pub scheduler: ComponentSpec,
-    /// `etcd`
+    /// Settings for etcd.
     #[serde(skip_serializing_if = "ComponentSpec::is_default")]
+    #[cfg_attr(feature = "schema", schemars(with = "super::schema::EtcdSpec"))]
     pub etcd: ComponentSpec,
 }
 
@@ -283,6 +321,7 @@ impl ControlPlaneSpec {
 /// `spec.controlPlane.mode`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub enum Mode {
     /// khactl runs etcd and the control plane.
     #[default]
@@ -294,22 +333,30 @@ pub enum Mode {
 /// `spec.controlPlane.external`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct ExternalSpec {
-    /// The API servers; empty for every control-plane host's own address and API port.
+    /// The API server addresses. If empty, the balancer uses each control plane host's address with `apiServer.port`.
+    #[cfg_attr(feature = "schema", schemars(default, extend("items" = super::schema::strings(&["10.77.0.11:6443", "[fd00::12]:6443"]))))]
     pub backends: Vec<SocketAddr>,
 }
 
 /// `spec.controlPlane.apiServer`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(default))]
 pub struct ApiServerSpec {
-    /// On the host's address.
+    /// The port that kube-apiserver listens on, on its host's address.
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 65_535)))]
     pub port: u16,
-    /// Names and addresses that its certificate shall carry besides the usual ones.
+    /// Additional DNS names and IP addresses for the serving certificate.
+    #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&["api.example.org", "192.0.2.10"]))))]
     pub extra_sans: Vec<String>,
-    /// Arguments without their dashes, over those that khactl renders.
+    /// Additional arguments, without the leading dashes. They override the arguments that khactl sets.
+    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["30"]))))]
     pub extra_args: BTreeMap<String, String>,
-    /// How it is asked; none: [`Probes::of`].
+    /// The startup, liveness and readiness probes.
+    // `None` stands for `Probes::of`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probes: Option<Probes>,
 }
@@ -317,13 +364,19 @@ pub struct ApiServerSpec {
 /// The settings of a component that has no others.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(default))]
 pub struct ComponentSpec {
-    /// Arguments without their dashes, over those that khactl renders.
+    /// Additional arguments, without the leading dashes. They override the arguments that khactl sets.
+    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["30"]))))]
     pub extra_args: BTreeMap<String, String>,
-    /// How it is asked; none: [`Probes::of`].
+    /// The startup, liveness and readiness probes.
+    // `None` stands for `Probes::of`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probes: Option<Probes>,
-    /// How those of all hosts find their leader, where they have one; none: the default.
+    /// Leader election timing: how long a leader holds its Lease and how soon another instance takes over. Durations
+    /// have a unit, `s` or `ms`.
+    // `None` stands for the default, and for etcd, which has no such setting.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_election: Option<LeaderElection>,
 }
@@ -337,12 +390,17 @@ impl ComponentSpec {
 /// `spec.network`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct NetworkSpec {
-    /// The pods' network.
+    /// The pod network.
+    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"10.244.0.0/16", extend("default" = super::reading::default_networks()[0])))]
     pub pod_cidr: AddressPrefix,
-    /// The services' network.
+    /// The service network.
+    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"10.96.0.0/12", extend("default" = super::reading::default_networks()[1])))]
     pub service_cidr: AddressPrefix,
-    /// The DNS domain of the services.
+    /// The DNS domain of services.
+    #[cfg_attr(feature = "schema", schemars(example = &"cluster.local", extend("default" = super::reading::CLUSTER_DOMAIN)))]
     pub cluster_domain: String,
 }
 

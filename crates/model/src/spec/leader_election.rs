@@ -15,15 +15,23 @@ const ARGUMENTS: [(&str, &str); 3] = [
 /// How long who leads, and how soon another one does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct LeaderElection {
-    /// A leader that has not renewed its Lease for so long is replaced; in milliseconds.
+    /// A leader that has not renewed its Lease for this long is replaced. Defaults to 15s. Must be longer than
+    /// `renewDeadline`.
     #[serde(rename = "leaseDuration", serialize_with = "duration")]
+    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"15s"))]
     pub lease_duration_ms: u32,
-    /// A leader that could not renew it for so long ends; in milliseconds.
+    /// A leader that cannot renew its Lease for this long exits. Defaults to 10s. Must be more than 1.2 times
+    /// `retryPeriod`.
     #[serde(rename = "renewDeadline", serialize_with = "duration")]
+    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"10s"))]
     pub renew_deadline_ms: u32,
-    /// Between two tries to renew it; the others try to get it after one to 2.2 of these. In milliseconds.
+    /// The interval between attempts to renew the Lease. Other instances try to acquire it every 1 to 2.2 intervals.
+    /// Defaults to 500ms.
     #[serde(rename = "retryPeriod", serialize_with = "duration")]
+    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"500ms"))]
     pub retry_period_ms: u32,
 }
 

@@ -5,12 +5,17 @@ use serde::Serialize;
 /// `spec.balancer.limits`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(default))]
 pub struct BalancerLimits {
-    /// Connections at one time, on each host; more wait until one ends.
+    /// The maximum number of concurrent connections on each host. Further connections wait until one closes.
+    #[cfg_attr(feature = "schema", schemars(range(min = 16, max = 100_000)))]
     pub connections: u32,
-    /// Of those, the ones that have said nothing yet; one more, and the oldest of them is reset.
+    /// The maximum number of connections that have not sent data yet. One more resets the oldest of them.
+    #[cfg_attr(feature = "schema", schemars(range(min = 16, max = 100_000)))]
     pub half_open: u32,
-    /// How long a client may say nothing after it has connected, in milliseconds.
+    /// How long a client may stay connected without sending its first data, in milliseconds.
+    #[cfg_attr(feature = "schema", schemars(range(min = 100, max = 600_000)))]
     pub half_open_ms: u32,
 }
 

@@ -5,6 +5,8 @@
 //!                        └──────── problems, all of them, with line and column ────────▶ SpecProblems
 //! ```
 //!
+//! The doc comments on serialized fields are the descriptions in the JSON schema and in docs/reference/spec.md.
+//!
 //! Never touches a file, a clock or the network; what only a host can know is `check_on_host`.
 
 mod address_prefix;
@@ -20,6 +22,8 @@ mod probes;
 mod problem;
 mod reading;
 mod scalars;
+#[cfg(feature = "schema")]
+mod schema;
 mod tree;
 mod valid;
 mod validation;
@@ -39,4 +43,6 @@ pub use limits::BalancerLimits;
 pub use position::Position;
 pub use probes::{Exec, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
 pub use problem::{Code, Problem, SpecProblems};
+#[cfg(feature = "schema")]
+pub use schema::json_schema;
 pub use valid::ValidSpec;

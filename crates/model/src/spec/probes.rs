@@ -13,37 +13,46 @@ const READINESS_MS: [u32; 2] = [2_000, 1_000];
 /// The same where the status alone waits for the answer: until the first good one it is asked ten times a second all the same.
 const SEEN_MS: [u32; 2] = [5_000, 1_000];
 
-/// The three questions to one component; `None`: it is not asked.
+/// The three probes of a component. `None` is a disabled probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct Probes {
-    /// Has it come up? The other two are asked from then on.
+    /// Checks whether the component has started. The other two probes begin after it succeeds.
     #[serde(serialize_with = "written")]
     pub startup: Option<ProbeSpec>,
-    /// Is it alive? If not, it is started anew.
+    /// Checks whether the component is alive. If it fails, the component is restarted.
     #[serde(serialize_with = "written")]
     pub liveness: Option<ProbeSpec>,
-    /// Does it serve?
+    /// Checks whether the component can serve requests.
     #[serde(serialize_with = "written")]
     pub readiness: Option<ProbeSpec>,
 }
 
-/// One question: what is asked, how often, and how many answers count.
+/// One probe: its action, timing and thresholds.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct ProbeSpec {
-    /// What is asked.
+    /// The check to perform.
     #[serde(flatten)]
+    #[cfg_attr(feature = "schema", schemars(with = "super::schema::ProbeChoice"))]
     pub action: ProbeAction,
-    /// From the start of the process to the first question.
+    /// The delay between the start of the process and the first probe, in milliseconds.
+    #[cfg_attr(feature = "schema", schemars(range(min = 0, max = 600_000)))]
     pub initial_delay_ms: u32,
-    /// Between two questions.
+    /// The interval between probes, in milliseconds.
+    #[cfg_attr(feature = "schema", schemars(range(min = 100, max = 600_000)))]
     pub period_ms: u32,
-    /// After that time without an answer a question has failed.
+    /// The time after which an unanswered probe fails, in milliseconds.
+    #[cfg_attr(feature = "schema", schemars(range(min = 10, max = 600_000)))]
     pub timeout_ms: u32,
-    /// Good answers in a row that count.
+    /// Consecutive successes for the probe to count as passed. Must be 1 for `startup` and `liveness`.
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 20)))]
     pub success_threshold: u16,
-    /// Failures in a row that count.
+    /// Consecutive failures for the probe to count as failed.
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 1000)))]
     pub failure_threshold: u16,
 }
 
@@ -62,30 +71,39 @@ pub enum ProbeAction {
 /// `httpGet`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct HttpGet {
-    /// With or without TLS.
+    /// Whether the request uses TLS. Without `port`, it must be the scheme that the component serves on its own port.
     pub scheme: HealthScheme,
-    /// Begins with a slash.
+    /// The request path.
+    #[cfg_attr(feature = "schema", schemars(example = &"/readyz"))]
     pub path: String,
-    /// `None`: the one that the component has for it.
+    /// The port to connect to. Defaults to the component's own port.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 65_535)))]
     pub port: Option<u16>,
 }
 
 /// `tcpSocket`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 pub struct TcpSocket {
-    /// `None`: the one that the component has for it.
+    /// The port to connect to. Defaults to the component's own port.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 65_535)))]
     pub port: Option<u16>,
 }
 
 /// `exec`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct Exec {
-    /// The program with an absolute path, and its arguments.
+    /// The absolute path of the binary, followed by its arguments.
+    #[cfg_attr(feature = "schema", schemars(length(min = 1), extend("items" = super::schema::strings(&["/usr/bin/true"]))))]
     pub command: Vec<String>,
 }
 

@@ -16,6 +16,9 @@ use super::tree::{Node, Tree};
 use crate::component::ComponentName;
 use crate::leader_lease;
 
+/// The default of `network.clusterDomain`.
+pub(super) const CLUSTER_DOMAIN: &str = "cluster.local";
+
 /// What could be read; as long as `reader` has problems, fields that could not be read stand at their defaults.
 pub(crate) struct Reading {
     pub(crate) spec: ClusterSpec,
@@ -402,14 +405,14 @@ fn network(r: &mut Reader, spec: &Fields<'_>) -> NetworkSpec {
         cluster_domain: r.value(
             &network,
             "clusterDomain",
-            "cluster.local".to_owned(),
+            CLUSTER_DOMAIN.to_owned(),
             scalars::dns_domain,
         ),
     }
 }
 
 /// The pods' and the services' networks that kubeadm and flannel made customary.
-fn default_networks() -> [AddressPrefix; 2] {
+pub(super) fn default_networks() -> [AddressPrefix; 2] {
     [([10, 244, 0, 0], 16), ([10, 96, 0, 0], 12)].map(|(address, prefix)| {
         AddressPrefix::new(address.into(), prefix).expect("a prefix shorter than 32")
     })

@@ -100,28 +100,47 @@ impl Serialize for ValidSpec {
     }
 }
 
+/// The file that `khactl init`, `khactl preflight` and `khactl config apply` read.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Document<'a> {
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(title = "khactl cluster spec"))]
+pub(super) struct Document<'a> {
+    /// The version of this format.
+    #[cfg_attr(feature = "schema", schemars(extend("const" = API_VERSION)))]
     api_version: &'static str,
+    /// The kind of document.
+    #[cfg_attr(feature = "schema", schemars(extend("const" = KIND)))]
     kind: &'static str,
+    /// The identity of the cluster.
     metadata: Metadata<'a>,
+    /// The desired configuration of the cluster.
     spec: Body<'a>,
 }
 
 #[derive(Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 struct Metadata<'a> {
+    /// The cluster name. A DNS label: 1 to 63 lowercase letters, digits and dashes.
+    #[cfg_attr(feature = "schema", schemars(example = &"prod"))]
     name: &'a str,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(extend("required" = ["vip", "controlPlane"])))]
 struct Body<'a> {
+    /// The virtual IP address (VIP).
     vip: &'a VipSpec,
+    /// The load balancer in front of the API servers. It runs on every host.
     balancer: &'a BalancerSpec,
+    /// Raft consensus between the agents.
     raft: &'a RaftSpec,
+    /// The control plane components that run on the hosts.
     control_plane: &'a ControlPlaneSpec,
-    /// None where it is refused: in external mode.
+    /// The cluster networks. Only in `managed` mode.
+    // `None` in external mode, which rejects it.
     #[serde(skip_serializing_if = "Option::is_none")]
     network: Option<&'a NetworkSpec>,
 }

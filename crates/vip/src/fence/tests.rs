@@ -63,14 +63,14 @@ fn what_a_majority_answers_for_is_armed_and_killed_when_it_is_silent() {
     assert!(is_armed(&fence));
     assert_eq!(fence.wake(), START + ASK);
     ask(&mut fence, START + ASK, &[]);
-    assert_eq!(overdue(&mut fence, START + SILENCE - 1), []);
+    assert_eq!(overdue(&mut fence, START + SILENCE - 1), [0_u32; 0]);
     assert_eq!(overdue(&mut fence, START + SILENCE), [50]);
     fence.fired(0, true, START + SILENCE);
     let view = fence.view();
     assert!(view.places[0].killed && !view.places[0].armed);
     assert_eq!((view.fired, view.fired_after), (1, SILENCE));
     assert_eq!(view.fired_at, START + SILENCE);
-    assert_eq!(overdue(&mut fence, START + 2 * SILENCE), []);
+    assert_eq!(overdue(&mut fence, START + 2 * SILENCE), [0_u32; 0]);
 }
 
 #[test]
@@ -88,12 +88,12 @@ fn a_thread_that_cannot_go_on_is_told_what_is_armed_and_nothing_else() {
     let pids = |fence: &Fence| -> Vec<u32> { fence.armed().map(|(_, armed)| armed.pid).collect() };
     let mut fence = fence(&[1, 2, 3]);
     fence.guard([process(50)].into_iter(), START);
-    assert_eq!(pids(&fence), [], "it waits for a majority");
+    assert_eq!(pids(&fence), [0_u32; 0], "it waits for a majority");
     ask(&mut fence, START, &[2]);
     fence.guard([process(50), process(51)].into_iter(), START + MS);
     assert_eq!(pids(&fence), [50]);
     fence.fired(0, true, START + MS);
-    assert_eq!(pids(&fence), []);
+    assert_eq!(pids(&fence), [0_u32; 0]);
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn a_process_that_was_started_without_a_majority_is_left_alone_until_there_is_on
     for later in 0..100 {
         let now = cut + later * ASK;
         ask(&mut fence, now, &[]);
-        assert_eq!(overdue(&mut fence, now), []);
+        assert_eq!(overdue(&mut fence, now), [0_u32; 0]);
     }
     ask(&mut fence, cut + 100 * ASK, &[3]);
     assert!(is_armed(&fence));
@@ -134,7 +134,7 @@ fn what_the_first_feed_names_is_killed_a_silence_after_the_contact_of_the_khavip
     fence.feed(members(1, &[1, 2, 3]), true, fed);
     fence.guard([process(50)].into_iter(), fed);
     assert!(!is_armed(&fence), "nobody may rely on it yet");
-    assert_eq!(overdue(&mut fence, START + SILENCE - 1), []);
+    assert_eq!(overdue(&mut fence, START + SILENCE - 1), [0_u32; 0]);
     assert_eq!(overdue(&mut fence, START + SILENCE), [50]);
     fence.fired(0, true, START + SILENCE);
     assert_eq!(fence.view().fired_after, SILENCE);
@@ -153,7 +153,7 @@ fn a_new_khavip_that_can_show_no_contact_kills_what_it_is_fed_first_before_it_he
         ask(&mut fence, START, &[2, 3]);
         // What comes later was never armed by anybody.
         fence.guard([process(51)].into_iter(), START);
-        assert_eq!(overdue(&mut fence, START), []);
+        assert_eq!(overdue(&mut fence, START), [0_u32; 0]);
     }
 }
 
@@ -162,10 +162,10 @@ fn a_new_khavip_that_reaches_a_majority_in_time_kills_nothing() {
     let mut fence = Fence::new(1, 77, START - SILENCE + MS);
     fence.feed(members(1, &[1, 2, 3]), true, START);
     fence.guard([process(50)].into_iter(), START);
-    assert_eq!(overdue(&mut fence, START), []);
+    assert_eq!(overdue(&mut fence, START), [0_u32; 0]);
     ask(&mut fence, START, &[3]);
     assert!(is_armed(&fence));
-    assert_eq!(overdue(&mut fence, START + SILENCE - 1), []);
+    assert_eq!(overdue(&mut fence, START + SILENCE - 1), [0_u32; 0]);
     assert_eq!(overdue(&mut fence, START + SILENCE), [50]);
 }
 
@@ -187,7 +187,7 @@ fn without_a_confirmed_epoch_nothing_new_is_killed() {
     fence.guard([].into_iter(), START);
     fence.guard([process(50)].into_iter(), START);
     ask(&mut fence, START, &[2, 3]);
-    assert_eq!(overdue(&mut fence, START + SILENCE), []);
+    assert_eq!(overdue(&mut fence, START + SILENCE), [0_u32; 0]);
 }
 
 #[test]
@@ -197,11 +197,11 @@ fn a_host_alone_is_its_own_majority_and_asks_nobody() {
     assert!(is_armed(&fence));
     assert_eq!(fence.wake(), u64::MAX);
     assert_eq!(fence.ask(START + SECOND), None);
-    assert_eq!(overdue(&mut fence, START + 100 * SECOND), []);
+    assert_eq!(overdue(&mut fence, START + 100 * SECOND), [0_u32; 0]);
     // A second member comes: what was owed to nobody begins now.
     let joined = START + 200 * SECOND;
     fence.feed(members(2, &[1, 2]), true, joined);
-    assert_eq!(overdue(&mut fence, joined + SILENCE - 1), []);
+    assert_eq!(overdue(&mut fence, joined + SILENCE - 1), [0_u32; 0]);
     assert_eq!(overdue(&mut fence, joined + SILENCE), [50]);
 }
 
@@ -221,7 +221,7 @@ fn only_a_question_that_was_sent_after_the_feed_arms() {
     fence.guard([process(51)].into_iter(), START + MS);
     assert!(!is_armed(&fence));
     let later = START + 2 * SILENCE;
-    assert_eq!(overdue(&mut fence, later), []);
+    assert_eq!(overdue(&mut fence, later), [0_u32; 0]);
     ask(&mut fence, later, &[2]);
     assert!(is_armed(&fence));
 }
@@ -258,7 +258,7 @@ fn what_cannot_be_killed_is_tried_again_a_little_later() {
     let now = START + SILENCE;
     ask(&mut fence, now, &[]);
     fence.fired(0, false, now);
-    assert_eq!(overdue(&mut fence, now), []);
+    assert_eq!(overdue(&mut fence, now), [0_u32; 0]);
     assert_eq!(fence.wake(), now + AGAIN);
     assert_eq!(overdue(&mut fence, now + AGAIN), [50]);
 }
@@ -289,7 +289,7 @@ fn who_answers_too_late_arms_nothing() {
             fence.answered(2, late, now);
         }
         assert!(!is_armed(&fence));
-        assert_eq!(overdue(&mut fence, now), []);
+        assert_eq!(overdue(&mut fence, now), [0_u32; 0]);
     }
 }
 

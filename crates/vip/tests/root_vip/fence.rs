@@ -129,7 +129,7 @@ fn a_host_that_is_cut_off_ends_its_own_components_and_no_others() {
         || fence(&network.hosts[0]).silent_ms > 3_000,
     );
     assert!(next.lives());
-    assert_eq!(armed(&network.hosts[0]), []);
+    assert_eq!(armed(&network.hosts[0]), [0_u32; 0]);
     network.cable(1, true);
     until("it is armed", || {
         armed(&network.hosts[0]) == [next.child.id()]
@@ -188,7 +188,7 @@ fn a_new_khavip_ends_what_nobody_guarded_for_too_long_before_it_serves() {
     network.cable(3, false);
     network.host(3).start();
     feed(&network.hosts[2], &[components[2].named()]);
-    assert_eq!(armed(&network.hosts[2]), []);
+    assert_eq!(armed(&network.hosts[2]), [0_u32; 0]);
     until("it ends all the same", || !components[2].lives());
     assert!(components[0].lives());
 }
