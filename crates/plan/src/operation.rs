@@ -52,10 +52,19 @@ pub enum Journal {
     Always,
     /// The same, unless it passes at once.
     IfItWaits,
-    /// The same in `leave`, and not in `remove`.
+    /// When it has passed, unless an entry that it proposed has done so.
+    WhenPassed,
+    /// The same in `leave`, and never in `remove`.
     OnLeave,
     /// Never: it is a guard, or the entries that it proposes journal it.
     Never,
+}
+
+impl Journal {
+    /// Whether the journal shows such a step before it has passed.
+    pub fn marks_the_beginning(self) -> bool {
+        matches!(self, Self::Always | Self::IfItWaits)
+    }
 }
 
 /// What decides which steps an operation has.
@@ -110,7 +119,7 @@ impl StepDef {
 
     fn is_journaled(&self, kind: OperationKind) -> bool {
         match self.journal {
-            Journal::Always | Journal::IfItWaits => true,
+            Journal::Always | Journal::IfItWaits | Journal::WhenPassed => true,
             Journal::OnLeave => kind == OperationKind::Leave,
             Journal::Never => false,
         }
@@ -257,7 +266,9 @@ fn next(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
             Step::Passed
                 if !journaled || finished || (step.journal == Journal::IfItWaits && !began) => {}
             Step::Passed => return write(step.name, StepState::Finished, String::new()),
-            _ if journaled && !began => return write(step.name, StepState::Started, String::new()),
+            _ if step.journal.marks_the_beginning() && !began => {
+                return write(step.name, StepState::Started, String::new());
+            }
             next => return next,
         }
     }

@@ -112,19 +112,13 @@ pub(crate) async fn end_components(processes: &Processes) -> Result<(), Refused>
 pub(crate) mod tests {
     use std::fs;
     use std::path::Path;
-    
 
     use khactl_host::HostError;
     use khactl_host::process::ProcessSpec;
-    
-    use khactl_proto::v1::admin_server::Admin;
+
     use khactl_sys::clock;
-    
-    
 
     use super::*;
-    
-    
 
     /// Far longer than anything here takes on an idle machine.
     const PATIENCE: Duration = Duration::from_mins(1);

@@ -4,6 +4,7 @@ use khactl_model::command::{OperationKind, StepState};
 use khactl_model::state::{ABORTED, Operation, OperationState};
 use khactl_model::status::ClusterStatus;
 use khactl_plan::operation::{API_AT_VIP, Journal, StepDef, journaled_steps};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::progress::{Progress, StepDeadline};
@@ -22,6 +23,8 @@ pub(super) struct Follower<'a> {
     id: u64,
     /// The record when a command that was run again found it.
     earlier: Option<Operation>,
+    /// The operation has achieved its purpose under a leader that does not journal it.
+    unjournaled: AtomicBool,
 }
 
 impl<'a> Follower<'a> {
@@ -38,6 +41,7 @@ impl<'a> Follower<'a> {
             progress,
             id,
             earlier,
+            unjournaled: AtomicBool::new(false),
         }
     }
 
@@ -63,13 +67,15 @@ impl<'a> Follower<'a> {
                     .iter()
                     .any(|later| record.step_began(later.name))
             };
-            let seen = self
-                .until(step.name, |record| reached(record) || passed(record))
-                .await?;
-            if step.journal == Journal::IfItWaits
-                && !seen.is_some_and(|record| record.step_began(step.name))
-            {
-                continue;
+            if step.journal.marks_the_beginning() {
+                let seen = self
+                    .until(step.name, |record| reached(record) || passed(record))
+                    .await?;
+                if step.journal == Journal::IfItWaits
+                    && !seen.is_some_and(|record| record.step_began(step.name))
+                {
+                    continue;
+                }
             }
             self.progress.begin(step.name).await;
             self.until(step.name, passed).await?;
@@ -119,6 +125,9 @@ impl<'a> Follower<'a> {
         step: &str,
         so: impl Fn(&Operation) -> bool,
     ) -> Result<Option<Operation>, Refused> {
+        if self.unjournaled.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
         let mut applied = self.node.raft.applied();
         let mut deadline = StepDeadline::new(step);
         loop {
@@ -139,6 +148,7 @@ impl<'a> Follower<'a> {
             if deadline.is_due() {
                 let status = cluster_status::of_cluster(self.node).await;
                 if has_joined_under_older_leader(&status, &record) {
+                    self.unjournaled.store(true, Ordering::Relaxed);
                     return Ok(None);
                 }
                 deadline

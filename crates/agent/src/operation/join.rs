@@ -71,10 +71,8 @@ pub(crate) async fn run(
         enter(agent, request, &token, &progress).await?
     };
 
-    agent
-        .store
-        .set_unreported(Some(OperationKind::Join))
-        .await?;
+    let note = agent.store.set_unreported(Some(OperationKind::Join));
+    note.await?;
     drop(one);
 
     progress.begin("consensus").await;
@@ -232,6 +230,9 @@ async fn enter(
             })
             .collect(),
     };
+    // From the next line on the leader can finish the join without this command.
+    let note = agent.store.set_unreported(Some(OperationKind::Join));
+    note.await?;
     agent.store.save_member(&member).await?;
     agent.start_member(member).await
 }

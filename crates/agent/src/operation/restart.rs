@@ -94,7 +94,7 @@ pub(crate) async fn begin(
             judge_restart(cx, component, &request.host)
         })? {
             RestartVerdict::Unsafe(why) => {
-                let advice = "bring the other hosts back to health, or name a single host with `--host`; nothing was restarted";
+                let advice = "nothing was restarted; wait until `khactl status` shows all hosts ready and no operation, or name a single host with `--host`";
                 return Err(Refused::new("KHA2351", DOING, why, advice));
             }
             RestartVerdict::Interrupts(why) if !request.accept_interruption => {

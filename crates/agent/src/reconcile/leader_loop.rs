@@ -6,10 +6,7 @@ use khactl_model::facts::EtcdMemberFact;
 use khactl_model::spec::Mode;
 use khactl_model::state::{ClusterState, EtcdStage};
 use khactl_plan::effect::Effect;
-use khactl_plan::{
-    ClusterCx, RaftFacts, Status as PlanStatus, fence_majority,
-    plan_cluster,
-};
+use khactl_plan::{ClusterCx, RaftFacts, Status as PlanStatus, fence_majority, plan_cluster};
 use khactl_raft::Peer;
 use std::sync::Arc;
 use std::time::Duration;

@@ -32,7 +32,7 @@ pub(super) const KHAVIP: StepDef = StepDef::new("khavip", |cx, run| ready(cx, ru
 const ETCD: StepDef = StepDef::new("etcd", |cx, run| ready(cx, run, Etcd)).only(SERVES_API);
 
 pub(super) static INIT: Table = Table {
-    recheck: false,
+    recheck: true,
     steps: &[
         PRESENT,
         StepDef::prologue("check"),
@@ -51,7 +51,7 @@ pub(super) static INIT: Table = Table {
 
 /// A witness has the data after `members`, and serves nobody.
 pub(super) static RECOVER: Table = Table {
-    recheck: false,
+    recheck: true,
     steps: &[
         PRESENT,
         StepDef::prologue("check"),

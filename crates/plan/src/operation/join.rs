@@ -3,7 +3,7 @@
 //! The changes of membership are made by `crate::membership`, for every host that is to stay: a host whose removal was aborted
 //! needs them too. These steps wait for them, say why they stall, and back out a joiner that has vanished.
 
-use khactl_model::command::Command;
+use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::VipFact;
 use khactl_model::state::{EtcdStage, Host};
@@ -68,7 +68,26 @@ fn has_vanished(cx: &ClusterCx<'_>, host: &Host) -> bool {
     let limit_ms = if blocks { BLOCKING_MS } else { VANISHED_MS };
     cx.silent_ms(host.id) >= limit_ms
         && !cx.state.lease.members.contains(&host.id)
+        && !was_kept(cx, host)
+        && !serves_api(cx, host)
         && !matches!(judge_removal(cx, host.id), Verdict::Stops(_))
+}
+
+/// Whether an operator has aborted a removal of this host. That also takes a full member out of the lease.
+fn was_kept(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    let last = |kind| cx.state.operation_of(kind, &host.name).map(|(id, _)| id);
+    last(OperationKind::Remove).max(last(OperationKind::Leave)) > last(OperationKind::Join)
+}
+
+/// Whether a balancer finds its API server healthy: then only its khad is down.
+fn serves_api(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    let hosts = cx.hosts();
+    let balancers = hosts
+        .iter()
+        .filter_map(|other| cx.report(other.id)?.vip.as_ref());
+    balancers
+        .flat_map(|vip| &vip.backends)
+        .any(|(name, healthy)| *healthy && *name == host.name)
 }
 
 fn consensus(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {

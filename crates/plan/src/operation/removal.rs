@@ -33,7 +33,9 @@ pub(super) static TABLE: Table = Table {
         StepDef::new("vip", |cx, run| of_host(cx, run, vip))
             .reversible()
             .journal(Journal::OnLeave),
-        StepDef::new("lease", |cx, run| of_host(cx, run, leave_lease)).reversible(),
+        StepDef::new("lease", |cx, run| of_host(cx, run, leave_lease))
+            .reversible()
+            .journal(Journal::WhenPassed),
         StepDef::new("control-plane", |cx, run| of_host(cx, run, control_plane))
             .only(|scope| scope.managed)
             .reversible()
@@ -41,9 +43,14 @@ pub(super) static TABLE: Table = Table {
         StepDef::new(IRREVOCABLE, |cx, run| of_host(cx, run, irrevocable))
             .reversible()
             .journal(Journal::Never),
-        StepDef::new("etcd", |cx, run| of_host(cx, run, from_etcd)).only(|scope| scope.managed),
-        StepDef::new("consensus", |cx, run| of_host(cx, run, consensus)),
-        StepDef::new("record", |cx, run| of_host(cx, run, finish)),
+        StepDef::new("etcd", |cx, run| of_host(cx, run, from_etcd))
+            .only(|scope| scope.managed)
+            .journal(Journal::WhenPassed),
+        StepDef::new("consensus", |cx, run| of_host(cx, run, consensus))
+            .journal(Journal::WhenPassed),
+        // Journaled ahead of the entry that takes it, which completes the operation.
+        StepDef::new("record", |_, _| Step::Passed).journal(Journal::WhenPassed),
+        StepDef::new("forget", |cx, run| of_host(cx, run, finish)).journal(Journal::Never),
     ],
 };
 
@@ -157,7 +164,6 @@ fn consensus(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     })
 }
 
-/// Its entry also completes the operation.
 fn finish(_: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     let what = host
         .removal

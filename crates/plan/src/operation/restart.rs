@@ -1,14 +1,14 @@
 //! `restart`: one component restarts on one host after the other. The leader also begins it by itself, before the in-memory
 //! loopback certificate of an API server expires.
 
-use khactl_model::command::{Advance, COMPONENT, Command, OperationKind, StepState};
+use khactl_model::command::{Advance, COMPONENT, Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
 use khactl_model::state::{DRAIN, EtcdStage, Host, Operation, OperationState, RESTART, Role};
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
-use super::rolling::{self, has_ended_too_often, is_well};
+use super::rolling::{self, is_crash_looping};
 use super::{Journal, Run, StepDef, Table};
 use crate::effect::Effect;
 use crate::membership::quorum::Group;
@@ -17,6 +17,10 @@ use crate::problem;
 
 /// Up to Kubernetes 1.32 that certificate is valid for a year from the start of the process.
 const API_SERVER_AGE_MAX_MS: u64 = 300 * 24 * 3_600_000;
+/// From this age on it is a problem, whatever has kept the restart from happening.
+const API_SERVER_OVERDUE_MS: u64 = 310 * 24 * 3_600_000;
+/// A parameter of the restarts that the leader begins by itself.
+const CAUSE: &str = "cause";
 
 /// Its entries journal the steps, once for each host.
 pub(super) static TABLE: Table = Table {
@@ -51,6 +55,10 @@ pub fn judge_restart(
     component: ComponentName,
     host_name: &str,
 ) -> RestartVerdict {
+    // The other change may be paused or halted, and this one would then take place unattended.
+    if let Some(why) = rolling::other_change(cx, None) {
+        return RestartVerdict::Unsafe(why);
+    }
     let verdicts = targets(cx, component, host_name).into_iter();
     verdicts
         .map(|host| judge_host(cx, component, host))
@@ -97,8 +105,9 @@ fn judge_host(cx: &ClusterCx<'_>, component: ComponentName, host: &Host) -> Rest
     if cx.report(host.id).is_none() {
         return RestartVerdict::Unsafe(cx.not_reporting(host));
     }
-    // What does not serve cannot be lost.
-    if !is_ready(cx, host, component) {
+    // What does not run cannot be lost. What runs and fails its probe may still vote.
+    let process = cx.component(host.id, component);
+    if process.is_none_or(|found| found.pid.is_none()) {
         return RestartVerdict::Safe;
     }
     let (group, service) = match component {
@@ -195,6 +204,12 @@ fn drain(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
         };
     }
     let mut left = targets(cx, restart.component, &restart.record.host_name);
+    if left.is_empty() {
+        return Step::Fail(format!(
+            "no host is left to restart {} on",
+            restart.component
+        ));
+    }
     left.retain(|host| !restart.has_told(host));
     // An unhealthy instance first: the others may be waiting for it.
     left.sort_by_key(|host| {
@@ -239,10 +254,7 @@ fn verify(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
         .components
         .iter()
         .filter(|found| found.name == component);
-    if restarted
-        .clone()
-        .any(|found| !is_well(found) && has_ended_too_often(found))
-    {
+    if restarted.clone().any(is_crash_looping) {
         return Step::Fail(format!(
             "{component} of {name} keeps exiting; see `khactl logs {component} --host {name}`"
         ));
@@ -260,14 +272,24 @@ pub(super) fn before_loopback_expiry(cx: &ClusterCx<'_>) -> Step {
             RestartVerdict::Unsafe(_)
         )
     };
-    match too_old(cx)
+    match older_than(cx, API_SERVER_AGE_MAX_MS)
         .into_iter()
         .filter(safe)
         .find(|host| may_restart(cx, host))
     {
         None => Step::Passed,
         Some(host) => Step::Do(
-            Effect::Propose(begin_restart(ComponentName::KubeApiserver, &host.name)),
+            Effect::Propose(Command::BeginOperation {
+                kind: OperationKind::Restart,
+                host_name: host.name.clone(),
+                params: BTreeMap::from([
+                    (
+                        COMPONENT.to_owned(),
+                        ComponentName::KubeApiserver.to_string(),
+                    ),
+                    (CAUSE.to_owned(), "loopback-certificate".to_owned()),
+                ]),
+            }),
             format!(
                 "kube-apiserver of {} restarts before its loopback certificate expires",
                 host.name
@@ -276,34 +298,32 @@ pub(super) fn before_loopback_expiry(cx: &ClusterCx<'_>) -> Step {
     }
 }
 
-fn too_old<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
+fn older_than<'a>(cx: &ClusterCx<'a>, age_ms: u64) -> Vec<&'a Host> {
     let mut hosts = targets(cx, ComponentName::KubeApiserver, "");
     hosts.retain(|host| {
         let server = cx.component(host.id, ComponentName::KubeApiserver);
-        server.is_some_and(|server| server.ran_ms >= API_SERVER_AGE_MAX_MS)
+        server.is_some_and(|server| server.ran_ms >= age_ms)
     });
     hosts
 }
 
-/// Not at level 0, and not again after such a restart was aborted before it took place.
+/// Not at level 0, and not again after an operator has aborted the automatic restart, until the API server is restarted by command.
 fn may_restart(cx: &ClusterCx<'_>, host: &Host) -> bool {
     let last = cx.state.operation_of(OperationKind::Restart, &host.name);
-    let declined = last.is_some_and(|(_, last)| {
-        let took_place = last
-            .steps
-            .iter()
-            .any(|step| step.name == RESTART && step.state != StepState::Failed);
+    let restarted_by = host.restarts.get(&ComponentName::KubeApiserver);
+    let declined = last.is_some_and(|(id, last)| {
         last.state == OperationState::Failed
-            && last.component() == Some(ComponentName::KubeApiserver)
-            && !took_place
+            && last.params.contains_key(CAUSE)
+            && restarted_by.is_none_or(|by| *by < id)
     });
     cx.state.feature_level > 0 && !declined
 }
 
 pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
-    let left = too_old(cx)
+    let overdue = older_than(cx, API_SERVER_OVERDUE_MS);
+    let left = older_than(cx, API_SERVER_AGE_MAX_MS)
         .into_iter()
-        .filter(|host| !may_restart(cx, host));
+        .filter(|host| !may_restart(cx, host) || overdue.contains(host));
     left.map(|host| Problem {
         code: problem::LOOPBACK_EXPIRES.to_owned(),
         host: host.name.clone(),

@@ -1,5 +1,6 @@
 //! What the operations that restart components share: one host at a time is drained, restarted and verified.
 
+use khactl_model::command::OperationKind;
 use khactl_model::facts::{ComponentReport, ComponentState};
 use khactl_model::state::{Host, Role};
 
@@ -22,11 +23,21 @@ pub(super) fn other_change(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<
     if cx.hosts().len() > cx.staying().len() {
         return Some("a host leaves".to_owned());
     }
-    let other = cx.state.host_in_turn().filter(|id| Some(*id) != own_turn)?;
-    Some(format!(
-        "another operation is restarting a component of {}",
-        cx.state.host_by_id(other)?.name
-    ))
+    if let Some(other) = cx.state.host_in_turn().filter(|id| Some(*id) != own_turn) {
+        let name = &cx.state.host_by_id(other)?.name;
+        return Some(match cx.state.running(OperationKind::Restart) {
+            Some((id, restart)) if restart.cursor == Some(other) => format!(
+                "operation {id} is restarting a component of {name}; `khactl operation abort {id}` ends it"
+            ),
+            _ => format!("a rollout is restarting the components of {name}"),
+        });
+    }
+    // An abort ends the turn, but a host that was told to restart still does, and its last report is from before that.
+    let told = cx.staying().into_iter().find(|host| {
+        cx.report(host.id)
+            .is_some_and(|report| report.restarts != host.restarts)
+    })?;
+    Some(format!("{} is about to restart a component", told.name))
 }
 
 /// Waits until components of a host are ready and have run for long enough. `how` says what was done to them.
@@ -87,4 +98,9 @@ fn is_young(component: &ComponentReport) -> bool {
 pub(super) fn has_ended_too_often(component: &ComponentReport) -> bool {
     let crash = component.crash.as_ref();
     crash.is_some_and(|crash| crash.ends >= ENDS_TOO_MANY)
+}
+
+/// Not while it starts: the count of exits may still be that of the process before.
+pub(super) fn is_crash_looping(component: &ComponentReport) -> bool {
+    component.state == ComponentState::BackOff && has_ended_too_often(component)
 }

@@ -23,7 +23,7 @@ use khactl_model::state::{DRAIN, Host, HostArguments, RESTART};
 use khactl_model::status::Problem;
 use std::collections::BTreeSet;
 
-use super::rolling::{self, has_ended_too_often, is_well};
+use super::rolling::{self, has_ended_too_often, is_crash_looping, is_well};
 use super::{Journal, Run, StepDef, Table};
 use crate::effect::Effect;
 use crate::encryption;
@@ -326,7 +326,10 @@ fn with_those_of(cx: &ClusterCx<'_>, revision: u64) -> Option<ValidSpec> {
 fn back(cx: &ClusterCx<'_>, host: &Host, report: &HostReport, before: u64) -> Option<Step> {
     let next = with_those_of(cx, before)?;
     let changed = restarted_components(&next, cx.spec);
-    let mut ended = report.components.iter().filter(|found| ends(found));
+    let mut ended = report
+        .components
+        .iter()
+        .filter(|found| is_crash_looping(found));
     let ended = ended.find(|found| changed.iter().any(|name| bears(*name, found.name)))?;
     if let Some(flag) = storage_flag_changed(&next, cx.spec) {
         let why = format!(
@@ -427,8 +430,4 @@ fn spec_of(cx: &ClusterCx<'_>, host: &Host) -> Option<ValidSpec> {
 fn bears(changed: ComponentName, ended: ComponentName) -> bool {
     let carries = matches!(changed, ComponentName::Etcd | ComponentName::KubeApiserver);
     changed == ended || (carries && changed < ended)
-}
-
-fn ends(component: &ComponentReport) -> bool {
-    component.state == ComponentState::BackOff && has_ended_too_often(component)
 }

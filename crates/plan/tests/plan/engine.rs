@@ -90,7 +90,7 @@ fn assert_achieved(cluster: &FakeCluster, kind: OperationKind, case: &str) {
         OperationKind::Join => assert_eq!(hosts, ["cp1", "cp2", "cp3"], "{case}"),
         OperationKind::Remove | OperationKind::Leave => assert_eq!(hosts, ["cp1", "cp2"], "{case}"),
         OperationKind::Rollout => {
-            assert_eq!(starts(ComponentName::KubeApiserver), [1; 3], "{case}")
+            assert_eq!(starts(ComponentName::KubeApiserver), [1; 3], "{case}");
         }
         OperationKind::Restart => assert_eq!(starts(ComponentName::Etcd), [1; 3], "{case}"),
     }
@@ -133,9 +133,9 @@ fn unready_hosts(cluster: &FakeCluster) -> usize {
 }
 
 /// Runs an operation to its end, with a fault before the leader's effect of that number. False if it has fewer effects.
-fn run(kind: OperationKind, level: u32, fault: Fault, at: usize) -> bool {
+fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -> bool {
+    let level = cluster.state.feature_level;
     let case = format!("{kind:?} at level {level}, {fault:?} at effect {at}");
-    let mut cluster = begin(kind, level);
     let (id, begun) = cluster.state.running(kind).expect("it is in the journal");
     let steps = journaled_steps(&cluster.state, kind, &begun.host_name);
     let (mut effects, mut aborted) = (0, false);
@@ -241,8 +241,9 @@ fn at_every_effect(fault: Fault) {
         let needs_level_1 = fault == Fault::Pause
             || matches!(kind, OperationKind::Rollout | OperationKind::Restart);
         for level in u32::from(needs_level_1)..=1 {
+            let begun = begin(kind, level);
             let effects = (0..ROUNDS)
-                .take_while(|at| run(kind, level, fault, *at))
+                .take_while(|at| run(begun.clone(), kind, fault, *at))
                 .count();
             assert!(
                 effects >= table(kind).steps.len() / 2,

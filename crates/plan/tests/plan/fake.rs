@@ -44,6 +44,7 @@ pub(crate) fn parse(text: &str) -> ValidSpec {
 }
 
 /// Hosts `cp1`, `cp2`, … at 10.77.0.11, 10.77.0.12, …; the first one leads.
+#[derive(Clone)]
 pub(crate) struct FakeCluster {
     pub(crate) spec: ValidSpec,
     pub(crate) state: ClusterState,

@@ -119,7 +119,7 @@ fn a_raft_learner_gets_its_vote_only_when_it_reports_and_holds_the_log() {
     let reports = cluster.reports();
     assert_eq!(
         why(&plan_with(&cluster, &reports, None)),
-        "cp2 is copying the Raft log"
+        "cp2 is copying the Raft log; the leader must reach it at 10.77.0.12:9443"
     );
     cluster.raft.matched.insert(2, 995);
     let plan = plan_with(&cluster, &reports, None);

@@ -3,7 +3,9 @@
 use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::component::ComponentName::{Etcd, Khavip, KubeApiserver, KubeScheduler};
 use khactl_model::state::{EtcdStage, OperationState, Role};
-use khactl_plan::operation::{RestartVerdict, VANISHED_MS, begin_restart, judge_restart, waiting};
+use khactl_plan::operation::{
+    RestartVerdict, VANISHED_MS, abort, begin_restart, judge_restart, waiting,
+};
 
 use crate::fake::FakeCluster;
 
@@ -298,4 +300,57 @@ fn a_member_whose_join_an_older_agent_left_running_is_never_backed_out() {
         journal(&cluster),
         [(OperationKind::Join, OperationState::Done)]
     );
+}
+
+#[test]
+fn a_joiner_whose_removal_was_aborted_is_kept() {
+    let mut cluster = with_a_vanished_joiner();
+    cluster.unheard_ms.insert(4, VANISHED_MS);
+    run_until(&mut cluster, |cluster| {
+        cluster.host("cp4").removal.is_some()
+    });
+    cluster.propose(abort(&cluster.state, 2, "test"));
+    for _ in 0..30 {
+        cluster.round();
+    }
+    assert_eq!(
+        journal(&cluster),
+        [
+            (OperationKind::Join, OperationState::Running),
+            (OperationKind::Remove, OperationState::Failed)
+        ]
+    );
+}
+
+#[test]
+fn a_restart_is_refused_while_a_rollout_has_a_host_in_turn() {
+    let mut cluster = at_level_1(3);
+    cluster.propose(cluster.change_of_arguments("v: '4'"));
+    run_until(&mut cluster, |cluster| {
+        cluster.state.host_in_turn().is_some()
+    });
+    assert_eq!(
+        cluster.as_leader(|cx| judge_restart(cx, KubeScheduler, "cp2")),
+        RestartVerdict::Unsafe("a rollout is restarting the components of cp1".to_owned())
+    );
+}
+
+#[test]
+fn an_old_api_server_whose_restart_is_held_up_or_aborted_is_reported() {
+    let reported = |cluster: &FakeCluster| cluster.plan_cluster().problems.len();
+    let mut cluster = at_level_1(1);
+    cluster.pass(300 * DAY_MS);
+    run_until(&mut cluster, |cluster| !journal(cluster).is_empty());
+    let mut aborted = cluster.clone();
+    aborted.propose(abort(&aborted.state, 1, "test"));
+    assert_eq!(aborted.plan_cluster().effects, []);
+    assert_eq!(reported(&aborted), 1);
+
+    cluster.propose(Command::PauseOperation {
+        operation: 1,
+        paused: true,
+    });
+    assert_eq!(reported(&cluster), 0);
+    cluster.pass(10 * DAY_MS);
+    assert_eq!(reported(&cluster), 1);
 }
