@@ -17,7 +17,7 @@ use std::time::Duration;
 use khactl_lab::{Cut, LabError, LabHost, Signal};
 use khactl_sys::clock;
 use khactl_tests::acting::{Blind, Term, overlaps, seeing, terms};
-use khactl_tests::{BundleCopy, Cluster, HostNetwork, SOON, soak, until};
+use khactl_tests::{BundleCopy, Cluster, HostNetwork, SOON, by_tier, until};
 use serde_json::Value;
 
 const HOSTS: usize = 3;
@@ -97,7 +97,13 @@ impl Fault {
 
 #[test]
 fn never_do_two_act_at_once_and_always_somebody_acts_again() {
-    let rounds = if soak() { 20 } else { 1 };
+    let rounds = by_tier(1, 1, 20);
+    let all = (&Fault::ALL[..], &Fault::SOME[..]);
+    let quick = (
+        &[Fault::CutOff, Fault::BothStopped, Fault::HostLost][..],
+        &[Fault::ProcessKilled][..],
+    );
+    let (of_controllers, of_scheduler) = by_tier(quick, all, all);
     let cluster = Cluster::boot("e2etakeover", HOSTS);
     let bundle = BundleCopy::make();
     for name in [CONTROLLER_MANAGER, SCHEDULER] {
@@ -109,13 +115,13 @@ fn never_do_two_act_at_once_and_always_somebody_acts_again() {
     let spec = cluster.spec().bundle(&bundle.path());
     cluster.form(&spec.scheduler_retry("2s"));
     let mut controllers = Trials::of(&cluster, CONTROLLER_MANAGER);
-    for fault in Fault::ALL {
+    for &fault in of_controllers {
         for _ in 0..rounds {
             controllers.run(fault);
         }
     }
     let mut scheduling = Trials::of(&cluster, SCHEDULER);
-    for fault in Fault::SOME {
+    for &fault in of_scheduler {
         for _ in 0..rounds {
             scheduling.run(fault);
         }
