@@ -231,7 +231,7 @@ fn a_reset_spares_a_mounted_share(cluster: &Cluster) {
         cluster
             .run("cp3", "cat", &[&format!("{share}/monday.db")])
             .ok(),
-        "kept\n"
+        "kept"
     );
     assert_eq!(cluster.component_pids("cp3"), before);
 }

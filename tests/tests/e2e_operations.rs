@@ -7,7 +7,7 @@ const HOSTS: usize = 3;
 
 #[test]
 fn restarts_and_rollouts_are_paused_superseded_and_finished_by_another_leader() {
-    let cluster = Cluster::boot("e2eoperations", HOSTS);
+    let cluster = Cluster::boot("e2erestart", HOSTS);
     cluster.init("cp1").ok();
     a_single_host_asks_first(&cluster);
     let token = cluster.token("cp1", &["--uses", "2"]);

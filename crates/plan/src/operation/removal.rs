@@ -56,7 +56,14 @@ pub(super) static TABLE: Table = Table {
 
 /// A removal runs as long as its host's record says so, also if the journal has forgotten it.
 pub(super) fn runs<'a>(cx: &ClusterCx<'a>) -> Vec<Run<'a>> {
-    let leaving = cx.hosts().into_iter().filter_map(|host| {
+    let mut hosts = cx.hosts();
+    // One that is past its point of no return finishes first.
+    hosts.sort_by_key(|host| {
+        host.removal
+            .as_ref()
+            .is_some_and(|removal| cx.state.is_revocable(removal))
+    });
+    let leaving = hosts.into_iter().filter_map(|host| {
         let id = host.removal.as_ref()?.operation;
         let record = cx
             .state

@@ -128,7 +128,7 @@ fn a_raft_learner_gets_its_vote_only_when_it_reports_and_holds_the_log() {
     stale.get_mut(&2).unwrap().1 = REPORT_FRESH_MS + 1;
     assert_eq!(
         why(&plan_with(&cluster, &stale, None)),
-        "cp2 is a Raft learner and does not report"
+        "the Raft learner cp2 does not report: its khad must run, reach the leader at 10.77.0.11:9443, and be reachable at 10.77.0.12:9443"
     );
     cluster.raft.changing = true;
     assert_eq!(
