@@ -71,8 +71,10 @@ pub(crate) async fn run(
         enter(agent, request, &token, &progress).await?
     };
 
-    let note = agent.store.set_unreported(Some(OperationKind::Join));
-    note.await?;
+    agent
+        .store
+        .set_unreported(Some(OperationKind::Join))
+        .await?;
     drop(one);
 
     progress.begin("consensus").await;
@@ -231,8 +233,10 @@ async fn enter(
             .collect(),
     };
     // From the next line on the leader can finish the join without this command.
-    let note = agent.store.set_unreported(Some(OperationKind::Join));
-    note.await?;
+    agent
+        .store
+        .set_unreported(Some(OperationKind::Join))
+        .await?;
     agent.store.save_member(&member).await?;
     agent.start_member(member).await
 }
