@@ -67,7 +67,6 @@
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: feature_level
-          when: khactl_version is version('0.2.0', '<')
 
         # One that does not answer, perhaps by an earlier package, can only gain: it would never get a better one if it had to
         # be well before.

@@ -10,6 +10,7 @@
   failed_when: false
   check_mode: false
   ignore_unreachable: true
+  when: khactl_version is version('0.2.0', '<')
 
 - name: Refuse a downgrade below the cluster's feature level
   ansible.builtin.assert:
