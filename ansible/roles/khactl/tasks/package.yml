@@ -106,7 +106,9 @@
 
     - name: Check that nothing is mounted where files are deleted
       ansible.builtin.import_tasks: refuse_mounts.yml
-      when: khactl_tarball_installed is changed
+      when:
+        - khactl_tarball_installed is changed
+        - not ansible_check_mode
 
     - name: Remove the versions before it
       ansible.builtin.command:
