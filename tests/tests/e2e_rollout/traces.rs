@@ -7,10 +7,12 @@ use khactl_tests::{Hosts, SOON, until};
 /// The components, to `pgrep -x`: the kernel keeps 15 characters of a name.
 const COMPONENTS: &str = "etcd|kube-apiserver|kube-controller|kube-scheduler|khavip";
 /// What Ansible brought to install from, which an idle host has and a clean one has not, and what others write all the time.
-const NOT_OURS: [&str; 8] = [
+const NOT_OURS: [&str; 9] = [
     // All but khactl's.
     "/var/log/[!k]*",
     "/opt/khactl/release",
+    // They belong to the package, and an upgrade adds those of new commands.
+    "/usr/share/man/man1/khactl-*",
     "/var/cache",
     "/var/lib/apt",
     "/var/lib/dpkg",
