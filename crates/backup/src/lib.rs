@@ -1,1 +1,36 @@
-//! x
+//! Backups of a cluster: the archive and segment formats, the targets that store them, and the choice of what to
+//! restore or prune.
+//!
+//! ```text
+//! backup:  etcd snapshot ─► write_archive ──┐
+//!          etcd watch ─► SegmentBuilder ────┴─► Target (Directory, S3)
+//! restore: Target ─► Catalog ─► Chain ─► read_archive + fold ─► a snapshot and the last change of each key
+//! ```
+//!
+//! Object names describe their content, so there is no index. The crate reads no clock and does not talk to etcd.
+//! docs/reference/backup-format.md describes the formats.
+
+mod archive;
+mod catalog;
+mod envelope;
+mod error;
+mod files;
+mod fold;
+mod keys;
+mod listing;
+mod names;
+mod segment;
+mod target;
+
+pub use archive::{
+    ARCHIVE_VERSION, Description, FileDigest, Manifest, Opened, check_snapshot, read_archive,
+    write_archive,
+};
+pub use catalog::{Catalog, Chain, Gap, Point, Range, Retention, Tail};
+pub use error::{Error, Result};
+pub use fold::{Folded, fold, read_changes};
+pub use keys::{Keys, Recipients, Signer};
+pub use listing::{ListedFull, Listing};
+pub use names::{FullName, SegmentName, is_object_path};
+pub use segment::{Change, Mark, SEGMENT_BYTES_MAX, Segment, SegmentBuilder};
+pub use target::{Directory, S3, S3Credentials, S3Options, Target};

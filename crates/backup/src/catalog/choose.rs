@@ -1,0 +1,139 @@
+//! Chooses the full backup and the segments that restore a point.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::Catalog;
+use super::coverage::{Span, time};
+use crate::{Error, FullName, Result, SegmentName};
+
+/// The state to restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Point {
+    /// The last change that was backed up.
+    Latest,
+    /// The last mark not after this time, in milliseconds since the Unix epoch.
+    Time(i64),
+    /// This etcd revision.
+    Revision(i64),
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Latest => f.write_str("the latest revision"),
+            Self::Time(at_ms) => f.write_str(&time(*at_ms)),
+            Self::Revision(revision) => write!(f, "revision {revision}"),
+        }
+    }
+}
+
+/// The objects that restore a point.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chain {
+    /// The full backup to start from.
+    pub full: FullName,
+    /// Its size in bytes.
+    pub size: u64,
+    /// The segments to apply, in name order. They may overlap.
+    pub segments: Vec<SegmentName>,
+    /// Where to stop.
+    pub point: Point,
+    /// Whether later segments exist that this chain cannot reach.
+    pub beyond_gap: bool,
+}
+
+impl Catalog {
+    /// The chain for `point`, based on the newest full backup that is not after it.
+    pub fn choose(&self, point: Point) -> Result<Chain> {
+        if point == Point::Latest {
+            let chain = self.choose_restorable()?;
+            if chain.beyond_gap {
+                let ends = chain.segments.iter().map(|segment| segment.last);
+                let restorable = ends.fold(chain.full.revision, i64::max);
+                return Err(Error::MissingSegment { restorable });
+            }
+            return Ok(chain);
+        }
+        if self.fulls.is_empty() {
+            return Err(Error::NoBackup);
+        }
+        let within = |times: (i64, i64), revisions: (i64, i64)| match point {
+            Point::Time(at_ms) => (times.0..=times.1).contains(&at_ms),
+            Point::Revision(revision) => (revisions.0..=revisions.1).contains(&revision),
+            Point::Latest => true,
+        };
+        for timeline in self.timelines() {
+            let spans = self.spans(timeline);
+            for span in spans.iter().rev() {
+                let r = span.range;
+                if within((r.from_ms, r.to_ms), (r.from_revision, r.to_revision)) {
+                    return Ok(self.chain(span, point));
+                }
+            }
+            for g in spans.iter().filter_map(|span| span.gap) {
+                if within((g.from_ms, g.to_ms), (g.from_revision, g.to_revision)) {
+                    let restorable = g.from_revision - 1;
+                    return Err(Error::MissingSegment { restorable });
+                }
+            }
+            // What an older timeline recorded after this one began comes from hosts that were replaced.
+            if matches!(point, Point::Time(at_ms) if spans[0].range.from_ms <= at_ms) {
+                break;
+            }
+        }
+        Err(Error::OutOfRange {
+            point: point.to_string(),
+            ranges: self.ranges(),
+        })
+    }
+
+    /// The newest chain, up to its first hole if it has one.
+    pub fn choose_restorable(&self) -> Result<Chain> {
+        let timeline = *self.timelines().first().ok_or(Error::NoBackup)?;
+        let span = self.spans(timeline).pop().ok_or(Error::NoBackup)?;
+        Ok(Chain {
+            beyond_gap: self.highest_revision() > span.range.to_revision,
+            ..self.chain(&span, Point::Latest)
+        })
+    }
+
+    /// `span` must contain `point`.
+    fn chain(&self, span: &Span, point: Point) -> Chain {
+        let not_after = |(full, _): &&(FullName, u64)| match point {
+            Point::Latest => true,
+            Point::Time(at_ms) => full.created_at_ms <= at_ms,
+            Point::Revision(revision) => full.revision <= revision,
+        };
+        let (full, size) = *span.fulls.iter().rfind(not_after).unwrap_or(&span.fulls[0]);
+        let mut segments = Vec::new();
+        if let Some(run) = span.run {
+            let in_run = self.segments.iter().filter(|segment| {
+                segment.timeline == full.timeline
+                    && (full.revision_from..=run.last).contains(&segment.last)
+            });
+            let (until, until_ms) = match point {
+                Point::Latest => (run.last, i64::MAX),
+                Point::Revision(revision) => (revision, i64::MIN),
+                Point::Time(at_ms) => {
+                    let started = in_run.clone().filter(|segment| segment.from_ms <= at_ms);
+                    let ends = started.map(|segment| segment.last);
+                    (ends.fold(full.revision, i64::max), at_ms)
+                }
+            };
+            segments.extend(in_run.filter(|segment| {
+                segment.has_changes_in(full.revision_from, until)
+                    || (segment.to_ms >= full.created_at_ms && segment.from_ms <= until_ms)
+            }));
+            segments.sort_unstable();
+        }
+        Chain {
+            full,
+            size,
+            segments,
+            point,
+            beyond_gap: false,
+        }
+    }
+}

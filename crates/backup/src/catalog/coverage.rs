@@ -1,0 +1,179 @@
+//! The times and revisions that can be restored, and the gaps between them.
+
+use std::fmt;
+
+use chrono::{DateTime, SecondsFormat};
+use serde::{Deserialize, Serialize};
+
+use super::Catalog;
+use crate::FullName;
+
+/// An interval in which every revision can be restored. All bounds are inclusive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Range {
+    /// etcd's cluster ID.
+    pub timeline: u64,
+    /// The earliest restorable time.
+    pub from_ms: i64,
+    /// The latest restorable time.
+    pub to_ms: i64,
+    /// The lowest restorable revision.
+    pub from_revision: i64,
+    /// The highest restorable revision.
+    pub to_revision: i64,
+}
+
+impl fmt::Display for Range {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (from, to) = (time(self.from_ms), time(self.to_ms));
+        let (first, last) = (self.from_revision, self.to_revision);
+        if (&from, first) == (&to, last) {
+            write!(f, "{from} (revision {first})")
+        } else {
+            write!(f, "{from} to {to} (revisions {first} to {last})")
+        }
+    }
+}
+
+/// An interval after a [`Range`] that cannot be restored because segments are missing or were pruned.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    /// etcd's cluster ID.
+    pub timeline: u64,
+    /// The end of the preceding range.
+    pub from_ms: i64,
+    /// The start of the next range, or the end of the last segment.
+    pub to_ms: i64,
+    /// The lowest revision that cannot be restored.
+    pub from_revision: i64,
+    /// The highest revision that cannot be restored.
+    pub to_revision: i64,
+}
+
+/// A maximal sequence of segments without a hole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Run {
+    pub(super) first: i64,
+    pub(super) last: i64,
+    to_ms: i64,
+}
+
+impl Run {
+    /// Whether replay can start from `full`.
+    pub(super) fn continues(&self, full: &FullName) -> bool {
+        (self.first - 1..=self.last).contains(&full.revision_from)
+    }
+}
+
+/// A range, what it consists of, and the gap that follows it.
+pub(super) struct Span {
+    pub(super) range: Range,
+    /// Oldest first, and never empty.
+    pub(super) fulls: Vec<(FullName, u64)>,
+    pub(super) run: Option<Run>,
+    pub(super) gap: Option<Gap>,
+}
+
+impl Catalog {
+    /// What can be restored, oldest first. A full backup without segments is a range of one point.
+    pub fn ranges(&self) -> Vec<Range> {
+        self.all_spans().map(|span| span.range).collect()
+    }
+
+    /// The holes in continuous backup, oldest first. The time between full backups without segments is not a gap.
+    pub fn gaps(&self) -> Vec<Gap> {
+        self.all_spans().filter_map(|span| span.gap).collect()
+    }
+
+    fn all_spans(&self) -> impl Iterator<Item = Span> {
+        let timelines = self.timelines().into_iter().rev();
+        timelines.flat_map(|timeline| self.spans(timeline))
+    }
+
+    pub(super) fn runs(&self, timeline: u64) -> Vec<Run> {
+        let segments = self.segments.iter();
+        let mut segments: Vec<_> = segments.filter(|s| s.timeline == timeline).collect();
+        segments.sort_unstable_by_key(|segment| segment.first);
+        let mut runs: Vec<Run> = Vec::new();
+        for segment in segments {
+            match runs.last_mut() {
+                Some(run) if segment.first - 1 <= run.last => {
+                    run.last = run.last.max(segment.last);
+                    run.to_ms = run.to_ms.max(segment.to_ms);
+                }
+                _ => runs.push(Run {
+                    first: segment.first,
+                    last: segment.last,
+                    to_ms: segment.to_ms,
+                }),
+            }
+        }
+        runs
+    }
+
+    /// The spans of one timeline, oldest first.
+    pub(super) fn spans(&self, timeline: u64) -> Vec<Span> {
+        let runs = self.runs(timeline);
+        let mut spans: Vec<Span> = Vec::new();
+        for (full, size) in self.fulls_of(timeline) {
+            // A replay that stops before `full.revision` could roll back some keys of the snapshot and not others.
+            let usable = |run: &Run| run.continues(&full) && run.last >= full.revision;
+            let run = runs.iter().copied().find(usable);
+            let at_ms = full.created_at_ms;
+            match spans.last_mut() {
+                Some(span) if run.is_some() && span.run == run => {
+                    span.range.from_ms = span.range.from_ms.min(at_ms);
+                    span.range.to_ms = span.range.to_ms.max(at_ms);
+                    span.fulls.push((full, size));
+                }
+                _ => spans.push(Span {
+                    range: Range {
+                        timeline,
+                        from_ms: at_ms,
+                        to_ms: run.map_or(at_ms, |run| run.to_ms.max(at_ms)),
+                        from_revision: full.revision,
+                        to_revision: run.map_or(full.revision, |run| run.last),
+                    },
+                    fulls: vec![(full, size)],
+                    run,
+                    gap: None,
+                }),
+            }
+        }
+        for index in 0..spans.len() {
+            spans[index].gap = gap_after(&spans[index], spans.get(index + 1), &runs);
+        }
+        spans
+    }
+}
+
+fn gap_after(span: &Span, next: Option<&Span>, runs: &[Run]) -> Option<Gap> {
+    let end = span.range.to_revision;
+    let mut later = runs.iter().filter(|run| run.last > end);
+    let (to_revision, to_ms) = if let Some(next) = next {
+        let start = next.fulls[0].0.revision_from;
+        let continuous = span.run.is_some() || later.any(|run| run.first <= start);
+        // Segments that reach the next snapshot's lower bound are lagging, not missing.
+        if !continuous || (start <= end && next.run.is_none()) {
+            return None;
+        }
+        (next.range.from_revision - 1, next.range.from_ms)
+    } else {
+        later.next_back().map(|run| (run.last, run.to_ms))?
+    };
+    (to_revision > end).then_some(Gap {
+        timeline: span.range.timeline,
+        from_ms: span.range.to_ms,
+        to_ms: to_ms.max(span.range.to_ms),
+        from_revision: end + 1,
+        to_revision,
+    })
+}
+
+/// RFC 3339 in UTC.
+pub(super) fn time(at_ms: i64) -> String {
+    DateTime::from_timestamp_millis(at_ms).map_or_else(
+        || format!("{at_ms} ms"),
+        |time| time.to_rfc3339_opts(SecondsFormat::AutoSi, true),
+    )
+}

@@ -1,0 +1,236 @@
+//! Reduces the segments of a chain to the last change of each key.
+//!
+//! The result is a file of changes, each a 4-byte little-endian length and a protobuf message. A length of 0 ends it.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use futures::{StreamExt, stream};
+use prost::Message;
+use tokio::io::{AsyncWriteExt, BufWriter};
+
+use crate::files::{self, blocking, read_error, write_error};
+use crate::{
+    Chain, Change, Error, FullName, Keys, Manifest, Mark, Point, Result, SEGMENT_BYTES_MAX,
+    Segment, SegmentName, Target,
+};
+
+const DOWNLOADS: usize = 8;
+
+/// The state that a snapshot and its folded changes add up to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Folded {
+    /// The revision of the backed-up cluster.
+    pub revision: i64,
+    /// The time of the last mark that the state includes, or of the full backup if that is later.
+    pub at_ms: i64,
+    /// The number of changes written, one per key.
+    pub keys: u64,
+}
+
+/// Downloads and verifies the segments of `chain`, and writes the last change of each key to the 0600 file `into`.
+///
+/// `manifest` is the verified manifest of `chain.full`. `progress` receives the number of segments done and their
+/// total. The file is removed after an error.
+pub async fn fold(
+    target: &dyn Target,
+    chain: &Chain,
+    manifest: &Manifest,
+    keys: &Keys,
+    into: &Path,
+    progress: &(dyn Fn(usize, usize) + Send + Sync),
+) -> Result<Folded> {
+    let full = FullName::of(&manifest.description);
+    if full != chain.full {
+        let object = format!("the archive {}", chain.full.file_name());
+        let cause = format!("its manifest describes {}", full.file_name());
+        return Err(Error::altered(&object, cause));
+    }
+    let source = Source {
+        target,
+        manifest,
+        keys: Arc::new(keys.clone()),
+    };
+    let (revision, marked_ms) = match chain.point {
+        Point::Latest => {
+            let ends = chain.segments.iter().map(|name| name.last);
+            (ends.fold(full.revision, i64::max), None)
+        }
+        Point::Revision(revision) if revision >= full.revision => (revision, None),
+        Point::Revision(_) => {
+            let mut catalog = crate::Catalog::default();
+            catalog.fulls.push((full, chain.size));
+            catalog.segments.clone_from(&chain.segments);
+            return Err(Error::OutOfRange {
+                point: chain.point.to_string(),
+                ranges: catalog.ranges(),
+            });
+        }
+        Point::Time(at_ms) => {
+            let mark = source.last_mark(&chain.segments, at_ms).await?;
+            let mark = mark.unwrap_or_default();
+            (mark.revision.max(full.revision), Some(mark.at_ms))
+        }
+    };
+    check_continuity(chain, revision)?;
+    let result = write_changes(&source, chain, revision, into, progress).await;
+    let folded = files::remove_on_error(into, result).await?;
+    Ok(Folded {
+        at_ms: marked_ms.unwrap_or(folded.at_ms).max(full.created_at_ms),
+        ..folded
+    })
+}
+
+/// Checks by name that the segments cover every revision up to `revision`.
+fn check_continuity(chain: &Chain, revision: i64) -> Result<()> {
+    let mut names: Vec<_> = chain.segments.iter().collect();
+    names.sort_unstable_by_key(|name| name.first);
+    let mut reached = chain.full.revision_from;
+    for name in names {
+        if name.first - 1 <= reached {
+            reached = reached.max(name.last);
+        }
+    }
+    let snapshot_only = chain.segments.is_empty() && revision == chain.full.revision;
+    if reached < revision && !snapshot_only {
+        let restorable = reached.max(chain.full.revision);
+        return Err(Error::MissingSegment { restorable });
+    }
+    Ok(())
+}
+
+/// Goes from the newest change to the oldest, so the first change seen of a key is its last.
+async fn write_changes(
+    source: &Source<'_>,
+    chain: &Chain,
+    revision: i64,
+    into: &Path,
+    progress: &(dyn Fn(usize, usize) + Send + Sync),
+) -> Result<Folded> {
+    let mut out = BufWriter::with_capacity(256 * 1024, files::create_output(into).await?);
+    let mut names = chain.segments.clone();
+    names.sort_unstable_by_key(|name| Reverse(*name));
+    let total = names.len();
+    let mut downloads = stream::iter(names)
+        .map(|name| async move { (name, source.download(name).await) })
+        .buffered(DOWNLOADS)
+        .enumerate();
+    // 128 bits of each key's hash take less memory than the keys.
+    let mut seen = HashSet::<[u8; 16]>::new();
+    let mut at_ms = 0;
+    // Every revision above this one is done; overlapping segments repeat some of them.
+    let mut pending = revision;
+    progress(0, total);
+    while let Some((index, (name, bytes))) = downloads.next().await {
+        let segment = source.open(name, bytes?).await?;
+        let included = segment.marks.iter().filter(|m| m.revision <= revision);
+        at_ms = included.map(|mark| mark.at_ms).fold(at_ms, i64::max);
+        let wanted = chain.full.revision_from + 1..=pending;
+        for change in segment.changes.into_iter().rev() {
+            if wanted.contains(&change.revision) && seen.insert(key_hash(&change.key)) {
+                let bytes = change.encode_to_vec();
+                let length = u32::try_from(bytes.len()).expect("segments are bounded");
+                out.write_u32_le(length).await.map_err(write_error(into))?;
+                out.write_all(&bytes).await.map_err(write_error(into))?;
+            }
+        }
+        pending = pending.min(segment.first - 1);
+        progress(index + 1, total);
+    }
+    out.write_u32_le(0).await.map_err(write_error(into))?;
+    out.flush().await.map_err(write_error(into))?;
+    out.get_ref().sync_all().await.map_err(write_error(into))?;
+    Ok(Folded {
+        revision,
+        at_ms,
+        keys: seen.len() as u64,
+    })
+}
+
+fn key_hash(key: &[u8]) -> [u8; 16] {
+    let hash = digest(&SHA256, key);
+    *hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+}
+
+/// The segments that belong to one manifest.
+struct Source<'a> {
+    target: &'a dyn Target,
+    manifest: &'a Manifest,
+    keys: Arc<Keys>,
+}
+
+impl Source<'_> {
+    async fn download(&self, name: SegmentName) -> Result<Vec<u8>> {
+        let path = name.path(&self.manifest.description.cluster_id);
+        self.target.read(&path).await
+    }
+
+    async fn open(&self, name: SegmentName, bytes: Vec<u8>) -> Result<Segment> {
+        let object = format!("the segment {}", name.file_name());
+        let (subject, keys) = (object.clone(), Arc::clone(&self.keys));
+        let signer = self.manifest.signer.clone();
+        let segment = blocking(move || Segment::open_as(&subject, &bytes, &keys, &signer)).await?;
+        let origin = &self.manifest.description;
+        if segment.cluster_id != origin.cluster_id || segment.timeline != origin.timeline {
+            let cause = "it belongs to another cluster or timeline";
+            return Err(Error::altered(&object, cause));
+        }
+        if segment.name() != name {
+            return Err(Error::altered(
+                &object,
+                "its content does not match its name",
+            ));
+        }
+        Ok(segment)
+    }
+
+    /// The last mark not after `at_ms`. Opens only the segments whose names allow such a mark.
+    async fn last_mark(&self, names: &[SegmentName], at_ms: i64) -> Result<Option<Mark>> {
+        let mut names = names.to_vec();
+        names.retain(|name| name.from_ms <= at_ms);
+        names.sort_unstable_by_key(|name| Reverse(name.to_ms));
+        let mut best: Option<Mark> = None;
+        for name in names {
+            if best.is_some_and(|mark| mark.at_ms > name.to_ms) {
+                break;
+            }
+            let segment = self.open(name, self.download(name).await?).await?;
+            let marks = segment.marks.into_iter().filter(|mark| mark.at_ms <= at_ms);
+            best = marks.chain(best).max_by_key(|m| (m.at_ms, m.revision));
+        }
+        Ok(best)
+    }
+}
+
+/// Reads the file that [`fold`] wrote: one change per key, newest first. Blocks.
+pub fn read_changes(path: &Path) -> Result<impl Iterator<Item = Result<Change>> + Send + use<>> {
+    let file = File::open(path).map_err(read_error(path))?;
+    let mut input = Some(BufReader::with_capacity(256 * 1024, file));
+    let path = path.to_owned();
+    Ok(std::iter::from_fn(move || {
+        let next = read_change(input.as_mut()?).transpose();
+        if !matches!(next, Some(Ok(_))) {
+            input = None;
+        }
+        Some(next?.map_err(read_error(&path)))
+    }))
+}
+
+fn read_change(input: &mut impl Read) -> io::Result<Option<Change>> {
+    let mut length = [0; 4];
+    input.read_exact(&mut length)?;
+    match u32::from_le_bytes(length) as usize {
+        0 => Ok(None),
+        length @ ..SEGMENT_BYTES_MAX => {
+            let mut bytes = vec![0; length];
+            input.read_exact(&mut bytes)?;
+            Change::decode(&*bytes).map(Some).map_err(io::Error::other)
+        }
+        _ => Err(io::Error::other("a change is too large")),
+    }
+}

@@ -1,0 +1,74 @@
+//! What `khactl backup list` shows of one cluster on one target.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{Catalog, Gap, Range, Target};
+
+/// The backups of one cluster on one target, or why they cannot be listed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// The target's name in the spec; empty for a source that the command line names.
+    pub target: String,
+    /// Its directory or URL.
+    pub location: String,
+    /// khactl's ID of the cluster.
+    pub cluster_id: String,
+    /// Why the target cannot be listed.
+    pub error: Option<String>,
+    /// Oldest first.
+    pub fulls: Vec<ListedFull>,
+    /// Oldest first.
+    pub ranges: Vec<Range>,
+    /// Oldest first.
+    pub gaps: Vec<Gap>,
+}
+
+/// A full backup, as its name describes it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListedFull {
+    /// Its path on the target.
+    pub path: String,
+    /// When the snapshot was taken, in milliseconds since the Unix epoch.
+    pub created_at_ms: i64,
+    /// The lowest revision that it can be restored to.
+    pub revision: i64,
+    /// In bytes.
+    pub size: u64,
+}
+
+impl Listing {
+    /// Lists a cluster's backups. A failure becomes the listing's `error`.
+    pub async fn read(name: &str, location: &str, target: &dyn Target, cluster_id: &str) -> Self {
+        match Catalog::read(target, cluster_id).await {
+            Ok(catalog) => Self::of(name, location, cluster_id, &catalog),
+            Err(error) => Self::failed(name, location, cluster_id, error.to_string()),
+        }
+    }
+
+    /// The listing of a target that cannot be read.
+    pub fn failed(name: &str, location: &str, cluster_id: &str, error: String) -> Self {
+        Self {
+            error: Some(error),
+            ..Self::of(name, location, cluster_id, &Catalog::default())
+        }
+    }
+
+    /// The listing of a catalog.
+    pub fn of(name: &str, location: &str, cluster_id: &str, catalog: &Catalog) -> Self {
+        let fulls = catalog.fulls.iter().map(|&(full, size)| ListedFull {
+            path: full.path(cluster_id),
+            created_at_ms: full.created_at_ms,
+            revision: full.revision,
+            size,
+        });
+        Self {
+            target: name.to_owned(),
+            location: location.to_owned(),
+            cluster_id: cluster_id.to_owned(),
+            error: None,
+            fulls: fulls.collect(),
+            ranges: catalog.ranges(),
+            gaps: catalog.gaps(),
+        }
+    }
+}

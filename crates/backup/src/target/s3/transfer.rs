@@ -1,0 +1,119 @@
+//! Multipart uploads and resumable downloads.
+
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use object_store::multipart::MultipartStore;
+use object_store::path::Path as Key;
+use object_store::{GetOptions, GetRange, ObjectStore, PutOptions, PutPayload};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+
+use super::S3;
+use crate::files::{blocking, read_error};
+use crate::target::TOO_LARGE;
+use crate::{Error, Result};
+
+const PART_BYTES: usize = 8 << 20;
+const PARTS_IN_FLIGHT: usize = 2;
+
+impl S3 {
+    pub(super) async fn upload(&self, key: &Key, path: &Path) -> Result<()> {
+        let file = tokio::fs::File::open(path)
+            .await
+            .map_err(read_error(path))?;
+        let size = file.metadata().await.map_err(read_error(path))?.len();
+        let file = Arc::new(file.into_std().await);
+        let failed = |error| self.failed("write", key.as_ref(), &error);
+        if size <= PART_BYTES as u64 {
+            let payload = read_part(&file, path, 0, size).await?;
+            let put = self.store.put_opts(key, payload, PutOptions::default());
+            return put.await.map(drop).map_err(failed);
+        }
+        let id = self.store.create_multipart(key).await.map_err(failed)?;
+        let (id, file) = (&id, &file);
+        let upload = async {
+            let mut parts: Vec<_> = stream::iter((0..size).step_by(PART_BYTES).enumerate())
+                .map(|(index, offset)| async move {
+                    let payload = read_part(file, path, offset, size).await?;
+                    let part = self.store.put_part(key, id, index, payload).await;
+                    Ok::<_, Error>((index, part.map_err(failed)?))
+                })
+                .buffer_unordered(PARTS_IN_FLIGHT)
+                .try_collect()
+                .await?;
+            parts.sort_unstable_by_key(|(index, _)| *index);
+            let parts = parts.into_iter().map(|(_, part)| part).collect();
+            let complete = self.store.complete_multipart(key, id, parts);
+            complete.await.map(drop).map_err(failed)
+        };
+        let result = upload.await;
+        if result.is_err() {
+            // The upload's error is the one to report, and a stalled endpoint must not delay it further.
+            let _ = tokio::time::timeout(self.stall, self.store.abort_multipart(key, id)).await;
+        }
+        result
+    }
+
+    /// Resumes after each broken connection for as long as every attempt makes progress.
+    pub(super) async fn download(
+        &self,
+        key: &Key,
+        limit: u64,
+        out: &mut (dyn AsyncWrite + Send + Unpin),
+        progress: &(dyn Fn(u64) + Send + Sync),
+    ) -> Result<()> {
+        let failed = |error| self.failed("read", key.as_ref(), &error);
+        let refused =
+            |cause| Error::target(format!("cannot read {}", self.url(key.as_ref())), cause);
+        let unwritable = |cause| Error::io(format!("cannot store the download of {key}"), cause);
+        let mut options = GetOptions::default();
+        let mut received = 0;
+        loop {
+            let response = self.store.get_opts(key, options.clone()).await;
+            let response = response.map_err(failed)?;
+            let (size, start) = (response.meta.size, received);
+            if size > limit {
+                return Err(refused(TOO_LARGE));
+            }
+            options.if_match.clone_from(&response.meta.e_tag);
+            let mut body = response.into_stream();
+            let broken = loop {
+                match body.try_next().await {
+                    Ok(Some(bytes)) => {
+                        received += bytes.len() as u64;
+                        if received > size {
+                            return Err(refused("the server sent more than the object's size"));
+                        }
+                        out.write_all(&bytes).await.map_err(unwritable)?;
+                        progress(received);
+                    }
+                    Ok(None) => break refused("the server sent less than the object's size"),
+                    Err(error) => break failed(error),
+                }
+            };
+            if received == size {
+                return out.flush().await.map_err(unwritable);
+            }
+            if received == start {
+                return Err(broken);
+            }
+            options.range = Some(GetRange::Offset(received));
+        }
+    }
+}
+
+/// Reads the part at `offset` of a file of `size` bytes.
+async fn read_part(file: &Arc<File>, path: &Path, offset: u64, size: u64) -> Result<PutPayload> {
+    let (file, path) = (Arc::clone(file), path.to_owned());
+    let length = usize::try_from(size - offset).map_or(PART_BYTES, |rest| rest.min(PART_BYTES));
+    // Allocated here: each thread of the blocking pool would keep its own freed parts.
+    let mut bytes = vec![0; length];
+    blocking(move || {
+        let read = file.read_exact_at(&mut bytes, offset);
+        read.map(|()| bytes.into()).map_err(read_error(&path))
+    })
+    .await
+}
