@@ -76,6 +76,7 @@ fn the_last_host_that_is_left_goes_on_alone_with_every_acknowledged_write() {
     let [left, also_lost] = others(&cluster, &lost);
     let recover = || cluster.khactl(&left, &["recover", "--yes"]);
     cluster.put("before-the-loss");
+    let revision = cluster.revision();
     recover().refused_with("KHA2094");
 
     cluster.step(&format!("{lost} dies, and the agent of {also_lost}"));
@@ -103,6 +104,9 @@ fn the_last_host_that_is_left_goes_on_alone_with_every_acknowledged_write() {
     cluster.await_ready(1);
     assert_eq!(cluster.holder(), left);
     cluster.assert_there(&["before-the-loss"]);
+    // Far beyond anything that the lost hosts could have served.
+    let bumped = cluster.revision();
+    assert!(bumped > revision + 1_000_000_000, "{revision} to {bumped}");
     cluster.put("alone");
     etcd_has(&cluster, 1);
 

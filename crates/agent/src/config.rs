@@ -6,6 +6,11 @@ use serde::Deserialize;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+/// Below the data directory: the temporary files of backups, restores and drills.
+pub(crate) const BACKUP_WORK: &str = "backup-work";
+/// Below the data directory: encrypted segments that wait for their targets.
+pub(crate) const BACKUP_SPOOL: &str = "backup-spool";
+
 /// `khad.yaml`.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]

@@ -4,6 +4,7 @@ mod commands;
 mod member;
 mod watchdog;
 
+use crate::backup::work;
 use crate::config::Config;
 use crate::lifecycle::reset;
 use crate::state::agent::Agent;
@@ -68,6 +69,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         drop(socket);
         match commands::begin_anew()? {}
     }
+    work::clear(&agent.config);
     member::resume(&agent).await?;
     member::serve_start_requests(&agent, start_requests);
     member::serve_root(&agent, socket);

@@ -11,6 +11,8 @@ mod operation;
 
 mod reconcile;
 
+mod backup;
+
 mod preflight;
 
 mod lifecycle;

@@ -1,9 +1,11 @@
 //! The commands that change the cluster. Each checks what it can, takes the steps that only this host can take, and begins an
 //! operation in the journal. From there the leader drives it (`khactl_plan::operation`), and the command only follows.
 
+pub(crate) mod backup;
 pub(crate) mod bootstrap;
 pub(crate) mod configure;
 mod follow;
+mod import;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod leave;
@@ -11,6 +13,8 @@ mod progress;
 pub(crate) mod recover;
 pub(crate) mod remove;
 pub(crate) mod restart;
+pub(crate) mod restore;
+mod seed;
 
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::state::{ClusterState, OperationState};

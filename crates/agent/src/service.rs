@@ -2,6 +2,8 @@
 //! agents. Raft's own service comes from `khactl_raft`.
 
 pub(crate) mod admin;
+mod backup;
+pub(crate) mod backup_copies;
 pub(crate) mod bundle;
 pub(crate) mod enrol;
 pub(crate) mod peer;

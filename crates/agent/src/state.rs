@@ -1,6 +1,7 @@
 //! What the layers above share: the agent, the running member, and what it stores and remembers.
 
 pub(crate) mod agent;
+pub(crate) mod backup;
 pub(crate) mod current_spec;
 pub(crate) mod etcd_client;
 pub(crate) mod features;

@@ -33,6 +33,19 @@ pub(crate) fn wall_text(at_ms: i64) -> String {
         .map_or_else(|_| format!("{at_ms} ms"), |at| at.to_string())
 }
 
+/// A wall-clock time as RFC 3339 in UTC, to the second.
+pub(crate) fn utc_text(at_ms: i64) -> String {
+    let at = time::OffsetDateTime::from_unix_timestamp(at_ms.div_euclid(1000))
+        .unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
+    format!(
+        "{}T{:02}:{:02}:{:02}Z",
+        at.date(),
+        at.hour(),
+        at.minute(),
+        at.second()
+    )
+}
+
 /// The wall clock in seconds since the Unix epoch.
 pub(crate) fn now_s() -> i64 {
     wall_ms() / 1000

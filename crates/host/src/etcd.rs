@@ -1,8 +1,9 @@
 //! The few calls to etcd that membership and health need, over mutual TLS.
 //!
 //! It tells a cluster that is not ready yet from a request that is wrong; waiting and repeating
-//! are decided by the caller. It never changes Kubernetes' data.
+//! are decided by the caller.
 
+mod data;
 mod failure;
 
 use std::fmt;
@@ -21,6 +22,7 @@ use tonic::{Response, Status};
 
 use crate::error::HostError;
 
+pub use data::{KeyChange, Position, Snapshot, Watch, Watched};
 pub use failure::EtcdFailure;
 
 /// A connection attempt to one endpoint takes this long at the most, so that a dead host leaves

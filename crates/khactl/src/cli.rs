@@ -1,5 +1,6 @@
 //! The command line's types, and nothing else. A family of commands has a file of its own.
 
+mod backup;
 mod bundle;
 mod cluster;
 mod host;
@@ -12,6 +13,10 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+pub use backup::{
+    BackupCommand, BackupCreateArgs, BackupDrillArgs, BackupListArgs, BackupReadArgs,
+    BackupRestoreArgs, CredentialsCommand, S3Args,
+};
 pub use bundle::{BundleCommand, BundleCreateArgs, BundleImportArgs};
 pub use cluster::{
     ConfigCommand, KubeconfigArgs, LeaderCommand, LogsArgs, OperationCommand, RestartArgs,
@@ -109,6 +114,9 @@ pub enum Command {
     Reset(ResetArgs),
     /// Restart a component on one host after the other; run again, it follows the same restart
     Restart(RestartArgs),
+    /// Back up and restore the cluster
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// The journal of what was done to the cluster
     #[command(subcommand)]
     Operation(OperationCommand),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
 use khactl_proto::v1::admin_client::AdminClient;
+use khactl_proto::v1::backups_client::BackupsClient;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::net::{TcpStream, UnixStream};
@@ -57,13 +58,20 @@ impl Agent {
     }
 
     pub(crate) async fn connect(&self) -> Result<AdminClient<Channel>, Failure> {
-        let channel = match self {
-            Self::Socket(path) => socket_channel(path.clone()).await?,
+        Ok(AdminClient::new(self.channel().await?).max_decoding_message_size(ANSWER_BYTES_MAX))
+    }
+
+    pub(crate) async fn backups(&self) -> Result<BackupsClient<Channel>, Failure> {
+        Ok(BackupsClient::new(self.channel().await?).max_decoding_message_size(ANSWER_BYTES_MAX))
+    }
+
+    async fn channel(&self) -> Result<Channel, Failure> {
+        match self {
+            Self::Socket(path) => socket_channel(path.clone()).await,
             Self::Network { endpoint, config } => {
-                network_channel(endpoint.clone(), Arc::clone(config)).await?
+                network_channel(endpoint.clone(), Arc::clone(config)).await
             }
-        };
-        Ok(AdminClient::new(channel).max_decoding_message_size(ANSWER_BYTES_MAX))
+        }
     }
 }
 

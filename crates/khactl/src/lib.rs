@@ -1,6 +1,6 @@
 //! The command line: what it accepts, what it asks the agent, how it shows the answer.
 //!
-//! It decides nothing about a cluster: every command but `lab` and `completion` is one call to an
+//! It decides nothing about a cluster: a command that concerns one is a call to an
 //! agent. It is a library so that tests can hold the command line against the documents.
 
 pub mod cli;

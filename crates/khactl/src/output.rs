@@ -43,6 +43,12 @@ pub(crate) fn line(text: &str) -> Result<(), Failure> {
         .map_err(|error| Failure::unwritten(&error))
 }
 
+/// A warning on stderr, so that stdout holds only the result.
+pub(crate) fn warn(text: &str) {
+    // A closed stderr does not fail the command.
+    let _ = writeln!(io::stderr(), "warning: {text}");
+}
+
 /// Bytes as they are, and at once.
 pub(crate) fn bytes(data: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();

@@ -110,6 +110,16 @@ impl Drop for Steps {
     }
 }
 
+/// A bar for a transfer, without a length yet.
+pub(crate) fn bytes_bar(label: &str) -> ProgressBar {
+    let bar = ProgressBar::new(0).with_message(label.to_owned());
+    let form = "{msg} {wide_bar} {bytes}/{total_bytes} ({bytes_per_sec}, {eta})";
+    if let Ok(style) = ProgressStyle::with_template(form) {
+        bar.set_style(style);
+    }
+    bar
+}
+
 fn spinner(step: &str) -> ProgressBar {
     let spinner = ProgressBar::new_spinner().with_message(step.to_owned());
     if let Ok(style) = ProgressStyle::with_template("{spinner} {msg} ({elapsed})") {

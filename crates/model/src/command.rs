@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::state::{EtcdStage, Role};
+use crate::state::{BackupRecord, DrillRecord, EtcdStage, Origin, Role};
 
 /// A command with who asked and when.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,6 +105,26 @@ pub enum Command {
         /// Its operation.
         operation: u64,
     },
+    /// Stores a sealed secret, or deletes it if nothing is sealed.
+    SetSecret(SealedSecret),
+    /// A full backup has reached a target.
+    RecordBackup(BackupRecord),
+    /// A drill has ended.
+    RecordDrill(DrillRecord),
+    /// Changes which data the hosts' etcd members use, for a restore on a running cluster.
+    StepRestore {
+        /// The restore's id.
+        operation: u64,
+        /// What to do.
+        step: RestoreStep,
+    },
+    /// The cluster that is about to be created is restored from a backup.
+    RecordOrigin {
+        /// The earlier cluster.
+        origin: Origin,
+        /// Its join tokens that are still usable.
+        tokens: Vec<AddToken>,
+    },
     /// A host goes on alone: all others were lost for good. Gives the operation's id.
     Recover(Recover),
     /// A host that has left everything else loses its record.
@@ -137,6 +157,34 @@ pub enum Command {
         /// False: it resumes.
         paused: bool,
     },
+}
+
+/// See [`Command::StepRestore`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RestoreStep {
+    /// The hosts set their data aside, and one starts etcd with the restored data.
+    Switch,
+    /// The restored data is served from now on. There is no way back.
+    Commit,
+    /// The hosts return to the data that they had before the switch.
+    RollBack,
+}
+
+impl RestoreStep {
+    /// Its name in the log and in the journal.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Switch => "switch",
+            Self::Commit => "commit",
+            Self::RollBack => "roll-back",
+        }
+    }
+
+    /// The step of that name.
+    pub fn parse(name: &str) -> Option<Self> {
+        let all = [Self::Switch, Self::Commit, Self::RollBack];
+        all.into_iter().find(|step| step.as_str() == name)
+    }
 }
 
 /// See [`Command::AdvanceOperation`].
@@ -274,11 +322,13 @@ pub enum OperationKind {
     Rollout,
     /// Restarts a component, host by host.
     Restart,
+    /// Replaces the data of Kubernetes with that of a backup.
+    Restore,
 }
 
 impl OperationKind {
     /// Every kind.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Init,
         Self::Join,
         Self::Remove,
@@ -286,6 +336,7 @@ impl OperationKind {
         Self::Recover,
         Self::Rollout,
         Self::Restart,
+        Self::Restore,
     ];
 
     /// Its name in the log and on the command line.
@@ -298,6 +349,7 @@ impl OperationKind {
             Self::Recover => "recover",
             Self::Rollout => "rollout",
             Self::Restart => "restart",
+            Self::Restore => "restore",
         }
     }
 

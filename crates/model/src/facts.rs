@@ -25,6 +25,15 @@ pub struct Facts {
     pub probes: BTreeMap<ComponentName, ProbeFact>,
     /// etcd's data folder holds a member.
     pub etcd_data: bool,
+    /// The [`crate::state::EtcdMember::generation`] of the data that etcd would start with.
+    #[serde(default)]
+    pub etcd_generation: u64,
+    /// What the last `recover` did to that data.
+    #[serde(default)]
+    pub etcd_recovery: Option<RecoveryFact>,
+    /// The directories with data that a restore or a recovery has replaced.
+    #[serde(default)]
+    pub etcd_replaced: Vec<String>,
     /// etcd's members as this host's own member tells; `None`: it did not answer.
     pub etcd_members: Option<Vec<EtcdMemberFact>>,
     /// khavip's own status; `None`: it did not answer.
@@ -40,6 +49,15 @@ pub struct Facts {
     /// The running khavip has another version than khad, and another binary has been installed since it started.
     #[serde(default)]
     pub khavip_outdated: bool,
+}
+
+/// How a recovery has prepared etcd's data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryFact {
+    /// The recovery's id in the journal.
+    pub operation: u64,
+    /// Why the revision could not be bumped, so that the data is recovered in place; `None`: it was.
+    pub not_bumped: Option<String>,
 }
 
 /// The authorities in `balancer.health.caFile` as this host has them.
@@ -290,6 +308,15 @@ pub struct HostReport {
     pub vip: Option<VipFact>,
     /// What is wrong on the host apart from its components.
     pub problems: Vec<crate::status::Problem>,
+    /// What is worth knowing about the host and is no fault.
+    #[serde(default)]
+    pub advisories: Vec<crate::status::Problem>,
+    /// [`Facts::etcd_generation`]
+    #[serde(default)]
+    pub etcd_generation: u64,
+    /// On the host that takes the backups: up to when changes have reached a target, in milliseconds since the Unix epoch.
+    #[serde(default)]
+    pub shipped_until_ms: Option<i64>,
     /// Its leaves and when they end, in seconds since the Unix epoch.
     pub certificates: BTreeMap<String, i64>,
     /// The revision of the spec whose arguments its components are to run with; 0: the newest.

@@ -5,6 +5,7 @@
 
 mod apply;
 mod arguments;
+mod backup;
 mod features;
 mod host;
 mod journal;
@@ -24,6 +25,10 @@ use crate::spec::{ClusterSpec, ValidSpec};
 pub use crate::command::{SealedAuthority, SealedSecret};
 pub use apply::{AUDIT_MAX, HOSTS_MAX, REMOVED_MAX, Refused, TOKENS_MAX};
 pub use arguments::{Arguments, HostArguments, RolledBack};
+pub use backup::{
+    BackupRecord, Backups, DrillRecord, DrillResult, GENERATION, Origin, PENDING_READ_KEYS,
+    READ_KEYS, STOP,
+};
 pub use host::{EtcdMember, EtcdStage, Host, Role};
 pub use journal::{DRAIN, RESTART};
 pub use operation::{Operation, OperationState, Step};
@@ -53,6 +58,9 @@ pub struct ClusterState {
     /// Which arguments the hosts' components run with.
     #[serde(default)]
     pub arguments: Arguments,
+    /// Backups, drills and restores.
+    #[serde(default, skip_serializing_if = "Backups::is_empty")]
+    pub backups: Backups,
     /// The journal, by operation id.
     pub operations: BTreeMap<u64, Operation>,
     /// The newest audit entries, oldest first, at most [`AUDIT_MAX`].

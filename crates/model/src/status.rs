@@ -28,6 +28,9 @@ pub struct ClusterStatus {
     pub etcd: Vec<EtcdStatus>,
     /// Certificates by host.
     pub certificates: Vec<CertificateStatus>,
+    /// Backups and drills; `None` in external mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupStatus>,
     /// The newest operations, newest first.
     pub operations: Vec<OperationStatus>,
     /// What the next change of membership waits for; empty if none is due.
@@ -43,6 +46,24 @@ pub struct ClusterStatus {
     /// What is worth doing and is no fault.
     #[serde(default)]
     pub advisories: Vec<Problem>,
+}
+
+/// Backups and drills. Times are milliseconds since the Unix epoch.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupStatus {
+    /// The fingerprint of the key that signs this cluster's backups.
+    pub signer: String,
+    /// The host that takes the scheduled backups; `None` without `spec.backup` or without a leader.
+    pub host: Option<String>,
+    /// The newest full backup that reached a target.
+    pub last_full: Option<crate::state::BackupRecord>,
+    /// When the next one is due.
+    pub next_full_at_ms: Option<i64>,
+    /// Up to when changes have reached a target.
+    pub shipped_until_ms: Option<i64>,
+    /// The newest drill.
+    pub last_drill: Option<crate::state::DrillRecord>,
 }
 
 /// The floating address.
@@ -148,7 +169,7 @@ pub struct CertificateStatus {
 pub struct OperationStatus {
     /// Its id.
     pub id: u64,
-    /// `init`, `join`, `remove`, `leave`, `recover`, `rollout` or `restart`.
+    /// `init`, `join`, `remove`, `leave`, `recover`, `rollout`, `restart` or `restore`.
     pub kind: String,
     /// The host it is about.
     pub host: String,

@@ -157,12 +157,11 @@ impl Authority {
                 authority,
                 source: source.into(),
             })?;
-        let key = KeyPair::from_pem_and_sign_algo(key_pem, &PKCS_ECDSA_P256_SHA256).map_err(
-            |source| PkiError::LoadAuthority {
-                authority,
-                source: source.into(),
-            },
-        )?;
+        // An imported authority may have an RSA key.
+        let key = KeyPair::from_pem(key_pem).map_err(|source| PkiError::LoadAuthority {
+            authority,
+            source: source.into(),
+        })?;
         if !facts.is_authority || facts.pin != Pin::of_spki(&key.subject_public_key_info()) {
             return Err(PkiError::AuthorityKeyMismatch { authority });
         }

@@ -3,7 +3,9 @@
 //! ECDSA on P-256, as PKCS#8 `PRIVATE KEY` and PKIX `PUBLIC KEY`: kube-apiserver (signing key, verification key)
 //! and kube-controller-manager (signing key) read both forms since long before 1.20 and then sign with ES256.
 
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
+use rustls_pki_types::SubjectPublicKeyInfoDer;
+use rustls_pki_types::pem::PemObject;
 use zeroize::{Zeroize, Zeroizing};
 
 use crate::PkiError;
@@ -34,6 +36,18 @@ impl ServiceAccountKeys {
         };
         pair.zeroize();
         Ok(keys)
+    }
+
+    /// An existing pair, RSA or ECDSA, whose public text may hold earlier keys too. `None` if it lacks the private key's own.
+    pub fn import(private_pem: &str, public_pem: &str) -> Option<Self> {
+        let mut pair = KeyPair::from_pem(private_pem).ok()?;
+        let own = pair.subject_public_key_info();
+        pair.zeroize();
+        let mut listed = SubjectPublicKeyInfoDer::pem_slice_iter(public_pem.as_bytes()).flatten();
+        listed.any(|key| *key == *own).then(|| Self {
+            private_pem: Zeroizing::new(private_pem.to_owned()),
+            public_pem: public_pem.to_owned(),
+        })
     }
 }
 

@@ -30,6 +30,9 @@ impl Component for Apiserver {
         if !cx.serves_api() {
             return process::absent(cx, ComponentName::KubeApiserver);
         }
+        if let Some(plan) = crate::etcd::data::stop_client(cx, ComponentName::KubeApiserver) {
+            return plan;
+        }
         let plan = process::keep(cx, spec(cx));
         let member = &cx.host.etcd;
         if member.stage != EtcdStage::Voter || !member.started {

@@ -28,6 +28,10 @@ impl Component for ControllerManager {
         if !cx.serves_api() {
             return process::absent(cx, ComponentName::KubeControllerManager);
         }
+        if let Some(plan) = crate::etcd::data::stop_client(cx, ComponentName::KubeControllerManager)
+        {
+            return plan;
+        }
         hold_without_api(cx, self.name(), process::keep_fenced(cx, spec(cx)))
     }
 }

@@ -62,6 +62,16 @@ pub enum Effect {
         /// Why it passes for hung, for people.
         why: String,
     },
+    /// Set etcd's data aside and put that of another generation in its place: restored, set aside earlier, or none.
+    SwitchEtcdData {
+        /// The generation to use.
+        generation: u64,
+    },
+    /// Replace etcd's data with a copy that has one member and a higher revision, or note why that is impossible.
+    RecoverEtcdData {
+        /// The recovery's id in the journal.
+        operation: u64,
+    },
     /// Tell khavip what to work with.
     FeedVip(Box<VipFeed>),
     /// Put a command into the log.
@@ -134,6 +144,8 @@ pub enum Content {
     AuthorityKey(&'static str),
     /// A sealed secret, unsealed by the executor.
     Secret(&'static str),
+    /// The operator's encryption configuration at that path, if any, with the keys of a restored backup added for reading.
+    WithReadKeys(Option<String>),
 }
 
 /// A process as it is to run.

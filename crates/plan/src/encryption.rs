@@ -1,5 +1,6 @@
 //! Whether API servers with another encryption configuration could still read what is stored in etcd.
 
+mod read_keys;
 mod stored;
 
 use base64::Engine;
@@ -10,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::digest::sha256_hex;
 
+pub use read_keys::{NO_ENCRYPTION, with_read_keys};
 pub use stored::{Stored, storage_prefix};
 
 /// kube-apiserver's flag that names the configuration.
@@ -133,6 +135,19 @@ impl EncryptionConfig {
             }
         }
         Some(config)
+    }
+
+    /// This configuration as [`with_read_keys`] extends it.
+    #[must_use]
+    pub fn also_reading(&self, restored: &Self) -> Self {
+        let resources = self.keys.keys().chain(restored.keys.keys());
+        let both = |resource: &String| {
+            let keys = [self.keys_for(resource), restored.keys_for(resource)].concat();
+            (resource.clone(), keys)
+        };
+        Self {
+            keys: resources.map(both).collect(),
+        }
     }
 
     /// The keys of the most specific entry that covers a resource.

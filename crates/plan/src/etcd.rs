@@ -3,6 +3,7 @@
 //! forgotten what it promised, and a first one would begin an empty cluster.
 
 mod args;
+pub(crate) mod data;
 
 use khactl_model::command::{Command, SetEtcdStage};
 use khactl_model::component::ComponentName;
@@ -31,6 +32,9 @@ impl Component for Etcd {
     fn plan(&self, cx: &Cx<'_>) -> Plan {
         if !cx.managed() {
             return process::absent(cx, ComponentName::Etcd);
+        }
+        if let Some(plan) = data::replacement(cx) {
+            return plan;
         }
         let member = &cx.host.etcd;
         let mut plan = process::keep(cx, spec(cx));

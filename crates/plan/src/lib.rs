@@ -7,9 +7,11 @@
 //! an effect which was lost or carried out twice does no harm.
 
 pub mod argument_files;
+pub mod backup;
 pub mod effect;
 pub mod encryption;
 pub mod features;
+pub mod kubeadm;
 
 mod apiserver;
 mod cause;

@@ -45,12 +45,16 @@ pub(crate) enum Step {
 pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
     // Who leaves goes first: a dead member in etcd keeps others from joining it. The lease before
     // etcd: its change is one quick record, and an etcd learner may take long to catch up.
-    let mut stages = operation::removals(cx);
-    stages.extend(operation::arrivals(cx));
-    stages.extend([raft::step(cx), lease::step(cx)]);
-    // Restarts before etcd for the same reason: what new arguments break on one host is rolled back at once.
-    stages.extend(operation::restarts(cx));
-    if cx.spec.control_plane.mode == Mode::Managed {
+    let mut stages = vec![operation::restore(cx)];
+    // A restore pre-empts everything else until it has committed.
+    if cx.state.uncommitted_restore().is_none() && !cx.state.restore_stops_api() {
+        stages.extend(operation::removals(cx));
+        stages.extend(operation::arrivals(cx));
+        stages.extend([raft::step(cx), lease::step(cx)]);
+        // Restarts before etcd for the same reason: what new arguments break on one host is rolled back at once.
+        stages.extend(operation::restarts(cx));
+    }
+    if cx.spec.control_plane.mode == Mode::Managed && !cx.state.restore_stops_etcd() {
         stages.push(etcd::step(cx));
     }
     let mut plan = Plan::only(Status::Ready);

@@ -8,6 +8,7 @@ mod bootstrap;
 mod join;
 mod removal;
 mod restart;
+mod restore;
 mod rolling;
 mod rollout;
 
@@ -135,6 +136,7 @@ pub fn table(kind: OperationKind) -> &'static Table {
         OperationKind::Remove | OperationKind::Leave => &removal::TABLE,
         OperationKind::Rollout => &rollout::TABLE,
         OperationKind::Restart => &restart::TABLE,
+        OperationKind::Restore => &restore::TABLE,
     }
 }
 
@@ -169,12 +171,25 @@ pub fn abort(state: &ClusterState, operation: u64, actor: &str) -> Command {
         known.state == OperationState::Running
             && table(known.kind).steps.iter().all(|step| step.reversible)
     });
-    if reversible {
+    let uncommitted = state
+        .uncommitted_restore()
+        .is_some_and(|(id, _)| id == operation);
+    if reversible || uncommitted {
         record(operation, ABORTED, StepState::Failed, format!("by {actor}"))
     } else {
         // Whether a removal has passed its point of no return is decided in the order of the log.
         Command::AbortRemoval { operation }
     }
+}
+
+/// The command that ends a committed restore, so that another can begin.
+pub fn supersede_restore(operation: u64) -> Command {
+    record(
+        operation,
+        ABORTED,
+        StepState::Failed,
+        "by a newer restore".to_owned(),
+    )
 }
 
 /// The next steps of all removals. What one waits for may be that another, dead host is out, so none holds up the others.
@@ -191,6 +206,18 @@ pub(crate) fn arrivals(cx: &ClusterCx<'_>) -> Vec<Step> {
     ];
     let steps = recorded(cx, &kinds).map(|run| next(cx, &run));
     steps.filter(|step| matches!(step, Step::Do(..))).collect()
+}
+
+/// The next step of a restore, or of rolling one back.
+pub(crate) fn restore(cx: &ClusterCx<'_>) -> Step {
+    let running = || {
+        recorded(cx, &[OperationKind::Restore])
+            .next()
+            .map(|run| next(cx, &run))
+    };
+    restore::roll_back(cx)
+        .or_else(running)
+        .unwrap_or(Step::Passed)
 }
 
 /// The next steps of what restarts components, and what begins such an operation.

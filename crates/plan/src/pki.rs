@@ -7,6 +7,7 @@
 //! when they are renewed, and nothing secret has to pass through a plan.
 
 mod leaf;
+pub(crate) mod read_keys;
 mod wanted;
 
 use crate::component::{Component, Plan, Status};
@@ -28,7 +29,8 @@ impl Component for Pki {
     }
 
     fn plan(&self, cx: &Cx<'_>) -> Plan {
-        let wanted = Wanted::of(cx.spec, cx.state, cx.host, cx.paths);
+        let mut wanted = Wanted::of(cx.spec, cx.state, cx.host, cx.paths);
+        wanted.pairs.extend(read_keys::pair(cx));
         if wanted.folders.is_empty() {
             return Plan::only(Status::Absent);
         }

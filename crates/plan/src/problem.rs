@@ -38,3 +38,23 @@ pub const LEVEL_AVAILABLE: &str = "KHA3143";
 pub const ROLLOUT_HALTED: &str = "KHA3133";
 /// An API server has run for so long that its loopback certificate may expire, and khad does not restart it.
 pub const LOOPBACK_EXPIRES: &str = "KHA3134";
+/// A backup target cannot be written or listed.
+pub const TARGET_FAILING: &str = "KHA3250";
+/// The scheduled full backup has not reached a target.
+pub const BACKUP_OVERDUE: &str = "KHA3251";
+/// Old backups could not be deleted.
+pub const PRUNING_FAILED: &str = "KHA3252";
+/// The last drill failed.
+pub const DRILL_FAILED: &str = "KHA3253";
+/// A backup cannot be taken from etcd.
+pub const BACKUP_FAILING: &str = "KHA3254";
+/// An advisory: the spec has no backups.
+pub const NO_BACKUPS: &str = "KHA3255";
+/// An advisory: the last drill was skipped.
+pub const DRILL_SKIPPED: &str = "KHA3256";
+/// An advisory: the cluster was restored on a clean host.
+pub const RESTORED: &str = "KHA3257";
+/// An advisory: replaced etcd data is kept on a host.
+pub const REPLACED_DATA: &str = "KHA3258";
+/// An advisory: a recovery could not bump the revision.
+pub const NOT_BUMPED: &str = "KHA3259";

@@ -28,6 +28,9 @@ impl Component for Scheduler {
         if !cx.serves_api() {
             return process::absent(cx, ComponentName::KubeScheduler);
         }
+        if let Some(plan) = crate::etcd::data::stop_client(cx, ComponentName::KubeScheduler) {
+            return plan;
+        }
         hold_without_api(cx, self.name(), process::keep_fenced(cx, spec(cx)))
     }
 }

@@ -30,7 +30,7 @@ pub struct ChangeRefusal {
 
 /// Fields that khavip takes over while it runs, with what lies below them. The lease time travels in every propose,
 /// so that two hosts may have different ones for a moment (docs/lease.md, A5, P5).
-const LIVE: [&str; 14] = [
+const LIVE: &[&str] = &[
     "spec.vip.profile",
     "spec.vip.leaseMs",
     "spec.vip.preference",
@@ -45,6 +45,7 @@ const LIVE: [&str; 14] = [
     "spec.controlPlane.controllerManager.probes",
     "spec.controlPlane.scheduler.probes",
     "spec.controlPlane.etcd.probes",
+    "spec.backup",
 ];
 
 /// What hosts take in their turn: their components are restarted with it.

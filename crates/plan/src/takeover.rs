@@ -242,6 +242,7 @@ mod tests {
                 initial_cluster: String::new(),
                 started: true,
                 alone: false,
+                generation: 0,
             },
             admitted_at_ms: 0,
             removal: None,

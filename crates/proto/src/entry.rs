@@ -2,9 +2,11 @@
 
 use khactl_model::command::{
     AddToken, AdmitHost, Advance, Command, CreateCluster, Entry, OperationKind, Recover,
-    SealedAuthority, SealedSecret, SetEtcdStage, StepState,
+    RestoreStep, SealedAuthority, SealedSecret, SetEtcdStage, StepState,
 };
-use khactl_model::state::{EtcdStage, Refused, Role};
+use khactl_model::state::{
+    BackupRecord, DrillRecord, DrillResult, EtcdStage, Origin, Refused, Role,
+};
 use prost::Message;
 
 use crate::v1::{self, answer::Outcome, entry::Command as Wire};
@@ -68,6 +70,28 @@ fn secret_from(secret: v1::SealedSecret) -> SealedSecret {
     }
 }
 
+fn token_to(token: AddToken) -> v1::AddToken {
+    v1::AddToken {
+        id: token.id,
+        secret_hash: token.secret_hash.into(),
+        role: token.role.as_str().to_owned(),
+        host_name: token.host_name.unwrap_or_default(),
+        expires_at_ms: token.expires_at_ms,
+        uses: token.uses,
+    }
+}
+
+fn token_from(token: v1::AddToken) -> Result<AddToken, EntryError> {
+    Ok(AddToken {
+        role: field("role", &token.role, Role::parse(&token.role))?,
+        host_name: optional(&token.host_name),
+        id: token.id,
+        secret_hash: token.secret_hash.to_vec(),
+        expires_at_ms: token.expires_at_ms,
+        uses: token.uses,
+    })
+}
+
 /// Encodes an entry for the log.
 pub fn encode(entry: &Entry) -> Vec<u8> {
     let command = match entry.command.clone() {
@@ -95,13 +119,35 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
             address: a.address.to_string(),
             key_pin: a.key_pin,
         }),
-        Command::AddToken(t) => Wire::AddToken(v1::AddToken {
-            id: t.id,
-            secret_hash: t.secret_hash.into(),
-            role: t.role.as_str().to_owned(),
-            host_name: t.host_name.unwrap_or_default(),
-            expires_at_ms: t.expires_at_ms,
-            uses: t.uses,
+        Command::AddToken(t) => Wire::AddToken(token_to(t)),
+        Command::SetSecret(secret) => Wire::SetSecret(v1::SetSecret {
+            secret: Some(secret_to(secret)),
+        }),
+        Command::RecordBackup(b) => Wire::RecordBackup(v1::RecordBackup {
+            created_at_ms: b.created_at_ms,
+            host_name: b.host_name,
+            revision: b.revision,
+            inputs: b.inputs,
+        }),
+        Command::RecordDrill(d) => Wire::RecordDrill(v1::RecordDrill {
+            started_at_ms: d.started_at_ms,
+            host_name: d.host_name,
+            result: d.result.as_str().to_owned(),
+            duration_ms: d.duration_ms,
+            text: d.text,
+        }),
+        Command::StepRestore { operation, step } => Wire::StepRestore(v1::StepRestore {
+            operation,
+            step: step.as_str().to_owned(),
+        }),
+        Command::RecordOrigin { origin, tokens } => Wire::RecordOrigin(v1::RecordOrigin {
+            restored_at_ms: origin.restored_at_ms,
+            former_hosts: origin
+                .former_hosts
+                .into_iter()
+                .map(|(name, address)| (name, address.to_string()))
+                .collect(),
+            tokens: tokens.into_iter().map(token_to).collect(),
         }),
         Command::DropToken { id } => Wire::DropToken(v1::DropToken { id }),
         Command::SetEtcdStage(s) => Wire::SetEtcdStage(v1::SetEtcdStage {
@@ -234,14 +280,40 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
             host_name: a.host_name,
             key_pin: a.key_pin,
         }),
-        Wire::AddToken(t) => Command::AddToken(AddToken {
-            role: field("role", &t.role, Role::parse(&t.role))?,
-            host_name: optional(&t.host_name),
-            id: t.id,
-            secret_hash: t.secret_hash.to_vec(),
-            expires_at_ms: t.expires_at_ms,
-            uses: t.uses,
+        Wire::AddToken(t) => Command::AddToken(token_from(t)?),
+        Wire::SetSecret(s) => Command::SetSecret(field("secret", "", s.secret.map(secret_from))?),
+        Wire::RecordBackup(b) => Command::RecordBackup(BackupRecord {
+            created_at_ms: b.created_at_ms,
+            host_name: b.host_name,
+            revision: b.revision,
+            inputs: b.inputs,
         }),
+        Wire::RecordDrill(d) => Command::RecordDrill(DrillRecord {
+            result: field("result", &d.result, DrillResult::parse(&d.result))?,
+            started_at_ms: d.started_at_ms,
+            host_name: d.host_name,
+            duration_ms: d.duration_ms,
+            text: d.text,
+        }),
+        Wire::StepRestore(s) => Command::StepRestore {
+            step: field("step", &s.step, RestoreStep::parse(&s.step))?,
+            operation: s.operation,
+        },
+        Wire::RecordOrigin(o) => Command::RecordOrigin {
+            origin: Origin {
+                restored_at_ms: o.restored_at_ms,
+                former_hosts: o
+                    .former_hosts
+                    .into_iter()
+                    .map(|(name, at)| Ok((name, field("former_hosts", &at, at.parse().ok())?)))
+                    .collect::<Result<_, EntryError>>()?,
+            },
+            tokens: o
+                .tokens
+                .into_iter()
+                .map(token_from)
+                .collect::<Result<_, _>>()?,
+        },
         Wire::DropToken(t) => Command::DropToken { id: t.id },
         Wire::SetEtcdStage(s) => Command::SetEtcdStage(SetEtcdStage {
             stage: field("stage", &s.stage, EtcdStage::parse(&s.stage))?,

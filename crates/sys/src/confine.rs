@@ -81,6 +81,21 @@ pub fn confine(command: &mut Command, confinement: Confinement) {
     unsafe { command.pre_exec(act) };
 }
 
+/// The child of `command` gains no privileges, and is killed when the thread that starts it exits. A user may be set on `command`.
+pub fn subordinate(command: &mut Command) {
+    let parent = rustix::process::getpid();
+    let act = move || {
+        rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
+        // The parent may have died before that.
+        if rustix::process::getppid() != Some(parent) {
+            return Err(rustix::io::Errno::SRCH.into());
+        }
+        Ok(rustix::thread::set_no_new_privs(true)?)
+    };
+    // SAFETY: as in `confine`.
+    unsafe { command.pre_exec(act) };
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

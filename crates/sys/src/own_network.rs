@@ -19,6 +19,32 @@ pub fn within_own_network<T: Send>(work: impl FnOnce() -> T + Send) -> io::Resul
     })
 }
 
+/// Brings up the loopback interface of the calling thread's network, which begins down. Needs CAP_NET_ADMIN.
+pub fn raise_loopback() -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    let socket = std::os::unix::net::UnixDatagram::unbound()?;
+    // SAFETY: the structure holds numbers and a pointer, for which zero is valid.
+    let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
+    for (place, byte) in request.ifr_name.iter_mut().zip(b"lo") {
+        *place = libc::c_char::from_ne_bytes([*byte]);
+    }
+    request.ifr_ifru.ifru_flags =
+        libc::c_short::try_from(libc::IFF_UP).map_err(io::Error::other)?;
+    // SAFETY: the kernel reads the structure, which lives until the call has returned.
+    if unsafe {
+        libc::ioctl(
+            socket.as_raw_fd(),
+            libc::SIOCSIFFLAGS as _,
+            &raw const request,
+        )
+    } < 0
+    {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,6 +1,7 @@
 //! What people meet first, as they meet it: the package, the playbooks and the quick start, on hosts with a real systemd
 //! and sshd, from nothing.
 
+mod backup;
 mod inventories;
 mod quick_start;
 mod recap;

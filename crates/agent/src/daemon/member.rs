@@ -1,7 +1,10 @@
 //! Starts, serves and stops the member that this host is.
 
 use khactl_model::state::ClusterState;
+use khactl_pki::LeafFacts;
 use khactl_proto::v1::admin_server::AdminServer;
+use khactl_proto::v1::backup_copies_server::BackupCopiesServer;
+use khactl_proto::v1::backups_server::BackupsServer;
 use khactl_proto::v1::bundle_server::BundleServer;
 use khactl_proto::v1::enrol_server::EnrolServer;
 use khactl_proto::v1::peer_server::PeerServer;
@@ -15,6 +18,7 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
+use crate::backup::runner;
 use crate::bundle;
 use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{membership, post_removal};
@@ -23,6 +27,7 @@ use crate::pki::renewal;
 use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover};
 use crate::refused::{Refused, chain};
 use crate::service::admin::AdminService;
+use crate::service::backup_copies::BackupCopiesService;
 use crate::service::bundle::BundleService;
 use crate::service::enrol::EnrolService;
 use crate::service::peer::PeerService;
@@ -74,7 +79,8 @@ pub(super) async fn bind_root(agent: &Agent) -> Result<UnixSocket, NetError> {
 /// Serves root on this host. Only after [`resume`]: a member that is not up yet would
 /// pass for a host that is none.
 pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
-    let routes = Routes::new(AdminServer::new(AdminService::new(Arc::clone(agent))));
+    let routes = Routes::new(AdminServer::new(AdminService::new(Arc::clone(agent))))
+        .add_service(BackupsServer::new(AdminService::new(Arc::clone(agent))));
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve root", async move {
         if let Err(error) = socket.serve(routes, stopping).await {
@@ -190,6 +196,7 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
         machine,
         peers,
         agent.store.sealing_key().await?,
+        LeafFacts::from_pem(&files.cert_pem).map_or(0, |facts| facts.restored_at_ms()),
     ));
     serve_agents(agent, &node, listener);
     follow_members(agent, &node);
@@ -200,6 +207,7 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
     placement_loop::spawn(agent, &node);
     membership::spawn(agent, &node);
     bundle::spawn(agent, &node);
+    runner::spawn(agent, &node);
     renewal::spawn(agent, &node, live);
     watch_consensus(agent, &node);
     confirm(agent, &node);
@@ -234,6 +242,10 @@ fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
         for_hosts.clone(),
     ))
     .add_service(InterceptedService::new(
+        BackupCopiesServer::new(BackupCopiesService::new(Arc::clone(node))),
+        for_hosts.clone(),
+    ))
+    .add_service(InterceptedService::new(
         BundleServer::new(BundleService::new(Arc::clone(node))),
         for_hosts,
     ))
@@ -241,6 +253,10 @@ fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
         EnrolServer::new(EnrolService::new(Arc::clone(node)))
             .max_decoding_message_size(ENROL_BYTES_MAX),
     )
+    .add_service(InterceptedService::new(
+        BackupsServer::new(AdminService::new(Arc::clone(agent))),
+        for_admins,
+    ))
     .add_service(InterceptedService::new(
         AdminServer::new(AdminService::new(Arc::clone(agent))),
         for_admins,

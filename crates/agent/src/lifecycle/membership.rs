@@ -40,7 +40,11 @@ const TRY_EVERY: Duration = Duration::from_millis(200);
 /// `PermissionDenied` for who is no host; KHA3021 for one that was removed.
 pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<String, Status> {
     let name = net::require_host(request)?;
-    let key_pin = net::caller(request).key_pin.unwrap_or_default();
+    let caller = net::caller(request);
+    if caller.restored_at_ms != node.restored_at_ms {
+        return Err(of_another_incarnation(node, &name, caller.restored_at_ms).into());
+    }
+    let key_pin = caller.key_pin.unwrap_or_default();
     let removed = node
         .machine
         .read(|machine| machine.state().removed_by_key(&key_pin).cloned());
@@ -59,6 +63,18 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
         )
         .into()),
     }
+}
+
+/// A restore on a clean host has replaced the hosts of the earlier cluster. Only these are told to leave.
+fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> Refused {
+    let (doing, cluster) = ("answer another agent", &node.member.cluster_name);
+    let at = time::utc_text(restored_at_ms.max(node.restored_at_ms));
+    if restored_at_ms < node.restored_at_ms {
+        let wrong = format!("cluster {cluster} was restored without {name} at {at}");
+        return Refused::new(REMOVED, doing, wrong, AGAIN);
+    }
+    let wrong = format!("this is a host that cluster {cluster} had before it was restored at {at}");
+    Refused::new("KHA3020", doing, wrong, "switch the former host off")
 }
 
 /// Asks through a quorum, or hears from any of the others that this host is none of theirs any more.

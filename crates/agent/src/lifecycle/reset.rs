@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::bundle::fetched;
-use crate::config::Config;
+use crate::config::{BACKUP_SPOOL, BACKUP_WORK, Config};
 use crate::lifecycle::membership;
 use crate::lifecycle::post_removal::clear_kernel;
 use crate::refused::{Refused, chain};
@@ -34,7 +34,7 @@ const MARK_BYTES_MAX: u64 = 1 << 10;
 /// khavip hands the VIP over and drains; etcd writes its state out.
 const GRACE: Duration = Duration::from_secs(5);
 /// The folders below the data folder that are khactl's own, but for `state`, which goes last.
-const OURS: [&str; 3] = ["etcd", "raft", "pki"];
+const OURS: [&str; 5] = ["etcd", "raft", "pki", BACKUP_WORK, BACKUP_SPOOL];
 /// Of the run folder, what khavip has there; `new` is what each is called until it is whole. khad's own goes with khad.
 const KHAVIPS: [&str; 9] = [
     "khavip.sock",

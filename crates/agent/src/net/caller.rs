@@ -17,6 +17,8 @@ pub struct Caller {
     pub local: bool,
     /// SHA-256 of its certificate's public key, in hexadecimal; none without a certificate.
     pub key_pin: Option<String>,
+    /// See [`khactl_pki::LeafFacts::restored_at_ms`].
+    pub restored_at_ms: i64,
     /// Where it called from; none over the Unix socket.
     pub address: Option<SocketAddr>,
 }

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use khactl_pki::Pin;
+use khactl_pki::{LeafFacts, Pin};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
@@ -177,7 +177,14 @@ async fn welcome(
         tracing::warn!(%peer, %identity, "too many open connections: this one is closed");
         return;
     };
+    let leaf = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first);
+    let facts = leaf.and_then(|leaf| LeafFacts::from_der(leaf).ok());
     let caller = Caller {
+        restored_at_ms: facts.map_or(0, |facts| facts.restored_at_ms()),
         identity,
         local: false,
         key_pin,

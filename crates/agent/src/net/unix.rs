@@ -192,6 +192,7 @@ async fn accept(listener: UnixListener, ready: mpsc::Sender<Connection<UnixStrea
             continue;
         };
         let caller = Caller {
+            restored_at_ms: 0,
             identity,
             local: true,
             key_pin: None,

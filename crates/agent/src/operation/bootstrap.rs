@@ -4,17 +4,18 @@
 
 use khactl_host::files::{self, Attributes};
 use khactl_model::command::{SealedAuthority, SealedSecret};
-use khactl_model::spec::{Mode, ValidSpec};
-use khactl_pki::{Authority, AuthorityName, LeafKey, LeafKind, SealingKey, ServiceAccountKeys};
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::Origin;
+use khactl_pki::{LeafKey, LeafKind};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use super::seed::Seed;
 use crate::net::TlsFiles;
-use crate::pki::issue::{self, LEASE_KEY};
+use crate::pki::issue;
 use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
-use crate::time::now_s;
 
 const DOING: &str = "make the authorities of a new cluster";
 const BYTES_MAX: u64 = 1 << 20;
@@ -35,6 +36,12 @@ pub struct Bootstrap {
     pub authorities: Vec<SealedAuthority>,
     /// Sealed.
     pub secrets: Vec<SealedSecret>,
+    /// See [`Seed::source`].
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    source: String,
+    /// The cluster that it is restored from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
 }
 
 fn path(agent: &Agent) -> PathBuf {
@@ -47,9 +54,10 @@ impl Bootstrap {
     ///
     /// # Errors
     /// The disk's or the cryptography's; or what is left was for another spec or name, and consensus has begun with it.
-    pub async fn prepare(
+    pub(super) async fn prepare(
         agent: &Agent,
         spec: &ValidSpec,
+        seed: Seed,
         host_name: &str,
         address: IpAddr,
         running: Option<&str>,
@@ -70,6 +78,7 @@ impl Bootstrap {
         if let Some(left) = left
             && left.host_name == host_name
             && left.address == address
+            && left.source == seed.source
             && left.spec_yaml == spec.to_yaml()
             && running.is_none_or(|cluster_id| cluster_id == left.cluster_id)
             && ours(&left)
@@ -80,11 +89,11 @@ impl Bootstrap {
             return Err(Refused::new(
                 "KHA2061",
                 DOING,
-                "an init with another spec, host name or address was begun here and is not complete",
+                "an init or a restore with another source, spec, host name or address was begun here and is not complete",
                 "run it again with those it was begun with, or begin anew: `khactl reset`",
             ));
         }
-        let bootstrap = Self::make(agent, spec, host_name, address).await?;
+        let bootstrap = Self::make(agent, spec, seed, host_name, address).await?;
         let text = serde_json::to_vec(&bootstrap).expect("a founding has no foreign types");
         files::write(path(agent), text, Attributes::mode(0o600))
             .await
@@ -105,69 +114,39 @@ impl Bootstrap {
     async fn make(
         agent: &Agent,
         spec: &ValidSpec,
+        mut seed: Seed,
         host_name: &str,
         address: IpAddr,
     ) -> Result<Self, Refused> {
         let pki = |error: khactl_pki::PkiError| issue::pki_refused(DOING, &error);
-        let cluster_id = hex::encode(issue::entropy::<16>()?);
-        let sealing = SealingKey::new(issue::entropy()?);
-        let now_s = now_s();
-        let mut authorities = Vec::new();
-        let mut agents = None;
-        let managed = spec.control_plane.mode == Mode::Managed;
-        let wanted = |name: &AuthorityName| managed || *name == AuthorityName::Agents;
-        for name in AuthorityName::ALL.into_iter().filter(wanted) {
-            let authority =
-                Authority::generate(name, &spec.name, now_s, issue::serial()?).map_err(pki)?;
-            authorities.push(SealedAuthority {
-                name: name.as_str().to_owned(),
-                certificate_pem: authority.certificate_pem().to_owned(),
-                sealed_key: authority
-                    .seal(&sealing, &cluster_id, issue::entropy()?)
-                    .map_err(pki)?,
-            });
-            if name == AuthorityName::Agents {
-                agents = Some(authority);
-            }
-        }
-        let agents = agents.expect("the list of authorities holds khactl-ca");
-        let sealed = |name: &str, public_pem: String, secret: &[u8]| -> Result<_, Refused> {
-            Ok(SealedSecret {
-                name: name.to_owned(),
-                sealed: sealing
-                    .seal(&cluster_id, name, issue::entropy()?, secret)
-                    .map_err(pki)?,
-                public_pem,
-            })
-        };
-        let mut secrets = vec![sealed(LEASE_KEY, String::new(), &issue::entropy::<32>()?)?];
-        if managed {
-            let keys = ServiceAccountKeys::generate().map_err(pki)?;
-            secrets.push(sealed(
-                ServiceAccountKeys::NAME,
-                keys.public_pem,
-                keys.private_pem.as_bytes(),
-            )?);
-        }
-
+        let agents = seed.complete(spec)?;
+        let restored_at_ms = seed.origin.as_ref().map(|origin| origin.restored_at_ms);
         let key = LeafKey::generate("agent").map_err(pki)?;
         let csr = key.request(host_name).map_err(pki)?;
-        let certificate =
-            issue::sign_with(&agents, LeafKind::Agent, spec, (host_name, address), &csr)?;
+        let certificate = issue::sign_with(
+            &agents,
+            LeafKind::Agent,
+            spec,
+            (host_name, address),
+            restored_at_ms,
+            &csr,
+        )?;
         let tls = TlsFiles {
             cert_pem: format!("{certificate}{}", agents.certificate_pem()),
             ca_pem: agents.certificate_pem().to_owned(),
             key_pem: key.pem(),
         };
-        agent.store.save_identity(&tls, &sealing).await?;
+        agent.store.save_identity(&tls, &seed.sealing).await?;
         Ok(Self {
-            cluster_id,
+            cluster_id: seed.cluster_id,
+            source: seed.source,
+            origin: seed.origin,
             host_name: host_name.to_owned(),
             address,
             spec_yaml: spec.to_yaml(),
             key_pin: key.pin().to_hex(),
-            authorities,
-            secrets,
+            authorities: seed.authorities.into_values().collect(),
+            secrets: seed.secrets.into_values().collect(),
         })
     }
 }

@@ -17,10 +17,14 @@ use khactl_proto::v1;
 use khactl_raft::Peer;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::MutexGuard;
 
 use super::follow::Follower;
+use super::import::Import;
 use super::progress::Progress;
+use super::seed::{Prepared, Seed};
 use super::{caught_up, one_at_a_time, own_operation, resumable};
+use crate::backup::etcd_data;
 use crate::lifecycle::post_removal;
 use crate::operation::ProgressSender;
 use crate::operation::bootstrap::Bootstrap;
@@ -34,7 +38,7 @@ use crate::state::node::{Node, raft_refused};
 
 const DOING: &str = "make this host the first of a cluster";
 /// A group of one elects itself within a second.
-const LOG_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs or resumes it.
 ///
@@ -51,17 +55,12 @@ pub(crate) async fn run(
     let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let spec = parse(&request.spec_yaml, &request.file)?;
+    let import = Import::read(request, &spec)?;
+    let spec = import.as_ref().map_or(spec, |import| import.spec.clone());
     let unreported = agent.store.is_unreported(OperationKind::Init).await?;
     let node = match agent.node() {
         Some(node) => {
-            // The first entry may be in the log and not applied yet. Once it is, the group may have
-            // grown, and is not to be founded again.
-            if node.member.is_founder() && node.state().cluster.is_none() {
-                node.raft
-                    .initialize(&me(&node))
-                    .await
-                    .map_err(|error| raft_refused("start consensus", &error))?;
-            }
+            resume_consensus(&node).await?;
             may_resume(&node.state(), &node, &spec, unreported)?;
             // Refused above without a quorum where what is known is enough; what is not known yet is waited for.
             caught_up(&node, DOING, LOG_TIMEOUT).await?;
@@ -72,31 +71,67 @@ pub(crate) async fn run(
     };
     let resumed = node.is_some();
     if node.is_none() {
-        preflight::refuse_blocking(agent, Some(&spec), &request.file, DOING).await?;
-        flags::refuse_unknown(DOING, &spec, &flags::all_of(&spec), &agent.digests).await?;
-        argument_files::check_first_host(DOING, &agent.config, &spec).await?;
+        check_host(agent, &spec, &request.file, DOING).await?;
+        if import.is_none() {
+            argument_files::check_first_host(DOING, &agent.config, &spec).await?;
+        }
     }
     progress.finish("check").await;
 
-    let node = match node {
-        Some(node) if node.state().cluster.is_some() => node,
-        _ => found(agent, actor, &spec, node, &progress).await?,
+    let node = match (node, import) {
+        (Some(node), _) if node.state().cluster.is_some() => node,
+        (node, Some(import)) => {
+            let (seed, data) = import.prepare(agent, &progress).await?;
+            found(agent, actor, &spec, (seed, Some(data)), node, &progress).await?
+        }
+        (node, None) => found(agent, actor, &spec, (Seed::new("")?, None), node, &progress).await?,
     };
+    follow(agent, &node, actor, one, &progress, resumed).await?;
+    warn_of_certificate(&progress, &spec).await;
+    progress.done(&what_next(&node, &spec)).await;
+    Ok(())
+}
+
+/// The first entry may be in the log and not applied yet. Once it is, the group may have grown, and must not be created again.
+pub(super) async fn resume_consensus(node: &Node) -> Result<(), Refused> {
+    if node.member.is_founder() && node.state().cluster.is_none() {
+        let initialized = node.raft.initialize(&me(node)).await;
+        initialized.map_err(|error| raft_refused("start consensus", &error))?;
+    }
+    Ok(())
+}
+
+/// Refuses a host that cannot run that spec. The files that its arguments name are not checked.
+pub(super) async fn check_host(
+    agent: &Agent,
+    spec: &ValidSpec,
+    file: &str,
+    doing: &str,
+) -> Result<(), Refused> {
+    preflight::refuse_blocking(agent, Some(spec), file, doing).await?;
+    flags::refuse_unknown(doing, spec, &flags::all_of(spec), &agent.digests).await
+}
+
+/// From a state in the log until the API answers at the VIP.
+pub(super) async fn follow(
+    agent: &Agent,
+    node: &Node,
+    actor: &str,
+    one: MutexGuard<'_, ()>,
+    progress: &Progress<'_>,
+    resumed: bool,
+) -> Result<(), Refused> {
     Bootstrap::forget(agent).await?;
     agent
         .store
         .set_unreported(Some(OperationKind::Init))
         .await?;
-    let id = own_operation(&node, DOING, actor, OperationKind::Init).await?;
+    let id = own_operation(node, DOING, actor, OperationKind::Init).await?;
     drop(one);
-
-    Follower::new(&node, &progress, id, resumed)
+    Follower::new(node, progress, id, resumed)
         .steps_from(INIT_ON_RECORD)
         .await?;
-    warn_of_certificate(&progress, &spec).await;
-    agent.store.set_unreported(None).await?;
-    progress.done(&what_next(&node, &spec)).await;
-    Ok(())
+    agent.store.set_unreported(None).await
 }
 
 /// In external mode the API servers' certificates may not be valid for the VIP.
@@ -108,7 +143,7 @@ pub(super) async fn warn_of_certificate(progress: &Progress<'_>, spec: &ValidSpe
     }
 }
 
-fn what_next(node: &Node, spec: &ValidSpec) -> String {
+pub(super) fn what_next(node: &Node, spec: &ValidSpec) -> String {
     let vips: Vec<String> = spec
         .vip
         .addresses
@@ -194,11 +229,12 @@ fn may_resume(
     }
 }
 
-/// From nothing to a state in the log.
-async fn found(
+/// From nothing to a state in the log. etcd starts with `data`, or empty.
+pub(super) async fn found(
     agent: &Arc<Agent>,
     actor: &str,
     spec: &ValidSpec,
+    (mut seed, data): (Seed, Option<Prepared>),
     running: Option<Arc<Node>>,
     progress: &Progress<'_>,
 ) -> Result<Arc<Node>, Refused> {
@@ -207,7 +243,8 @@ async fn found(
 
     progress.begin("authorities").await;
     let begun = running.as_ref().map(|node| node.member.cluster_id.as_str());
-    let bootstrap = Bootstrap::prepare(agent, spec, &host_name, address, begun).await?;
+    let tokens = std::mem::take(&mut seed.tokens);
+    let bootstrap = Bootstrap::prepare(agent, spec, seed, &host_name, address, begun).await?;
     progress.finish("authorities").await;
 
     progress.begin("consensus").await;
@@ -236,6 +273,14 @@ async fn found(
     if node.state().cluster.is_none() {
         // First, so that no crash leaves a new cluster below the highest level.
         features::raise(&node, actor).await?;
+        if let Some(data) = data {
+            etcd_data::stage(&agent.config, &data.rebuilt.member, 0).await?;
+            etcd_data::switch(&agent.config, 0).await?;
+        }
+        if let Some(origin) = bootstrap.origin {
+            node.propose(actor, Command::RecordOrigin { origin, tokens })
+                .await?;
+        }
         node.propose(
             actor,
             Command::CreateCluster(CreateCluster {

@@ -11,6 +11,7 @@
 use khactl_model::command::OperationKind;
 use khactl_model::spec::ClusterSpec;
 use khactl_pki::{JoinToken, LeafKey};
+use khactl_plan::backup::reused_address;
 use khactl_proto::v1::{self, enrol_client::EnrolClient};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -89,6 +90,12 @@ pub(crate) async fn run(
         .await?;
     let hosts = node.state().hosts.len();
     if let Some(warning) = count_warning(hosts) {
+        progress.warn("lease", &warning).await;
+    }
+    if let Some(warning) = node
+        .host()
+        .and_then(|host| reused_address(&node.state(), &host))
+    {
         progress.warn("lease", &warning).await;
     }
     agent.store.set_unreported(None).await?;

@@ -4,6 +4,7 @@ use khactl_proto::v1::{self, progress::State};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::backup::Note;
 use crate::refused::Refused;
 
 /// The longest that a command waits for one step. Slow disks take a minute; after that the operator needs to hear what is wrong.
@@ -60,6 +61,30 @@ impl<'a> Progress<'a> {
 
     pub(super) async fn waiting(&self, step: &str, text: &str) {
         self.tell(step, State::Waiting, text, false).await;
+    }
+
+    /// Runs a step that says how far it is, and passes that on every second.
+    pub(super) async fn during<T>(
+        &self,
+        step: &str,
+        note: &Note,
+        work: impl Future<Output = T>,
+    ) -> T {
+        self.begin(step).await;
+        let mut notes = note.subscribe();
+        let tell = async {
+            loop {
+                crate::time::pause(Duration::from_secs(1)).await;
+                if notes.has_changed().unwrap_or(false) {
+                    let text = notes.borrow_and_update().clone();
+                    self.waiting(step, &text).await;
+                }
+            }
+        };
+        tokio::select! {
+            outcome = work => outcome,
+            never = tell => never,
+        }
     }
 
     async fn tell(&self, step: &str, state: State, text: &str, resumed: bool) {

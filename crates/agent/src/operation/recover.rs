@@ -24,6 +24,7 @@ use super::follow::Follower;
 use super::init::{me, warn_of_certificate};
 use super::progress::Progress;
 use super::{applied, one_at_a_time, resumable};
+use crate::backup::etcd_data;
 use crate::lifecycle::post_removal;
 use crate::operation::ProgressSender;
 use crate::pki::issue;
@@ -31,6 +32,7 @@ use crate::pki::issue::LEASE_KEY;
 use crate::preflight;
 use crate::refused::Refused;
 use crate::state::agent::Agent;
+use crate::state::etcd_client;
 use crate::state::node::{Node, raft_refused};
 use crate::time;
 
@@ -42,7 +44,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// khavips that live hear of each other about once a second.
 const HEARD_MS: u32 = 2_500;
 /// Where etcd's members meet.
-const ETCD_PEER_PORT: u16 = 2380;
+pub(super) const ETCD_PEER_PORT: u16 = 2380;
 
 /// Runs or resumes it.
 ///
@@ -80,6 +82,15 @@ pub(crate) async fn run(
     Follower::new(&node, &progress, id, earlier.is_some())
         .steps_from(first)
         .await?;
+    let recovery =
+        etcd_data::recovery_of(&agent.config.data("etcd")).filter(|found| found.operation == id);
+    if let Some(why) = recovery.and_then(|found| found.not_bumped) {
+        let text = format!(
+            "etcd's revision could not be raised, so resource versions may have gone backwards; restart every kubelet, controller \
+             and operator once. The cause: {why}"
+        );
+        progress.warn("etcd", &text).await;
+    }
     agent.store.set_unreported(None).await?;
     let next = SocketAddr::new(node.member.address, khactl_model::AGENT_PORT);
     let name = &node.member.host_name;
@@ -191,21 +202,41 @@ async fn refuse_living(node: &Node, living: &[String]) -> Result<(), Refused> {
     }
     let last = node.raft.last_entry().await;
     let (term, index) = last.map_err(|error| raft_refused(DOING, &error))?;
+    let etcd = own_etcd(node).await;
     Err(Refused::new(
         "KHA2095",
         DOING,
         format!(
-            "{}: what it goes on with, this host would not know. The last entry in this host's log is of term {term}, number {index}",
+            "{}: what it goes on with, this host would not know. The last entry in this host's log is of term {term}, number {index}{etcd}",
             living.join(", "),
         ),
         "bring a majority back, and nothing needs to be recovered. If those hosts are lost for good: go on with the one of \
-         the living whose last entry has the highest term, among these the highest number, and `khactl reset --force` the others, \
+         the living whose etcd has the highest index, or if that is equal or unknown, whose last entry has the highest term and \
+         then number. Then `khactl reset --force` the others, \
          or switch them off; nothing was changed",
     ))
 }
 
+/// How far this host's etcd member is. It holds the data of Kubernetes, and its log does not advance with the agents'.
+async fn own_etcd(node: &Node) -> String {
+    let status = async {
+        let endpoint = node
+            .host()
+            .filter(|_| node.state().runs_etcd())?
+            .etcd_client_url();
+        etcd_client::connect(&node.config, &[endpoint], DOING)
+            .ok()?
+            .status()
+            .await
+            .ok()
+    };
+    status.await.map_or_else(String::new, |status| {
+        format!("; its etcd is at index {}", status.index)
+    })
+}
+
 /// Which part of it answers, if any does.
-async fn answers(host: &Host, runs_etcd: bool) -> Option<String> {
+pub(super) async fn answers(host: &Host, runs_etcd: bool) -> Option<String> {
     let mut ports = vec![(khactl_model::AGENT_PORT, "agent")];
     if runs_etcd {
         ports.push((ETCD_PEER_PORT, "etcd"));
@@ -222,18 +253,5 @@ async fn answers(host: &Host, runs_etcd: bool) -> Option<String> {
 /// A new one: what the others have left on the wire, or send when they come back, is none of this lease's.
 fn lease_key(node: &Node) -> Result<SealedSecret, Refused> {
     let secret = issue::entropy::<32>()?;
-    let sealed = node
-        .sealing
-        .seal(
-            &node.member.cluster_id,
-            LEASE_KEY,
-            issue::entropy()?,
-            &secret,
-        )
-        .map_err(|error| issue::pki_refused(DOING, &error))?;
-    Ok(SealedSecret {
-        name: LEASE_KEY.to_owned(),
-        sealed,
-        public_pem: String::new(),
-    })
+    issue::seal(&node.sealing, &node.member.cluster_id, LEASE_KEY, &secret)
 }

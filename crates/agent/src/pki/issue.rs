@@ -2,10 +2,10 @@
 //! holds sealed. Only the leader signs for other hosts.
 
 use khactl_model::spec::{Mode, ValidSpec};
-use khactl_model::state::{ClusterState, Role};
+use khactl_model::state::{ClusterState, Role, SealedSecret};
 use khactl_pki::{
     Authority, AuthorityName, CheckedRequest, Kubeconfig, LeafFacts, LeafKind, Pin, PkiError,
-    SealingKey, Serial, Subject, profile,
+    SealingKey, Serial, Subject, profile, restored_name,
 };
 use khactl_proto::v1;
 use std::net::IpAddr;
@@ -72,7 +72,7 @@ pub(crate) fn key_pin(csr_pem: &str) -> Result<String, Refused> {
         .map_err(|error| pki_refused("read a certificate request", &error))
 }
 
-/// Signs a request for a leaf of that host with that authority.
+/// Signs a request for a leaf of that host with that authority. `restored_at_ms`: see [`restored_name`].
 ///
 /// # Errors
 /// The request's or the cryptography's.
@@ -81,6 +81,7 @@ pub(crate) fn sign_with(
     kind: LeafKind,
     spec: &ValidSpec,
     (host_name, address): (&str, IpAddr),
+    restored_at_ms: Option<i64>,
     csr_pem: &str,
 ) -> Result<String, Refused> {
     let doing = format!("sign a certificate `{}` for host {host_name}", kind.name());
@@ -95,8 +96,14 @@ pub(crate) fn sign_with(
     };
     let refused = |error: PkiError| pki_refused(&doing, &error);
     let request = CheckedRequest::from_pem(csr_pem).map_err(refused)?;
+    let mut profile = profile(kind, &subject);
+    profile.sans.extend(
+        restored_at_ms
+            .filter(|_| kind == LeafKind::Agent)
+            .map(restored_name),
+    );
     authority
-        .sign(&request, &profile(kind, &subject), now_s(), serial()?)
+        .sign(&request, &profile, now_s(), serial()?)
         .map_err(refused)
 }
 
@@ -149,7 +156,19 @@ pub(crate) fn sign(
         ));
     }
     let authority = authority(state, sealing, kind.issuer())?;
-    sign_with(&authority, kind, &spec, (host_name, host.address), csr_pem)
+    let restored_at_ms = state
+        .backups
+        .origin
+        .as_ref()
+        .map(|origin| origin.restored_at_ms);
+    sign_with(
+        &authority,
+        kind,
+        &spec,
+        (host_name, host.address),
+        restored_at_ms,
+        csr_pem,
+    )
 }
 
 /// Has a request for a leaf of this host signed: by the leader, or here if no other host leads.
@@ -218,6 +237,24 @@ pub fn secret(
 ) -> Result<Zeroizing<Vec<u8>>, Refused> {
     let known = state.secrets.get(name).ok_or_else(|| no_authority(name))?;
     unseal(state, sealing, name, &known.sealed)
+}
+
+/// Seals a secret that has no public part.
+///
+/// # Errors
+/// The cryptography's.
+pub(crate) fn seal(
+    sealing: &SealingKey,
+    cluster_id: &str,
+    name: &str,
+    secret: &[u8],
+) -> Result<SealedSecret, Refused> {
+    let sealed = sealing.seal(cluster_id, name, entropy()?, secret);
+    Ok(SealedSecret {
+        name: name.to_owned(),
+        sealed: sealed.map_err(|error| pki_refused(&format!("seal the secret {name}"), &error))?,
+        public_pem: String::new(),
+    })
 }
 
 fn unseal(

@@ -4,13 +4,14 @@
 use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{ClusterSpec, ValidSpec};
-use khactl_model::state::ClusterState;
+use khactl_model::state::{ClusterState, READ_KEYS};
 use khactl_plan::argument_files::{FileUse, states, uses};
 use khactl_plan::encryption::{self, EncryptionConfig, Stored};
 use khactl_plan::features::hosts_below;
 use khactl_plan::{restarted_components, storage_flag_changed};
 use std::collections::BTreeSet;
 
+use crate::pki::issue;
 use crate::preflight::argument_files::Survey;
 use crate::refused::{Refused, host_refused};
 use crate::state::current_spec::running_specs;
@@ -73,6 +74,17 @@ pub(crate) async fn check(
         return Ok(warnings);
     };
     let stored = count_stored(node, state).await;
+    let read_keys = issue::secret(state, &node.sealing, READ_KEYS).ok();
+    let after = match read_keys.and_then(|text| EncryptionConfig::parse(&text)) {
+        Some(restored) => {
+            before = before
+                .iter()
+                .map(|config| config.also_reading(&restored))
+                .collect();
+            after.also_reading(&restored)
+        }
+        None => after,
+    };
     let mut lost = encryption::losses(&before, &after, stored.as_ref().ok());
     if let Err(why) = &stored {
         let told = format!("the stored data could not be checked: {why}");

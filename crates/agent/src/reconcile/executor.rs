@@ -10,6 +10,7 @@ use khactl_plan::effect::{Content, Effect, ProcessSpec};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::backup::{contents, etcd_data};
 use crate::config::beside_khad;
 use crate::pki::{issue, renewal};
 use crate::refused::{Refused, host_refused, problem};
@@ -77,6 +78,12 @@ impl EffectExecutor {
                 .end_hung(name, pid, Duration::from_millis(grace_ms), &why)
                 .await
                 .map_err(|error| host_refused("end a component that hangs", &error)),
+            Effect::SwitchEtcdData { generation } => {
+                etcd_data::switch(&self.agent.config, generation).await
+            }
+            Effect::RecoverEtcdData { operation } => {
+                etcd_data::recover(&self.agent, &self.node, operation).await
+            }
             Effect::Propose(command) => {
                 let actor = format!("host:{}", self.node.member.host_name);
                 self.node.propose(&actor, command).await.map(drop)
@@ -124,6 +131,14 @@ impl EffectExecutor {
             }
             Content::Secret(name) => {
                 issue::secret(&self.node.state(), &self.node.sealing, name)?.to_vec()
+            }
+            Content::WithReadKeys(path) => {
+                let operator = contents::read_encryption(
+                    "add the encryption keys of a backup",
+                    path.as_deref(),
+                )?;
+                contents::effective_encryption(&self.node.state(), &self.node.sealing, &operator)?
+                    .to_vec()
             }
         };
         files::write(path, bytes, self.attributes(mode, owner).await?)

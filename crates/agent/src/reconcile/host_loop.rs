@@ -208,6 +208,9 @@ impl HostLoop {
         let mut report = report(host.id, arguments, &facts, &plan, &failures);
         report.unready |= self.agent.shutting_down.load(Ordering::Relaxed);
         report.problems.extend(self.spec.problem(&host.name));
+        report.problems.extend(self.node.backup.problems());
+        report.shipped_until_ms = self.node.backup.shipped_until_ms();
+        report.advisories = khactl_plan::backup::host_advisories(&host.name, &facts);
         report.restarts.clone_from(&host.restarts);
         report.steps.clone_from(&self.node.own_steps.borrow());
         report.full = self.node.raft.is_full();
@@ -283,6 +286,9 @@ impl HostLoop {
                 // While nobody leads nobody tells, and what was told last counts until it is old.
                 if self.node.raft.is_leader() {
                     self.node.learn_unready(unready, now_ms);
+                    self.node
+                        .backup
+                        .learn_host(self.node.choose_backup_host(now_ms), now_ms);
                 }
             }
             Some(leader) => {
@@ -305,6 +311,8 @@ impl HostLoop {
                         self.node.fences.learn(&answer.fences, asked_ms);
                         let unready = answer.unready.into_iter().collect();
                         self.node.learn_unready(unready, asked_ms);
+                        let backup_host = Some(answer.backup_host).filter(|id| *id != 0);
+                        self.node.backup.learn_host(backup_host, asked_ms);
                         self.node.membership.heard();
                     }
                     Err(error) => {
@@ -412,6 +420,7 @@ fn report(
             .probes
             .get(&ComponentName::KubeApiserver)
             .is_some_and(|probe| probe.failing),
+        etcd_generation: facts.etcd_generation,
         feature_level: khactl_plan::features::SUPPORTED_LEVEL,
         ..HostReport::default()
     }

@@ -118,6 +118,7 @@ impl LeaderLoop {
         let Some(spec) = self.spec.of(&state) else {
             return Turn::Rest(CHANGING);
         };
+        let asked_of = self.generations(&state);
         let etcd_members = if spec.control_plane.mode == Mode::Managed && needs_etcd(&state) {
             self.etcd_members().await
         } else {
@@ -125,6 +126,7 @@ impl LeaderLoop {
         };
         // etcd may have taken its time: everything else is read after it.
         let state = self.node.state();
+        let etcd_members = etcd_members.filter(|_| self.generations(&state) == asked_of);
         let status = self.node.raft.status().borrow().clone();
         let now_ms = time::boot_ms();
         let reports = self.node.reports().aged(now_ms);
@@ -202,6 +204,21 @@ impl LeaderLoop {
         } else {
             Turn::Rest(pause)
         }
+    }
+
+    /// Which etcd data each host should have and has. A member list says nothing once that has changed.
+    fn generations(&self, state: &ClusterState) -> Vec<(u64, u64)> {
+        let reports = self.node.reports().aged(0);
+        let reported = |id| {
+            reports
+                .get(id)
+                .map_or(0, |(report, _)| report.etcd_generation)
+        };
+        state
+            .hosts
+            .values()
+            .map(|host| (host.etcd.generation, reported(&host.id)))
+            .collect()
     }
 
     fn peer(&self, host_id: u64) -> Result<Peer, Refused> {
@@ -291,6 +308,8 @@ impl LeaderLoop {
             | Effect::EnsureProcess(_)
             | Effect::StopProcess { .. }
             | Effect::EndHung { .. }
+            | Effect::SwitchEtcdData { .. }
+            | Effect::RecoverEtcdData { .. }
             | Effect::FeedVip(_) => Ok(()),
         }
     }

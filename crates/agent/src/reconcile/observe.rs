@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use crate::backup::etcd_data;
 use crate::reconcile::prober::Prober;
 use crate::state::agent::Agent;
 use crate::state::views::VipView;
@@ -67,12 +68,11 @@ impl Observer {
         prober.aim(at.spec, at.state, at.host, &processes);
         let answers = prober.facts(&processes);
         self.last_words(agent, &processes).await;
-        Facts {
+        let mut facts = Facts {
             // khavip's own loop looks at that.
             khavip_outdated: false,
             files: self.files(&watched),
             leaves: self.leaves(&watched.leaves),
-            etcd_data: Path::new(&at.paths.etcd_data()).join("member").is_dir(),
             etcd_members: None,
             vip: at
                 .vip
@@ -95,7 +95,10 @@ impl Observer {
                 .filter_map(|(name, words)| Some((*name, words.stranger.clone()?)))
                 .collect(),
             probes: answers,
-        }
+            ..Facts::default()
+        };
+        etcd_data::observe(Path::new(&at.paths.etcd_data()), &mut facts);
+        facts
     }
 
     /// The last words of whatever ended soon after its start, read once for each end: later lines are of the next

@@ -33,10 +33,10 @@ const USES_MAX: u32 = 16;
 /// Answers people.
 #[derive(Debug)]
 pub(crate) struct AdminService {
-    agent: Arc<Agent>,
+    pub(super) agent: Arc<Agent>,
 }
 
-type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::Progress, Status>> + Send>>;
+pub(super) type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::Progress, Status>> + Send>>;
 
 impl AdminService {
     /// For that agent.
@@ -44,7 +44,7 @@ impl AdminService {
         Self { agent }
     }
 
-    fn node(&self, doing: &str) -> Result<Arc<Node>, Refused> {
+    pub(super) fn node(&self, doing: &str) -> Result<Arc<Node>, Refused> {
         self.agent.node().ok_or_else(|| {
             if let Some(removal) = self.agent.post_removal.known() {
                 let problem = removal.problem();
@@ -60,7 +60,7 @@ impl AdminService {
     }
 
     /// Carries an operation out to its end, whether or not whoever asked listens to what it tells.
-    fn carry_out<F>(
+    pub(super) fn carry_out<F>(
         &self,
         name: &'static str,
         run: impl FnOnce(Arc<Agent>, ProgressSender) -> F,
@@ -84,7 +84,7 @@ impl AdminService {
     }
 
     /// The person who asks, as the audit log names them.
-    fn actor<T>(&self, request: &Request<T>) -> Result<String, Status> {
+    pub(super) fn actor<T>(&self, request: &Request<T>) -> Result<String, Status> {
         let name = require_admin(request)?;
         Ok(format!("{name}@{}", self.agent.config.host_name))
     }

@@ -121,6 +121,7 @@ impl Peer for PeerService {
         Ok(Response::new(v1::ReportResponse {
             fences: self.node.fences.to_json(now_ms),
             unready: unready.into_iter().collect(),
+            backup_host: self.node.choose_backup_host(now_ms).unwrap_or(0),
         }))
     }
 

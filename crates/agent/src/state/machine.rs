@@ -30,6 +30,13 @@ struct SnapshotIn {
     state: ClusterState,
 }
 
+/// A state as a snapshot.
+pub(crate) fn snapshot_of(state: &ClusterState) -> Vec<u8> {
+    let version = snapshot_version(state.feature_level);
+    serde_json::to_vec(&SnapshotOut { version, state })
+        .expect("the state has string keys and no foreign types")
+}
+
 /// Applies the log to the cluster state.
 #[derive(Debug, Default)]
 pub struct ClusterMachine {
@@ -73,11 +80,7 @@ impl khactl_raft::Machine for ClusterMachine {
     }
 
     fn snapshot(&self) -> Vec<u8> {
-        serde_json::to_vec(&SnapshotOut {
-            version: snapshot_version(self.state.feature_level),
-            state: &self.state,
-        })
-        .expect("the state has string keys and no foreign types")
+        snapshot_of(&self.state)
     }
 
     fn restore(&mut self, bytes: &[u8]) -> Result<(), String> {

@@ -20,6 +20,7 @@ use tokio::sync::{Notify, watch};
 use crate::config::Config;
 use crate::net::Peers;
 use crate::refused::{Refused, chain};
+use crate::state::backup::BackupView;
 use crate::state::features;
 use crate::state::fences::Fences;
 use crate::state::identities::Identities;
@@ -82,6 +83,10 @@ pub struct Node {
     pub membership: MembershipStatus,
     /// Held while a removal is judged and begun: the next one is judged with this one already leaving.
     pub removing: tokio::sync::Mutex<()>,
+    /// What this host knows of backups.
+    pub backup: BackupView,
+    /// When the cluster was restored on a clean host, as this agent's certificate says; 0: never.
+    pub restored_at_ms: i64,
 }
 
 impl Node {
@@ -93,6 +98,7 @@ impl Node {
         machine: Arc<Replica<ClusterMachine>>,
         peers: Arc<Peers>,
         sealing: SealingKey,
+        restored_at_ms: i64,
     ) -> Self {
         Self {
             config,
@@ -117,6 +123,8 @@ impl Node {
             confirmed: AtomicBool::new(false),
             membership: MembershipStatus::default(),
             removing: tokio::sync::Mutex::default(),
+            backup: BackupView::default(),
+            restored_at_ms,
         }
     }
 
@@ -143,6 +151,14 @@ impl Node {
             self.cluster_changed.notify_one();
         }
         reports.unready(now_ms)
+    }
+
+    /// As the leader: the host that takes the backups.
+    pub fn choose_backup_host(&self, now_ms: u64) -> Option<u64> {
+        let reports = self.reports().aged(now_ms);
+        let leading = self.raft_view().leading;
+        khactl_plan::backup::backup_host(&self.state(), &reports, self.member.host_id)
+            .filter(|_| leading)
     }
 
     /// The leader has told whose API server fails its readiness probe, at that boot time or later.
@@ -209,6 +225,9 @@ impl Node {
                 | Command::AbortRemoval { .. }
                 | Command::RaiseFeatureLevel { .. }
                 | Command::PauseOperation { .. }
+                | Command::SetSecret(_)
+                | Command::RecordBackup(_)
+                | Command::RecordDrill(_)
         );
         let bytes = entry::encode(&Entry {
             actor: actor.to_owned(),

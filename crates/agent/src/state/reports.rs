@@ -151,6 +151,7 @@ impl Reports {
 /// The report without what is another in each.
 fn told(report: &HostReport) -> HostReport {
     let mut told = report.clone();
+    told.shipped_until_ms = None;
     for component in &mut told.components {
         component.ran_ms = 0;
     }

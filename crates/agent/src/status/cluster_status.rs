@@ -1,6 +1,7 @@
 //! Gathers the cluster's status: from the leader where one answers, and otherwise from this host.
 
-use khactl_model::status::ClusterStatus;
+use khactl_backup::Signer;
+use khactl_model::status::{BackupStatus, ClusterStatus};
 
 use crate::refused::Refused;
 use crate::state::leader_status;
@@ -28,7 +29,7 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         })
         .unwrap_or_default();
     let leader_view = node.leader_view.borrow().clone();
-    overview(&View {
+    let mut status = overview(&View {
         state: &state,
         raft: &raft,
         reports: &reports,
@@ -39,7 +40,29 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         waiting: leader_view.waiting,
         operations: &leader_view.operations,
         problems: leader_view.problems,
-    })
+    });
+    let advisories = reports
+        .values()
+        .flat_map(|(report, _)| report.advisories.clone());
+    status.advisories.extend(advisories);
+    if state.runs_etcd() {
+        let host = node
+            .choose_backup_host(now_ms)
+            .and_then(|id| state.host_by_id(id));
+        let backup = BackupStatus {
+            signer: Signer::derive(node.sealing.bytes()).fingerprint(),
+            host: host.map(|host| host.name.clone()),
+            shipped_until_ms: reports
+                .values()
+                .filter_map(|(report, _)| report.shipped_until_ms)
+                .max(),
+            ..BackupStatus::default()
+        };
+        let spec = state.readable_spec();
+        let spec = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+        khactl_plan::backup::describe(&mut status, backup, spec, &state, time::wall_ms());
+    }
+    status
 }
 
 /// The cluster's status, for decisions.

@@ -30,7 +30,7 @@ pub enum OperationCommand {
         #[arg(value_name = "ID")]
         id: u64,
     },
-    /// Abort a restart, or a removal that is not past its point of no return
+    /// Abort a restart, a restore before its `commit` step, or a removal that is not past its point of no return
     Abort {
         /// As `khactl operation list` shows it
         #[arg(value_name = "ID")]

@@ -34,6 +34,12 @@ pub struct InitArgs {
     /// End as soon as the cluster is on record: the agent goes on by itself, and others may join meanwhile
     #[arg(long)]
     pub no_wait: bool,
+    /// Import a stopped kubeadm cluster: its /etc/kubernetes, or a copy of it
+    #[arg(long, value_name = "DIR", requires = "etcd_snapshot")]
+    pub from_kubeadm: Option<PathBuf>,
+    /// A snapshot of that cluster's etcd, from `etcdctl snapshot save`
+    #[arg(long, value_name = "FILE", requires = "from_kubeadm")]
+    pub etcd_snapshot: Option<PathBuf>,
 }
 
 /// `khactl join`

@@ -1,11 +1,13 @@
 //! One file per command.
 
 mod backends;
+mod backup;
 mod bundle;
 mod completion;
 mod config;
 mod confirmation;
 mod init;
+mod input;
 mod join;
 mod journal;
 mod kubeconfig;
@@ -48,6 +50,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Recover(args) => wait_for(recover::run(&agent()?, args, output)),
         Command::Reset(args) => wait_for(reset::run(&agent()?, args, output)),
         Command::Restart(args) => wait_for(restart::run(&agent()?, args, output)),
+        Command::Backup(command) => wait_for(backup::run(&agent()?, command, output)),
         Command::Operation(command) => wait_for(journal::run(&agent()?, command, output)),
         Command::Token(command) => wait_for(token::run(&agent()?, command, output)),
         Command::Status(args) => wait_for(status::run(&agent()?, args, output)),

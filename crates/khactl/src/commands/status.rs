@@ -1,5 +1,6 @@
 //! `khactl status`.
 
+mod backup;
 mod page;
 
 use std::io::Write as _;

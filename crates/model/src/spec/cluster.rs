@@ -32,6 +32,8 @@ pub struct ClusterSpec {
     pub control_plane: ControlPlaneSpec,
     /// The cluster's own networks.
     pub network: NetworkSpec,
+    /// `None`: no scheduled backups.
+    pub backup: Option<super::BackupSpec>,
 }
 
 /// `spec.vip`

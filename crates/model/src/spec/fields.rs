@@ -6,6 +6,9 @@ use super::position::Positions;
 use super::problem::{Code, Problem};
 use super::tree::{Node, Value};
 
+/// A message that begins like this has its own subject, and is shown without the value.
+const UNQUOTED: &str = "the value ";
+
 /// Why a text is not what a field holds: the end of the sentence `X …`, and what to try.
 #[derive(Debug)]
 pub(crate) struct Refusal {
@@ -21,6 +24,11 @@ impl Refusal {
             cure: cure.into(),
             code: Code::Malformed,
         }
+    }
+
+    /// For a value that the message must not repeat.
+    pub(crate) fn secret(message: &str, cure: &str) -> Self {
+        Self::malformed(format!("{UNQUOTED}{message}"), cure)
     }
 
     pub(crate) fn out_of_range(message: impl Into<String>, cure: impl Into<String>) -> Self {
@@ -124,6 +132,20 @@ impl Reader {
         known: &[&str],
     ) -> Fields<'t> {
         self.entries(parent.node(name), parent.path(name), Some(known))
+    }
+
+    /// A mapping with free keys, each of which has a section with known fields.
+    pub(crate) fn named_sections<'t>(
+        &mut self,
+        parent: &Fields<'t>,
+        name: &str,
+        known: &[&str],
+    ) -> Vec<(String, Fields<'t>)> {
+        let outer = self.entries(parent.node(name), parent.path(name), None);
+        let names = outer.entries.keys();
+        names
+            .map(|name| ((*name).to_owned(), self.section(&outer, name, known)))
+            .collect()
     }
 
     fn entries<'t>(
@@ -325,12 +347,12 @@ impl Reader {
         } else {
             text
         };
-        self.problem(
-            path,
-            refusal.code,
-            format!("{} {}", shorten(shown), refusal.message),
-            refusal.cure,
-        );
+        let message = if refusal.message.starts_with(UNQUOTED) {
+            refusal.message
+        } else {
+            format!("{} {}", shorten(shown), refusal.message)
+        };
+        self.problem(path, refusal.code, message, refusal.cure);
     }
 }
 

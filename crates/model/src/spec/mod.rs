@@ -10,6 +10,7 @@
 //! Never touches a file, a clock or the network; what only a host can know is `check_on_host`.
 
 mod address_prefix;
+mod backup;
 mod cluster;
 mod fields;
 mod host_check;
@@ -22,6 +23,7 @@ mod probes;
 mod problem;
 mod reading;
 mod scalars;
+mod schedule;
 #[cfg(feature = "schema")]
 mod schema;
 mod tree;
@@ -32,6 +34,7 @@ mod validation;
 mod tests;
 
 pub use address_prefix::{AddressPrefix, NotAnAddressPrefix};
+pub use backup::{BackupSpec, DirectorySpec, RetentionSpec, S3Spec, TargetSpec};
 pub use cluster::{
     API_PORT, API_VERSION, ApiServerSpec, BalanceMethod, BalancerSpec, ClusterSpec, ComponentSpec,
     ControlPlaneSpec, ExternalSpec, HealthScheme, HealthSpec, Interface, KIND, KubernetesVersion,
@@ -43,6 +46,7 @@ pub use limits::BalancerLimits;
 pub use position::Position;
 pub use probes::{Exec, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
 pub use problem::{Code, Problem, SpecProblems};
+pub use schedule::Schedule;
 #[cfg(feature = "schema")]
 pub use schema::json_schema;
 pub use valid::ValidSpec;

@@ -52,7 +52,14 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
     let spec = r.section(
         &top,
         "spec",
-        &["vip", "balancer", "raft", "controlPlane", "network"],
+        &[
+            "vip",
+            "balancer",
+            "raft",
+            "controlPlane",
+            "network",
+            "backup",
+        ],
     );
     let read = ClusterSpec {
         name: name.unwrap_or_default(),
@@ -61,7 +68,16 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         raft: raft(r, &spec),
         control_plane: control_plane(r, &spec),
         network: network(r, &spec),
+        backup: super::backup::read(r, &spec),
     };
+    if read.control_plane.mode == Mode::External && spec.has("backup") {
+        r.problem(
+            &spec.path("backup"),
+            Code::ModeConflict,
+            "backup is given, and mode is external: khactl does not run this cluster's etcd",
+            "Remove it, and back up etcd with the tool that runs it.",
+        );
+    }
     if read.control_plane.mode == Mode::External && spec.has("network") {
         r.problem(
             &spec.path("network"),

@@ -83,6 +83,7 @@ impl Serialize for ValidSpec {
             raft,
             control_plane,
             network,
+            backup,
         } = &self.spec;
         Document {
             api_version: API_VERSION,
@@ -94,6 +95,7 @@ impl Serialize for ValidSpec {
                 raft,
                 control_plane,
                 network: (control_plane.mode == Mode::Managed).then_some(network),
+                backup: backup.as_ref(),
             },
         }
         .serialize(serializer)
@@ -143,4 +145,7 @@ struct Body<'a> {
     // `None` in external mode, which rejects it.
     #[serde(skip_serializing_if = "Option::is_none")]
     network: Option<&'a NetworkSpec>,
+    /// Scheduled and continuous backups. Only in `managed` mode. Requires feature level 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup: Option<&'a super::BackupSpec>,
 }

@@ -115,6 +115,22 @@ impl ClusterState {
             Command::AbortRemoval { operation } => self.abort_removal(entry, *operation),
             Command::FinishRemoval { host_id } => self.finish_removal(*host_id, entry.at_ms),
             Command::Recover(recover) => self.recover(entry, recover),
+            Command::SetSecret(secret) => self.set_secret(secret),
+            Command::RecordBackup(record) => {
+                self.backups.last_full = Some(record.clone());
+                Ok(0)
+            }
+            Command::RecordDrill(record) => {
+                self.backups.last_drill = Some(record.clone());
+                Ok(0)
+            }
+            Command::StepRestore { operation, step } => {
+                self.step_restore(*operation, *step, entry.at_ms)
+            }
+            Command::RecordOrigin { origin, tokens } => {
+                self.record_origin(origin, tokens, entry.at_ms);
+                Ok(0)
+            }
             Command::RaiseFeatureLevel { level, host_ids } => {
                 self.raise_feature_level(entry, *level, host_ids)
             }
@@ -223,10 +239,7 @@ impl ClusterState {
             key_pin: create.key_pin.clone(),
             etcd: EtcdMember {
                 stage,
-                member_id: 0,
-                initial_cluster: String::new(),
-                started: false,
-                alone: false,
+                ..EtcdMember::absent(0)
             },
             admitted_at_ms: entry.at_ms,
             removal: None,
@@ -317,13 +330,7 @@ impl ClusterState {
                 address: admit.address,
                 role,
                 key_pin: admit.key_pin.clone(),
-                etcd: EtcdMember {
-                    stage: EtcdStage::Absent,
-                    member_id: 0,
-                    initial_cluster: String::new(),
-                    started: false,
-                    alone: false,
-                },
+                etcd: EtcdMember::absent(0),
                 admitted_at_ms: now_ms,
                 removal: None,
                 restarts: BTreeMap::new(),
@@ -333,7 +340,7 @@ impl ClusterState {
         Ok(id)
     }
 
-    fn add_token(&mut self, add: &AddToken, now_ms: i64) -> Result<u64, Refused> {
+    pub(super) fn add_token(&mut self, add: &AddToken, now_ms: i64) -> Result<u64, Refused> {
         self.tokens.retain(|_, t| t.expires_at_ms > now_ms);
         if self.tokens.len() >= TOKENS_MAX {
             self.tokens.retain(|_, t| !t.revoked);
@@ -566,6 +573,14 @@ fn audit_text(command: &Command) -> Option<String> {
         }
         Command::AbortRemoval { operation } => format!("abort operation {operation}"),
         Command::FinishRemoval { host_id } => format!("host id {host_id} is removed"),
+        Command::SetSecret(secret) if secret.sealed.is_empty() => {
+            format!("delete the secret {}", secret.name)
+        }
+        Command::SetSecret(secret) => format!("set the secret {}", secret.name),
+        Command::StepRestore { operation, step } => {
+            format!("restore {operation}: {}", step.as_str())
+        }
+        Command::RecordOrigin { .. } => "restore the cluster on a clean host".to_owned(),
         Command::Recover(recover) => format!("host id {} goes on alone", recover.host_id),
         Command::RaiseFeatureLevel { level, .. } => format!("raise the feature level to {level}"),
         Command::BeginOperation {
@@ -586,7 +601,10 @@ fn audit_text(command: &Command) -> Option<String> {
                 if *paused { "pause" } else { "resume" }
             )
         }
-        // The journal itself tells the steps.
-        Command::RecordStep { .. } | Command::AdvanceOperation(_) => return None,
+        // The journal itself tells the steps. Backups are routine, and would push everything else out.
+        Command::RecordStep { .. }
+        | Command::AdvanceOperation(_)
+        | Command::RecordBackup(_)
+        | Command::RecordDrill(_) => return None,
     })
 }

@@ -79,6 +79,31 @@ pub struct EtcdMember {
     /// It is to go on as the only member, whoever else its data names.
     #[serde(default)]
     pub alone: bool,
+    /// Which data directory it uses. When this changes, the host sets its data aside and takes that of the new generation.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub generation: u64,
+}
+
+impl EtcdMember {
+    /// A host that is not a member yet.
+    pub fn absent(generation: u64) -> Self {
+        Self {
+            stage: EtcdStage::Absent,
+            member_id: 0,
+            initial_cluster: String::new(),
+            started: false,
+            alone: false,
+            generation,
+        }
+    }
+}
+
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// A host of the cluster.

@@ -139,11 +139,15 @@ impl ClusterState {
             }
             OperationState::Running => {}
         }
+        if operation.kind == OperationKind::Restore {
+            let wrong = format!("operation {id} has committed: the restored data is being served");
+            return refused("KHA2089", wrong);
+        }
         let Some(removal) = self.hosts.get(name).and_then(|host| host.removal.clone()) else {
             return refused(
                 "KHA2087",
                 format!(
-                    "operation {id} ({}) cannot be aborted, only a removal or a restart can; `khactl config rollback` replaces a rollout, and `khactl remove` undoes a join",
+                    "operation {id} ({}) cannot be aborted, only a removal, a restart or a restore can; `khactl config rollback` replaces a rollout, and `khactl remove` undoes a join",
                     operation.kind.as_str()
                 ),
             );

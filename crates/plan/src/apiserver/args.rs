@@ -99,5 +99,9 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
             flags.unset(ours);
         }
     }
-    flags.over(&api.extra_args)
+    let mut extra_args = api.extra_args.clone();
+    if let Some(path) = crate::pki::read_keys::path(spec, cx.state, cx.paths) {
+        extra_args.insert(crate::encryption::FLAG.to_owned(), path);
+    }
+    flags.over(&extra_args)
 }

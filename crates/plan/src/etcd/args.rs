@@ -45,7 +45,7 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
         .set("experimental-initial-corrupt-check", "true")
         .set("experimental-corrupt-check-time", CORRUPT_CHECK_TIME)
         .set("snapshot-count", SNAPSHOT_COUNT);
-    if host.etcd.alone {
+    if super::data::recovers_in_place(cx) {
         // Its data goes on as that of one member; the leader sees to it that this is taken back before anybody joins.
         flags.set("force-new-cluster", "true");
     }

@@ -117,11 +117,16 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
     match command {
         Command::BeginOperation { kind, .. }
         | Command::StartOperation {
-            kind: kind @ (OperationKind::Rollout | OperationKind::Restart),
+            kind: kind @ (OperationKind::Rollout | OperationKind::Restart | OperationKind::Restore),
             ..
         } => level_1(&format!("the operation `{}`", kind.as_str())),
         Command::AdvanceOperation(_) => level_1("advancing an operation"),
         Command::PauseOperation { .. } => level_1("pausing an operation"),
+        Command::SetSecret(_) => level_1("storing credentials"),
+        Command::RecordBackup(_) | Command::RecordDrill(_) => {
+            level_1("recording a backup or a drill")
+        }
+        Command::StepRestore { .. } | Command::RecordOrigin { .. } => level_1("restoring a backup"),
         Command::CreateCluster(create) => spec_requirement(&create.spec_yaml),
         Command::SetSpec { yaml, .. } | Command::ChangeArguments { yaml, .. } => {
             spec_requirement(yaml)

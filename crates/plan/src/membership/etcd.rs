@@ -17,6 +17,15 @@ use crate::problem;
 pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
     let all = cx.hosts();
     let hosts = cx.staying();
+    // The list may be that of the data which a restore is replacing.
+    let switches = |host: &&&Host| {
+        let report = cx.report(host.id);
+        host.etcd.stage == EtcdStage::Voter
+            && report.is_some_and(|report| report.etcd_generation != host.etcd.generation)
+    };
+    if let Some(host) = hosts.iter().find(switches) {
+        return Step::Wait(format!("{} is switching its etcd data", host.name), None);
+    }
     let Some(members) = cx.etcd_members else {
         return if hosts.iter().all(|host| host.etcd.stage == EtcdStage::Voter) {
             Step::Passed
@@ -38,7 +47,9 @@ pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
     }
     let Some(next) = hosts
         .iter()
-        .find(|host| host.etcd.stage == EtcdStage::Absent && cx.raft.voters.contains(&host.id))
+        .filter(|host| host.etcd.stage == EtcdStage::Absent && cx.raft.voters.contains(&host.id))
+        // After a restore, a host that is down must not hold up the others.
+        .min_by_key(|host| cx.report(host.id).is_none())
     else {
         return match hosts
             .iter()

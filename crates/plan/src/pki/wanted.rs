@@ -12,7 +12,7 @@ use crate::effect::Content;
 /// Users pass through it to their own folders; only root lists it.
 const PASSAGE: u32 = 0o711;
 const PRIVATE_FOLDER: u32 = 0o700;
-const SECRET: u32 = 0o600;
+pub(super) const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
 /// Which paths and leaves a host's facts must tell of.
@@ -48,6 +48,7 @@ pub fn watched(spec: &ValidSpec, state: &ClusterState, host: &Host, paths: &Path
             .collect(),
         files: files
             .chain(leaves.flat_map(|leaf| [leaf.cert.clone(), leaf.key.clone()]))
+            .chain(super::read_keys::watched(spec, state, paths))
             .collect(),
         leaves: wanted.leaves,
     }

@@ -2,11 +2,12 @@
 //!
 //! Results for programs stand on stdout alone; then, and where output goes nowhere, there are no lines.
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use khactl_bundle::Progress;
 
 use crate::cli::Format;
 use crate::output::{Output, line};
+use crate::progress::bytes_bar;
 
 /// The progress of one command.
 pub(super) struct Bar {
@@ -27,7 +28,7 @@ impl Bar {
     pub(super) fn show(&mut self, progress: Progress<'_>) {
         match progress {
             Progress::Begins { file, done, total } if self.live => {
-                let bar = self.current.get_or_insert_with(|| bar(file));
+                let bar = self.current.get_or_insert_with(|| bytes_bar(file));
                 bar.set_length(total.unwrap_or(done));
                 bar.set_position(done);
             }
@@ -61,15 +62,6 @@ impl Drop for Bar {
     fn drop(&mut self) {
         self.clear();
     }
-}
-
-fn bar(file: &str) -> ProgressBar {
-    let bar = ProgressBar::new(0).with_message(file.to_owned());
-    let form = "{msg} {wide_bar} {bytes}/{total_bytes} ({bytes_per_sec}, {eta})";
-    if let Ok(style) = ProgressStyle::with_template(form) {
-        bar.set_style(style);
-    }
-    bar
 }
 
 /// The fixed form, as other commands' steps have it: `bundle: kubectl: finished (36 MiB)`.

@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use khactl_model::facts::{ComponentState, MishapsFact};
 use khactl_model::status::{ClusterStatus, OperationStatus, Problem};
 
+use super::backup;
 use crate::output::table;
 use crate::timespan;
 
@@ -20,6 +21,7 @@ pub(super) fn render(status: &ClusterStatus, now: Timestamp) -> String {
         without_vip(status),
         waiting(status),
         components(status),
+        backup::render(status.backup.as_ref(), now),
         crashes(status),
         operations(&status.operations, now),
         certificates(status, now),
@@ -297,6 +299,7 @@ mod tests {
         ClusterStatus {
             feature_level: 0,
             advisories: Vec::new(),
+            backup: None,
             cluster: "prod".into(),
             cluster_id: "0123".into(),
             revision: 1,

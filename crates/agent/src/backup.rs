@@ -1,0 +1,74 @@
+//! Backups, and turning one back into etcd data. The formats and targets are in `khactl_backup`, and the decisions in
+//! `khactl_plan::backup`.
+//!
+//! ```text
+//! etcd ─ snapshot ─▶ create ─▶ full ─────────────▶ targets ─▶ source ─▶ rebuild ─▶ etcd_data, or a drill
+//!      └ watch ────▶ shipper ─▶ spool (per target) ─┘
+//! ```
+
+pub(crate) mod contents;
+mod copies;
+pub(crate) mod create;
+pub(crate) mod drill;
+pub(crate) mod etcd_data;
+pub(crate) mod full;
+mod private_etcd;
+mod private_process;
+pub(crate) mod rebuild;
+pub(crate) mod runner;
+mod schedule;
+mod shipper;
+pub(crate) mod source;
+mod spool;
+pub(crate) mod targets;
+pub(crate) mod work;
+
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::ClusterState;
+use std::path::Path;
+
+use crate::refused::Refused;
+
+/// Where a long step says how far it is. Whoever waits for it shows the newest text.
+pub(crate) type Note = tokio::sync::watch::Sender<String>;
+
+/// An error of the backup library, as a refusal.
+pub(crate) fn refused(doing: &str, error: &khactl_backup::Error) -> Refused {
+    Refused::new(error.code(), doing, error, error.advice())
+}
+
+/// A file that could not be read or written.
+pub(crate) fn io_refused(doing: &str, path: &Path, error: &std::io::Error) -> Refused {
+    let wrong = format!("{}: {error}", path.display());
+    Refused::new(
+        "KHA2514",
+        doing,
+        wrong,
+        "check the path, its permissions and the free disk space",
+    )
+}
+
+/// The spec of a cluster whose etcd khactl runs.
+///
+/// # Errors
+/// Something else runs it, or this host has no spec yet.
+pub(crate) fn managed_spec(doing: &str, state: &ClusterState) -> Result<ValidSpec, Refused> {
+    state.readable_spec().filter(|_| state.runs_etcd()).ok_or_else(|| {
+        Refused::new(
+            "KHA2532",
+            doing,
+            "khactl does not run this cluster's etcd, or this host has not received the cluster's state yet",
+            "in external mode, use the tool that runs etcd; otherwise wait until `khactl status` shows this host as ready",
+        )
+    })
+}
+
+/// Runs blocking work off the runtime's threads.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(value) => value,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and drops the caller next.
+        Err(_) => std::future::pending().await,
+    }
+}

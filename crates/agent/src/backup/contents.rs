@@ -1,0 +1,311 @@
+//! What an archive holds besides etcd's data: the cluster state, its sealing key, and the files that arguments name.
+
+use khactl_host::access;
+use khactl_host::files::{self, Attributes};
+use khactl_model::component::ComponentName;
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::{ClusterState, READ_KEYS};
+use khactl_pki::SealingKey;
+use khactl_plan::argument_files::{Access, FileUse, uses};
+use khactl_plan::encryption::{NO_ENCRYPTION, with_read_keys};
+use khactl_plan::sha256_hex;
+use khactl_raft::Machine;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use zeroize::Zeroizing;
+
+use super::{io_refused, work};
+use crate::config::Config;
+use crate::pki::issue;
+use crate::refused::{Refused, host_refused};
+use crate::state::machine::{ClusterMachine, snapshot_of};
+use crate::state::node::Node;
+
+const STATE: &str = "state.json";
+const SEALING_KEY: &str = "sealing.key";
+const FILES: &str = "files.json";
+const FILE_BYTES_MAX: usize = 16 << 20;
+
+type Secret = Zeroizing<Vec<u8>>;
+
+/// A file that a component's argument names, with its content.
+pub(crate) type ArgumentFile = (FileUse, Secret);
+
+/// The contents.
+pub(crate) struct Contents {
+    pub state: Arc<ClusterState>,
+    pub sealing: SealingKey,
+    pub files: Vec<ArgumentFile>,
+}
+
+impl Contents {
+    /// Those of the running cluster, as this host has them, and a warning for each file that had to be left out.
+    ///
+    /// # Errors
+    /// The encryption configuration cannot be read: a backup without it would be useless.
+    pub(crate) async fn gather(
+        doing: &str,
+        node: &Node,
+        spec: &ValidSpec,
+    ) -> Result<(Self, Vec<String>), Refused> {
+        let (mut files, mut warnings) = (Vec::new(), Vec::new());
+        for file in uses(spec) {
+            // khad writes the files below its own directory from the cluster state.
+            let own = Path::new(&file.path).starts_with(node.config.data("pki"))
+                && !file.is_encryption_config();
+            if own || !matches!(file.access, Access::Read | Access::ReadShared) {
+                continue;
+            }
+            let user = file.component.user().unwrap_or_default();
+            let fault = match access::read_as(user, &file.path, FILE_BYTES_MAX + 1).await {
+                Ok(content) if content.len() <= FILE_BYTES_MAX => {
+                    files.push((file, Zeroizing::new(content)));
+                    continue;
+                }
+                Ok(_) => format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20),
+                Err(fault) => fault,
+            };
+            let text = format!(
+                "{} (--{} of {}) cannot be backed up: {fault}",
+                file.path, file.flag, file.component
+            );
+            if file.is_encryption_config() {
+                return Err(conflict(
+                    doing,
+                    &text,
+                    "put the file back, and run the command on a control-plane host",
+                ));
+            }
+            warnings.push(text);
+        }
+        let (state, sealing) = (node.state(), node.sealing.clone());
+        Ok((
+            Self {
+                state,
+                sealing,
+                files,
+            },
+            warnings,
+        ))
+    }
+
+    /// As entries of an archive.
+    pub(crate) fn entries(&self) -> BTreeMap<String, Secret> {
+        let index: Vec<&FileUse> = self.files.iter().map(|(file, _)| file).collect();
+        let index = serde_json::to_vec(&index).expect("it has text keys alone");
+        let mut entries = BTreeMap::from([
+            (STATE.to_owned(), snapshot_of(&self.state).into()),
+            (SEALING_KEY.to_owned(), self.sealing.bytes().to_vec().into()),
+            (FILES.to_owned(), index.into()),
+        ]);
+        for (number, (_, content)) in self.files.iter().enumerate() {
+            entries.insert(format!("files/{number}"), content.clone());
+        }
+        entries
+    }
+
+    /// From the entries of a verified archive.
+    ///
+    /// # Errors
+    /// One is missing, or was written by a newer khad.
+    pub(crate) fn parse(
+        doing: &str,
+        mut entries: BTreeMap<String, Secret>,
+    ) -> Result<Self, Refused> {
+        let unreadable = |name: &str, why: &dyn std::fmt::Display| {
+            let wrong = format!("the archive's {name} cannot be read: {why}");
+            Refused::new(
+                "KHA2504",
+                doing,
+                wrong,
+                "use the version of khactl that took the backup, or a newer one",
+            )
+        };
+        let mut take = |name: &str| {
+            entries
+                .remove(name)
+                .ok_or_else(|| unreadable(name, &"it is missing"))
+        };
+        let mut machine = ClusterMachine::default();
+        machine
+            .restore(&take(STATE)?)
+            .map_err(|why| unreadable(STATE, &why))?;
+        let state = Arc::clone(machine.state());
+        if state.feature_level > khactl_plan::features::SUPPORTED_LEVEL {
+            return Err(unreadable(
+                STATE,
+                &format!("it has feature level {}", state.feature_level),
+            ));
+        }
+        let sealing = SealingKey::from_slice(&take(SEALING_KEY)?)
+            .map_err(|why| unreadable(SEALING_KEY, &why))?;
+        let index: Vec<FileUse> =
+            serde_json::from_slice(&take(FILES)?).map_err(|why| unreadable(FILES, &why))?;
+        let mut files = Vec::new();
+        for (number, file) in index.into_iter().enumerate() {
+            files.push((file, take(&format!("files/{number}"))?));
+        }
+        Ok(Self {
+            state,
+            sealing,
+            files,
+        })
+    }
+
+    /// A digest of the keys, files and versions. It includes sealed data, so it reveals nothing about a weak secret in a file.
+    pub(crate) fn inputs(&self, spec: &ValidSpec) -> String {
+        let files: Vec<_> = self
+            .files
+            .iter()
+            .map(|(file, content)| (&file.path, sha256_hex(content)))
+            .collect();
+        let recipients = spec.backup.as_ref().map(|backup| &backup.recipients);
+        let keys = (
+            &self.state.authorities,
+            &self.state.secrets,
+            sha256_hex(self.sealing.bytes()),
+        );
+        let all = (
+            keys,
+            files,
+            recipients,
+            &spec.control_plane.bundle,
+            spec.control_plane.kubernetes_version,
+        );
+        sha256_hex(&serde_json::to_vec(&all).expect("it has text keys alone"))
+    }
+
+    /// The encryption configuration that the operator's arguments name.
+    pub(crate) fn operator_encryption(&self) -> &[u8] {
+        let found = self
+            .files
+            .iter()
+            .find(|(file, _)| file.is_encryption_config());
+        found.map_or(NO_ENCRYPTION, |(_, content)| content)
+    }
+
+    /// The one that the API servers ran with, which may have the keys of an earlier restore too.
+    ///
+    /// # Errors
+    /// Those keys cannot be opened or added.
+    pub(crate) fn encryption(&self) -> Result<Secret, Refused> {
+        effective_encryption(&self.state, &self.sealing, self.operator_encryption())
+    }
+}
+
+/// `operator`'s configuration with the cluster's read keys, if it has any.
+///
+/// # Errors
+/// Those keys cannot be opened or added.
+pub(crate) fn effective_encryption(
+    state: &ClusterState,
+    sealing: &SealingKey,
+    operator: &[u8],
+) -> Result<Secret, Refused> {
+    if !state.secrets.contains_key(READ_KEYS) {
+        return Ok(operator.to_vec().into());
+    }
+    let (merged, _) = add_read_keys(operator, &issue::secret(state, sealing, READ_KEYS)?)?;
+    Ok(merged.into_bytes().into())
+}
+
+/// See [`with_read_keys`].
+///
+/// # Errors
+/// The two configurations cannot be combined.
+pub(crate) fn add_read_keys(live: &[u8], restored: &[u8]) -> Result<(String, bool), Refused> {
+    with_read_keys(live, restored).map_err(|why| {
+        let advice = "give the cluster's key a name that the backup does not use, by rotating it as docs/encryption.md describes";
+        conflict("add the encryption keys of a backup", &why, advice)
+    })
+}
+
+/// Refuses files that must be the same on every host, and that this host has with other content.
+///
+/// # Errors
+/// The first such file.
+pub(crate) fn refuse_different_files(doing: &str, wanted: &[ArgumentFile]) -> Result<(), Refused> {
+    for (file, content) in wanted
+        .iter()
+        .filter(|(file, _)| file.access == Access::ReadShared)
+    {
+        if std::fs::read(&file.path).is_ok_and(|present| present != **content) {
+            let text = format!(
+                "{} (--{} of {}) exists here with other content",
+                file.path, file.flag, file.component
+            );
+            return Err(conflict(doing, &text, "move it away; nothing was changed"));
+        }
+    }
+    Ok(())
+}
+
+/// Writes the files that this host lacks, for the components that read them.
+///
+/// # Errors
+/// The file system's.
+pub(crate) async fn write_missing_files(
+    doing: &str,
+    config: &Config,
+    wanted: &[ArgumentFile],
+) -> Result<(), Refused> {
+    for (file, content) in wanted {
+        let path = Path::new("/").join(&file.path);
+        if path.exists() {
+            continue;
+        }
+        let mut readers = wanted.iter().filter(|(other, _)| other.path == file.path);
+        let shared = readers.any(|(other, _)| other.component != file.component);
+        // One owner cannot serve two components. A private key is left for the operator, whom the next check tells.
+        let public = shared && !content.windows(11).any(|text| text == b"PRIVATE KEY");
+        let missing: Vec<&Path> = path
+            .ancestors()
+            .skip(1)
+            .take_while(|parent| !parent.exists())
+            .collect();
+        for directory in missing.into_iter().rev() {
+            let mode = if directory.starts_with(&config.data_dir) {
+                0o711
+            } else {
+                0o755
+            };
+            let made = files::ensure_dir(directory, Attributes::mode(mode)).await;
+            made.map_err(|error| host_refused(doing, &error))?;
+        }
+        let owner = work::owner_of(file.component).await?;
+        let attributes = Attributes::owned(if public { 0o644 } else { 0o600 }, owner);
+        let written = files::write(path, content.to_vec(), attributes).await;
+        written.map_err(|error| host_refused(doing, &error))?;
+    }
+    Ok(())
+}
+
+/// Reads the encryption configuration that an argument names, if it names one.
+///
+/// # Errors
+/// The file system's.
+pub(crate) fn read_encryption(doing: &str, path: Option<&str>) -> Result<Secret, Refused> {
+    let Some(path) = path.filter(|path| !path.is_empty()) else {
+        return Ok(NO_ENCRYPTION.to_vec().into());
+    };
+    let path = Path::new("/").join(path);
+    std::fs::read(&path)
+        .map(Zeroizing::new)
+        .map_err(|error| io_refused(doing, &path, &error))
+}
+
+/// The API server's encryption configuration at that path.
+pub(crate) fn encryption_file(path: &str, content: Secret) -> ArgumentFile {
+    let file = FileUse {
+        component: ComponentName::KubeApiserver,
+        flag: khactl_plan::encryption::FLAG.to_owned(),
+        path: path.to_owned(),
+        access: Access::ReadShared,
+    };
+    (file, content)
+}
+
+fn conflict(doing: &str, wrong: &str, advice: &str) -> Refused {
+    Refused::new("KHA2527", doing, wrong, advice)
+}

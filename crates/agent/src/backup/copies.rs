@@ -1,0 +1,151 @@
+//! Another host's directory as a target. `service::backup_copies` is the other end.
+
+use khactl_backup::{Error, Target};
+use khactl_model::state::Host;
+use khactl_proto::v1::{self, backup_copies_client::BackupCopiesClient};
+use std::path::Path;
+use std::time::Duration;
+use tokio::io::AsyncReadExt;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use crate::refused::Refused;
+use crate::state::node::Node;
+
+const CHUNK_BYTES: u64 = 256 << 10;
+const PATHS_PER_CALL: usize = 1_000;
+/// Only a transfer that makes no progress for this long is given up.
+const STALL: Duration = Duration::from_mins(1);
+
+/// The copies that one host keeps for one target.
+#[derive(Debug)]
+pub(super) struct PeerCopies {
+    client: BackupCopiesClient<Channel>,
+    host: String,
+    target: String,
+}
+
+impl PeerCopies {
+    pub(super) fn new(node: &Node, host: &Host, target: &str) -> Self {
+        Self {
+            client: BackupCopiesClient::new(node.peers.channel_apart(host.agent_address())),
+            host: host.name.clone(),
+            target: target.to_owned(),
+        }
+    }
+
+    async fn step<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Error> {
+        let answer = tokio::time::timeout(STALL, call).await;
+        answer
+            .unwrap_or_else(|_| Err(stalled()))
+            .map_err(|status| self.failed(&status))
+    }
+
+    fn failed(&self, status: &Status) -> Error {
+        Error::target(&self.host, Refused::of_call("", status).wrong)
+    }
+
+    fn unreadable<T>(&self) -> Result<T, Error> {
+        Err(Error::target(
+            &self.host,
+            "its copies can be read only on that host",
+        ))
+    }
+}
+
+fn stalled() -> Status {
+    Status::deadline_exceeded("the transfer stalled")
+}
+
+#[tonic::async_trait]
+impl Target for PeerCopies {
+    async fn list(
+        &self,
+        directory: &str,
+        after: &str,
+        visit: &mut (dyn for<'a> FnMut(&'a str, u64) + Send),
+    ) -> Result<(), Error> {
+        let request = v1::ListCopiesRequest {
+            target: self.target.clone(),
+            directory: directory.to_owned(),
+            after: after.to_owned(),
+        };
+        let mut pages = self
+            .step(self.client.clone().list(request))
+            .await?
+            .into_inner();
+        while let Some(page) = self.step(pages.message()).await? {
+            for (name, size) in &page.sizes {
+                visit(name, *size);
+            }
+        }
+        Ok(())
+    }
+
+    async fn put(&self, path: &str, file: &Path) -> Result<(), Error> {
+        let unread =
+            |error: std::io::Error| Status::internal(format!("{}: {error}", file.display()));
+        let (sender, chunks) = mpsc::channel(2);
+        let send = async move {
+            let mut source = tokio::fs::File::open(file).await.map_err(unread)?;
+            let mut chunk = v1::CopyChunk {
+                target: self.target.clone(),
+                path: path.to_owned(),
+                size: source.metadata().await.map_err(unread)?.len(),
+                ..Default::default()
+            };
+            loop {
+                let mut data = Vec::new();
+                (&mut source)
+                    .take(CHUNK_BYTES)
+                    .read_to_end(&mut data)
+                    .await
+                    .map_err(unread)?;
+                if data.is_empty() {
+                    break;
+                }
+                chunk.data = data.into();
+                let sent =
+                    tokio::time::timeout(STALL, sender.send(std::mem::take(&mut chunk))).await;
+                if sent.map_err(|_| stalled())?.is_err() {
+                    break;
+                }
+            }
+            drop(sender);
+            // The answer is due now.
+            tokio::time::sleep(STALL).await;
+            Err(stalled())
+        };
+        let mut client = self.client.clone();
+        let outcome = tokio::select! {
+            answer = client.put(ReceiverStream::new(chunks)) => answer.map(drop),
+            failure = send => failure,
+        };
+        outcome.map_err(|status| self.failed(&status))
+    }
+
+    async fn delete(&self, paths: &[String]) -> Result<(), Error> {
+        for paths in paths.chunks(PATHS_PER_CALL) {
+            let request = v1::DeleteCopiesRequest {
+                target: self.target.clone(),
+                paths: paths.to_vec(),
+            };
+            self.step(self.client.clone().delete(request)).await?;
+        }
+        Ok(())
+    }
+
+    async fn clusters(&self) -> Result<Vec<String>, Error> {
+        self.unreadable()
+    }
+
+    async fn get(&self, _: &str, _: &Path, _: &(dyn Fn(u64) + Send + Sync)) -> Result<(), Error> {
+        self.unreadable()
+    }
+
+    async fn read(&self, _: &str) -> Result<Vec<u8>, Error> {
+        self.unreadable()
+    }
+}

@@ -1,0 +1,173 @@
+//! Takes a full backup. The snapshot goes from etcd through compression and encryption without touching a disk.
+
+use khactl_backup::{Description, Manifest, Recipients, Signer, write_archive};
+use khactl_host::bundle::{MANIFEST, Manifest as BundleManifest};
+use khactl_host::etcd::EtcdClient;
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::Role;
+use khactl_plan::sha256_hex;
+use std::io::{self, Cursor, Read, Write};
+use std::path::Path;
+use tokio::sync::mpsc;
+
+use super::contents::Contents;
+use super::{blocking, managed_spec, refused};
+use crate::refused::{Refused, host_refused};
+use crate::state::etcd_client;
+use crate::state::node::Node;
+use crate::time;
+
+pub(crate) const DOING: &str = "take a backup";
+/// Chunks of 32 KiB between etcd and the compressor.
+const CHUNKS_QUEUED: usize = 128;
+
+/// A complete archive.
+#[derive(Debug)]
+pub(crate) struct Taken<W> {
+    pub out: W,
+    pub manifest: Manifest,
+    /// See [`Contents::inputs`].
+    pub inputs: String,
+    pub warnings: Vec<String>,
+}
+
+/// A client of the cluster's etcd.
+///
+/// # Errors
+/// This host has no certificate for it yet.
+pub(crate) fn etcd(doing: &str, node: &Node) -> Result<EtcdClient, Refused> {
+    let endpoints = etcd_client::voters(&node.state(), node.member.host_id);
+    etcd_client::connect(&node.config, &endpoints, doing)
+}
+
+/// The operator's recipients, and the cluster's own, which drills and restores on the running cluster use.
+///
+/// # Errors
+/// One is no age public key.
+pub(crate) fn recipients(node: &Node, keys: &[String]) -> Result<Recipients, Refused> {
+    let parsed = Recipients::parse(keys).map_err(|error| refused(DOING, &error))?;
+    Ok(parsed.with_cluster(node.sealing.bytes()))
+}
+
+/// The digest of the spec's bundle and its version of etcd; empty if this host lacks it.
+pub(crate) fn bundle_facts(spec: &ValidSpec) -> (String, String) {
+    let directory = Path::new(spec.control_plane.bundle.as_deref().unwrap_or_default());
+    let text = std::fs::read(directory.join(MANIFEST)).unwrap_or_default();
+    let manifest = BundleManifest::parse(&text);
+    manifest
+        .map(|manifest| (sha256_hex(&text), manifest.etcd))
+        .unwrap_or_default()
+}
+
+/// Refuses a witness, which lacks the API server's files.
+///
+/// # Errors
+/// This host is one.
+pub(crate) fn require_control_plane(doing: &str, node: &Node) -> Result<(), Refused> {
+    if node.host().is_some_and(|host| host.role == Role::Witness) {
+        return Err(Refused::new(
+            "KHA2532",
+            doing,
+            "this host is a witness",
+            "run the command on a control-plane host",
+        ));
+    }
+    Ok(())
+}
+
+/// Writes an archive to `out`. `progress` gets the snapshot's bytes so far and in all.
+///
+/// # Errors
+/// etcd has no quorum, a file is missing, or `out` fails.
+pub(crate) async fn take<W: Write + Send + 'static>(
+    node: &Node,
+    recipients: Option<Recipients>,
+    out: W,
+    progress: &(dyn Fn(u64, u64) + Send + Sync),
+) -> Result<Taken<W>, Refused> {
+    let spec = managed_spec(DOING, &node.state())?;
+    require_control_plane(DOING, node)?;
+    let (contents, warnings) = Contents::gather(DOING, node, &spec).await?;
+    let etcd_failed = |error| Refused {
+        advice: "`khactl status` shows whether etcd has a quorum".to_owned(),
+        ..host_refused(DOING, &error)
+    };
+    let mut snapshot = etcd(DOING, node)?.snapshot().await.map_err(etcd_failed)?;
+    let (bundle_digest, etcd) = bundle_facts(&spec);
+    let description = Description {
+        cluster_id: node.member.cluster_id.clone(),
+        cluster_name: node.member.cluster_name.clone(),
+        host: node.member.host_name.clone(),
+        created_at_ms: time::wall_ms(),
+        timeline: snapshot.before.cluster_id,
+        revision_from: snapshot.before.revision,
+        revision: snapshot.revision_after,
+        kubernetes: spec
+            .control_plane
+            .kubernetes_version
+            .map(|v| v.to_string())
+            .unwrap_or_default(),
+        etcd,
+        bundle_digest,
+        khactl: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    let (size, inputs) = (snapshot.size, contents.inputs(&spec));
+    let (sender, chunks) = mpsc::channel(CHUNKS_QUEUED);
+    let write = blocking(move || {
+        let signer = Signer::derive(contents.sealing.bytes());
+        let reader = Chunks {
+            chunks,
+            current: Cursor::default(),
+        };
+        write_archive(
+            out,
+            recipients.as_ref(),
+            &signer,
+            &description,
+            &contents.entries(),
+            size,
+            reader,
+        )
+    });
+    let receive = async move {
+        let mut done = 0;
+        while let Some(chunk) = snapshot.next().await? {
+            done += chunk.len() as u64;
+            if sender.send(chunk).await.is_err() {
+                break;
+            }
+            progress(done, size);
+        }
+        Ok(())
+    };
+    let (written, received) = tokio::join!(write, receive);
+    received.map_err(etcd_failed)?;
+    let (out, manifest) = written.map_err(|error| refused(DOING, &error))?;
+    Ok(Taken {
+        out,
+        manifest,
+        inputs,
+        warnings,
+    })
+}
+
+/// Reads on a blocking thread what a task sends.
+struct Chunks {
+    chunks: mpsc::Receiver<Vec<u8>>,
+    current: Cursor<Vec<u8>>,
+}
+
+impl Read for Chunks {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = self.current.read(buffer)?;
+            if count > 0 || buffer.is_empty() {
+                return Ok(count);
+            }
+            match self.chunks.blocking_recv() {
+                Some(chunk) => self.current = Cursor::new(chunk),
+                None => return Ok(0),
+            }
+        }
+    }
+}

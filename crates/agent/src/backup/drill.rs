@@ -1,0 +1,193 @@
+//! A drill: restores the newest backup into a throw-away control plane, reads from it, and records the result.
+
+mod control_plane;
+
+use khactl_backup::{Keys, Signer};
+use khactl_model::command::Command;
+use khactl_model::spec::BackupSpec;
+use khactl_model::state::{DrillRecord, DrillResult};
+use khactl_plan::backup::drill_is_due;
+use std::time::Duration;
+
+use super::rebuild::EtcdTools;
+use super::source::{self, Source, Verified, Wanted};
+use super::targets::{Place, places};
+use super::{Note, managed_spec};
+use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+use crate::time;
+
+pub(crate) const DOING: &str = "run a backup drill";
+pub(crate) const SKIPPED: &str = "KHA2531";
+const DISK_SHORT: &str = "KHA2511";
+const NO_BACKUP: &str = "KHA2509";
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// etcd and kube-apiserver without data. They take about five times the database's size on top.
+const MEMORY_BASE: u64 = 600 << 20;
+const MEMORY_PER_BYTE: u64 = 5;
+
+/// Never returns.
+pub(super) async fn on_schedule(agent: &Agent, node: &Node, spec: &BackupSpec) {
+    loop {
+        time::pause(LOOK_EVERY).await;
+        if drill_is_due(spec, &node.state(), time::wall_ms())
+            && let Err(refused) = run(agent, node, &places(node, spec), &Note::default()).await
+        {
+            tracing::warn!(%refused, "the drill was not recorded");
+        }
+    }
+}
+
+/// Runs a drill on the first of `places` that has a backup, and records it.
+///
+/// # Errors
+/// The result could not be recorded. A drill that fails is a result.
+pub(crate) async fn run(
+    agent: &Agent,
+    node: &Node,
+    places: &[Place],
+    note: &Note,
+) -> Result<DrillRecord, Refused> {
+    let _one = node.backup.drill.lock().await;
+    let (started_at_ms, began_ms) = (time::wall_ms(), time::boot_ms());
+    let mut outcome = Err(Refused::new(
+        NO_BACKUP,
+        DOING,
+        "this host can read no target",
+        "",
+    ));
+    for place in places.iter().filter(|place| place.readable) {
+        outcome = restore(agent, node, place, note)
+            .await
+            .map_err(|refused| Refused {
+                wrong: format!("target {}: {}", place.id, refused.wrong),
+                ..refused
+            });
+        if !outcome
+            .as_ref()
+            .is_err_and(|refused| refused.code == NO_BACKUP)
+        {
+            break;
+        }
+    }
+    let (result, text) = match outcome {
+        Ok(text) => (DrillResult::Passed, text),
+        Err(refused) if [SKIPPED, DISK_SHORT].contains(&refused.code.as_str()) => {
+            (DrillResult::Skipped, refused.wrong)
+        }
+        Err(refused) => (DrillResult::Failed, refused.wrong),
+    };
+    let record = DrillRecord {
+        started_at_ms,
+        host_name: node.member.host_name.clone(),
+        result,
+        duration_ms: time::boot_ms() - began_ms,
+        text: text.chars().take(2_000).collect(),
+    };
+    tracing::info!(
+        result = result.as_str(),
+        record.text,
+        "a backup drill has ended"
+    );
+    let actor = format!("host:{}", node.member.host_name);
+    node.propose(&actor, Command::RecordDrill(record.clone()))
+        .await?;
+    node.barrier().await?;
+    Ok(record)
+}
+
+/// Gives what it found.
+async fn restore(
+    agent: &Agent,
+    node: &Node,
+    place: &Place,
+    note: &Note,
+) -> Result<String, Refused> {
+    require_memory(available_memory(), 0)?;
+    let spec = managed_spec(DOING, &node.state())?;
+    let sealing = node.sealing.bytes();
+    let wanted = Wanted {
+        cluster_id: Some(node.member.cluster_id.clone()),
+        point: None,
+        keys: Keys::default().with_cluster(sealing),
+        signer: Some(Signer::derive(sealing).fingerprint()),
+    };
+    let source = Source::Target(place.target.clone()?);
+    let Verified {
+        contents,
+        data,
+        revision,
+        at_ms,
+        ..
+    } = source::verify(&node.config, &source, wanted, note).await?;
+    let size = data.size();
+    require_memory(available_memory(), size)?;
+    data.require_room(&data.work.path(""))?;
+    let tools = EtcdTools::of(&spec, &agent.digests, &data.work).await?;
+    let rebuilt = data
+        .rebuild(&tools, &spec, ("drill", "http://127.0.0.1:2380"), note)
+        .await?;
+    note.send_replace("starting etcd and kube-apiserver on the restored data".to_owned());
+    let plane = control_plane::ControlPlane::prepare(
+        data.work,
+        tools,
+        size,
+        &spec,
+        &agent.digests,
+        &contents.encryption()?,
+    )
+    .await?;
+    let (namespaces, secrets) = plane.count().await?;
+    if namespaces == 0 || secrets != rebuilt.secrets {
+        let wrong = format!(
+            "the API server lists {namespaces} namespaces, and {secrets} of the {} stored Secrets",
+            rebuilt.secrets
+        );
+        return Err(Refused::new("KHA2530", DOING, wrong, ""));
+    }
+    Ok(format!(
+        "restored revision {revision} of {} from target {}, and read {namespaces} namespaces and {secrets} Secrets",
+        time::utc_text(at_ms),
+        place.id
+    ))
+}
+
+fn available_memory() -> Option<u64> {
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text
+        .lines()
+        .find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+fn require_memory(available: Option<u64>, database_bytes: u64) -> Result<(), Refused> {
+    let needed = MEMORY_BASE + MEMORY_PER_BYTE * database_bytes;
+    match available.filter(|available| *available < needed) {
+        None => Ok(()),
+        Some(available) => {
+            let wrong = format!(
+                "{} MiB of memory are needed, and {} MiB are available",
+                needed >> 20,
+                available >> 20
+            );
+            Err(Refused::new(SKIPPED, DOING, wrong, ""))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_drill_is_skipped_where_it_would_take_the_control_planes_memory() {
+        assert!(require_memory(Some(2 << 30), 200 << 20).is_ok());
+        let refused = require_memory(Some(2 << 30), 400 << 20).unwrap_err();
+        assert_eq!(refused.code, SKIPPED);
+        assert!(
+            refused.wrong.contains("2600 MiB") && refused.wrong.contains("2048 MiB"),
+            "{refused}"
+        );
+    }
+}

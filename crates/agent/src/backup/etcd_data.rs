@@ -1,0 +1,381 @@
+//! etcd's data directory and its generations. Each step is one rename, so a crash leaves something that the next plan completes.
+//!
+//! ```text
+//! etcd/member        in use; its file khactl-generation says which generation it is (none: 0)
+//! etcd/staged-N      restored data that is about to be used
+//! etcd/replaced-N    data that was set aside; only the newest is kept
+//! ```
+
+use khactl_host::files::{self, Attributes, Owner};
+use khactl_model::component::ComponentName;
+use khactl_model::facts::{Facts, RecoveryFact};
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown};
+use std::path::{Path, PathBuf};
+
+use super::private_etcd::DATA;
+use super::rebuild::{Data, EtcdTools, SNAPSHOT, etcd_refused};
+use super::work::{self, WorkDir, require_room};
+use super::{Note, blocking, io_refused, managed_spec};
+use crate::config::Config;
+use crate::refused::{Refused, host_refused};
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+use crate::time;
+
+const DOING: &str = "replace etcd's data";
+const MEMBER: &str = "member";
+const GENERATION: &str = "khactl-generation";
+/// A [`RecoveryFact`].
+const RECOVERY: &str = "khactl-recovery";
+const STAGED: &str = "staged-";
+const REPLACED: &str = "replaced-";
+
+/// A generation that no earlier data has had.
+pub(crate) fn new_generation() -> u64 {
+    time::wall_ms().unsigned_abs()
+}
+
+/// Where data is copied to before it is whole.
+pub(super) fn partial(config: &Config) -> PathBuf {
+    config.data("etcd/partial")
+}
+
+/// Adds what is in the directory `root` to a host's facts.
+pub(crate) fn observe(root: &Path, facts: &mut Facts) {
+    let member = root.join(MEMBER);
+    let aside = set_aside(root);
+    facts.etcd_generation = if member.is_dir() {
+        generation_of(&member)
+    } else if aside
+        .iter()
+        .any(|path| path.ends_with("staged-0") || path.ends_with("replaced-0"))
+    {
+        // A switch to generation 0 was interrupted.
+        u64::MAX
+    } else {
+        0
+    };
+    facts.etcd_data =
+        member.is_dir() && (!member.join(GENERATION).exists() || member.join("wal").is_dir());
+    facts.etcd_recovery = recovery_of(root);
+    facts.etcd_replaced = aside
+        .iter()
+        .map(|path| path.display().to_string())
+        .collect();
+}
+
+/// How the last recovery prepared the data in `root`.
+pub(crate) fn recovery_of(root: &Path) -> Option<RecoveryFact> {
+    serde_json::from_slice(&fs::read(root.join(MEMBER).join(RECOVERY)).ok()?).ok()
+}
+
+/// Moves a `member` directory next to the one in use, as that generation.
+///
+/// # Errors
+/// The file system's.
+pub(crate) async fn stage(config: &Config, member: &Path, generation: u64) -> Result<(), Refused> {
+    let (root, owner) = (
+        config.data("etcd"),
+        work::owner_of(ComponentName::Etcd).await?,
+    );
+    let made = files::ensure_dir(&root, Attributes::owned(0o700, owner)).await;
+    made.map_err(|error| host_refused(DOING, &error))?;
+    let (member, partial, staged) = (
+        member.to_owned(),
+        partial(config),
+        root.join(format!("{STAGED}{generation}")),
+    );
+    let moved = blocking(move || {
+        work::remove(&staged);
+        mark_generation(&member, generation)?;
+        match fs::rename(&member, &staged) {
+            // etcd has a disk of its own.
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+                work::remove(&partial);
+                let copied = copy_tree(&member, &partial, owner)
+                    .and_then(|()| fs::rename(&partial, &staged));
+                work::remove(&partial);
+                copied
+            }
+            moved => moved,
+        }
+    });
+    moved
+        .await
+        .and_then(|()| sync(&root))
+        .map_err(|error| io_refused(DOING, &root, &error))
+}
+
+/// Removes staged data that will not be used.
+pub(crate) fn unstage(config: &Config, generation: u64) {
+    work::remove(&config.data(&format!("etcd/{STAGED}{generation}")));
+}
+
+/// Makes that generation the one in use: its staged data, or what was set aside of it, or an empty directory. etcd must not run.
+///
+/// # Errors
+/// The file system's.
+pub(crate) async fn switch(config: &Config, generation: u64) -> Result<(), Refused> {
+    let (root, owner) = (
+        config.data("etcd"),
+        work::owner_of(ComponentName::Etcd).await?,
+    );
+    let (path, unused) = (root.clone(), new_generation());
+    let switched = blocking(move || switch_in(&path, generation, unused, owner)).await;
+    switched.map_err(|error| io_refused(DOING, &root, &error))
+}
+
+fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Result<()> {
+    let member = root.join(MEMBER);
+    let [staged, replaced] =
+        [STAGED, REPLACED].map(|kind| root.join(format!("{kind}{generation}")));
+    let present = member.is_dir().then(|| generation_of(&member));
+    if !staged.is_dir() && present == Some(generation) {
+        return Ok(());
+    }
+    let next = if !staged.is_dir() && replaced.is_dir() {
+        replaced
+    } else {
+        staged
+    };
+    if !next.is_dir() {
+        create_dir(&next, owner)?;
+    }
+    mark_generation(&next, generation)?;
+    if let Some(present) = present {
+        for older in set_aside(root).iter().filter(|path| **path != next) {
+            work::remove(older);
+        }
+        // A recovery keeps the generation, and what it replaces must never be taken back.
+        let name = if present == generation {
+            unused
+        } else {
+            present
+        };
+        fs::rename(&member, root.join(format!("{REPLACED}{name}")))?;
+    }
+    fs::rename(next, member)?;
+    sync(root)
+}
+
+/// Replaces the data with a copy that has one member and a higher revision. Where that fails, notes why, and etcd then drops the
+/// other members in place. etcd must not run.
+///
+/// # Errors
+/// The file system's.
+pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Result<(), Refused> {
+    let (config, spec) = (&*agent.config, &managed_spec(DOING, &node.state())?);
+    let Some(host) = node.host() else {
+        return Ok(());
+    };
+    let mark = async |member: &Path, not_bumped| {
+        let text = serde_json::to_vec(&RecoveryFact {
+            operation,
+            not_bumped,
+        })
+        .expect("it has text keys alone");
+        let written = files::write(member.join(RECOVERY), text, Attributes::mode(0o600)).await;
+        written.map_err(|error| host_refused(DOING, &error))
+    };
+    let prepare = async {
+        let work = WorkDir::new(config)?;
+        let tools = EtcdTools::of(spec, &agent.digests, &work).await?;
+        let data = snapshot_of_copy(config, work, &tools).await?;
+        let member = (host.name.as_str(), host.etcd_peer_url());
+        let rebuilt = data
+            .rebuild(&tools, spec, (member.0, &member.1), &Note::default())
+            .await?;
+        mark(&rebuilt.member, None).await?;
+        stage(config, &rebuilt.member, host.etcd.generation).await
+    };
+    match prepare.await {
+        Ok(()) => switch(config, host.etcd.generation).await,
+        Err(refused) => {
+            tracing::warn!(%refused, "etcd's revision cannot be bumped; its data is recovered in place");
+            mark(&config.data("etcd").join(MEMBER), Some(refused.wrong)).await
+        }
+    }
+}
+
+/// The database file alone lacks the newest writes. A copy is started instead, so that etcd replays its write-ahead log.
+async fn snapshot_of_copy(
+    config: &Config,
+    work: WorkDir,
+    tools: &EtcdTools,
+) -> Result<Data, Refused> {
+    let member = config.data("etcd").join(MEMBER);
+    let size = tree_size(&member);
+    require_room(DOING, &work.path(""), 2 * size)?;
+    let (copy, user) = (work.create_dir("copy", tools.user)?.join(DATA), tools.user);
+    let from = member.clone();
+    let copied = blocking(move || {
+        create_dir(&copy, user).and_then(|()| copy_tree(&from, &copy.join(MEMBER), user))
+    });
+    copied
+        .await
+        .map_err(|error| io_refused(DOING, &member, &error))?;
+    let etcd = tools
+        .start(&work, "copy", size, "", &["--force-new-cluster"])
+        .await?;
+    let mut snapshot = etcd.client.snapshot().await.map_err(etcd_refused)?;
+    let mut file = work.create(SNAPSHOT, tools.user)?;
+    while let Some(chunk) = snapshot.next().await.map_err(etcd_refused)? {
+        file.write_all(&chunk)
+            .map_err(|error| io_refused(DOING, &work.path(SNAPSHOT), &error))?;
+    }
+    let (snapshot_revision, highest_revision) = (snapshot.before.revision, snapshot.revision_after);
+    drop(snapshot);
+    etcd.stop().await;
+    work::remove(&work.path("copy"));
+    Ok(Data {
+        work,
+        snapshot_revision,
+        highest_revision,
+    })
+}
+
+fn set_aside(root: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(root).into_iter().flatten().flatten();
+    let ours = |name: &str| {
+        let number = [STAGED, REPLACED]
+            .iter()
+            .find_map(|kind| name.strip_prefix(kind));
+        number.is_some_and(|number| number.parse::<u64>().is_ok())
+    };
+    entries
+        .filter(|entry| entry.file_name().to_str().is_some_and(ours))
+        .map(|entry| entry.path())
+        .collect()
+}
+
+fn generation_of(member: &Path) -> u64 {
+    let text = fs::read_to_string(member.join(GENERATION)).unwrap_or_default();
+    text.trim().parse().unwrap_or(0)
+}
+
+fn mark_generation(member: &Path, generation: u64) -> io::Result<()> {
+    if generation_of(member) == generation {
+        return Ok(());
+    }
+    let path = member.join(GENERATION);
+    work::remove(&path);
+    let mut file = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    writeln!(file, "{generation}")?;
+    file.sync_all()?;
+    sync(member)
+}
+
+fn create_dir(path: &Path, owner: Owner) -> io::Result<()> {
+    fs::DirBuilder::new().mode(0o700).create(path)?;
+    chown(path, Some(owner.uid), Some(owner.gid))
+}
+
+fn copy_tree(from: &Path, to: &Path, owner: Owner) -> io::Result<()> {
+    fs::DirBuilder::new().mode(0o700).create(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (kind, copy) = (entry.file_type()?, to.join(entry.file_name()));
+        if kind.is_dir() {
+            copy_tree(&entry.path(), &copy, owner)?;
+        } else if kind.is_file() {
+            fs::copy(entry.path(), &copy)?;
+            chown(&copy, Some(owner.uid), Some(owner.gid))?;
+            sync(&copy)?;
+        }
+    }
+    chown(to, Some(owner.uid), Some(owner.gid))?;
+    sync(to)
+}
+
+fn tree_size(path: &Path) -> u64 {
+    let entries = fs::read_dir(path).into_iter().flatten().flatten();
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => tree_size(&entry.path()),
+        found => found.map_or(0, |found| found.len()),
+    };
+    entries.map(size).sum()
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Disk(tempfile::TempDir);
+
+    impl Disk {
+        fn with(directories: &[(&str, &str)]) -> Self {
+            let disk = Self(tempfile::tempdir().unwrap());
+            for (name, text) in directories {
+                fs::create_dir_all(disk.0.path().join(name).join("wal")).unwrap();
+                fs::write(disk.0.path().join(name).join("wal/0"), text).unwrap();
+            }
+            disk
+        }
+
+        /// What is in use afterwards, and how many directories are set aside.
+        fn switch(&self, generation: u64) -> (String, usize) {
+            let owner = Owner {
+                uid: rustix::process::getuid().as_raw(),
+                gid: rustix::process::getgid().as_raw(),
+            };
+            switch_in(self.0.path(), generation, 99, owner).unwrap();
+            let facts = self.facts();
+            let text = fs::read_to_string(self.0.path().join("member/wal/0")).unwrap_or_default();
+            assert_eq!(
+                (facts.etcd_generation, facts.etcd_data),
+                (generation, !text.is_empty())
+            );
+            (text, facts.etcd_replaced.len())
+        }
+
+        fn facts(&self) -> Facts {
+            let mut facts = Facts::default();
+            observe(self.0.path(), &mut facts);
+            facts
+        }
+    }
+
+    #[test]
+    fn a_switch_can_be_repeated_and_rolled_back_and_keeps_one_earlier_generation() {
+        let disk = Disk::with(&[("member", "old"), ("staged-7", "restored")]);
+        assert_eq!(disk.switch(7), ("restored".into(), 1));
+        assert_eq!(disk.switch(7), ("restored".into(), 1));
+        assert_eq!(disk.switch(0), ("old".into(), 1));
+        assert_eq!(
+            disk.switch(8),
+            (String::new(), 1),
+            "a host that joins the restored member"
+        );
+        assert_eq!(disk.switch(0), ("old".into(), 1));
+    }
+
+    #[test]
+    fn a_switch_that_was_interrupted_between_its_renames_is_noticed_and_completed() {
+        for (next, generation) in [("replaced-0", 0), ("staged-0", 0), ("staged-7", 7)] {
+            let disk = Disk::with(&[("replaced-5", "before"), (next, "next")]);
+            assert_ne!(disk.facts().etcd_generation, generation);
+            assert_eq!(disk.switch(generation), ("next".into(), 1));
+        }
+    }
+
+    #[test]
+    fn data_that_a_recovery_has_replaced_is_never_taken_back() {
+        let disk = Disk::with(&[("member", "old"), ("staged-0", "bumped")]);
+        assert_eq!(disk.switch(0), ("bumped".into(), 1));
+        fs::remove_dir_all(disk.0.path().join(MEMBER)).unwrap();
+        assert_eq!(
+            (disk.facts().etcd_generation, disk.facts().etcd_data),
+            (0, false)
+        );
+    }
+}

@@ -1,0 +1,118 @@
+//! An etcd that only khad can reach: it listens on Unix sockets in a private directory.
+
+use khactl_host::bundle::DigestCache;
+use khactl_host::etcd::EtcdClient;
+use khactl_host::files::Owner;
+use khactl_model::component::ComponentName;
+use khactl_model::spec::ValidSpec;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::private_process::{PrivateProcess, binary};
+use super::work::{self, WorkDir};
+use crate::refused::{Refused, chain};
+
+/// etcd names a socket's file after the host and port of its URL.
+const CLIENT_SOCKET: &str = "client:0";
+/// The data directory, below the private directory.
+pub(super) const DATA: &str = "data";
+const DEFAULT_QUOTA: u64 = 2 << 30;
+/// Room above the data's size, so that data which has filled its quota can still be prepared.
+const HEADROOM: u64 = 256 << 20;
+const CALL_TIMEOUT: Duration = Duration::from_mins(1);
+const START_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// etcd's binaries and user, and the cluster's limits.
+#[derive(Debug, Clone)]
+pub(crate) struct EtcdTools {
+    etcd: PathBuf,
+    pub(super) etcdutl: PathBuf,
+    pub(super) user: Owner,
+    pub(super) quota: u64,
+    request_limits: Vec<String>,
+}
+
+/// A running private etcd without alarms.
+#[derive(Debug)]
+pub(super) struct PrivateEtcd {
+    pub client: EtcdClient,
+    process: PrivateProcess,
+}
+
+impl EtcdTools {
+    /// Those of a spec.
+    ///
+    /// # Errors
+    /// The bundle is missing, or its etcd cannot bump revisions.
+    pub(crate) async fn of(
+        spec: &ValidSpec,
+        digests: &DigestCache,
+        work: &WorkDir,
+    ) -> Result<Self, Refused> {
+        let arguments = &spec.control_plane.etcd.extra_args;
+        let limit = |name: &str| Some(format!("--{name}={}", arguments.get(name)?));
+        let quota = arguments
+            .get("quota-backend-bytes")
+            .and_then(|bytes| bytes.parse().ok());
+        let tools = Self {
+            etcd: binary(spec, digests, "etcd").await?,
+            etcdutl: binary(spec, digests, "etcdutl").await?,
+            user: work::owner_of(ComponentName::Etcd).await?,
+            quota: quota.filter(|bytes| *bytes > 0).unwrap_or(DEFAULT_QUOTA),
+            request_limits: limit("max-request-bytes").into_iter().collect(),
+        };
+        let help = ["snapshot", "restore", "--help"].map(str::to_owned);
+        let told = PrivateProcess::start(work, &tools.etcdutl, &help, tools.user, &work.path(""))?;
+        if !told.finish().await?.contains("--bump-revision") {
+            let advice = "use a bundle with etcd 3.5.16 or later";
+            return Err(Refused::new(
+                "KHA2523",
+                "check etcdutl",
+                "the bundle's etcd cannot bump revisions",
+                advice,
+            ));
+        }
+        Ok(tools)
+    }
+
+    /// Starts etcd on the data in `work`'s subdirectory `name`, which may grow to `size`. `urls` are further client URLs.
+    pub(super) async fn start(
+        &self,
+        work: &WorkDir,
+        name: &str,
+        size: u64,
+        urls: &str,
+        flags: &[&str],
+    ) -> Result<PrivateEtcd, Refused> {
+        let directory = work.path(name);
+        let mut arguments = vec![
+            format!("--data-dir={DATA}"),
+            format!("--listen-client-urls=unix://{CLIENT_SOCKET}{urls}"),
+            format!("--advertise-client-urls=unix://{CLIENT_SOCKET}"),
+            format!("--quota-backend-bytes={}", self.quota.max(size + HEADROOM)),
+        ];
+        let fixed = [
+            "--listen-peer-urls=unix://peer:0",
+            "--enable-grpc-gateway=false",
+            "--heartbeat-interval=20",
+            "--election-timeout=200",
+            "--log-level=warn",
+        ];
+        arguments.extend(fixed.iter().chain(flags).map(|flag| (*flag).to_owned()));
+        arguments.extend(self.request_limits.iter().cloned());
+        let mut process =
+            PrivateProcess::start(work, &self.etcd, &arguments, self.user, &directory)?;
+        let client = EtcdClient::unix(&directory.join(CLIENT_SOCKET), CALL_TIMEOUT);
+        // An alarm survives a restore, and would block reads or writes.
+        let ready = || async { client.disarm_alarms().await.map_err(|error| chain(&error)) };
+        process.wait_until(START_TIMEOUT, ready).await?;
+        Ok(PrivateEtcd { client, process })
+    }
+}
+
+impl PrivateEtcd {
+    pub(super) async fn stop(self) {
+        drop(self.client);
+        self.process.stop().await;
+    }
+}

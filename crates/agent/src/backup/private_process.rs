@@ -1,0 +1,163 @@
+//! A short-lived process of a restore, a recovery or a drill. It runs as its component's user, and never outlives khad.
+
+use khactl_host::bundle::{Bundle, DigestCache};
+use khactl_host::files::Owner;
+use khactl_model::spec::ValidSpec;
+use rustix::process::{Pid, Signal, kill_process};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use tokio::process::{Child, Command};
+
+use super::io_refused;
+use super::work::WorkDir;
+use crate::refused::{Refused, chain};
+use crate::time;
+
+const POLL_EVERY: Duration = Duration::from_millis(50);
+const STOP_TIMEOUT: Duration = Duration::from_mins(1);
+const LAST_LINES: usize = 3;
+
+/// A binary of the spec's bundle, checked against its manifest.
+///
+/// # Errors
+/// The bundle or the binary is missing or altered.
+pub(super) async fn binary(
+    spec: &ValidSpec,
+    digests: &DigestCache,
+    name: &str,
+) -> Result<PathBuf, Refused> {
+    let directory = spec.control_plane.bundle.clone().unwrap_or_default();
+    let verified = async { Bundle::open(&directory, digests).await?.verify(name).await };
+    verified.await.map(|found| found.path).map_err(|error| {
+        Refused::new(
+            "KHA2523",
+            format!("find {name}"),
+            chain(&error),
+            format!("put the bundle into {directory}, for example with `khactl bundle import`; it needs etcd 3.5.16 or later"),
+        )
+    })
+}
+
+/// Killed when it is dropped.
+#[derive(Debug)]
+pub(super) struct PrivateProcess {
+    child: Child,
+    name: String,
+    log: PathBuf,
+}
+
+impl PrivateProcess {
+    /// Starts `binary` in `directory`. It is killed when the calling thread exits, so do not call this on a blocking thread.
+    pub(super) fn start(
+        work: &WorkDir,
+        binary: &Path,
+        arguments: &[String],
+        user: Owner,
+        directory: &Path,
+    ) -> Result<Self, Refused> {
+        let name = binary
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
+        let log_name = format!("{name}.log");
+        super::work::remove(&work.path(&log_name));
+        let log = work.create(&log_name, Owner::ROOT)?;
+        let failed = |error| io_refused(&format!("start {name}"), binary, &error);
+        let mut command = std::process::Command::new(binary);
+        command
+            .args(arguments)
+            .env_clear()
+            .current_dir(directory)
+            .uid(user.uid)
+            .gid(user.gid)
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().map_err(failed)?)
+            .stderr(log);
+        khactl_sys::confine::subordinate(&mut command);
+        let child = Command::from(command)
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(failed)?;
+        Ok(Self {
+            child,
+            log: work.path(&log_name),
+            name,
+        })
+    }
+
+    /// Waits for its successful exit, and gives what it printed.
+    pub(super) async fn finish(mut self) -> Result<String, Refused> {
+        match self.child.wait().await {
+            Ok(status) if status.success() => Ok(self.output()),
+            Ok(status) => Err(self.failed(&status.to_string())),
+            Err(error) => Err(self.failed(&error.to_string())),
+        }
+    }
+
+    /// Asks `ready` until it succeeds, while the process runs and for at most `limit`.
+    pub(super) async fn wait_until<F>(
+        &mut self,
+        limit: Duration,
+        ready: impl Fn() -> F,
+    ) -> Result<(), Refused>
+    where
+        F: Future<Output = Result<(), String>>,
+    {
+        let deadline = khactl_sys::clock::boottime() + limit;
+        loop {
+            let Err(why) = ready().await else {
+                return Ok(());
+            };
+            if let Ok(Some(status)) = self.child.try_wait() {
+                return Err(self.failed(&status.to_string()));
+            }
+            if khactl_sys::clock::boottime() >= deadline {
+                return Err(self.failed(&format!("not ready after {} s: {why}", limit.as_secs())));
+            }
+            time::pause(POLL_EVERY).await;
+        }
+    }
+
+    /// Stops it gracefully, or else kills it.
+    pub(super) async fn stop(mut self) {
+        if let Some(pid) = self
+            .child
+            .id()
+            .and_then(|pid| Pid::from_raw(pid.try_into().ok()?))
+        {
+            let _ = kill_process(pid, Signal::TERM);
+        }
+        if tokio::time::timeout(STOP_TIMEOUT, self.child.wait())
+            .await
+            .is_err()
+        {
+            let _ = self.child.kill().await;
+        }
+    }
+
+    fn output(&self) -> String {
+        String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
+    }
+
+    fn failed(&self, how: &str) -> Refused {
+        let output = self.output();
+        let mut lines: Vec<String> = output
+            .lines()
+            .rev()
+            .take(LAST_LINES)
+            .map(|line| line.chars().take(500).collect())
+            .collect();
+        lines.push(format!("{} failed: {how}", self.name));
+        lines.reverse();
+        let advice = "check this host's memory and disk space, and that the bundle matches the backup's versions";
+        Refused::new(
+            "KHA2528",
+            format!("run a private {}", self.name),
+            lines.join("\n"),
+            advice,
+        )
+    }
+}

@@ -1,0 +1,187 @@
+//! Makes an etcd data directory from a snapshot and the changes that follow it.
+//!
+//! The changes are not replayed revision by revision. That is slow, the snapshot's leases would expire meanwhile, and later
+//! leases do not exist. Only the last change of each key is written, on top of a revision that no client has ever seen.
+
+use khactl_backup::read_changes;
+use khactl_host::etcd::{EtcdClient, KeyChange};
+use khactl_model::spec::ValidSpec;
+use khactl_plan::backup::revision_bump;
+use khactl_plan::encryption::storage_prefix;
+use std::path::{Path, PathBuf};
+
+use super::private_etcd::DATA;
+pub(crate) use super::private_etcd::EtcdTools;
+use super::private_process::PrivateProcess;
+use super::work::{self, WorkDir, require_room};
+use super::{Note, refused};
+use crate::refused::{Refused, chain};
+use crate::time;
+
+const DOING: &str = "prepare etcd's data";
+/// The files in the temporary directory. That of the changes may be missing.
+pub(crate) const SNAPSHOT: &str = "snapshot";
+pub(super) const CHANGES: &str = "changes";
+/// The private etcd's directory in it.
+pub(super) const ETCD: &str = "etcd";
+/// Within etcd's default limits of 128 operations and 1.5 MiB. A larger value goes alone.
+const BATCH_KEYS: usize = 128;
+const BATCH_BYTES: usize = 1 << 20;
+/// Leased keys are almost all Events, which live for an hour by default.
+const LEASE_SECONDS: i64 = 3_600;
+/// The two write-ahead log files that etcd allocates.
+const WAL_BYTES: u64 = 128 << 20;
+
+/// A verified snapshot, and perhaps changes, in a temporary directory.
+#[derive(Debug)]
+pub(crate) struct Data {
+    pub work: WorkDir,
+    /// No higher than the snapshot's revision.
+    pub snapshot_revision: i64,
+    /// The highest revision that is known to have been served.
+    pub highest_revision: i64,
+}
+
+/// The data directory of an etcd cluster with one member.
+#[derive(Debug)]
+pub(crate) struct Rebuilt {
+    /// Its `member` directory, inside the temporary directory.
+    pub member: PathBuf,
+    pub nodes: Vec<String>,
+    pub secrets: usize,
+    pub warnings: Vec<String>,
+}
+
+impl Data {
+    /// The bytes that the data directory may take.
+    pub(crate) fn size(&self) -> u64 {
+        let size = |name| {
+            self.work
+                .path(name)
+                .metadata()
+                .map_or(0, |found| found.len())
+        };
+        size(SNAPSHOT) + 2 * size(CHANGES)
+    }
+
+    /// Refuses if the data directory would not fit here, or at `destination`.
+    ///
+    /// # Errors
+    /// With the numbers.
+    pub(crate) fn require_room(&self, destination: &Path) -> Result<(), Refused> {
+        require_room(DOING, &self.work.path(""), self.size() + WAL_BYTES)?;
+        require_room(DOING, destination, self.size() + WAL_BYTES)
+    }
+
+    /// Makes the data directory for the member of that name and peer URL. The snapshot is deleted.
+    ///
+    /// # Errors
+    /// etcd's.
+    pub(crate) async fn rebuild(
+        &self,
+        tools: &EtcdTools,
+        spec: &ValidSpec,
+        (name, peer_url): (&str, &str),
+        note: &Note,
+    ) -> Result<Rebuilt, Refused> {
+        let (work, size, now_ms) = (&self.work, self.size(), time::wall_ms());
+        let directory = work.create_dir(ETCD, tools.user)?;
+        note.send_replace(format!("restoring a snapshot of {} MiB", size >> 20));
+        let arguments = [
+            "snapshot".to_owned(),
+            "restore".to_owned(),
+            work.path(SNAPSHOT).display().to_string(),
+            format!("--data-dir={DATA}"),
+            format!("--name={name}"),
+            format!("--initial-cluster={name}={peer_url}"),
+            format!("--initial-advertise-peer-urls={peer_url}"),
+            // A new cluster ID, which keeps the earlier members out and begins a timeline of backups.
+            format!("--initial-cluster-token=restored-{now_ms}"),
+            format!(
+                "--bump-revision={}",
+                revision_bump(self.snapshot_revision, self.highest_revision, now_ms)
+            ),
+            "--mark-compacted".to_owned(),
+        ];
+        PrivateProcess::start(work, &tools.etcdutl, &arguments, tools.user, &directory)?
+            .finish()
+            .await?;
+        work::remove(&work.path(SNAPSHOT));
+        let etcd = tools.start(work, ETCD, size, "", &[]).await?;
+        if work.path(CHANGES).exists() {
+            replay(&etcd.client, &work.path(CHANGES), note).await?;
+        }
+        let prefix = storage_prefix(spec).unwrap_or_else(|| "/registry/".to_owned());
+        let client = &etcd.client;
+        // Otherwise API servers that no longer exist stay in the endpoints of the `kubernetes` Service.
+        let revision = client
+            .delete_prefix(&format!("{prefix}masterleases/"))
+            .await
+            .map_err(etcd_refused)?;
+        client.compact(revision).await.map_err(etcd_refused)?;
+        let stored = client.status().await.map_err(etcd_refused)?.db_size;
+        let over_quota = (stored > tools.quota).then(|| {
+            format!(
+                "the database has {} MiB, more than etcd's quota of {} MiB: raise quota-backend-bytes, or etcd will refuse writes",
+                stored >> 20,
+                tools.quota >> 20
+            )
+        });
+        let rebuilt = Rebuilt {
+            member: directory.join(DATA).join("member"),
+            nodes: client
+                .keys(&format!("{prefix}minions/"))
+                .await
+                .map_err(etcd_refused)?,
+            secrets: client
+                .keys(&format!("{prefix}secrets/"))
+                .await
+                .map_err(etcd_refused)?
+                .len(),
+            warnings: over_quota.into_iter().collect(),
+        };
+        etcd.stop().await;
+        Ok(rebuilt)
+    }
+}
+
+async fn replay(client: &EtcdClient, changes: &Path, note: &Note) -> Result<(), Refused> {
+    let lease = client
+        .grant_lease(LEASE_SECONDS)
+        .await
+        .map_err(etcd_refused)?;
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    for (count, change) in read_changes(changes)
+        .map_err(|error| refused(DOING, &error))?
+        .enumerate()
+    {
+        let change = change.map_err(|error| refused(DOING, &error))?;
+        let size = change.key.len() + change.value.len();
+        if batch.len() == BATCH_KEYS || (bytes + size > BATCH_BYTES && !batch.is_empty()) {
+            client
+                .write(std::mem::take(&mut batch))
+                .await
+                .map_err(etcd_refused)?;
+            bytes = 0;
+            note.send_replace(format!("applied the changes of {count} keys"));
+        }
+        bytes += size;
+        batch.push(KeyChange {
+            revision: change.revision,
+            key: change.key,
+            value: (!change.deleted).then_some(change.value),
+            lease: if change.leased { lease } else { 0 },
+        });
+    }
+    client.write(batch).await.map_err(etcd_refused)
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+pub(super) fn etcd_refused(error: khactl_host::HostError) -> Refused {
+    Refused::new(
+        "KHA2528",
+        DOING,
+        chain(&error),
+        "check this host's memory and disk space; nothing was changed",
+    )
+}

@@ -1,0 +1,126 @@
+//! Runs this host's backup tasks: every host uploads what it has spooled, and the backup host does the rest.
+
+use futures::future::join_all;
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::{EtcdStage, SealedSecret};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+
+use super::spool::Spool;
+use super::targets::{Place, places};
+use super::{drill, schedule, shipper};
+use crate::state::agent::Agent;
+use crate::state::backup::Activity;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::node::Node;
+use crate::time;
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+
+/// What the tasks depend on. They start over when it changes.
+#[derive(PartialEq)]
+struct Setup {
+    spec: Arc<ValidSpec>,
+    secrets: BTreeMap<String, SealedSecret>,
+    hosts: Vec<(u64, bool)>,
+}
+
+/// Starts them.
+pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let stopping = agent.tasks.stopping();
+    let (owner, agent, node) = (agent, Arc::clone(agent), Arc::clone(node));
+    owner.tasks.spawn("backups", async move {
+        tokio::select! {
+            () = run(&agent, &node) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+async fn run(agent: &Agent, node: &Node) {
+    let mut current = CurrentSpec::default();
+    loop {
+        let active = setup(node, &mut current);
+        let work = async {
+            if let Some(active) = &active {
+                serve(agent, node, &active.spec).await;
+            }
+            std::future::pending::<()>().await;
+        };
+        tokio::select! {
+            () = work => {}
+            () = until(|| setup(node, &mut current) != active) => {}
+        }
+        node.backup.forget(|_| true);
+    }
+}
+
+fn setup(node: &Node, current: &mut CurrentSpec) -> Option<Setup> {
+    let state = node.state();
+    let spec = current
+        .active(&state)
+        .filter(|spec| spec.backup.is_some())?;
+    node.membership.removed().is_none().then(|| Setup {
+        spec,
+        secrets: state.secrets.clone(),
+        hosts: state
+            .hosts
+            .values()
+            .map(|host| (host.id, host.removal.is_some()))
+            .collect(),
+    })
+}
+
+async fn serve(agent: &Agent, node: &Node, spec: &ValidSpec) {
+    let Some(backup) = &spec.backup else { return };
+    let places = places(node, backup);
+    let spool = Spool::new(&node.config, &places);
+    let uploads = join_all(places.iter().map(|place| spool.upload(node, place)));
+    let lead = async {
+        loop {
+            until(|| is_backup_host(node)).await;
+            tokio::select! {
+                () = take_backups(agent, node, spec, &places, &spool) => {}
+                () = until(|| !is_backup_host(node)) => {}
+            }
+            node.backup.forget(|activity| activity != Activity::Upload);
+        }
+    };
+    tokio::join!(uploads, lead);
+}
+
+async fn take_backups(
+    agent: &Agent,
+    node: &Node,
+    spec: &ValidSpec,
+    places: &[Place],
+    spool: &Spool,
+) {
+    let Some(backup) = &spec.backup else { return };
+    // Counts the times that the shipper has started. A full backup must not precede the first, or its chain would have a gap.
+    let (started, starts) = watch::channel(0);
+    tokio::join!(
+        shipper::run(node, spec, backup, places, spool, &started),
+        schedule::run(node, spec, backup, places, spool, starts),
+        drill::on_schedule(agent, node, backup),
+    );
+}
+
+/// Not while etcd's data is being created or replaced.
+fn is_backup_host(node: &Node) -> bool {
+    let state = node.state();
+    let own = state.host_by_id(node.member.host_id);
+    node.backup.host(time::boot_ms()) == Some(node.member.host_id)
+        && !state.restore_stops_api()
+        && own.is_some_and(|host| {
+            host.etcd.stage == EtcdStage::Voter && host.etcd.started && !host.etcd.alone
+        })
+}
+
+async fn until(mut holds: impl FnMut() -> bool) {
+    while !holds() {
+        time::pause(LOOK_EVERY).await;
+    }
+}

@@ -1,0 +1,301 @@
+//! Continuous backup: follows every change in etcd and spools it in segments.
+
+use futures::future::join_all;
+use khactl_backup::{Catalog, Change, Mark, Recipients, SegmentBuilder, Signer};
+use khactl_host::etcd::{EtcdClient, KeyChange, Position, Watched};
+use khactl_model::spec::{BackupSpec, ValidSpec};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+
+use super::schedule::note_failure;
+use super::spool::Spool;
+use super::targets::Place;
+use super::{blocking, create, refused};
+use crate::refused::{Refused, host_refused};
+use crate::state::backup::Activity;
+use crate::state::node::Node;
+use crate::time;
+
+const DOING: &str = "back up etcd's changes";
+/// Events carry no time, so the revision is noted this often. It is the resolution of `--to-time`.
+const MARK_EVERY: Duration = Duration::from_millis(500);
+const SEGMENT_MS: u64 = 3_000;
+/// A cluster without changes still shows that it was watched.
+const IDLE_SEGMENT_MS: u64 = 30_000;
+const SEGMENT_BYTES: usize = 4 << 20;
+/// A watch that is behind and delivers nothing for this long is replaced.
+const STALL_MS: u64 = 15_000;
+/// A restart of etcd or an election is no problem to report.
+const TOLERATED_MS: u64 = 15_000;
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_EVERY: Duration = Duration::from_secs(1);
+/// Earlier versions can silently drop a delete at the revision of a compaction.
+const ETCD_LEAST: [u32; 3] = [3, 5, 16];
+
+struct Shipper<'a> {
+    node: &'a Node,
+    places: &'a [Place],
+    spool: &'a Spool,
+    recipients: Recipients,
+    started: &'a watch::Sender<u64>,
+    /// The timeline, and the changes that are not spooled yet.
+    building: Option<(u64, SegmentBuilder)>,
+    /// Where other targets end, to go on from if the present revision turns out to be compacted. The lowest is last.
+    later_starts: Vec<i64>,
+    healthy_ms: u64,
+}
+
+/// Never returns, unless there is no continuous backup. Counts `started` up whenever it has chosen a revision to begin at.
+pub(super) async fn run(
+    node: &Node,
+    spec: &ValidSpec,
+    backup: &BackupSpec,
+    places: &[Place],
+    spool: &Spool,
+    started: &watch::Sender<u64>,
+) {
+    let ready = require_version(&create::bundle_facts(spec).1)
+        .and_then(|()| create::recipients(node, &backup.recipients));
+    let recipients = match ready {
+        Ok(recipients) if backup.continuous => recipients,
+        ready => {
+            note_failure(
+                node,
+                Activity::Ship,
+                ready.err().filter(|_| backup.continuous),
+            );
+            started.send_replace(1);
+            return;
+        }
+    };
+    let mut shipper = Shipper {
+        node,
+        places,
+        spool,
+        recipients,
+        started,
+        building: None,
+        later_starts: Vec::new(),
+        healthy_ms: time::boot_ms(),
+    };
+    loop {
+        if let Err(failure) = shipper.follow().await {
+            // What has been received is worth most when etcd has just failed.
+            if shipper
+                .building
+                .as_ref()
+                .is_some_and(|(_, builder)| builder.has_changes())
+            {
+                let _ = shipper.spool_segment().await;
+            }
+            if time::boot_ms() > shipper.healthy_ms + TOLERATED_MS {
+                note_failure(node, Activity::Ship, Some(failure));
+            }
+            time::pause(RETRY_EVERY).await;
+        }
+    }
+}
+
+fn require_version(etcd: &str) -> Result<(), Refused> {
+    let version: Vec<u32> = etcd
+        .trim_start_matches('v')
+        .split('.')
+        .map_while(|part| part.parse().ok())
+        .collect();
+    if version.as_slice() >= ETCD_LEAST.as_slice() {
+        return Ok(());
+    }
+    Err(Refused::new(
+        khactl_plan::problem::BACKUP_FAILING,
+        DOING,
+        format!("it requires etcd 3.5.16 or later, and the bundle has {etcd:?}"),
+        "set spec.backup.continuous to false; full backups are still taken",
+    ))
+}
+
+impl Shipper<'_> {
+    /// Follows one member until that fails. Returns without an error if the watch has to begin elsewhere.
+    async fn follow(&mut self) -> Result<(), Refused> {
+        let failed = |error| host_refused(DOING, &error);
+        let (member, position) = create::etcd(DOING, self.node)?
+            .current_member()
+            .await
+            .map_err(failed)?;
+        let timeline = position.cluster_id;
+        if self
+            .building
+            .as_ref()
+            .is_none_or(|(known, _)| *known != timeline)
+        {
+            self.later_starts = self.ends_of_targets(position).await;
+            self.begin(position);
+        }
+        let mut watch = member.watch(self.revision() + 1).await.map_err(failed)?;
+        let mut marks = interval(MARK_EVERY);
+        marks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut cut_ms, mut current_ms) = (time::boot_ms(), time::boot_ms());
+        loop {
+            tokio::select! {
+                watched = watch.next() => match watched.map_err(failed)? {
+                    Watched::Changes(of, changes) if of == timeline => {
+                        self.push(changes)?;
+                        current_ms = time::boot_ms();
+                    }
+                    Watched::Changes(..) => return Ok(()),
+                    Watched::Compacted => {
+                        tracing::warn!(revision = self.revision() + 1, "etcd has compacted changes that a backup target lacks");
+                        self.spool_segment().await?;
+                        self.begin(member.position().await.map_err(failed)?);
+                        return Ok(());
+                    }
+                },
+                _ = marks.tick() => {
+                    if self.mark(&member).await? {
+                        current_ms = time::boot_ms();
+                    }
+                }
+            }
+            let now_ms = time::boot_ms();
+            if now_ms > current_ms + STALL_MS {
+                return Err(Refused::new(
+                    "KHA3061",
+                    DOING,
+                    "etcd's watch has stalled",
+                    "see `khactl logs etcd`",
+                ));
+            }
+            let Some((_, builder)) = &self.building else {
+                return Ok(());
+            };
+            let every_ms = if builder.has_changes() {
+                SEGMENT_MS
+            } else {
+                IDLE_SEGMENT_MS
+            };
+            if now_ms >= cut_ms + every_ms || builder.bytes() >= SEGMENT_BYTES {
+                self.spool_segment().await?;
+                (cut_ms, self.healthy_ms) = (now_ms, now_ms);
+                note_failure(self.node, Activity::Ship, None);
+            }
+        }
+    }
+
+    /// Up to which revision each target has this timeline, highest first. Segments that overlap do no harm.
+    async fn ends_of_targets(&self, position: Position) -> Vec<i64> {
+        let (cluster_id, timeline) = (&self.node.member.cluster_id, position.cluster_id);
+        let mut reads = Vec::new();
+        for place in self.places {
+            let read = place.with(move |target| async move {
+                Catalog::read_tail(&*target, cluster_id, timeline).await
+            });
+            reads.push(async move { timeout(LIST_TIMEOUT, read).await.ok()?.ok()?.tail(timeline) });
+        }
+        let tails = join_all(reads).await.into_iter().flatten();
+        let mut ends: Vec<i64> = tails
+            .map(|tail| tail.revision.min(position.revision))
+            .collect();
+        ends.sort_unstable_by(|one, other| other.cmp(one));
+        ends.dedup();
+        ends
+    }
+
+    /// Goes on where the next target ends, or else at the present.
+    fn begin(&mut self, position: Position) {
+        let after = self.later_starts.pop().unwrap_or(position.revision);
+        let builder = SegmentBuilder::new(
+            &self.node.member.cluster_id,
+            position.cluster_id,
+            after,
+            time::wall_ms(),
+        );
+        self.building = Some((position.cluster_id, builder));
+        self.started.send_modify(|count| *count += 1);
+    }
+
+    fn revision(&self) -> i64 {
+        self.building
+            .as_ref()
+            .map_or(0, |(_, builder)| builder.revision())
+    }
+
+    fn push(&mut self, changes: Vec<KeyChange>) -> Result<(), Refused> {
+        let changes = changes.into_iter().map(|change| Change {
+            revision: change.revision,
+            key: change.key,
+            deleted: change.value.is_none(),
+            value: change.value.unwrap_or_default(),
+            leased: change.lease != 0,
+        });
+        let Some((_, builder)) = &mut self.building else {
+            return Ok(());
+        };
+        builder
+            .push(changes.collect())
+            .map_err(|error| refused(DOING, &error))
+    }
+
+    /// Notes the present revision, and gives whether the watch has reached it. The time is read afterwards, so a restore to that
+    /// time holds nothing later.
+    async fn mark(&mut self, member: &EtcdClient) -> Result<bool, Refused> {
+        let position = member
+            .position()
+            .await
+            .map_err(|error| host_refused(DOING, &error))?;
+        if let Some((_, builder)) = self
+            .building
+            .as_mut()
+            .filter(|(timeline, _)| *timeline == position.cluster_id)
+        {
+            builder.mark(Mark {
+                at_ms: time::wall_ms(),
+                revision: position.revision,
+            });
+        }
+        Ok(self.revision() >= position.revision)
+    }
+
+    async fn spool_segment(&mut self) -> Result<(), Refused> {
+        let Some(segment) = self
+            .building
+            .as_mut()
+            .and_then(|(_, builder)| builder.cut())
+        else {
+            return Ok(());
+        };
+        let (name, recipients) = (segment.name(), self.recipients.clone());
+        let signer = Signer::derive(self.node.sealing.bytes());
+        let sealed = blocking(move || segment.seal(&recipients, &signer)).await;
+        let spooled = match sealed {
+            Ok(bytes) => {
+                self.spool
+                    .add(&name.path(&self.node.member.cluster_id), bytes)
+                    .await
+            }
+            Err(error) => Err(refused(DOING, &error)),
+        };
+        if spooled.is_err() {
+            // The segment is lost: read it from etcd again.
+            self.building = None;
+        }
+        spooled
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn continuous_backup_needs_an_etcd_whose_watch_drops_nothing() {
+        for (version, accepted) in [
+            ("3.4.23", false),
+            ("3.5.9", false),
+            ("", false),
+            ("3.5.16", true),
+            ("v3.6.0", true),
+        ] {
+            assert_eq!(require_version(version).is_ok(), accepted, "{version}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! Temporary files of backups, restores and drills. They are private, and are removed when their work ends or khad starts.
+
+use khactl_host::files::Owner;
+use khactl_host::{network, users};
+use khactl_model::component::ComponentName;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::io_refused;
+use crate::config::{BACKUP_WORK, Config};
+use crate::refused::{Refused, host_refused};
+
+const DOING: &str = "use the temporary directory for backups";
+/// Left free for the running etcd and the agent's store.
+const RESERVE_BYTES: u64 = 256 << 20;
+
+static NEXT: AtomicU64 = AtomicU64::new(1);
+
+/// One temporary directory. Other users can pass through it to the files that are given to them, and cannot list it.
+#[derive(Debug)]
+pub(crate) struct WorkDir(PathBuf);
+
+/// Removes what a crash has left.
+pub(crate) fn clear(config: &Config) {
+    remove(&config.data(BACKUP_WORK));
+    remove(&super::etcd_data::partial(config));
+}
+
+/// The bytes that may still be written on the file system of that path.
+pub(crate) fn room(path: &Path) -> u64 {
+    network::disk_space(path).map_or(0, |space| space.free.saturating_sub(RESERVE_BYTES))
+}
+
+/// Refuses if there is no room for so many bytes at that path.
+///
+/// # Errors
+/// With the numbers.
+pub(crate) fn require_room(doing: &str, path: &Path, needed: u64) -> Result<(), Refused> {
+    let room = room(path);
+    if needed <= room {
+        return Ok(());
+    }
+    let wrong = format!(
+        "{} MiB of disk space are needed in {}, and {} MiB can be spared",
+        needed.div_ceil(1 << 20),
+        path.display(),
+        room >> 20
+    );
+    Err(Refused::new(
+        "KHA2511",
+        doing,
+        wrong,
+        "free disk space there; nothing was changed",
+    ))
+}
+
+/// The user that a component runs as.
+///
+/// # Errors
+/// It does not exist and cannot be created.
+pub(crate) async fn owner_of(component: ComponentName) -> Result<Owner, Refused> {
+    let user = users::ensure(component.user().unwrap_or_default()).await;
+    user.map(|user| user.owner())
+        .map_err(|error| host_refused(DOING, &error))
+}
+
+impl WorkDir {
+    /// A new one.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub(crate) fn new(config: &Config) -> Result<Self, Refused> {
+        let parent = config.data(BACKUP_WORK);
+        let path = parent.join(NEXT.fetch_add(1, Ordering::Relaxed).to_string());
+        for directory in [&parent, &path] {
+            let made = fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(directory);
+            made.and_then(|()| fs::set_permissions(directory, Permissions::from_mode(0o711)))
+                .map_err(|error| io_refused(DOING, directory, &error))?;
+        }
+        Ok(Self(path))
+    }
+
+    /// The path of something in it.
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+
+    /// Creates a file that only `owner` can read.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub(crate) fn create(&self, name: &str, owner: Owner) -> Result<File, Refused> {
+        let path = self.path(name);
+        let created = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path);
+        created
+            .and_then(|file| chown(&path, Some(owner.uid), Some(owner.gid)).map(|()| file))
+            .map_err(|error| io_refused(DOING, &path, &error))
+    }
+
+    /// Creates a directory that only `owner` can enter.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub(crate) fn create_dir(&self, name: &str, owner: Owner) -> Result<PathBuf, Refused> {
+        let path = self.path(name);
+        let made = fs::DirBuilder::new().mode(0o700).create(&path);
+        made.and_then(|()| chown(&path, Some(owner.uid), Some(owner.gid)))
+            .map_err(|error| io_refused(DOING, &path, &error))?;
+        Ok(path)
+    }
+}
+
+impl Drop for WorkDir {
+    fn drop(&mut self) {
+        remove(&self.0);
+    }
+}
+
+/// Removes a file or a directory tree, if it is there.
+pub(crate) fn remove(path: &Path) {
+    let is_directory = path.symlink_metadata().is_ok_and(|found| found.is_dir());
+    let removed = if is_directory {
+        khactl_sys::tree::remove(path)
+    } else {
+        fs::remove_file(path)
+    };
+    if let Err(error) = removed
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), %error, "temporary backup data was not removed");
+    }
+}

@@ -1,0 +1,267 @@
+//! `khactl backup create`, `list`, `drill` and `credentials`. None of them is journaled.
+
+use futures::future::join_all;
+use khactl_backup::{Listing, Manifest};
+use khactl_model::command::Command;
+use khactl_model::spec::TargetSpec;
+use khactl_model::state::DrillResult;
+use khactl_proto::v1;
+use std::io::{self, BufWriter, Write};
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::mpsc;
+
+use super::ProgressSender;
+use super::progress::Progress;
+use crate::backup::targets::{self, configured, places};
+use crate::backup::{Note, blocking, create, drill, full, managed_spec};
+use crate::pki::issue;
+use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+
+const CHUNK_BYTES: usize = 256 << 10;
+const PROGRESS_EVERY_BYTES: u64 = 4 << 20;
+const CREDENTIALS_BYTES_MAX: usize = 16 << 10;
+
+pub(crate) type EventSender = mpsc::Sender<Result<v1::BackupEvent, tonic::Status>>;
+
+/// Takes a backup for the targets, or for the caller.
+///
+/// # Errors
+/// It could not be taken, or reached no target.
+pub(crate) async fn create(
+    node: &Node,
+    request: &v1::CreateBackupRequest,
+    events: &EventSender,
+) -> Result<(), Refused> {
+    let doing = create::DOING;
+    // The keys and files in it should be the newest, but a cluster without a leader needs a backup all the more.
+    let _ = node.barrier().await;
+    let spec = managed_spec(doing, &node.state())?;
+    let told = AtomicU64::new(0);
+    let progress = |done_bytes: u64, total_bytes: u64| {
+        if done_bytes == total_bytes
+            || done_bytes >= told.load(Ordering::Relaxed) + PROGRESS_EVERY_BYTES
+        {
+            told.store(done_bytes, Ordering::Relaxed);
+            let _ = events.try_send(Ok(v1::BackupEvent {
+                done_bytes,
+                total_bytes,
+                ..Default::default()
+            }));
+        }
+    };
+    if !request.stream {
+        if request.unencrypted || !request.recipients.is_empty() {
+            return Err(Refused::new(
+                "KHA2524",
+                doing,
+                "backups in targets are encrypted to the spec's recipients",
+                "add `--out FILE`",
+            ));
+        }
+        let backup = configured(doing, &spec)?;
+        let stored = full::store(node, backup, &places(node, backup), true, &progress).await?;
+        finish(events, stored.warnings, &stored.manifest, stored.locations).await;
+        return Ok(());
+    }
+    let of_spec = spec.backup.as_ref().map(|backup| &backup.recipients);
+    let keys = Some(&request.recipients)
+        .filter(|keys| !keys.is_empty())
+        .or(of_spec);
+    let recipients = match keys {
+        _ if request.unencrypted => None,
+        Some(keys) => Some(create::recipients(node, keys)?),
+        None => {
+            let advice = "name an age public key with `--recipient`, or ask for a local plain file with `--unencrypted`";
+            return Err(Refused::new(
+                "KHA2524",
+                doing,
+                "a backup holds the cluster's keys, and needs a recipient",
+                advice,
+            ));
+        }
+    };
+    let out = BufWriter::with_capacity(CHUNK_BYTES, Streamed(events.clone()));
+    let taken = create::take(node, recipients, out, &progress).await?;
+    let mut out = taken.out;
+    // Dropping it flushes too, which blocks. An error means that the caller has gone.
+    blocking(move || drop(out.flush())).await;
+    finish(events, taken.warnings, &taken.manifest, Vec::new()).await;
+    Ok(())
+}
+
+async fn finish(
+    events: &EventSender,
+    warnings: Vec<String>,
+    manifest: &Manifest,
+    locations: Vec<String>,
+) {
+    let warnings = warnings.into_iter().map(|warning| v1::BackupEvent {
+        warning,
+        ..Default::default()
+    });
+    let last = v1::BackupEvent {
+        manifest_json: serde_json::to_string(manifest).expect("it has text keys alone"),
+        locations,
+        ..Default::default()
+    };
+    for event in warnings.chain([last]) {
+        let _ = events.send(Ok(event)).await;
+    }
+}
+
+/// Sends an archive to the caller, from a blocking thread.
+struct Streamed(EventSender);
+
+impl Write for Streamed {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let data = &bytes[..bytes.len().min(CHUNK_BYTES)];
+        let sent = self.0.blocking_send(Ok(v1::BackupEvent {
+            data: data.to_vec().into(),
+            ..Default::default()
+        }));
+        sent.map(|()| data.len())
+            .map_err(|_| io::Error::other("the caller has gone"))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// What every target holds, or why that is unknown.
+///
+/// # Errors
+/// The spec has no targets.
+pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, Refused> {
+    let doing = "list the backups";
+    let spec = managed_spec(doing, &node.state())?;
+    let (places, id) = (
+        places(node, configured(doing, &spec)?),
+        &node.member.cluster_id,
+    );
+    let mut reads = Vec::new();
+    for place in &places {
+        reads.push(async move {
+            match &place.target {
+                Ok(target) => Listing::read(&place.id, &place.location, &**target, id).await,
+                Err(refused) => Listing::failed(
+                    &place.id,
+                    &place.location,
+                    id,
+                    format!("{}; {}", refused.wrong, refused.advice),
+                ),
+            }
+        });
+    }
+    Ok(join_all(reads).await)
+}
+
+/// Runs a drill now.
+///
+/// # Errors
+/// It failed or was skipped, or there is no such target.
+pub(crate) async fn drill(
+    agent: &Agent,
+    node: &Node,
+    target: &str,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let (doing, progress, note) = (drill::DOING, Progress::new(sender), Note::default());
+    let spec = managed_spec(doing, &node.state())?;
+    create::require_control_plane(doing, node)?;
+    let mut places = places(node, configured(doing, &spec)?);
+    places.retain(|place| target.is_empty() || place.id.split('@').next() == Some(target));
+    if places.is_empty() {
+        return Err(Refused::new(
+            "KHA2525",
+            doing,
+            format!("the spec has no target {target:?}"),
+            "`khactl backup list` shows the targets",
+        ));
+    }
+    let record = progress
+        .during("drill", &note, drill::run(agent, node, &places, &note))
+        .await?;
+    match record.result {
+        DrillResult::Passed => {
+            progress.finish("drill").await;
+            progress
+                .done(&format!("the drill passed: {}", record.text))
+                .await;
+            Ok(())
+        }
+        DrillResult::Failed => Err(Refused::new(
+            "KHA2530",
+            doing,
+            record.text,
+            "fix the cause, run `khactl backup create`, and drill again",
+        )),
+        DrillResult::Skipped => Err(Refused::new(
+            drill::SKIPPED,
+            doing,
+            record.text,
+            "free memory or disk space, or drill on another host",
+        )),
+    }
+}
+
+/// Seals the credentials of a target, which the spec may name later, or deletes them.
+///
+/// # Errors
+/// They are unreadable, or the cluster's state cannot be changed.
+pub(crate) async fn set_credentials(
+    node: &Node,
+    actor: &str,
+    request: &v1::SetCredentialsRequest,
+) -> Result<(), Refused> {
+    let (doing, name, text) = (
+        "store the credentials of a backup target",
+        &request.target,
+        &request.credentials,
+    );
+    let refuse = |wrong: String| {
+        Err(Refused::new(
+            "KHA2526",
+            doing,
+            wrong,
+            "use the name of an S3 target in `spec.backup.targets`",
+        ))
+    };
+    let spec = managed_spec(doing, &node.state())?;
+    let known = spec
+        .backup
+        .as_ref()
+        .and_then(|backup| backup.targets.get(name));
+    if !crate::config::is_dns_label(name) {
+        return refuse(format!("{name:?} cannot be the name of a target"));
+    }
+    if !text.is_empty() {
+        if matches!(known, Some(TargetSpec::Directory(_))) {
+            return refuse(format!("target {name} is a directory"));
+        }
+        if text.len() > CREDENTIALS_BYTES_MAX {
+            return Err(Refused::new(
+                "KHA2526",
+                doing,
+                "the credentials are larger than 16 KiB",
+                "use a file that holds nothing else",
+            ));
+        }
+        targets::parse_credentials(text)?;
+    }
+    let mut secret = issue::seal(
+        &node.sealing,
+        &node.member.cluster_id,
+        &targets::credentials_name(name),
+        text.as_bytes(),
+    )?;
+    if text.is_empty() {
+        secret.sealed.clear();
+    }
+    node.propose(actor, Command::SetSecret(secret))
+        .await
+        .map_err(|refused| refused.while_doing(doing))?;
+    node.barrier().await
+}

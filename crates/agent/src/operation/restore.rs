@@ -1,0 +1,246 @@
+//! `khactl backup restore`. The backup is verified and etcd's data is made from it before anything is changed.
+//!
+//! ```text
+//! verify ─ prepare ─┬─ on a clean host:      as `init`, with the backup's identity, keys and data
+//!                   └─ on a running cluster: the operation of `khactl_plan::operation::restore`
+//! ```
+
+mod clean;
+mod running;
+
+use khactl_backup::{Directory, Keys, Point, S3Credentials};
+use khactl_model::command::OperationKind;
+use khactl_model::spec::{S3Spec, TargetSpec, ValidSpec};
+use khactl_model::state::OperationState;
+use khactl_plan::encryption::storage_prefix;
+use khactl_proto::v1::{self, restore_request};
+use std::path::Path;
+use std::sync::Arc;
+
+use super::progress::Progress;
+use super::{ProgressSender, caught_up, init, one_at_a_time};
+use crate::backup::source::{self, Source, Verified, Wanted};
+use crate::backup::{Note, io_refused, refused, targets};
+use crate::lifecycle::post_removal;
+use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+use crate::time;
+
+const DOING: &str = "restore a backup";
+const VERIFY: &str = "verify";
+
+/// Runs it, or follows the one that is in progress.
+///
+/// # Errors
+/// It is refused, not confirmed, has failed or was aborted.
+pub(crate) async fn run(
+    agent: &Arc<Agent>,
+    actor: &str,
+    request: &v1::RestoreRequest,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let progress = Progress::new(sender);
+    let one = one_at_a_time(agent, &progress, DOING).await?;
+    post_removal::refuse(agent, DOING)?;
+    let Some(node) = agent.node() else {
+        return clean::run(agent, actor, request, one, &progress).await;
+    };
+    init::resume_consensus(&node).await?;
+    caught_up(&node, DOING, init::LOG_TIMEOUT).await.map_err(|refused| Refused {
+        advice: "bring a majority of the hosts back, or run `khactl recover` first; see docs/disaster-recovery.md".to_owned(),
+        ..refused
+    })?;
+    if is_being_created(&node) {
+        clean::run(agent, actor, request, one, &progress).await
+    } else {
+        running::run(agent, &node, actor, request, one, &progress).await
+    }
+}
+
+/// Whether a restore on this host, then clean, was interrupted.
+fn is_being_created(node: &Node) -> bool {
+    let state = node.state();
+    let init = state.operation_of(OperationKind::Init, &node.member.host_name);
+    let unfinished = init.map_or(state.operations.is_empty(), |(_, init)| {
+        init.state == OperationState::Running
+    });
+    node.member.is_founder()
+        && (state.cluster.is_none() || (state.backups.origin.is_some() && unfinished))
+}
+
+/// Fetches and verifies the backup that a request names. A running cluster adds its own key, and expects its own ID and signer.
+async fn verify(
+    agent: &Agent,
+    running: Option<&Node>,
+    request: &v1::RestoreRequest,
+    progress: &Progress<'_>,
+) -> Result<Verified, Refused> {
+    let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+    let keys = match (given(&request.identities), running) {
+        (Some(text), _) => Keys::parse(&text).map_err(|error| refused(DOING, &error))?,
+        (None, _) => Keys::default(),
+    };
+    let mut wanted = Wanted {
+        cluster_id: given(&request.cluster_id),
+        point: Some(point(request)),
+        keys,
+        signer: given(&request.signer),
+    };
+    if let Some(node) = running {
+        let sealing = node.sealing.bytes();
+        wanted.keys = wanted.keys.with_cluster(sealing);
+        wanted
+            .signer
+            .get_or_insert_with(|| khactl_backup::Signer::derive(sealing).fingerprint());
+        if let Some(other) = wanted
+            .cluster_id
+            .replace(node.member.cluster_id.clone())
+            .filter(|id| *id != node.member.cluster_id)
+        {
+            return Err(source::other_cluster(&other, &node.member.cluster_id));
+        }
+    }
+    let (source, note) = (open(running, request)?, Note::default());
+    progress
+        .during(
+            VERIFY,
+            &note,
+            source::verify(&agent.config, &source, wanted, &note),
+        )
+        .await
+}
+
+fn point(request: &v1::RestoreRequest) -> Point {
+    match request.point {
+        None => Point::Latest,
+        Some(restore_request::Point::ToTimeMs(at_ms)) => Point::Time(at_ms),
+        Some(restore_request::Point::ToRevision(revision)) => Point::Revision(revision),
+    }
+}
+
+fn open(running: Option<&Node>, request: &v1::RestoreRequest) -> Result<Source, Refused> {
+    if request.source.starts_with("s3://") {
+        return bucket(running, request).map(Source::Target);
+    }
+    let path = Path::new("/").join(&request.source);
+    let found = path
+        .metadata()
+        .map_err(|error| io_refused(DOING, &path, &error))?;
+    if found.is_dir() {
+        Ok(Source::Target(Arc::new(Directory::new(path))))
+    } else if found.is_file() {
+        Ok(Source::File(path))
+    } else {
+        Err(io_refused(
+            DOING,
+            &path,
+            &std::io::Error::other("it is neither a regular file nor a directory"),
+        ))
+    }
+}
+
+fn bucket(
+    running: Option<&Node>,
+    request: &v1::RestoreRequest,
+) -> Result<Arc<dyn khactl_backup::Target>, Refused> {
+    let access = request.s3.clone().unwrap_or_default();
+    let spec = running.and_then(|node| node.state().readable_spec());
+    let mut known = spec
+        .iter()
+        .flat_map(|spec| &spec.backup)
+        .flat_map(|backup| &backup.targets);
+    let known = known.find_map(|(name, target)| match target {
+        TargetSpec::S3(bucket)
+            if bucket.url.trim_end_matches('/') == request.source.trim_end_matches('/') =>
+        {
+            Some((name, bucket))
+        }
+        _ => None,
+    });
+    // The sealed credentials go to no other endpoint than the spec's.
+    let known = known.filter(|(_, bucket)| {
+        access.endpoint.is_empty() || bucket.endpoint.as_ref() == Some(&access.endpoint)
+    });
+    let or_known = |given: String, field: fn(&S3Spec) -> &Option<String>| {
+        Some(given)
+            .filter(|text| !text.is_empty())
+            .or_else(|| field(known?.1).clone())
+    };
+    let credentials = match running.zip(known) {
+        _ if access.instance_credentials => S3Credentials::Instance,
+        _ if !access.credentials.is_empty() => targets::parse_credentials(&access.credentials)?,
+        Some((node, (name, bucket))) => targets::credentials(node, name, bucket)?,
+        None => {
+            let advice = "name a file with them by `--s3-credentials FILE`";
+            return Err(Refused::new(
+                "KHA2526",
+                DOING,
+                "the bucket needs credentials",
+                advice,
+            ));
+        }
+    };
+    let bucket = S3Spec {
+        url: request.source.clone(),
+        endpoint: or_known(access.endpoint, |bucket| &bucket.endpoint),
+        region: or_known(access.region, |bucket| &bucket.region),
+        virtual_hosted: access.virtual_hosted
+            || known.is_some_and(|(_, bucket)| bucket.virtual_hosted),
+        ca: or_known(access.ca_pem, |bucket| &bucket.ca),
+        instance_credentials: access.instance_credentials,
+    };
+    targets::open_s3(&bucket, credentials)
+}
+
+/// Refuses data that the API servers of `spec` could not serve.
+fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Refused> {
+    let Some(then) = verified.contents.state.readable_spec() else {
+        return Ok(());
+    };
+    if let Some((theirs, ours)) = then
+        .control_plane
+        .kubernetes_version
+        .zip(spec.control_plane.kubernetes_version)
+        && !(theirs.minor..=theirs.minor + 1).contains(&ours.minor)
+    {
+        let wrong = format!(
+            "the backup is of Kubernetes {theirs}, which {ours} cannot be relied on to read"
+        );
+        return Err(Refused::new(
+            "KHA2523",
+            DOING,
+            wrong,
+            "restore it on a clean host with a bundle of its minor version",
+        ));
+    }
+    if storage_prefix(&then) != storage_prefix(spec) {
+        let wrong = "the backup was taken with other values of --etcd-prefix or --etcd-servers";
+        return Err(Refused::new(
+            "KHA2527",
+            DOING,
+            wrong,
+            "restore it on a clean host with its own spec",
+        ));
+    }
+    Ok(())
+}
+
+/// What is restored, for people.
+fn described(verified: &Verified) -> String {
+    let cluster = &verified.manifest.description.cluster_name;
+    format!(
+        "cluster {cluster} as of {} (revision {})",
+        time::utc_text(verified.at_ms),
+        verified.revision
+    )
+}
+
+fn unconfirmed(what: String) -> Refused {
+    Refused::new(
+        "KHA2520",
+        DOING,
+        what,
+        "run the command again with `--yes`; nothing was changed",
+    )
+}

@@ -1,0 +1,173 @@
+//! What a new cluster takes over from a backup or from kubeadm. Whatever is missing is generated.
+
+use khactl_model::command::{AddToken, SealedAuthority, SealedSecret};
+use khactl_model::spec::{Mode, ValidSpec};
+use khactl_model::state::Origin;
+use khactl_pki::{Authority, AuthorityName, SealingKey, ServiceAccountKeys};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use super::progress::Progress;
+use crate::backup::rebuild::{Data, EtcdTools, Rebuilt};
+use crate::pki::issue::{self, LEASE_KEY};
+use crate::preflight;
+use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::time::now_s;
+
+const DOING: &str = "make the authorities of a new cluster";
+const PREPARE: &str = "prepare";
+
+/// The identity and the keys.
+pub(super) struct Seed {
+    /// Where it comes from; empty for a plain `init`. Only a command with the same source continues an interrupted one.
+    pub source: String,
+    pub cluster_id: String,
+    pub sealing: SealingKey,
+    pub authorities: BTreeMap<String, SealedAuthority>,
+    pub secrets: BTreeMap<String, SealedSecret>,
+    pub origin: Option<Origin>,
+    pub tokens: Vec<AddToken>,
+}
+
+impl Seed {
+    /// A new identity without keys.
+    pub(super) fn new(source: &str) -> Result<Self, Refused> {
+        Ok(Self {
+            source: source.to_owned(),
+            cluster_id: hex::encode(issue::entropy::<16>()?),
+            sealing: SealingKey::new(issue::entropy()?),
+            authorities: BTreeMap::new(),
+            secrets: BTreeMap::new(),
+            origin: None,
+            tokens: Vec::new(),
+        })
+    }
+
+    pub(super) fn add_authority(
+        &mut self,
+        name: AuthorityName,
+        certificate_pem: &str,
+        key_pem: &str,
+    ) -> Result<(), Refused> {
+        let sealed = issue::seal(
+            &self.sealing,
+            &self.cluster_id,
+            name.as_str(),
+            key_pem.as_bytes(),
+        )?;
+        let authority = SealedAuthority {
+            name: sealed.name,
+            certificate_pem: certificate_pem.to_owned(),
+            sealed_key: sealed.sealed,
+        };
+        self.authorities.insert(authority.name.clone(), authority);
+        Ok(())
+    }
+
+    pub(super) fn add_secret(
+        &mut self,
+        name: &str,
+        public_pem: &str,
+        secret: &[u8],
+    ) -> Result<(), Refused> {
+        let mut sealed = issue::seal(&self.sealing, &self.cluster_id, name, secret)?;
+        public_pem.clone_into(&mut sealed.public_pem);
+        self.secrets.insert(name.to_owned(), sealed);
+        Ok(())
+    }
+
+    /// Generates what is missing, and gives the agents' authority. The lease key is always new, which keeps former hosts out.
+    pub(super) fn complete(&mut self, spec: &ValidSpec) -> Result<Authority, Refused> {
+        let pki = |error: khactl_pki::PkiError| issue::pki_refused(DOING, &error);
+        let managed = spec.control_plane.mode == Mode::Managed;
+        for name in AuthorityName::ALL {
+            if (managed || name == AuthorityName::Agents)
+                && !self.authorities.contains_key(name.as_str())
+            {
+                let made = Authority::generate(name, &spec.name, now_s(), issue::serial()?)
+                    .map_err(pki)?;
+                self.add_authority(name, made.certificate_pem(), &made.key_pem())?;
+            }
+        }
+        self.add_secret(LEASE_KEY, "", &issue::entropy::<32>()?)?;
+        if managed && !self.secrets.contains_key(ServiceAccountKeys::NAME) {
+            let keys = ServiceAccountKeys::generate().map_err(pki)?;
+            self.add_secret(
+                ServiceAccountKeys::NAME,
+                &keys.public_pem,
+                keys.private_pem.as_bytes(),
+            )?;
+        }
+        let agents = &self.authorities[issue::AGENT_AUTHORITY];
+        Authority::unseal(
+            AuthorityName::Agents,
+            &agents.certificate_pem,
+            &self.sealing,
+            &self.cluster_id,
+            &agents.sealed_key,
+        )
+        .map_err(pki)
+    }
+}
+
+/// etcd data with this host as its only member. It is deleted when this is dropped, unless it has been staged.
+pub(super) struct Prepared {
+    pub rebuilt: Rebuilt,
+    _data: Data,
+}
+
+impl Prepared {
+    /// Refuses what would make [`Self::of`] fail: a missing bundle, or too little disk space.
+    pub(super) async fn check(
+        agent: &Agent,
+        spec: &ValidSpec,
+        data: &Data,
+    ) -> Result<EtcdTools, Refused> {
+        let etcd = agent.config.data("etcd");
+        data.require_room(if etcd.is_dir() {
+            &etcd
+        } else {
+            &agent.config.data_dir
+        })?;
+        EtcdTools::of(spec, &agent.digests, &data.work).await
+    }
+
+    /// Rebuilds `data`, as a step of a command.
+    pub(super) async fn of(
+        agent: &Agent,
+        spec: &ValidSpec,
+        data: Data,
+        tools: &EtcdTools,
+        progress: &Progress<'_>,
+    ) -> Result<Self, Refused> {
+        let address = match agent.node() {
+            Some(node) => node.member.address,
+            None => preflight::own_address(agent, "prepare etcd's data")?,
+        };
+        let name = agent.node().map_or_else(
+            || agent.config.host_name.clone(),
+            |node| node.member.host_name.clone(),
+        );
+        let peer_url = format!(
+            "https://{}",
+            SocketAddr::new(address, super::recover::ETCD_PEER_PORT)
+        );
+        let note = crate::backup::Note::default();
+        let rebuilt = progress
+            .during(
+                PREPARE,
+                &note,
+                data.rebuild(tools, spec, (&name, &peer_url), &note),
+            )
+            .await?;
+        for warning in &rebuilt.warnings {
+            progress.warn(PREPARE, warning).await;
+        }
+        progress.finish(PREPARE).await;
+        Ok(Self {
+            rebuilt,
+            _data: data,
+        })
+    }
+}

@@ -1,0 +1,89 @@
+//! What operators ask about backups, with the authorization of `Admin`.
+
+use khactl_proto::v1::{self, backups_server::Backups};
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Request, Response, Status};
+
+use super::admin::{AdminService, ProgressStream};
+use crate::backup::{create, drill};
+use crate::net::{require_admin, require_local};
+use crate::operation::{backup, restore};
+
+/// Events that wait for a slow caller. Each holds at most 256 KiB.
+const EVENTS_QUEUED: usize = 16;
+
+#[tonic::async_trait]
+impl Backups for AdminService {
+    type CreateStream = ReceiverStream<Result<v1::BackupEvent, Status>>;
+
+    async fn create(
+        &self,
+        request: Request<v1::CreateBackupRequest>,
+    ) -> Result<Response<Self::CreateStream>, Status> {
+        let actor = self.actor(&request)?;
+        if request.get_ref().unencrypted {
+            require_local(&request)?;
+        }
+        let (node, request) = (self.node(create::DOING)?, request.into_inner());
+        tracing::info!(actor, request.stream, request.unencrypted, recipients = ?request.recipients, "a backup was requested");
+        let (sender, events) = mpsc::channel(EVENTS_QUEUED);
+        let stopping = self.agent.tasks.stopping();
+        self.agent.tasks.spawn("take a backup", async move {
+            tokio::select! {
+                outcome = backup::create(&node, &request, &sender) => if let Err(refused) = outcome {
+                    let _ = sender.send(Err(refused.into())).await;
+                },
+                () = stopping => {}
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(events)))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListBackupsRequest>,
+    ) -> Result<Response<v1::ListBackupsResponse>, Status> {
+        require_admin(&request)?;
+        let listings = backup::list(&*self.node("list the backups")?).await?;
+        let json = serde_json::to_string(&listings)
+            .map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(v1::ListBackupsResponse { json }))
+    }
+
+    type RestoreStream = ProgressStream;
+
+    async fn restore(
+        &self,
+        request: Request<v1::RestoreRequest>,
+    ) -> Result<Response<Self::RestoreStream>, Status> {
+        require_local(&request)?;
+        let (actor, request) = (self.actor(&request)?, request.into_inner());
+        Ok(self.carry_out("restore", |agent, sender| async move {
+            restore::run(&agent, &actor, &request, &sender).await
+        }))
+    }
+
+    type DrillStream = ProgressStream;
+
+    async fn drill(
+        &self,
+        request: Request<v1::DrillRequest>,
+    ) -> Result<Response<Self::DrillStream>, Status> {
+        require_admin(&request)?;
+        let (node, target) = (self.node(drill::DOING)?, request.into_inner().target);
+        Ok(self.carry_out("drill", |agent: Arc<_>, sender| async move {
+            backup::drill(&agent, &node, &target, &sender).await
+        }))
+    }
+
+    async fn set_credentials(
+        &self,
+        request: Request<v1::SetCredentialsRequest>,
+    ) -> Result<Response<v1::SetCredentialsResponse>, Status> {
+        let (actor, node) = (self.actor(&request)?, self.node("store credentials")?);
+        backup::set_credentials(&node, &actor, request.get_ref()).await?;
+        Ok(Response::new(v1::SetCredentialsResponse {}))
+    }
+}

@@ -1,0 +1,136 @@
+//! Keeps the copies of backups that the backup host sends. Only the spec says where: a caller names a target, never a directory.
+
+use khactl_backup::{Directory, Target};
+use khactl_host::files::Owner;
+use khactl_model::spec::TargetSpec;
+use khactl_proto::v1::{self, backup_copies_server::BackupCopies};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tonic::{Request, Response, Status, Streaming};
+
+use crate::backup::work::{WorkDir, require_room};
+use crate::backup::{io_refused, refused};
+use crate::refused::Refused;
+use crate::state::node::Node;
+
+const DOING: &str = "keep a copy of a backup";
+const COPY: &str = "copy";
+const NAMES_PER_PAGE: usize = 5_000;
+const STALL: Duration = Duration::from_mins(1);
+
+/// Answers the other agents.
+#[derive(Debug)]
+pub(crate) struct BackupCopiesService {
+    node: Arc<Node>,
+}
+
+impl BackupCopiesService {
+    pub(crate) fn new(node: Arc<Node>) -> Self {
+        Self { node }
+    }
+
+    /// The directory of a target, if every one of `paths` is below this cluster's part of it.
+    fn directory<'a>(
+        &self,
+        name: &str,
+        paths: impl IntoIterator<Item = &'a String>,
+    ) -> Result<Directory, Status> {
+        let own = format!("{}/", self.node.member.cluster_id);
+        if !paths.into_iter().all(|path| path.starts_with(&own)) {
+            return Err(Status::invalid_argument(
+                "the path is not one of this cluster's backups",
+            ));
+        }
+        let spec = self.node.state().readable_spec();
+        match spec
+            .as_ref()
+            .and_then(|spec| spec.backup.as_ref()?.targets.get(name))
+        {
+            Some(TargetSpec::Directory(target)) if target.all_hosts => {
+                Ok(Directory::new(&target.directory))
+            }
+            _ => {
+                let wrong = format!("this host's spec has no target {name:?} on all hosts");
+                Err(Refused::new(
+                    "KHA2525",
+                    DOING,
+                    wrong,
+                    "wait until this host has caught up",
+                )
+                .into())
+            }
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl BackupCopies for BackupCopiesService {
+    type ListStream = tokio_stream::Iter<std::vec::IntoIter<Result<v1::CopyNames, Status>>>;
+
+    async fn list(
+        &self,
+        request: Request<v1::ListCopiesRequest>,
+    ) -> Result<Response<Self::ListStream>, Status> {
+        let request = request.into_inner();
+        let directory = self.directory(&request.target, [&request.directory])?;
+        let mut found = Vec::new();
+        let mut visit = |name: &str, size| found.push((name.to_owned(), size));
+        let listed = directory
+            .list(&request.directory, &request.after, &mut visit)
+            .await;
+        listed.map_err(|error| refused(DOING, &error))?;
+        let pages = found.chunks(NAMES_PER_PAGE).map(|page| {
+            let sizes = page.iter().cloned().collect();
+            Ok(v1::CopyNames { sizes })
+        });
+        Ok(Response::new(tokio_stream::iter(pages.collect::<Vec<_>>())))
+    }
+
+    async fn put(
+        &self,
+        request: Request<Streaming<v1::CopyChunk>>,
+    ) -> Result<Response<v1::PutCopyResponse>, Status> {
+        let mut chunks = request.into_inner();
+        let first = next(&mut chunks).await?.unwrap_or_default();
+        let directory = self.directory(&first.target, [&first.path])?;
+        let work = WorkDir::new(&self.node.config)?;
+        require_room(DOING, &work.path(""), first.size)?;
+        let failed = |error| io_refused(DOING, &work.path(COPY), &error);
+        let mut file = tokio::fs::File::from_std(work.create(COPY, Owner::ROOT)?);
+        let (mut received, mut data) = (0, Some(first.data));
+        while let Some(bytes) = data.filter(|_| received <= first.size) {
+            received += bytes.len() as u64;
+            file.write_all(&bytes).await.map_err(failed)?;
+            data = next(&mut chunks).await?.map(|chunk| chunk.data);
+        }
+        file.flush().await.map_err(failed)?;
+        if received != first.size {
+            return Err(Status::data_loss(format!(
+                "{received} bytes arrived, and {} were announced",
+                first.size
+            )));
+        }
+        let stored = directory.put(&first.path, &work.path(COPY)).await;
+        stored.map_err(|error| refused(DOING, &error))?;
+        Ok(Response::new(v1::PutCopyResponse {}))
+    }
+
+    async fn delete(
+        &self,
+        request: Request<v1::DeleteCopiesRequest>,
+    ) -> Result<Response<v1::DeleteCopiesResponse>, Status> {
+        let request = request.into_inner();
+        let deleted = self
+            .directory(&request.target, &request.paths)?
+            .delete(&request.paths)
+            .await;
+        deleted.map_err(|error| refused(DOING, &error))?;
+        Ok(Response::new(v1::DeleteCopiesResponse {}))
+    }
+}
+
+async fn next(chunks: &mut Streaming<v1::CopyChunk>) -> Result<Option<v1::CopyChunk>, Status> {
+    let chunk = tokio::time::timeout(STALL, chunks.message()).await;
+    chunk.map_err(|_| Status::deadline_exceeded("the transfer stalled"))?
+}

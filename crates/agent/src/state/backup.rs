@@ -1,0 +1,100 @@
+//! What this host's backup tasks share with its reports and with commands.
+
+use khactl_model::status::Problem;
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// How long a host keeps taking the backups without hearing from a leader: longer than an election.
+const TOLD_VALID_MS: u64 = 10_000;
+
+/// What a problem is about. Each is cleared by the next success of the same activity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Activity {
+    /// Uploading spooled segments, which any host may still have to do.
+    Upload,
+    /// Taking or storing a full backup.
+    Full,
+    /// Listing a target.
+    List,
+    /// Deleting old backups.
+    Prune,
+    /// Following etcd's changes.
+    Ship,
+}
+
+/// The shared part.
+#[derive(Debug, Default)]
+pub struct BackupView {
+    /// Held while this host takes a full backup for the targets.
+    pub full: tokio::sync::Mutex<()>,
+    /// Held during a drill.
+    pub drill: tokio::sync::Mutex<()>,
+    memory: Mutex<Memory>,
+}
+
+#[derive(Debug, Default)]
+struct Memory {
+    /// The backup host's id, and when the leader last named it.
+    told: Option<(u64, u64)>,
+    shipped_until_ms: Option<i64>,
+    /// By target, or under the empty name.
+    problems: BTreeMap<(String, Activity), Problem>,
+}
+
+impl BackupView {
+    fn memory(&self) -> MutexGuard<'_, Memory> {
+        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The leader has named the host that takes the backups.
+    pub fn learn_host(&self, host_id: Option<u64>, now_ms: u64) {
+        self.memory().told = host_id.map(|id| (id, now_ms));
+    }
+
+    /// That host, as the leader told lately.
+    pub fn host(&self, now_ms: u64) -> Option<u64> {
+        let (id, at_ms) = self.memory().told?;
+        (now_ms.saturating_sub(at_ms) <= TOLD_VALID_MS).then_some(id)
+    }
+
+    /// Changes up to that time have reached a target.
+    pub fn shipped(&self, until_ms: i64) {
+        let mut memory = self.memory();
+        memory.shipped_until_ms = memory.shipped_until_ms.max(Some(until_ms));
+    }
+
+    /// The latest such time.
+    pub fn shipped_until_ms(&self) -> Option<i64> {
+        self.memory().shipped_until_ms
+    }
+
+    /// Sets or clears the problem of an activity.
+    pub fn note(&self, target: &str, activity: Activity, problem: Option<Problem>) {
+        let (key, mut memory) = ((target.to_owned(), activity), self.memory());
+        let Some(problem) = problem else {
+            memory.problems.remove(&key);
+            return;
+        };
+        if !memory.problems.contains_key(&key) {
+            tracing::warn!(code = problem.code, "{}", problem.text);
+        }
+        memory.problems.insert(key, problem);
+    }
+
+    /// Clears the problems of the activities that have stopped.
+    pub fn forget(&self, stopped: impl Fn(Activity) -> bool) {
+        self.memory()
+            .problems
+            .retain(|(_, activity), _| !stopped(*activity));
+    }
+
+    /// One problem for each target and code.
+    pub fn problems(&self) -> Vec<Problem> {
+        let memory = self.memory();
+        let all = memory.problems.iter().rev();
+        let unique: BTreeMap<_, _> = all
+            .map(|((target, _), found)| ((target, &found.code), found))
+            .collect();
+        unique.into_values().cloned().collect()
+    }
+}

@@ -1,0 +1,367 @@
+//! The calls that backup and restore need: snapshots, watching every key, and writing to a private etcd.
+
+use std::path::Path;
+use std::time::Duration;
+
+use futures::StreamExt;
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use khactl_proto::etcdserverpb as pb;
+use khactl_proto::etcdserverpb::request_op::Request as Op;
+use tokio::net::UnixStream;
+use tonic::metadata::MetadataValue;
+use tonic::transport::Endpoint;
+use tonic::{Request, Status, Streaming};
+
+use super::{EtcdClient, EtcdFailure, SCAN_BYTES_MAX};
+use crate::error::HostError;
+
+/// A snapshot that sends nothing for this long has stalled.
+const STALL: Duration = Duration::from_mins(1);
+/// The SHA-256 that follows the database in a snapshot.
+const HASH_BYTES: u64 = 32;
+const DELETE: i32 = 1;
+const DISARM: i32 = 2;
+
+/// Where an etcd cluster's history stands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Position {
+    /// etcd's ID of the cluster. Every restore gives it a new one.
+    pub cluster_id: u64,
+    /// The newest revision.
+    pub revision: i64,
+}
+
+/// A put or a delete.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyChange {
+    /// The revision that it belongs to.
+    pub revision: i64,
+    /// The key.
+    pub key: Vec<u8>,
+    /// `None`: it was deleted.
+    pub value: Option<Vec<u8>>,
+    /// The lease that the key is attached to; 0: none.
+    pub lease: i64,
+}
+
+/// A snapshot that is being received. The stream does not tell its revision, which lies between two reads.
+#[derive(Debug)]
+pub struct Snapshot {
+    /// Read through the quorum before it began.
+    pub before: Position,
+    /// Read from the same member after it began.
+    pub revision_after: i64,
+    /// Its size in bytes.
+    pub size: u64,
+    first: Option<Vec<u8>>,
+    endpoint: String,
+    stream: Streaming<pb::SnapshotResponse>,
+}
+
+impl Snapshot {
+    /// The next bytes; `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, HostError> {
+        if let Some(first) = self.first.take() {
+            return Ok(Some(first));
+        }
+        let chunk = next_chunk(&mut self.stream, &self.endpoint).await?;
+        Ok(chunk.map(|chunk| chunk.blob))
+    }
+}
+
+async fn next_chunk(
+    stream: &mut Streaming<pb::SnapshotResponse>,
+    endpoint: &str,
+) -> Result<Option<pb::SnapshotResponse>, HostError> {
+    let message = tokio::time::timeout(STALL, stream.message()).await;
+    message
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("it stalled")))
+        .map_err(|status| failed("receiving a snapshot", endpoint, status))
+}
+
+/// A watch of every key.
+#[derive(Debug)]
+pub struct Watch {
+    endpoint: String,
+    stream: Streaming<pb::WatchResponse>,
+}
+
+/// What a watch delivers.
+#[derive(Debug)]
+pub enum Watched {
+    /// Whole revisions of the cluster with that ID, in their order.
+    Changes(u64, Vec<KeyChange>),
+    /// The next revision has been compacted. The watch has ended.
+    Compacted,
+}
+
+impl Watch {
+    /// Waits for the next changes. Cancel-safe.
+    pub async fn next(&mut self) -> Result<Watched, HostError> {
+        let ended = |status| failed("watching", &self.endpoint, status);
+        let answer = self.stream.message().await.map_err(ended)?;
+        let answer = answer.ok_or_else(|| ended(Status::unavailable("the watch has ended")))?;
+        if answer.compact_revision != 0 {
+            return Ok(Watched::Compacted);
+        }
+        if answer.canceled {
+            return Err(ended(Status::unavailable(answer.cancel_reason)));
+        }
+        let changes = answer.events.into_iter().map(|event| {
+            let found = event.kv.unwrap_or_default();
+            KeyChange {
+                revision: found.mod_revision,
+                key: found.key,
+                value: (event.r#type != DELETE).then_some(found.value),
+                lease: found.lease,
+            }
+        });
+        let cluster_id = answer.header.unwrap_or_default().cluster_id;
+        Ok(Watched::Changes(cluster_id, changes.collect()))
+    }
+}
+
+impl EtcdClient {
+    /// A client of a private etcd that listens on a Unix socket, without TLS.
+    pub fn unix(socket: &Path, deadline: Duration) -> Self {
+        let path = socket.to_owned();
+        let connect = tower::service_fn(move |_: Uri| {
+            let path = path.clone();
+            async move { UnixStream::connect(path).await.map(TokioIo::new) }
+        });
+        let channel =
+            Endpoint::from_static("http://localhost").connect_with_connector_lazy(connect);
+        Self {
+            channels: vec![(socket.display().to_string(), channel)],
+            deadline,
+        }
+    }
+
+    /// The position, read through the quorum.
+    pub async fn position(&self) -> Result<Position, HostError> {
+        let answer = self.range(b"health", Vec::new(), false).await?;
+        let header = answer.header.unwrap_or_default();
+        Ok(Position {
+            cluster_id: header.cluster_id,
+            revision: header.revision,
+        })
+    }
+
+    /// The keys that begin with `prefix`, without it, as one member has them. Needs no quorum.
+    pub async fn keys(&self, prefix: &str) -> Result<Vec<String>, HostError> {
+        let answer = self.range(prefix.as_bytes(), end_of(prefix), true).await?;
+        let keys = answer
+            .kvs
+            .iter()
+            .filter_map(|found| found.key.get(prefix.len()..));
+        Ok(keys
+            .map(|key| String::from_utf8_lossy(key).into_owned())
+            .collect())
+    }
+
+    /// A client of the first member that is in touch with the quorum, and the position. A member without a quorum would serve
+    /// stale snapshots and silent watches.
+    pub async fn current_member(&self) -> Result<(Self, Position), HostError> {
+        let mut last = HostError::EtcdEndpoint {
+            endpoint: String::new(),
+        };
+        for channel in &self.channels {
+            let member = Self {
+                channels: vec![channel.clone()],
+                deadline: self.deadline,
+            };
+            match member.position().await {
+                Ok(position) => return Ok((member, position)),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    /// Begins a snapshot of a current member.
+    pub async fn snapshot(&self) -> Result<Snapshot, HostError> {
+        let (member, before) = self.current_member().await?;
+        let endpoint = member.channels[0].0.clone();
+        let mut stream = member
+            .call("asking for a snapshot", |channel| async move {
+                let mut client = pb::maintenance_client::MaintenanceClient::new(channel);
+                client.snapshot(pb::SnapshotRequest {}).await
+            })
+            .await?;
+        let first = next_chunk(&mut stream, &endpoint)
+            .await?
+            .unwrap_or_default();
+        Ok(Snapshot {
+            before,
+            revision_after: member.position().await?.revision,
+            size: first.blob.len() as u64 + first.remaining_bytes + HASH_BYTES,
+            first: Some(first.blob),
+            endpoint,
+            stream,
+        })
+    }
+
+    /// Watches every key from that revision on. The watch ends if its member loses the leader.
+    pub async fn watch(&self, start_revision: i64) -> Result<Watch, HostError> {
+        let stream = self
+            .call("watching", |channel| async move {
+                let create = pb::WatchRequest {
+                    create_request: Some(pb::WatchCreateRequest {
+                        key: vec![0],
+                        range_end: vec![0],
+                        start_revision,
+                    }),
+                };
+                let requests = futures::stream::iter([create]).chain(futures::stream::pending());
+                let mut request = Request::new(requests);
+                request
+                    .metadata_mut()
+                    .insert("hasleader", MetadataValue::from_static("true"));
+                let client = pb::watch_client::WatchClient::new(channel);
+                client
+                    .max_decoding_message_size(SCAN_BYTES_MAX)
+                    .watch(request)
+                    .await
+            })
+            .await?;
+        Ok(Watch {
+            endpoint: self.channels[0].0.clone(),
+            stream,
+        })
+    }
+
+    /// Applies changes of different keys in one transaction.
+    pub async fn write(&self, changes: Vec<KeyChange>) -> Result<(), HostError> {
+        let operation = |KeyChange {
+                             key, value, lease, ..
+                         }| match value {
+            Some(value) => Op::RequestPut(pb::PutRequest { key, value, lease }),
+            None => Op::RequestDeleteRange(pb::DeleteRangeRequest {
+                key,
+                range_end: Vec::new(),
+            }),
+        };
+        let success = changes.into_iter().map(|change| pb::RequestOp {
+            request: Some(operation(change)),
+        });
+        let request = pb::TxnRequest {
+            success: success.collect(),
+        };
+        self.call("writing", |channel| {
+            let request = request.clone();
+            async move { pb::kv_client::KvClient::new(channel).txn(request).await }
+        })
+        .await
+        .map(drop)
+    }
+
+    /// Deletes every key that begins with `prefix`. Gives the revision afterwards.
+    pub async fn delete_prefix(&self, prefix: &str) -> Result<i64, HostError> {
+        let answer = self
+            .call("deleting", |channel| async move {
+                let request = pb::DeleteRangeRequest {
+                    key: prefix.into(),
+                    range_end: end_of(prefix),
+                };
+                pb::kv_client::KvClient::new(channel)
+                    .delete_range(request)
+                    .await
+            })
+            .await?;
+        Ok(answer.header.unwrap_or_default().revision)
+    }
+
+    /// Drops the history before that revision, unless that has been done.
+    pub async fn compact(&self, revision: i64) -> Result<(), HostError> {
+        let compacted = self
+            .call("compacting", |channel| async move {
+                let mut client = pb::kv_client::KvClient::new(channel);
+                client.compact(pb::CompactionRequest { revision }).await
+            })
+            .await;
+        match compacted {
+            Err(HostError::Etcd { source, .. })
+                if source.message().contains("has been compacted") =>
+            {
+                Ok(())
+            }
+            other => other.map(drop),
+        }
+    }
+
+    /// A new lease of so many seconds.
+    pub async fn grant_lease(&self, ttl: i64) -> Result<i64, HostError> {
+        let answer = self
+            .call("granting a lease", |channel| async move {
+                let mut client = pb::lease_client::LeaseClient::new(channel);
+                client.lease_grant(pb::LeaseGrantRequest { ttl }).await
+            })
+            .await?;
+        Ok(answer.id)
+    }
+
+    /// Disarms every alarm.
+    pub async fn disarm_alarms(&self) -> Result<(), HostError> {
+        let ask = |request: pb::AlarmRequest| {
+            self.call("disarming alarms", move |channel| async move {
+                pb::maintenance_client::MaintenanceClient::new(channel)
+                    .alarm(request)
+                    .await
+            })
+        };
+        for pb::AlarmMember { member_id, alarm } in ask(pb::AlarmRequest::default()).await?.alarms {
+            ask(pb::AlarmRequest {
+                action: DISARM,
+                member_id,
+                alarm,
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn range(
+        &self,
+        key: &[u8],
+        range_end: Vec<u8>,
+        serializable: bool,
+    ) -> Result<pb::RangeResponse, HostError> {
+        let request = pb::RangeRequest {
+            key: key.to_vec(),
+            range_end,
+            serializable,
+            keys_only: true,
+            ..Default::default()
+        };
+        self.call("reading", |channel| {
+            let request = request.clone();
+            async move {
+                let client = pb::kv_client::KvClient::new(channel);
+                client
+                    .max_decoding_message_size(SCAN_BYTES_MAX)
+                    .range(request)
+                    .await
+            }
+        })
+        .await
+    }
+}
+
+/// The first key after all that begin with `prefix`. UTF-8 has no byte 0xff.
+fn end_of(prefix: &str) -> Vec<u8> {
+    let mut end = prefix.as_bytes().to_vec();
+    if let Some(last) = end.last_mut() {
+        *last += 1;
+    }
+    end
+}
+
+fn failed(action: &'static str, endpoint: &str, status: Status) -> HostError {
+    HostError::Etcd {
+        action,
+        endpoint: endpoint.to_owned(),
+        failure: EtcdFailure::of(&status),
+        source: Box::new(status),
+    }
+}

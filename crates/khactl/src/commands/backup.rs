@@ -1,0 +1,70 @@
+//! `khactl backup`. `show`, `verify`, `keygen` and `list` with a source need no agent.
+
+mod create;
+mod credentials;
+mod inspect;
+mod keygen;
+mod list;
+mod new_file;
+mod restore;
+mod source;
+
+use khactl_proto::v1::{DrillRequest, ListBackupsRequest};
+use serde::de::DeserializeOwned;
+use tonic::Code;
+
+use crate::cli::{BackupCommand, BackupDrillArgs};
+use crate::commands::operation;
+use crate::connection::Agent;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::refusal::failure;
+
+pub(super) async fn run(
+    agent: &Agent,
+    command: &BackupCommand,
+    output: Output,
+) -> Result<(), Failure> {
+    match command {
+        BackupCommand::Create(args) => create::run(agent, args, output).await,
+        BackupCommand::List(args) => list::run(agent, args, output).await,
+        BackupCommand::Show(args) => inspect::show(args, output).await,
+        BackupCommand::Verify(args) => inspect::verify(args, output).await,
+        BackupCommand::Restore(args) => restore::run(agent, args, output).await,
+        BackupCommand::Drill(args) => drill(agent, args, output).await,
+        BackupCommand::Credentials(command) => credentials::run(agent, command, output).await,
+        BackupCommand::Keygen { out } => keygen::run(out, output),
+    }
+}
+
+/// Refuses an agent that predates backups. It would ignore the import fields of `init` and create an empty cluster.
+pub(super) async fn require_support(agent: &Agent, doing: &str) -> Result<(), Failure> {
+    let mut client = agent.backups().await?;
+    match client.list(ListBackupsRequest {}).await {
+        Err(status) if status.code() == Code::Unimplemented => Err(failure(agent, doing, &status)),
+        _ => Ok(()),
+    }
+}
+
+async fn drill(agent: &Agent, args: &BackupDrillArgs, output: Output) -> Result<(), Failure> {
+    let mut client = agent.backups().await?;
+    let answer = client.drill(DrillRequest {
+        target: args.target.clone().unwrap_or_default(),
+    });
+    operation::follow("drill", agent, answer, args.timeout, output).await
+}
+
+fn failed(doing: &str) -> impl Fn(khactl_backup::Error) -> Failure {
+    move |error| Failure::new(error.code(), doing, error.to_string(), error.advice())
+}
+
+fn parse_answer<T: DeserializeOwned>(doing: &str, json: &str) -> Result<T, Failure> {
+    serde_json::from_str(json).map_err(|error| {
+        Failure::new(
+            "KHA0908",
+            doing,
+            format!("the agent's answer is not readable: {error}"),
+            "install the same version of khactl and khad",
+        )
+    })
+}

@@ -1,0 +1,236 @@
+//! `khactl backup show` and `verify`. Decrypted data stays in memory.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use futures::{StreamExt, stream};
+use indicatif::{HumanBytes, ProgressBar, ProgressFinish};
+use khactl_backup::{
+    Catalog, Chain, Error, FullName, Keys, Manifest, Point, Segment, SegmentName, Target,
+    read_archive,
+};
+use serde::Serialize;
+
+use super::{failed, source};
+use crate::cli::BackupReadArgs;
+use crate::commands::input;
+use crate::failure::{Failure, chain};
+use crate::moment;
+use crate::output::{Output, table, warn};
+use crate::progress::bytes_bar;
+
+const DOWNLOADS: usize = 8;
+
+#[derive(Serialize)]
+struct Verified {
+    #[serde(flatten)]
+    manifest: Manifest,
+    signer_checked: bool,
+    segments: usize,
+    restorable_revision: i64,
+    restorable_until_ms: i64,
+}
+
+pub(super) async fn show(args: &BackupReadArgs, output: Output) -> Result<(), Failure> {
+    let reader = Reader::new(args, output)?;
+    let (manifest, _) = reader.open(Catalog::choose_restorable).await?;
+    output.show(&manifest, || {
+        let files = manifest.files.iter();
+        let rows = files.map(|(name, file)| vec![name.clone(), HumanBytes(file.size).to_string()]);
+        format!(
+            "{}\n\n{}",
+            origin(&manifest),
+            table(&["FILE", "SIZE"], rows)
+        )
+    })
+}
+
+pub(super) async fn verify(args: &BackupReadArgs, output: Output) -> Result<(), Failure> {
+    let reader = Reader::new(args, output)?;
+    let (manifest, stored) = reader.open(|catalog| catalog.choose(Point::Latest)).await?;
+    let mut segments = Vec::new();
+    if let Some((target, chain)) = stored {
+        segments = chain.segments;
+        reader
+            .verify_segments(&*target, &segments, &manifest)
+            .await?;
+    }
+    if args.signer.is_none() {
+        warn(
+            "the signer was not checked, and anyone can encrypt an archive to a recipient: pass --signer",
+        );
+    }
+    let full = &manifest.description;
+    let (revisions, times) = (
+        segments.iter().map(|s| s.last),
+        segments.iter().map(|s| s.to_ms),
+    );
+    let verified = Verified {
+        signer_checked: args.signer.is_some(),
+        segments: segments.len(),
+        restorable_revision: revisions.fold(full.revision, i64::max),
+        restorable_until_ms: times.fold(full.created_at_ms, i64::max),
+        manifest,
+    };
+    output.show(&verified, || {
+        format!(
+            "{}\n\nThe archive and {} segments are intact. They restore up to {} (revision {}).",
+            origin(&verified.manifest),
+            verified.segments,
+            moment::show(verified.restorable_until_ms),
+            verified.restorable_revision
+        )
+    })
+}
+
+fn origin(manifest: &Manifest) -> String {
+    let full = &manifest.description;
+    format!(
+        "cluster   {} ({})\ncreated   {} on {}, revision {}\nversions  Kubernetes {}, etcd {}, khactl {}\nbundle    {}\nsigner    {}",
+        full.cluster_name,
+        full.cluster_id,
+        moment::show(full.created_at_ms),
+        full.host,
+        full.revision,
+        full.kubernetes,
+        full.etcd,
+        full.khactl,
+        full.bundle_digest,
+        manifest.signer
+    )
+}
+
+/// The target that an archive was found on, and the archive's chain.
+type Stored = (Box<dyn Target>, Chain);
+
+struct Reader<'a> {
+    args: &'a BackupReadArgs,
+    keys: Keys,
+    doing: String,
+    live: bool,
+}
+
+impl<'a> Reader<'a> {
+    fn new(args: &'a BackupReadArgs, output: Output) -> Result<Self, Failure> {
+        let doing = format!("read {}", args.source);
+        let keys = match &args.key {
+            Some(file) => Keys::parse(&input::text(file)?).map_err(failed(&doing))?,
+            None => Keys::default(),
+        };
+        Ok(Self {
+            args,
+            keys,
+            doing,
+            live: output.is_live(),
+        })
+    }
+
+    /// Verifies the source if it is an archive, or else the archive of the chain that `choose` selects.
+    async fn open(
+        &self,
+        choose: impl FnOnce(&Catalog) -> khactl_backup::Result<Chain>,
+    ) -> Result<(Manifest, Option<Stored>), Failure> {
+        let (args, failed) = (self.args, failed(&self.doing));
+        let path = Path::new(&args.source);
+        if !source::is_s3(&args.source)? && !path.is_dir() {
+            return Ok((self.read_file(path)?, None));
+        }
+        let target = source::open(&args.source, &args.s3)?;
+        let ids = source::clusters(&*target, args.cluster.as_deref()).await;
+        let id = match <[String; 1]>::try_from(ids.map_err(&failed)?) {
+            Ok([id]) => id,
+            Err(ids) if ids.is_empty() => return Err(failed(Error::NoBackup)),
+            Err(ids) => return Err(failed(Error::SeveralClusters { ids })),
+        };
+        let catalog = Catalog::read(&*target, &id).await.map_err(&failed)?;
+        let chain = choose(&catalog).map_err(&failed)?;
+        let object = chain.full.path(&id);
+        let manifest = match target.local_path(&object) {
+            Some(file) => self.read_file(&file)?,
+            None => self.download(&*target, &object, chain.size).await?,
+        };
+        if manifest.description.cluster_id != id
+            || FullName::of(&manifest.description) != chain.full
+        {
+            return Err(failed(misnamed(object)));
+        }
+        Ok((manifest, Some((target, chain))))
+    }
+
+    async fn download(
+        &self,
+        target: &dyn Target,
+        object: &str,
+        size: u64,
+    ) -> Result<Manifest, Failure> {
+        let failed = failed(&self.doing);
+        let directory = tempfile::tempdir()
+            .map_err(|cause| failed(Error::io("cannot create a temporary directory", cause)))?;
+        let (file, bar) = (directory.path().join("archive"), self.bar("download", size));
+        let copied = target
+            .get(object, &file, &|done| bar.set_position(done))
+            .await;
+        bar.finish_and_clear();
+        copied.map_err(failed)?;
+        self.read_file(&file)
+    }
+
+    fn read_file(&self, path: &Path) -> Result<Manifest, Failure> {
+        let file = File::open(path).map_err(|error| input::unreadable(path, chain(&error)))?;
+        let size = file.metadata().map_or(0, |metadata| metadata.len());
+        let archive = self.bar("archive", size).wrap_read(file);
+        let signer = self.args.signer.as_deref();
+        let manifest = read_archive(archive, &self.keys, signer, &mut io::sink(), u64::MAX)
+            .map_err(failed(&self.doing))?
+            .manifest;
+        let found = &manifest.description.cluster_id;
+        match &self.args.cluster {
+            Some(wanted) if wanted != found => Err(Failure::new(
+                "KHA0944",
+                &self.doing,
+                format!("it is a backup of the cluster {found}, not of {wanted}"),
+                "check the archive's name and --cluster",
+            )),
+            _ => Ok(manifest),
+        }
+    }
+
+    async fn verify_segments(
+        &self,
+        target: &dyn Target,
+        names: &[SegmentName],
+        manifest: &Manifest,
+    ) -> Result<(), Failure> {
+        let id = &manifest.description.cluster_id;
+        let mut downloads = stream::iter(names)
+            .map(|name| async move { (name, target.read(&name.path(id)).await) })
+            .buffered(DOWNLOADS);
+        while let Some((name, bytes)) = downloads.next().await {
+            let doing = format!("verify the segment {}", name.file_name());
+            let segment = bytes
+                .and_then(|bytes| Segment::open(&bytes, &self.keys, &manifest.signer))
+                .map_err(failed(&doing))?;
+            if segment.cluster_id != *id || segment.name() != *name {
+                return Err(failed(&doing)(misnamed(name.path(id))));
+            }
+        }
+        Ok(())
+    }
+
+    fn bar(&self, label: &str, size: u64) -> ProgressBar {
+        if !self.live {
+            return ProgressBar::hidden();
+        }
+        let bar = bytes_bar(label).with_finish(ProgressFinish::AndClear);
+        bar.set_length(size);
+        bar
+    }
+}
+
+fn misnamed(object: String) -> Error {
+    Error::Altered {
+        object,
+        cause: "its content does not match its name".into(),
+    }
+}

@@ -1,0 +1,51 @@
+//! Files that the command line names: small ones are read here, large ones by the agent.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use crate::failure::{Failure, chain};
+
+/// Far more than keys or CA certificates need; guards against a wrong file name.
+const BYTES_MAX: usize = 1 << 20;
+
+/// The text of a file, or of standard input if the path is `-`.
+pub(super) fn text(path: &Path) -> Result<String, Failure> {
+    let source: Box<dyn Read> = if path == Path::new("-") {
+        Box::new(io::stdin())
+    } else {
+        Box::new(File::open(path).map_err(|error| unreadable(path, chain(&error)))?)
+    };
+    let mut bytes = Vec::new();
+    source
+        .take(BYTES_MAX as u64 + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|error| unreadable(path, chain(&error)))?;
+    if bytes.len() > BYTES_MAX {
+        return Err(unreadable(path, "it is larger than 1 MiB"));
+    }
+    let text = String::from_utf8(bytes).map_err(|_| unreadable(path, "it is not text (UTF-8)"))?;
+    // The agent takes an empty field for an option that was not given.
+    if text.trim().is_empty() {
+        return Err(unreadable(path, "it is empty"));
+    }
+    Ok(text)
+}
+
+/// An existing path in the form that the agent needs, which has another working directory.
+pub(super) fn absolute(path: &Path) -> Result<String, Failure> {
+    path.canonicalize()
+        .map_err(|error| unreadable(path, chain(&error)))?
+        .into_os_string()
+        .into_string()
+        .map_err(|_| unreadable(path, "its name is not UTF-8"))
+}
+
+pub(super) fn unreadable(path: &Path, wrong: impl Into<String>) -> Failure {
+    Failure::new(
+        "KHA0940",
+        format!("read {}", path.display()),
+        wrong,
+        "check the file's name, its owner and its mode",
+    )
+}

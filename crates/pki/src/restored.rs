@@ -1,0 +1,25 @@
+//! A cluster that is restored on a clean host keeps its ID and its authorities. Its agents' certificates carry the time of the
+//! restore as a name, which tells them from those of the hosts that it had before.
+
+use crate::{LeafFacts, San};
+
+const PREFIX: &str = "restored-";
+const SUFFIX: &str = ".khactl.invalid";
+
+/// The name for a restore at that time, in milliseconds since the Unix epoch.
+pub fn restored_name(at_ms: i64) -> San {
+    San::Dns(format!("{PREFIX}{at_ms}{SUFFIX}"))
+}
+
+impl LeafFacts {
+    /// The time in its [`restored_name`]; 0 if it has none.
+    pub fn restored_at_ms(&self) -> i64 {
+        let time = |name: &String| {
+            name.strip_prefix(PREFIX)?
+                .strip_suffix(SUFFIX)?
+                .parse()
+                .ok()
+        };
+        self.sans.iter().find_map(time).unwrap_or(0)
+    }
+}

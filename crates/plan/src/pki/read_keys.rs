@@ -1,0 +1,61 @@
+//! After a restore, kube-apiserver runs with a copy of the operator's encryption configuration that also has the backup's keys.
+
+use khactl_model::component::ComponentName;
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::{ClusterState, READ_KEYS};
+
+use super::wanted::{File, Pair, SECRET};
+use crate::cx::{Cx, Paths};
+use crate::digest::sha256_hex;
+use crate::effect::Content;
+use crate::encryption;
+
+/// The copy's path. It depends on the original's, so that naming another file still restarts the API server.
+pub(crate) fn path(spec: &ValidSpec, state: &ClusterState, paths: &Paths) -> Option<String> {
+    state.secrets.get(READ_KEYS)?;
+    let digest = sha256_hex(original(spec).unwrap_or_default().as_bytes());
+    let directory = paths.pki(ComponentName::KubeApiserver.as_str());
+    Some(format!("{directory}/encryption-{digest:.8}.yaml"))
+}
+
+pub(super) fn watched(spec: &ValidSpec, state: &ClusterState, paths: &Paths) -> Vec<String> {
+    let Some(copy) = path(spec, state, paths) else {
+        return Vec::new();
+    };
+    [stamp_path(&copy), copy]
+        .into_iter()
+        .chain(original(spec))
+        .collect()
+}
+
+/// The copy, and a stamp that says what it was made from.
+pub(super) fn pair(cx: &Cx<'_>) -> Option<Pair> {
+    let copy = path(cx.spec, cx.state, cx.paths).filter(|_| cx.serves_api())?;
+    let original = original(cx.spec);
+    let found = original.as_ref().and_then(|path| cx.facts.files.get(path));
+    let keys = sha256_hex(&cx.state.secrets.get(READ_KEYS)?.sealed);
+    let stamp = format!("{} {keys}\n", found.map_or("-", |file| &file.sha256));
+    let file = |path, content| File {
+        path,
+        mode: SECRET,
+        owner: ComponentName::KubeApiserver.user(),
+        content,
+    };
+    Some(Pair {
+        public: file(stamp_path(&copy), Content::Text(stamp)),
+        private: file(copy, Content::WithReadKeys(original)),
+    })
+}
+
+fn original(spec: &ValidSpec) -> Option<String> {
+    let named = spec
+        .control_plane
+        .api_server
+        .extra_args
+        .get(encryption::FLAG);
+    named.filter(|path| !path.is_empty()).cloned()
+}
+
+fn stamp_path(copy: &str) -> String {
+    format!("{copy}.stamp")
+}

@@ -1,0 +1,201 @@
+"""The measurements of scripts/bench-backup. It runs inside an idle lab host: MIB ROUNDS TOOLS BUNDLE."""
+
+import base64
+import http.client
+import json
+import os
+import shutil
+import ssl
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+MIB, ROUNDS, TOOLS, BUNDLE = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], sys.argv[4]
+WORK = Path("/var/lib/khactl/bench")
+PKI = "/var/lib/khactl/pki/khad"
+ETCDCTL = f"etcdctl --endpoints https://127.0.0.1:2379 --cacert {PKI}/etcd-ca.crt --cert {PKI}/etcd-client.crt --key {PKI}/etcd-client.key"
+QUOTA = (2 * MIB + 1024) << 20
+WRITES_PER_SECOND, WRITERS, LAG_SECONDS = 200, 4, 20
+DEADLINE_SECONDS = 600
+
+
+def sh(script):
+    return subprocess.run(["bash", "-eo", "pipefail", "-c", script], check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def timed(action, *arguments):
+    os.sync()
+    began = time.monotonic()
+    action(*arguments)
+    return time.monotonic() - began
+
+
+def until(what, condition):
+    deadline = time.monotonic() + DEADLINE_SECONDS
+    while not condition():
+        if time.monotonic() > deadline:
+            sys.exit(f"bench-backup: timed out waiting until {what}")
+        time.sleep(0.1)
+
+
+class Etcd:
+    """One connection to the JSON gateway of the host's etcd."""
+
+    def __init__(self):
+        context = ssl.create_default_context(cafile=f"{PKI}/etcd-ca.crt")
+        context.load_cert_chain(f"{PKI}/etcd-client.crt", f"{PKI}/etcd-client.key")
+        self.connection = http.client.HTTPSConnection("127.0.0.1", 2379, context=context)
+
+    def call(self, path, body):
+        self.connection.request("POST", f"/v3/{path}", json.dumps(body))
+        answer = json.load(self.connection.getresponse())
+        if "header" not in answer:
+            raise RuntimeError(f"etcd: {answer}")
+        return answer
+
+    def put(self, keys):
+        """Writes the keys in one transaction, and returns its revision."""
+        puts = [{"requestPut": {"key": encoded(f"/bench/{key}"), "value": encoded(value(key))}} for key in keys]
+        return int(self.call("kv/txn", {"success": puts})["header"]["revision"])
+
+
+def encoded(text):
+    return base64.b64encode(text.encode()).decode()
+
+
+def value(name):
+    """About 1.8 KiB, like a ConfigMap: mostly repeated text, with 256 random bytes."""
+    settings = "".join(f"service.{name}.option-{number}=enabled\\n" for number in range(32))
+    return f'{{"kind":"ConfigMap","metadata":{{"name":"{name}"}},"data":{{"token":"{os.urandom(256).hex()}","settings":"{settings}"}}}}'
+
+
+def write_spec(backup):
+    version = json.loads(Path(BUNDLE, "manifest.json").read_text())["kubernetes"]
+    control_plane = {"kubernetesVersion": version, "bundle": BUNDLE, "etcd": {"extraArgs": {"quota-backend-bytes": str(QUOTA)}}}
+    spec = {"vip": {"addresses": ["10.77.0.100/24"]}, "controlPlane": control_plane, **backup}
+    Path("cluster.yaml").write_text(json.dumps({"apiVersion": "khactl.io/v1alpha1", "kind": "Cluster", "metadata": {"name": "bench"}, "spec": spec}))
+
+
+def fill():
+    etcd, batch = Etcd(), 0
+    while int(etcd.call("maintenance/status", {})["dbSize"]) < MIB << 20:
+        etcd.put(f"{batch:06}-{number:03}" for number in range(128))
+        batch += 1
+
+
+def command_line(program):
+    pid = sh(f"pgrep -xo {program}").strip()
+    return Path(f"/proc/{pid}/cmdline").read_text().rstrip("\0").split("\0")
+
+
+def restore_by_hand(api_server):
+    """To a ready API server, which has the cluster's arguments but other ports. The cluster idles meanwhile."""
+    client, peer = "http://127.0.0.1:12379", "http://127.0.0.1:12380"
+    member = f"--name hand --data-dir hand --initial-cluster hand={peer} --initial-advertise-peer-urls {peer}"
+    sh("age -d -i key hand.zst.age | zstd -dq > hand.db")
+    sh(f"etcdutl snapshot restore hand.db {member} --bump-revision 1000000000 --mark-compacted 2> hand.log")
+    etcd = f"etcd {member} --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} --quota-backend-bytes {QUOTA}"
+    arguments = [word for word in api_server[1:] if not word.startswith(("--etcd-", "--secure-port", "--bind-address"))]
+    arguments += [f"--etcd-servers={client}", "--secure-port=16443", "--bind-address=127.0.0.1"]
+    with open("hand.log", "a", encoding="utf-8") as log:
+        started = [subprocess.Popen(etcd.split(), stderr=log)]
+        try:
+            until("etcd is ready", lambda: responds(http.client.HTTPConnection("127.0.0.1", 12379), "/health"))
+            started.append(subprocess.Popen(["kube-apiserver", *arguments], stderr=log))
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+            until("the API server is ready", lambda: responds(http.client.HTTPSConnection("127.0.0.1", 16443, context=context), "/readyz"))
+        finally:
+            for process in started:
+                process.kill()
+                process.wait()
+
+
+def responds(connection, path):
+    try:
+        connection.request("GET", path)
+        return connection.getresponse().status == 200
+    except (OSError, http.client.HTTPException):
+        return False
+    finally:
+        connection.close()
+
+
+def shipped_revision():
+    (listing,) = json.loads(sh("khactl -o json backup list"))
+    return max((found["to_revision"] for found in listing["ranges"]), default=0)
+
+
+def segment_lag():
+    """For each write, the seconds until the target has it; and the write rate that was achieved."""
+    writes, sightings, began = [], [], time.monotonic()
+
+    def write(writer):
+        etcd = Etcd()
+        for number in range(writer, WRITES_PER_SECOND * LAG_SECONDS, WRITERS):
+            time.sleep(max(0, began + number / WRITES_PER_SECOND - time.monotonic()))
+            writes.append((etcd.put([f"lag-{number}"]), time.monotonic()))
+
+    def caught_up():
+        sightings.append((shipped_revision(), time.monotonic()))
+        return not any(writer.is_alive() for writer in writers) and sightings[-1][0] >= max(writes)[0]
+
+    writers = [threading.Thread(target=write, args=(writer,)) for writer in range(WRITERS)]
+    for writer in writers:
+        writer.start()
+    until("all writes are shipped", caught_up)
+    lags = [next(seen for shipped, seen in sightings if shipped >= revision) - written for revision, written in writes]
+    return lags, len(writes) / (max(writes)[1] - began)
+
+
+def peak_rss_mib():
+    return int(sh("grep VmHWM /proc/$(pgrep -xo khad)/status").split()[1]) / 1024
+
+
+def compare(what, ours, by_hand):
+    ours, by_hand = statistics.median(ours), statistics.median(by_hand)
+    print(f"{what}: khactl {ours:.2f} s, by hand {by_hand:.2f} s, ratio {ours / by_hand:.2f}", flush=True)
+
+
+def main():
+    os.environ["PATH"] += f":{TOOLS}"
+    WORK.mkdir()
+    os.chdir(WORK)
+    recipient = json.loads(sh("khactl -o json backup keygen --out key"))["recipient"]
+    write_spec({})
+    sh("khactl init -f cluster.yaml")
+    fill()
+    print(f"database: {MIB} MiB; medians of {ROUNDS} rounds", flush=True)
+
+    ours, by_hand = [], []
+    for _ in range(ROUNDS):
+        sh("rm -f archive hand.zst.age")
+        save = f"{ETCDCTL} snapshot save hand.db 2> hand.log; zstd -1 -qc hand.db | age -r {recipient} > hand.zst.age; sync hand.zst.age; rm hand.db"
+        by_hand.append(timed(sh, save))
+        ours.append(timed(sh, f"khactl backup create --out archive --recipient {recipient}"))
+    compare("backup", ours, by_hand)
+    print(f"archive: khactl {Path('archive').stat().st_size >> 20} MiB, by hand {Path('hand.zst.age').stat().st_size >> 20} MiB", flush=True)
+
+    ours, by_hand, peaks = [], [], []
+    for _ in range(ROUNDS):
+        by_hand.append(timed(restore_by_hand, command_line("kube-apiserver")))
+        shutil.rmtree("hand")
+        os.remove("hand.db")
+        peaks.append(peak_rss_mib())
+        sh("khactl reset --yes --force")
+        ours.append(timed(sh, "khactl backup restore archive --key key --yes"))
+    compare("restore on a clean host", ours, by_hand)
+
+    (WORK / "target").mkdir()
+    write_spec({"backup": {"recipients": [recipient], "targets": {"local": {"directory": str(WORK / "target")}}}})
+    sh("khactl config apply -f cluster.yaml")
+    until("the first full backup is stored", shipped_revision)
+    lags, rate = segment_lag()
+    print(f"segment lag at {rate:.0f} writes/s: median {statistics.median(lags):.1f} s, maximum {max(lags):.1f} s")
+    print(f"khad's peak RSS: {max(*peaks, peak_rss_mib()):.0f} MiB")
+
+
+main()

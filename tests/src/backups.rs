@@ -1,0 +1,134 @@
+//! What the backup tests do on a cluster: write data that must survive, and watch the targets.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use khactl_lab::VIP;
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+use crate::wait::try_until;
+use crate::{LONG, Running, SOON, repository};
+
+/// Runs a script that fetches something into the cache, and returns the path that it prints.
+#[track_caller]
+pub fn fetched(script: &str, argument: &str) -> PathBuf {
+    let mut command = Command::new(repository().join(script));
+    command.arg(argument);
+    let printed = Running::start(script, command).wait(LONG).ok();
+    printed.lines().last().expect("a path").into()
+}
+
+/// An encryption configuration for Secrets. Each key has a secret of its own, and the first key writes.
+pub fn encryption_configuration(keys: &[u8]) -> String {
+    let keys: Vec<_> = keys
+        .iter()
+        .map(|key| format!("{{name: key{key}, secret: {key:A>42}A=}}"))
+        .collect();
+    format!(
+        "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\n\
+         resources:\n- resources: [secrets]\n  providers: [{{secretbox: {{keys: [{}]}}}}]\n",
+        keys.join(", ")
+    )
+}
+
+impl Cluster {
+    /// Runs a shell script in a host; panics unless every command succeeds. The script can use `etcdctl` for the host's etcd.
+    #[track_caller]
+    pub fn sh(&self, host: &str, script: &str) -> String {
+        let script = format!(
+            "etcdctl() {{\n pki=/var/lib/khactl/pki/khad\n command etcdctl --endpoints https://127.0.0.1:2379 \
+             --cacert $pki/etcd-ca.crt --cert $pki/etcd-client.crt --key $pki/etcd-client.key \"$@\"\n}}\n{script}"
+        );
+        self.run(host, "bash", &["-eo", "pipefail", "-c", &script])
+            .ok()
+    }
+
+    /// Runs `khactl -o json` in a host, and returns its result; panics if it fails.
+    #[track_caller]
+    pub fn khactl_json(&self, host: &str, arguments: &[&str]) -> Value {
+        serde_json::from_str(&self.khactl(host, arguments).ok()).expect("JSON")
+    }
+
+    /// Writes a file into a host's `/etc/khactl` that the components' users can read.
+    #[track_caller]
+    pub fn write_readable(&self, host: &str, path: &str, text: &str) {
+        self.write(host, path, text);
+        let name = path.trim_start_matches("/etc/khactl/");
+        let file = self.host(host).etc_dir().join(name);
+        fs::set_permissions(file, PermissionsExt::from_mode(0o644)).expect("its mode");
+    }
+
+    /// etcd's current revision, as the API reports it in the resource version of a list.
+    #[track_caller]
+    pub fn revision(&self) -> i64 {
+        let list = self.kubectl_until(&["get", "--raw", "/api/v1/namespaces?limit=1"], SOON);
+        let list: Value = serde_json::from_str(&list).expect("a list");
+        let version = list["metadata"]["resourceVersion"].as_str();
+        version
+            .and_then(|text| text.parse().ok())
+            .expect("a number")
+    }
+
+    /// Creates the namespace `shop` with a Secret and a service account, and returns a token of that account.
+    #[track_caller]
+    pub fn create_shop(&self) -> String {
+        for command in [
+            "create namespace shop",
+            "-n shop create secret generic till --from-literal=pin=4711",
+            "-n shop create serviceaccount clerk",
+        ] {
+            self.kubectl_until(&command.split(' ').collect::<Vec<_>>(), SOON);
+        }
+        let token = ["-n", "shop", "create", "token", "clerk", "--duration=2h"];
+        self.kubectl_until(&token, SOON)
+    }
+
+    /// Panics unless the client's kubeconfig can read the Secret of [`Cluster::create_shop`], and the token is accepted at the VIP.
+    #[track_caller]
+    pub fn assert_shop(&self, token: &str) {
+        let read = [
+            "-n",
+            "shop",
+            "get",
+            "secret/till",
+            "-o=jsonpath={.data.pin}",
+        ];
+        assert_eq!(self.kubectl_until(&read, SOON), "NDcxMQ==");
+        // Without the kubeconfig, whose certificate would take precedence over the token.
+        let whoami = format!(
+            "kubectl --kubeconfig /dev/null --cache-dir /run/khactl/kube --server https://{VIP}:6443 \
+             --insecure-skip-tls-verify --token {token} auth whoami"
+        );
+        let user = self.sh("client", &whoami);
+        assert!(user.contains("system:serviceaccount:shop:clerk"), "{user}");
+    }
+
+    /// Waits until no target has an error or a gap, and each can restore up to `time_ms`.
+    #[track_caller]
+    pub fn await_restorable(&self, host: &str, time_ms: i64) {
+        let complete = |listing: &Value| {
+            let mut ranges = listing["ranges"].as_array().into_iter().flatten();
+            listing["error"].is_null()
+                && listing["gaps"].as_array().is_some_and(Vec::is_empty)
+                && ranges.any(|range| range["to_ms"].as_i64() >= Some(time_ms))
+        };
+        let mut last = String::new();
+        let reached = try_until(SOON, || {
+            let outcome = self.khactl(host, &["backup", "list"]);
+            last = outcome.to_string();
+            let listings: Vec<Value> = serde_json::from_str(&outcome.stdout).ok()?;
+            (!listings.is_empty() && listings.iter().all(complete)).then_some(())
+        });
+        assert!(reached.is_some(), "not restorable up to {time_ms}: {last}");
+    }
+
+    /// The temporary files of backups and restores on a host.
+    pub fn backup_work(&self, host: &str) -> Vec<PathBuf> {
+        let entries = fs::read_dir(self.host(host).data_dir().join("backup-work"));
+        let entries = entries.into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).collect()
+    }
+}

@@ -1,0 +1,388 @@
+//! The life of one cluster's backups: three kinds of targets, failures on the way, a drill, a restore to a chosen second, and the
+//! disaster-recovery runbook after all hosts are lost.
+
+use std::fmt::Write as _;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use jiff::Timestamp;
+use khactl_lab::Signal;
+use khactl_sys::clock;
+use khactl_tests::{
+    Cluster, Minio, Random, SOON, SPEC, Tier, by_tier, encryption_configuration, fetched, tier,
+    until,
+};
+use serde_json::json;
+use tempfile::TempDir;
+
+const HOSTS: [&str; 3] = ["cp1", "cp2", "cp3"];
+/// These names are the runbook's.
+const URL: &str = "s3://backups/prod";
+const KEY: &str = "/etc/khactl/backup.key";
+const CREDENTIALS: &str = "/etc/khactl/s3.env";
+const ENCRYPTION: &str = "/etc/khactl/encryption.yaml";
+/// The etcd keys that only this test writes.
+const PREFIX: &str = "/khactl-test/";
+
+#[test]
+fn conda_backups_survive_failures_and_bring_a_lost_cluster_back() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::boot("e2ebackup", 5);
+    let minio = Minio::start(&cluster, &scratch.path().join("minio"));
+    let site = Site::form(&cluster, &scratch, minio.endpoint());
+
+    credentials_are_sealed(&site);
+    an_archive_opens_with_standard_tools(&site);
+    refusals_touch_nothing(&site);
+    cluster.step("S3 is down, and catches up afterwards");
+    let _minio = minio.outage(|| {
+        cluster.put("while-s3-is-down");
+        let problem = until("a target fails", SOON, || cluster.problem("KHA3250"));
+        assert!(problem.text.contains("offsite"), "{problem:?}");
+    });
+    site.await_shipped();
+    until("the problem is gone", SOON, || {
+        cluster.problem("KHA3250").is_none().then_some(())
+    });
+    a_killed_writer_leaves_no_gap_and_no_files(&site);
+    a_drill_passes(&site);
+    let mut random = Random::seeded();
+    a_deleted_namespace_is_restored_to_the_second_before(&site, &mut random);
+    if tier() > Tier::Quick {
+        a_restore_to_a_revision_equals_the_live_dump(&site, &mut random);
+    }
+    the_runbook_restores_after_all_hosts_are_lost(&site, &mut random);
+}
+
+/// Three hosts with backups, and what their operator keeps elsewhere.
+struct Site<'a> {
+    cluster: &'a Cluster,
+    /// Visible on every host, like a network share.
+    share: String,
+    endpoint: String,
+    signer: String,
+    /// Of a service account.
+    token: String,
+}
+
+impl<'a> Site<'a> {
+    fn form(cluster: &'a Cluster, scratch: &TempDir, endpoint: String) -> Self {
+        let share = scratch.path().display().to_string();
+        let tools = fetched("scripts/tool", "age");
+        let keygen = format!("{}/age-keygen", tools.display());
+        let key = cluster.sh("client", &keygen);
+        for host in cluster.names() {
+            cluster.write(&host, KEY, &key);
+            cluster.write(&host, CREDENTIALS, &Minio::credentials());
+        }
+        for host in HOSTS {
+            cluster.write_readable(host, ENCRYPTION, &encryption_configuration(&[1]));
+        }
+        let recipient = cluster.sh("cp1", &format!("{keygen} -y {KEY}"));
+        fs::create_dir(scratch.path().join("local")).expect("a directory");
+        let spec = format!(
+            "{}    apiServer: {{extraArgs: {{encryption-provider-config: {ENCRYPTION}}}}}\n\
+             \x20 backup:\n\
+             \x20   recipients: [{recipient}]\n\
+             \x20   targets:\n\
+             \x20     local: {{directory: {share}/local}}\n\
+             \x20     hosts: {{directory: /var/lib/khactl/backups, allHosts: true}}\n\
+             \x20     offsite: {{url: '{URL}', endpoint: '{endpoint}'}}\n",
+            cluster.spec().yaml()
+        );
+        cluster.write("cp1", SPEC, &spec);
+        cluster.sh("cp1", &format!("khactl init -f {SPEC} --no-wait"));
+        let set = format!("khactl backup credentials set offsite -f - < {CREDENTIALS}");
+        cluster.sh("cp1", &set);
+        let token = cluster.token("cp1", &["--uses", "2"]);
+        cluster.join_at_once(&["cp2".into(), "cp3".into()], "cp1", &token);
+        cluster.client_kubeconfig("cp1");
+        cluster.await_ready(HOSTS.len());
+        let site = Self {
+            cluster,
+            share,
+            endpoint,
+            token: cluster.create_shop(),
+            signer: until("the status shows the signer", SOON, || {
+                Some(cluster.leaders_status()?.backup?.signer)
+            }),
+        };
+        site.await_shipped();
+        site
+    }
+
+    /// Waits until every target can restore all writes so far, and returns a time that includes them.
+    #[track_caller]
+    fn await_shipped(&self) -> Timestamp {
+        // A restore goes by the last mark before the chosen time, and there is one mark per second.
+        let time = Timestamp::from_second(now().as_second() + 3).expect("a time");
+        let leader = self.cluster.leader();
+        self.cluster
+            .await_restorable(&leader, time.as_millisecond());
+        time
+    }
+
+    fn backup_host(&self) -> Option<String> {
+        self.cluster.leaders_status()?.backup?.host
+    }
+
+    fn archive(&self) -> String {
+        format!("{}/archive", self.share)
+    }
+
+    /// Puts and deletes random keys, some of them in one revision.
+    fn write_randomly(&self, random: &mut Random) {
+        let numbers: Vec<u32> = (10..40).collect();
+        let mut script = String::new();
+        for _ in 0..by_tier(20, 100, 1000) {
+            let [key, value] = [(); 2].map(|()| *random.choose(&numbers));
+            let _ = match value % 10 {
+                0 => writeln!(script, "etcdctl del --prefix {PREFIX}{}", key / 10),
+                1 | 2 => writeln!(script, "etcdctl del {PREFIX}{key}"),
+                _ => writeln!(script, "etcdctl put {PREFIX}{key} {value}"),
+            };
+        }
+        let _ = writeln!(script, "etcdctl put {PREFIX}last {}", now());
+        self.cluster.sh("cp1", &script);
+    }
+
+    /// The test's keys and values; revision 0 is the current one.
+    fn dump(&self, host: &str, revision: i64) -> String {
+        let get = format!("etcdctl get --prefix {PREFIX} --rev {revision}");
+        self.cluster.sh(host, &get)
+    }
+}
+
+fn now() -> Timestamp {
+    Timestamp::try_from(clock::wall()).expect("the time")
+}
+
+fn credentials_are_sealed(site: &Site) {
+    let cluster = site.cluster;
+    cluster.step("the credentials are not shown, logged or stored in the clear");
+    let shown = cluster.sh("cp2", "khactl config show; khactl -o json status");
+    assert!(shown.contains(URL) && !shown.contains(Minio::SECRET));
+    let search = ["-rlF", Minio::SECRET, "/var/lib/khactl", "/var/log/khactl"];
+    assert_eq!(cluster.run("cp1", "grep", &search).stdout, "");
+}
+
+fn an_archive_opens_with_standard_tools(site: &Site) {
+    let (cluster, archive) = (site.cluster, site.archive());
+    cluster.step("an archive is written to a file, opened with age, zstd and tar, and verified");
+    let create = ["backup", "create", "--out", &archive];
+    let created = cluster.khactl_json("cp2", &create);
+    assert_eq!(created["signer"], site.signer);
+    let mode = fs::metadata(&archive).expect("it").permissions().mode();
+    assert_eq!(mode & 0o777, 0o600);
+    cluster.khactl("cp2", &create).refused_with("KHA0941");
+    let tools = fetched("scripts/tool", "age");
+    let open = format!(
+        "PATH={}:$PATH; age -d -i {KEY} {archive} | zstd -d | tar -t",
+        tools.display()
+    );
+    let names = cluster.sh("cp4", &open);
+    assert!(names.contains("manifest.json"), "{names}");
+    // cp4 is not a member, and the copies on cp3 came over the network.
+    for (host, source) in [("cp4", &*archive), ("cp3", "/var/lib/khactl/backups")] {
+        let verify = format!(
+            "khactl backup verify {source} --key {KEY} --signer {}",
+            site.signer
+        );
+        cluster.sh(host, &verify);
+    }
+}
+
+fn refusals_touch_nothing(site: &Site) {
+    let (cluster, archive, share) = (site.cluster, site.archive(), &site.share);
+    cluster.step("bad keys, archives, signers and times are refused");
+    let pids = || HOSTS.map(|host| cluster.component_pids(host));
+    let before = pids();
+    let mut bytes = fs::read(&archive).expect("the archive");
+    let middle = bytes.len() / 2;
+    fs::write(format!("{share}/truncated"), &bytes[..middle]).expect("a copy");
+    bytes[middle] ^= 1;
+    fs::write(format!("{share}/altered"), &bytes).expect("a copy");
+    cluster.sh(
+        "cp4",
+        &format!("khactl backup keygen --out {share}/other.key"),
+    );
+    let other_signer = format!("sha256:{}", "0".repeat(64));
+    for (host, arguments, code) in [
+        (
+            "cp4",
+            format!("{archive} --key {share}/other.key --yes"),
+            "KHA2501",
+        ),
+        ("cp1", format!("{share}/truncated --yes"), "KHA2502"),
+        ("cp1", format!("{share}/altered --yes"), "KHA2503"),
+        (
+            "cp1",
+            format!("{archive} --signer {other_signer} --yes"),
+            "KHA2506",
+        ),
+        (
+            "cp1",
+            format!("{URL} --to-time 2001-01-01T00:00:00Z --yes"),
+            "KHA2508",
+        ),
+        ("cp1", archive.clone(), "KHA2520"),
+        ("cp4", format!("{archive} --key {KEY} --yes"), "KHA2522"),
+    ] {
+        let line = format!("backup restore {arguments}");
+        let words: Vec<_> = line.split(' ').collect();
+        cluster.khactl(host, &words).refused_with(code);
+    }
+    assert_eq!(pids(), before);
+    assert!(cluster.component_pids("cp4").is_empty());
+    for host in ["cp1", "cp4"] {
+        await_no_temporary_files(cluster, host);
+    }
+}
+
+#[track_caller]
+fn await_no_temporary_files(cluster: &Cluster, host: &str) {
+    until(&format!("{host} has no temporary files"), SOON, || {
+        cluster.backup_work(host).is_empty().then_some(())
+    });
+}
+
+fn a_killed_writer_leaves_no_gap_and_no_files(site: &Site) {
+    let cluster = site.cluster;
+    let writer = until("there is a backup host", SOON, || site.backup_host());
+    cluster.step(&format!("{writer}'s agent is killed during a backup"));
+    // A stalled upload keeps the backup from finishing.
+    cluster.lab().client().signal("minio", Signal::STOP);
+    let create = cluster.start(&writer, "khactl", &["backup", "create"]);
+    until("the backup has begun", SOON, || {
+        cluster.backup_work(&writer).pop()
+    });
+    cluster.kill_agent(&writer);
+    assert!(!create.wait(SOON).is_ok());
+    cluster.lab().client().signal("minio", Signal::CONT);
+    cluster.put("without-a-writer");
+    until("another host takes over", SOON, || {
+        site.backup_host().filter(|host| *host != writer)
+    });
+    cluster.start_agent(&writer);
+    await_no_temporary_files(cluster, &writer);
+    cluster.await_ready(HOSTS.len());
+    site.await_shipped();
+    until("all hosts report the same last backup", SOON, || {
+        let [first, rest @ ..] =
+            HOSTS.map(|host| Some(cluster.status(host)?.backup?.last_full?.created_at_ms));
+        first.filter(|_| rest.iter().all(|other| *other == first))
+    });
+}
+
+fn a_drill_passes(site: &Site) {
+    let cluster = site.cluster;
+    cluster.step("a drill");
+    cluster.khactl("cp2", &["backup", "drill"]).ok();
+    let drill = until("the status shows the drill", SOON, || {
+        cluster.status("cp3")?.backup?.last_drill
+    });
+    assert_eq!(drill.result.as_str(), "passed", "{drill:?}");
+    assert!(drill.duration_ms > 0, "{drill:?}");
+    await_no_temporary_files(cluster, &drill.host_name);
+}
+
+fn a_deleted_namespace_is_restored_to_the_second_before(site: &Site, random: &mut Random) {
+    let cluster = site.cluster;
+    cluster.step("a namespace is deleted");
+    site.write_randomly(random);
+    let (dump, before) = (site.dump("cp1", 0), site.await_shipped());
+    cluster
+        .kubectl(&["delete", "namespace", "shop", "--wait=false"])
+        .ok();
+    cluster
+        .create(&json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "late-worker"}}));
+    site.write_randomly(random);
+    until("the Secret is gone", SOON, || {
+        let left = cluster.kubectl(&["-n", "shop", "get", "secrets", "-o=name"]);
+        left.ok().is_empty().then_some(())
+    });
+    site.await_shipped();
+    let revision = cluster.revision();
+    let membership = || {
+        let status = cluster.leaders_status().expect("a status");
+        let hosts: Vec<_> = status.hosts.into_iter().map(|host| host.name).collect();
+        (
+            status.cluster_id,
+            hosts,
+            status.vip.epoch,
+            status.etcd.len(),
+        )
+    };
+    let members = membership();
+
+    let printed = cluster.follow_runbook("Data was deleted", &[("TIME", &before.to_string())]);
+    assert!(printed.contains("late-worker"), "{printed}");
+    cluster.await_ready(HOSTS.len());
+    cluster.assert_shop(&site.token);
+    cluster.assert_there(&["while-s3-is-down", "without-a-writer"]);
+    for host in HOSTS {
+        assert_eq!(site.dump(host, 0), dump, "on {host}");
+    }
+    assert!(cluster.revision() > revision);
+    assert_eq!(membership(), members);
+}
+
+fn a_restore_to_a_revision_equals_the_live_dump(site: &Site, random: &mut Random) {
+    let cluster = site.cluster;
+    cluster.step("a restore to a revision between random writes");
+    site.await_shipped();
+    site.write_randomly(random);
+    let revision = cluster.revision();
+    site.write_randomly(random);
+    let (dump, latest) = (site.dump("cp1", revision), cluster.revision());
+    site.await_shipped();
+    let source = format!("{}/local", site.share);
+    let restore = format!("khactl backup restore {source} --to-revision {revision} --yes");
+    cluster.sh("cp3", &restore);
+    cluster.await_ready(HOSTS.len());
+    assert_eq!(site.dump("cp1", 0), dump);
+    assert!(cluster.revision() > latest);
+}
+
+fn the_runbook_restores_after_all_hosts_are_lost(site: &Site, random: &mut Random) {
+    let cluster = site.cluster;
+    // After the full backup that follows a restore, so that the writes below are only in segments.
+    site.await_shipped();
+    site.write_randomly(random);
+    cluster.put("last-words");
+    let (dump, revision) = (site.dump("cp1", 0), cluster.revision());
+    site.await_shipped();
+    cluster.step("all three hosts are lost");
+    for host in HOSTS {
+        cluster.host(host).kill().expect("a power cut");
+    }
+
+    let values = [("ENDPOINT", &*site.endpoint), ("SIGNER", &*site.signer)];
+    cluster.follow_runbook("1. Verify", &values);
+    cluster.follow_runbook("2. Restore", &values);
+    // The operator copies the files that the restore has brought back.
+    let restored = cluster.sh("cp4", &format!("cat {ENCRYPTION}"));
+    cluster.write_readable("cp5", ENCRYPTION, &format!("{restored}\n"));
+    let token = cluster.follow_runbook("3. Create a join token", &[]);
+    cluster.follow_runbook("4. Join", &[("TOKEN", token.trim())]);
+    cluster.await_ready(2);
+    cluster.follow_runbook("5. Check", &[]);
+    cluster.assert_shop(&site.token);
+    cluster.assert_there(&["last-words"]);
+    assert_eq!(site.dump("cp5", 0), dump);
+    assert!(cluster.revision() > revision);
+
+    cluster.step("an old host returns");
+    cluster.host("cp1").start().expect("a boot");
+    let lease = until("cp1 asks for the lease", SOON, || {
+        let lease = cluster.vip_status("cp1")?.lease?;
+        (lease.running && lease.sent + lease.unsent >= 20).then_some(lease)
+    });
+    assert!(!lease.holding && lease.acquired == 0, "{lease:?}");
+    cluster.put("after-the-return");
+    let status = cluster.status("cp4").expect("a status");
+    assert_eq!((status.hosts.len(), status.etcd.len()), (2, 2));
+    assert_ne!(cluster.holder(), "cp1");
+    let warned = status.advisories.iter().any(|it| it.code == "KHA3257");
+    assert!(warned, "{:?}", status.advisories);
+}

@@ -1,0 +1,107 @@
+//! Restores on single hosts: the import of a kubeadm cluster, and what a running cluster refuses, keeps and rolls back.
+
+use khactl_lab::Signal;
+use khactl_tests::{
+    Cluster, Kubeadm, LONG, SOON, SPEC, Tier, encryption_configuration, tier, until,
+};
+
+const DIRECTORY: &str = "/etc/kubernetes.import";
+const SNAPSHOT: &str = "/etc/kubernetes.db";
+/// Where an import puts the encryption configuration.
+const ENCRYPTION: &str = "/etc/khactl/encryption.yaml";
+
+#[test]
+fn conda_a_kubeadm_cluster_is_imported_and_keeps_its_credentials() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let archive = |name: &str| scratch.path().join(name).display().to_string();
+    let cluster = Cluster::boot("e2erestore", 2);
+    let kubeadm = Kubeadm::start(&cluster, "cp1");
+    let token = cluster.create_shop();
+    let revision = cluster.revision();
+    kubeadm.retire(DIRECTORY, SNAPSHOT);
+
+    cluster.step("the kubeadm cluster is imported");
+    cluster.write("cp1", SPEC, &cluster.spec().yaml());
+    let import = |directory| {
+        let from = ["--from-kubeadm", directory, "--etcd-snapshot", SNAPSHOT];
+        cluster.khactl("cp1", &[&["init", "-f", SPEC], &from[..]].concat())
+    };
+    import("/etc/khactl").refused_with("KHA2529");
+    import(DIRECTORY).ok();
+    cluster.await_ready(1);
+    // The client still has kubeadm's admin.conf.
+    cluster.assert_shop(&token);
+    assert!(cluster.revision() > revision);
+
+    the_archive_of_another_cluster_is_refused(&cluster, &archive("other"));
+    if tier() > Tier::Quick {
+        let own = archive("own");
+        create(&cluster, "cp1", &own);
+        an_aborted_restore_keeps_the_current_data(&cluster, &own);
+        replace_the_encryption_key(&cluster);
+        cluster.step("Secrets under the archive's key are readable after a restore");
+        cluster.sh("cp1", &format!("khactl backup restore {own} --yes"));
+        cluster.await_ready(1);
+        cluster.assert_shop(&token);
+        let newer = cluster.kubectl(&["get", "configmap/after-the-backup"]);
+        assert!(newer.stderr.contains("NotFound"), "{newer}");
+    }
+}
+
+/// Returns the signer's fingerprint.
+#[track_caller]
+fn create(cluster: &Cluster, host: &str, archive: &str) -> String {
+    let create = ["backup", "create", "--out", archive, "--unencrypted"];
+    let created = cluster.khactl_json(host, &create);
+    created["signer"].as_str().expect("a signer").to_owned()
+}
+
+fn the_archive_of_another_cluster_is_refused(cluster: &Cluster, archive: &str) {
+    cluster.step("another cluster's archive is refused");
+    let spec = cluster.spec().vip("10.77.0.101/24");
+    cluster.init_with("cp2", &spec.yaml()).ok();
+    let without_recipient = ["backup", "create", "--out", archive];
+    cluster
+        .khactl("cp2", &without_recipient)
+        .refused_with("KHA2524");
+    let signer = create(cluster, "cp2", archive);
+    cluster.host("cp2").kill().expect("a power cut");
+    let before = cluster.component_pids("cp1");
+    let restore = ["backup", "restore", archive, "--signer", &signer, "--yes"];
+    cluster.khactl("cp1", &restore).refused_with("KHA2521");
+    assert_eq!(cluster.component_pids("cp1"), before);
+}
+
+fn an_aborted_restore_keeps_the_current_data(cluster: &Cluster, archive: &str) {
+    cluster.step("a restore is aborted");
+    cluster.put("after-the-backup");
+    let restore = cluster.start("cp1", "khactl", &["backup", "restore", archive, "--yes"]);
+    assert!(restore.shows(LONG, |line| line.contains("prepare: started")));
+    // An API server that is slow to exit keeps the restore in its `stop` step.
+    cluster.host("cp1").signal("kube-apiserver", Signal::STOP);
+    let operation = until("the restore is in the journal", SOON, || {
+        let operations = cluster.status("cp1")?.operations;
+        operations.into_iter().find(|it| it.kind == "restore")
+    });
+    cluster.sh("cp1", &format!("khactl operation abort {}", operation.id));
+    cluster.host("cp1").signal("kube-apiserver", Signal::CONT);
+    restore.wait(LONG).refusal();
+    cluster.await_ready(1);
+    cluster.assert_there(&["after-the-backup"]);
+}
+
+/// By the procedure of docs/encryption.md.
+fn replace_the_encryption_key(cluster: &Cluster) {
+    cluster.step("the encryption key is replaced");
+    let (_, spec) = cluster.active_spec("cp1");
+    let roll_out = |path: &str, keys: &[u8]| {
+        cluster.write_readable("cp1", path, &encryption_configuration(keys));
+        cluster.write("cp1", SPEC, &spec.replace(ENCRYPTION, path));
+        cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
+        cluster.await_rollout(1);
+    };
+    roll_out("/etc/khactl/both-keys.yaml", &[2, 1]);
+    let rewrite = ["annotate", "secrets", "--all", "-A", "--overwrite", "key=2"];
+    cluster.kubectl_until(&rewrite, SOON);
+    roll_out("/etc/khactl/new-key.yaml", &[2]);
+}
