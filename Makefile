@@ -19,7 +19,7 @@ QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
 PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)
 ANY_RELEASE := binary(/^e2e_/) and $(QUICK)
 # Scripts that are newer than the check.
-SHELLCHECKED := scripts/released scripts/test
+SHELLCHECKED := scripts/released scripts/test scripts/tool
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
 help: ## this list
