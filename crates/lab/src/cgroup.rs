@@ -13,6 +13,9 @@ use crate::name::LabName;
 /// The kernel freezes and reaps in milliseconds; this is for a machine that is swapping.
 const SETTLE: Duration = Duration::from_secs(10);
 
+/// Holds the processes of a node: a cgroup that contains processes cannot delegate controllers to its children.
+const LEAF: &str = "init";
+
 /// One cgroup. Hosts may make more below it.
 #[derive(Debug, Clone)]
 pub(crate) struct HostCgroup {
@@ -20,10 +23,10 @@ pub(crate) struct HostCgroup {
 }
 
 impl HostCgroup {
-    /// Makes the cgroup, if there is a hierarchy that can be written.
-    pub(crate) fn create(name: &str) -> Option<Self> {
+    /// Makes the cgroup, if there is a hierarchy that can be written. That of a node gets a leaf for its processes.
+    pub(crate) fn create(name: &str, node: bool) -> Option<Self> {
         let path = unified_root()?.join(name);
-        fs::create_dir_all(&path).ok()?;
+        fs::create_dir_all(if node { path.join(LEAF) } else { path.clone() }).ok()?;
         // A hierarchy that is shown read-only lets nobody in.
         fs::metadata(path.join("cgroup.procs")).ok()?;
         Some(Self { path })
@@ -37,7 +40,8 @@ impl HostCgroup {
 
     /// Where a process writes its number to enter.
     pub(crate) fn procs_file(&self) -> PathBuf {
-        self.path.join("cgroup.procs")
+        let leaf = self.path.join(LEAF);
+        if leaf.is_dir() { &leaf } else { &self.path }.join("cgroup.procs")
     }
 
     /// Is the whole cgroup frozen?
@@ -63,8 +67,7 @@ impl HostCgroup {
     pub(crate) fn remove(&self) -> Result<()> {
         // Kernels before 5.14 have no such file; the processes are dead by then all the same.
         let _ = self.write("cgroup.kill", "1");
-        let gone = || Ok((remove_tree(&self.path) || !self.path.exists()).then_some(()));
-        deadline::until("the cgroup is empty", SETTLE, gone)
+        remove_empty(&self.path)
     }
 
     /// Removes the cgroups of all hosts of a lab.
@@ -91,6 +94,12 @@ impl HostCgroup {
         let path = self.path.join(file);
         fs::write(&path, text).map_err(LabError::file("write", path))
     }
+}
+
+/// Waits until the processes of a cgroup have exited, and removes it with its descendants.
+pub(crate) fn remove_empty(path: &Path) -> Result<()> {
+    let gone = || Ok((remove_tree(path) || !path.exists()).then_some(()));
+    deadline::until("the cgroup is empty", SETTLE, gone)
 }
 
 /// Folders only: a cgroup's files go with it. True when nothing is left.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use thiserror::Error;
 
-use crate::layout::HOSTS_MAX;
+use crate::layout::{HOSTS_MAX, WORKERS_MAX};
 
 /// The result of a lab's operations.
 pub type Result<T> = std::result::Result<T, LabError>;
@@ -25,6 +25,34 @@ pub enum LabError {
     HostCount {
         /// The number given.
         hosts: usize,
+    },
+    /// The network has no room for the workers.
+    #[error("a lab of {workers} workers is not possible: ask for at most {WORKERS_MAX}")]
+    WorkerCount {
+        /// The number given.
+        workers: usize,
+    },
+    /// Lab nodes cannot run this Kubernetes.
+    #[error("lab workers need Kubernetes 1.{minor_min} or newer, and the bundle has {version}")]
+    NodeVersion {
+        /// The bundle's version.
+        version: String,
+        /// The oldest supported minor version.
+        minor_min: u32,
+    },
+    /// The binaries or images of the nodes are unavailable.
+    #[error("cannot fetch the kubelet, containerd and the images: {output}")]
+    NodeFetch {
+        /// What the download printed.
+        output: String,
+    },
+    /// The machine's root cgroup does not delegate what a kubelet needs.
+    #[error(
+        "lab workers need cgroup controllers that this machine does not delegate; enable them with: echo '{missing}' >/sys/fs/cgroup/cgroup.subtree_control"
+    )]
+    NodeControllers {
+        /// The controllers, each with a leading `+`.
+        missing: String,
     },
     /// Namespaces need root.
     #[error("a lab needs root (namespaces, mounts, nftables): run it with sudo")]

@@ -53,8 +53,13 @@ impl FirstProcess {
 
     /// Starts it in the host's network namespace and in new ones of all other kinds; the mounts
     /// are laid when this returns.
-    pub(crate) fn start(host: &HostLayout, state_dir: &Path, programs: &Programs) -> Result<Self> {
-        let cgroup = HostCgroup::create(&host.netns).map(|cgroup| cgroup.procs_file());
+    pub(crate) fn start(
+        host: &HostLayout,
+        state_dir: &Path,
+        programs: &Programs,
+        node: bool,
+    ) -> Result<Self> {
+        let cgroup = HostCgroup::create(&host.netns, node).map(|cgroup| cgroup.procs_file());
         let path_of = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
         let spawn_error = |source| LabError::Spawn {
             program: "sh".to_owned(),

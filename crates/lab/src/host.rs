@@ -27,7 +27,8 @@ use crate::cgroup::HostCgroup;
 use crate::error::{LabError, Result};
 use crate::first_process::FirstProcess;
 use crate::folders::{Folders, folder};
-use crate::layout::HostLayout;
+use crate::layout::{HostLayout, Role};
+use crate::node::{self, Nodes};
 use crate::processes::{Process, all_in, identity};
 use crate::programs::{PROGRAMS_DIR, Programs};
 use crate::switch::Switch;
@@ -70,8 +71,8 @@ pub struct LabHost {
     state_dir: PathBuf,
     switch: Switch,
     programs: Arc<Programs>,
-    /// The client has no agent.
-    agent: bool,
+    /// Set if the host is prepared as a Kubernetes node at boot.
+    nodes: Option<Nodes>,
 }
 
 impl LabHost {
@@ -80,7 +81,7 @@ impl LabHost {
         state_dir: &Path,
         switch: &Switch,
         programs: &Arc<Programs>,
-        agent: bool,
+        nodes: Option<Nodes>,
     ) -> Self {
         Self {
             folders: Folders::new(&layout.disk),
@@ -88,7 +89,7 @@ impl LabHost {
             state_dir: state_dir.to_owned(),
             switch: switch.clone(),
             programs: Arc::clone(programs),
-            agent,
+            nodes,
         }
     }
 
@@ -149,7 +150,7 @@ impl LabHost {
     /// programs; returns when the agent listens on its socket.
     pub fn start(&self) -> Result<()> {
         self.boot()?;
-        if self.agent && self.programs.dir.is_some() {
+        if self.has_agent() {
             self.start_agent()
         } else {
             Ok(())
@@ -168,7 +169,21 @@ impl LabHost {
         }
         tool::run("ip", &["netns", "add", &self.layout.netns])?;
         self.switch.plug(&self.layout)?;
-        FirstProcess::start(&self.layout, &self.state_dir, &self.programs).map(drop)
+        FirstProcess::start(
+            &self.layout,
+            &self.state_dir,
+            &self.programs,
+            self.nodes.is_some(),
+        )?;
+        let Some(nodes) = &self.nodes else {
+            return Ok(());
+        };
+        let prepared = nodes.boot(&self.layout, &self.state_dir, self.exec("bash")?);
+        if prepared.is_err() {
+            // A half-prepared host would count as on, and the next boot would skip it.
+            self.kill()?;
+        }
+        prepared
     }
 
     /// Starts `khad` on a host that is on, if none runs; returns when it listens on its socket.
@@ -387,6 +402,10 @@ impl LabHost {
         lines[lines.len().saturating_sub(LOG_LINES_MAX)..].join("\n")
     }
 
+    fn has_agent(&self) -> bool {
+        self.layout.role == Role::ControlPlane && self.programs.dir.is_some()
+    }
+
     /// The first process, if the host is on.
     fn init(&self) -> Result<FirstProcess> {
         FirstProcess::find(&self.layout, &self.state_dir)
@@ -396,8 +415,9 @@ impl LabHost {
         HostCgroup::open(&self.layout.netns)
     }
 
-    /// What is left of a host without power: its cgroup and the number of its first process.
+    /// What is left of a host without power: its cgroups and the number of its first process.
     fn forget(&self) -> Result<()> {
+        node::cgroups::remove(&self.layout, &self.state_dir)?;
         if let Some(cgroup) = self.cgroup() {
             cgroup.remove()?;
         }

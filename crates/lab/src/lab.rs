@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use rustix::process::{Signal, geteuid};
@@ -13,8 +14,9 @@ use crate::cgroup::HostCgroup;
 use crate::error::{LabError, Result};
 use crate::folders::{folder, remove};
 use crate::host::LabHost;
-use crate::layout::{self, CLIENT, NETNS_DIR, hosts_of, netns_prefix, state_dir};
+use crate::layout::{self, NETNS_DIR, Role, hosts_of, netns_prefix, state_dir};
 use crate::name::LabName;
+use crate::node::{self, Nodes};
 use crate::processes::{all_in, identity};
 use crate::programs::Programs;
 use crate::state::{HostStatus, LabState, LabStatus, Owner};
@@ -29,6 +31,11 @@ const KILL: Duration = Duration::from_secs(10);
 pub struct LabOptions {
     /// Control-plane hosts, `cp1` to `cpN`; one to [`crate::HOSTS_MAX`].
     pub hosts: usize,
+    /// Workers, `w1` to `wN`; at most [`crate::WORKERS_MAX`].
+    pub workers: usize,
+    /// The result of [`crate::NodePrograms::fetch`]. With it, workers and control-plane hosts run containerd and are ready for
+    /// `kubeadm join`; the kubelet of a control-plane host registers with the control-plane taint.
+    pub node_programs: Option<PathBuf>,
     /// The folder with `khad`, `khavip` and `khactl`. Without it hosts boot without an agent.
     pub programs_dir: Option<PathBuf>,
     /// The bundle's folder; hosts see it as [`Lab::bundle_inside`].
@@ -43,6 +50,8 @@ impl Default for LabOptions {
     fn default() -> Self {
         Self {
             hosts: 3,
+            workers: 0,
+            node_programs: None,
             programs_dir: None,
             bundle: None,
             agent_args: Vec::new(),
@@ -57,7 +66,7 @@ pub struct Lab {
     name: LabName,
     programs: Arc<Programs>,
     switch: Switch,
-    /// The control-plane hosts, then the client.
+    /// The control-plane hosts, then the workers, then the client.
     hosts: Vec<LabHost>,
     ours: bool,
 }
@@ -67,9 +76,12 @@ impl Lab {
     /// first, disks included; then the switch, then all hosts boot and their agents listen.
     pub fn up(name: &str, options: LabOptions) -> Result<Self> {
         let name = LabName::new(name)?;
-        let layouts = hosts_of(&name, options.hosts)?;
+        let layouts = hosts_of(&name, options.hosts, options.workers)?;
         if !geteuid().is_root() {
             return Err(LabError::NotRoot);
+        }
+        if options.node_programs.is_some() {
+            node::cgroups::check_delegation()?;
         }
         Self::sweep()?;
         if let Some(owner) = LabState::read(&name).ok().and_then(|state| state.owner)
@@ -84,6 +96,7 @@ impl Lab {
         let programs = Programs {
             dir: options.programs_dir.as_deref().map(full).transpose()?,
             bundle: options.bundle.as_deref().map(full).transpose()?,
+            node: options.node_programs.as_deref().map(full).transpose()?,
             agent_args: options.agent_args,
         };
         let owner = if options.keep {
@@ -94,6 +107,7 @@ impl Lab {
         let state = LabState {
             name: name.clone(),
             hosts: options.hosts,
+            workers: options.workers,
             programs,
             owner,
         };
@@ -103,9 +117,7 @@ impl Lab {
         let mut lab = Self::assemble(state, layouts);
         lab.ours = true;
         lab.switch.create()?;
-        for host in &lab.hosts {
-            host.start()?;
-        }
+        lab.start_all()?;
         lab.ours = !options.keep;
         Ok(lab)
     }
@@ -114,7 +126,7 @@ impl Lab {
     pub fn open(name: &str) -> Result<Self> {
         let name = LabName::new(name)?;
         let state = LabState::read(&name)?;
-        let layouts = hosts_of(&name, state.hosts)?;
+        let layouts = hosts_of(&name, state.hosts, state.workers)?;
         Ok(Self::assemble(state, layouts))
     }
 
@@ -154,6 +166,7 @@ impl Lab {
                 return Err(error);
             }
         }
+        node::cgroups::remove_all(&state_dir(name))?;
         HostCgroup::remove_all_of(name)?;
         remove(&layout::disk_dir(name))?;
         remove(&state_dir(name))
@@ -197,7 +210,13 @@ impl Lab {
 
     /// The control-plane hosts, `cp1` first.
     pub fn hosts(&self) -> &[LabHost] {
-        &self.hosts[..self.hosts.len() - 1]
+        let is_control_plane = |host: &LabHost| host.layout().role == Role::ControlPlane;
+        &self.hosts[..self.hosts.partition_point(is_control_plane)]
+    }
+
+    /// The workers, `w1` first.
+    pub fn workers(&self) -> &[LabHost] {
+        &self.hosts[self.hosts().len()..self.hosts.len() - 1]
     }
 
     /// One host by name, the client too.
@@ -336,14 +355,42 @@ impl Lab {
         })
     }
 
+    /// Nodes start in parallel, because each imports its images.
+    fn start_all(&self) -> Result<()> {
+        if self.programs.node.is_none() {
+            return self.hosts.iter().try_for_each(LabHost::start);
+        }
+        thread::scope(|scope| {
+            let starts: Vec<_> = self
+                .hosts
+                .iter()
+                .map(|host| scope.spawn(|| host.start()))
+                .collect();
+            starts.into_iter().try_for_each(|start| {
+                start
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+        })
+    }
+
     fn assemble(state: LabState, layouts: Vec<layout::HostLayout>) -> Self {
         let switch = Switch::new(&state.name);
         let programs = Arc::new(state.programs);
+        let is_node = |layout: &layout::HostLayout| layout.role != Role::Client;
+        let nodes = programs.node.clone().map(|programs| Nodes {
+            programs,
+            addresses: layouts
+                .iter()
+                .filter(|layout| is_node(layout))
+                .map(|layout| layout.address)
+                .collect(),
+        });
         let hosts = layouts
             .into_iter()
             .map(|layout| {
-                let agent = layout.name != CLIENT;
-                LabHost::new(layout, &state_dir(&state.name), &switch, &programs, agent)
+                let nodes = nodes.clone().filter(|_| is_node(&layout));
+                LabHost::new(layout, &state_dir(&state.name), &switch, &programs, nodes)
             })
             .collect();
         Self {

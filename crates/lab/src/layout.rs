@@ -18,23 +18,40 @@ pub const VIP6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100);
 /// More hosts than any quorum needs, and far below the VIP's own address.
 pub const HOSTS_MAX: usize = 50;
 
+/// Workers fit between the VIP and the client.
+pub const WORKERS_MAX: usize = 40;
+
 /// Every lab has this network on a switch of its own, so labs do not meet.
 pub(crate) const PREFIX_LEN: u8 = 24;
 pub(crate) const PREFIX_LEN6: u8 = 64;
 const CLIENT_OCTET: u8 = 200;
 const OBSERVER_OCTET: u8 = 201;
 const FIRST_HOST_OCTET: u8 = 11;
+const FIRST_WORKER_OCTET: u8 = 151;
 
 /// Namespaces made by name lie here (the folder of `ip netns`).
 pub(crate) const NETNS_DIR: &str = "/run/netns";
 const STATE_DIR: &str = "/run/khactl-lab";
 const DISK_DIR: &str = "/var/lib/khactl-lab";
 
+/// What a host is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// Runs khad.
+    ControlPlane,
+    /// Runs Pods, and no khad.
+    Worker,
+    /// Stays outside the cluster.
+    Client,
+}
+
 /// What is known of one host before it exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostLayout {
-    /// `cp1`, `cp2`, … or `client`; also its port's name on the switch.
+    /// `cp1`, `cp2`, …, `w1`, … or `client`; also its port's name on the switch.
     pub name: String,
+    /// What it is for.
+    pub role: Role,
     /// Its address on `eth0`, prefix length 24.
     pub address: Ipv4Addr,
     /// Its IPv6 address there, prefix length 64.
@@ -53,7 +70,7 @@ impl HostLayout {
         Path::new(NETNS_DIR).join(&self.netns)
     }
 
-    fn new(lab: &LabName, name: String, octet: u8) -> Self {
+    fn new(lab: &LabName, name: String, role: Role, octet: u8) -> Self {
         Self {
             address: Ipv4Addr::new(10, 77, 0, octet),
             address6: Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, octet.into()),
@@ -62,26 +79,42 @@ impl HostLayout {
             mac: format!("02:6b:68:00:00:{octet:02x}"),
             disk: disk_dir(lab).join(&name),
             name,
+            role,
         }
     }
 }
 
-/// The control-plane hosts of a lab in order, and the client after them.
-pub(crate) fn hosts_of(lab: &LabName, hosts: usize) -> Result<Vec<HostLayout>> {
+/// The control-plane hosts of a lab in order, then the workers, then the client.
+pub(crate) fn hosts_of(lab: &LabName, hosts: usize, workers: usize) -> Result<Vec<HostLayout>> {
     if hosts == 0 || hosts > HOSTS_MAX {
         return Err(LabError::HostCount { hosts });
     }
+    if workers > WORKERS_MAX {
+        return Err(LabError::WorkerCount { workers });
+    }
     let mut all: Vec<_> = (FIRST_HOST_OCTET..)
         .zip(1..=hosts)
-        .map(|(octet, number)| HostLayout::new(lab, format!("cp{number}"), octet))
+        .map(|(octet, number)| {
+            HostLayout::new(lab, format!("cp{number}"), Role::ControlPlane, octet)
+        })
         .collect();
-    all.push(HostLayout::new(lab, CLIENT.to_owned(), CLIENT_OCTET));
+    all.extend(
+        (FIRST_WORKER_OCTET..)
+            .zip(1..=workers)
+            .map(|(octet, number)| HostLayout::new(lab, format!("w{number}"), Role::Worker, octet)),
+    );
+    all.push(HostLayout::new(
+        lab,
+        CLIENT.to_owned(),
+        Role::Client,
+        CLIENT_OCTET,
+    ));
     Ok(all)
 }
 
 /// The machine from which the oracle asks; no host of the lab, so that no cut touches it.
 pub(crate) fn observer_of(lab: &LabName) -> HostLayout {
-    HostLayout::new(lab, "observer".to_owned(), OBSERVER_OCTET)
+    HostLayout::new(lab, "observer".to_owned(), Role::Client, OBSERVER_OCTET)
 }
 
 /// What all namespaces of a lab begin with, and those of no other lab.
@@ -118,7 +151,7 @@ mod tests {
     #[test]
     fn hosts_are_numbered_from_one_and_addressed_from_eleven() {
         let lab = LabName::new("lab").unwrap();
-        let hosts = hosts_of(&lab, 3).unwrap();
+        let hosts = hosts_of(&lab, 3, 1).unwrap();
         let seen: Vec<_> = hosts
             .iter()
             .map(|host| format!("{} {} {} {}", host.name, host.address, host.netns, host.mac))
@@ -129,6 +162,7 @@ mod tests {
                 "cp1 10.77.0.11 kh-lab-cp1 02:6b:68:00:00:0b",
                 "cp2 10.77.0.12 kh-lab-cp2 02:6b:68:00:00:0c",
                 "cp3 10.77.0.13 kh-lab-cp3 02:6b:68:00:00:0d",
+                "w1 10.77.0.151 kh-lab-w1 02:6b:68:00:00:97",
                 "client 10.77.0.200 kh-lab-client 02:6b:68:00:00:c8",
             ]
         );
@@ -137,9 +171,9 @@ mod tests {
 
     #[test]
     fn the_largest_lab_has_no_address_twice_and_leaves_the_vip_alone() {
-        let hosts = hosts_of(&LabName::new("big").unwrap(), HOSTS_MAX).unwrap();
+        let hosts = hosts_of(&LabName::new("big").unwrap(), HOSTS_MAX, WORKERS_MAX).unwrap();
         let addresses: BTreeSet<_> = hosts.iter().map(|host| host.address).collect();
-        assert_eq!(addresses.len(), HOSTS_MAX + 1);
+        assert_eq!(addresses.len(), HOSTS_MAX + WORKERS_MAX + 1);
         assert!(!addresses.contains(&VIP));
         assert!(hosts.iter().all(|host| host.address6 != VIP6));
     }
@@ -147,8 +181,9 @@ mod tests {
     #[test]
     fn a_lab_without_hosts_or_with_too_many_is_refused() {
         let lab = LabName::new("lab").unwrap();
-        assert!(hosts_of(&lab, 0).is_err());
-        assert!(hosts_of(&lab, HOSTS_MAX + 1).is_err());
+        assert!(hosts_of(&lab, 0, 0).is_err());
+        assert!(hosts_of(&lab, HOSTS_MAX + 1, 0).is_err());
+        assert!(hosts_of(&lab, 1, WORKERS_MAX + 1).is_err());
     }
 
     #[test]

@@ -14,6 +14,9 @@
 //!         fd77::b         ::c          ::d          ::c8
 //! ```
 //!
+//! Workers `w1`, `w2`, … start at 10.77.0.151. With [`LabOptions::node_programs`], workers and control-plane hosts can
+//! join a cluster as Kubernetes nodes.
+//!
 //! What it never does: touch the machine's own network, `/etc` or khactl's folders. It leaves
 //! three empty mount points there (`/var/lib/khactl`, `/var/log/khactl`, `/run/khactl`) and
 //! `/opt/khactl`, which a package would make too.
@@ -31,6 +34,7 @@ mod lab;
 mod layout;
 pub mod measure;
 mod name;
+mod node;
 pub mod oracle;
 mod processes;
 mod programs;
@@ -41,8 +45,9 @@ mod tool;
 pub use error::{LabError, Result};
 pub use host::{LabHost, Power};
 pub use lab::{Lab, LabOptions};
-pub use layout::{CLIENT, HOSTS_MAX, HostLayout, VIP, VIP6};
+pub use layout::{CLIENT, HOSTS_MAX, HostLayout, Role, VIP, VIP6, WORKERS_MAX};
 pub use name::LabName;
+pub use node::{ADDONS, BUSYBOX_IMAGE, CONTROL_PLANE_ROLE, NodePrograms};
 pub use processes::Process;
 pub use programs::{BUNDLES_DIR, PROGRAMS_DIR};
 pub use rustix::process::Signal;

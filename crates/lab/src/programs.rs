@@ -18,6 +18,9 @@ pub(crate) struct Programs {
     pub(crate) dir: Option<PathBuf>,
     /// The folder of one bundle.
     pub(crate) bundle: Option<PathBuf>,
+    /// The binaries and images of Kubernetes nodes.
+    #[serde(default)]
+    pub(crate) node: Option<PathBuf>,
     /// Further arguments for every `khad`.
     pub(crate) agent_args: Vec<String>,
 }
@@ -31,6 +34,10 @@ impl Programs {
     /// The search path of commands in a host.
     pub(crate) fn path_variable(&self) -> String {
         let system = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+        let system = match self.node {
+            Some(_) => format!("{}:{system}", crate::node::PATH),
+            None => system.to_owned(),
+        };
         match self.bundle_inside() {
             Some(bundle) => format!("{PROGRAMS_DIR}:{}:{system}", bundle.display()),
             None => format!("{PROGRAMS_DIR}:{system}"),

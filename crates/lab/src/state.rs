@@ -46,6 +46,8 @@ impl Owner {
 pub(crate) struct LabState {
     pub(crate) name: LabName,
     pub(crate) hosts: usize,
+    #[serde(default)]
+    pub(crate) workers: usize,
     pub(crate) programs: Programs,
     /// None: the lab is kept until somebody takes it down.
     pub(crate) owner: Option<Owner>,
@@ -101,7 +103,7 @@ pub struct HostStatus {
 pub struct LabStatus {
     /// The lab's name.
     pub name: LabName,
-    /// The control-plane hosts in order, then the client.
+    /// The control-plane hosts in order, then the workers and the client.
     pub hosts: Vec<HostStatus>,
     /// Every direction that is cut.
     pub cuts: Vec<Cut>,
@@ -129,6 +131,7 @@ mod tests {
         let state = LabState {
             name: LabName::new("lab").unwrap(),
             hosts: 3,
+            workers: 2,
             programs: Programs {
                 bundle: Some("/b/v1.20.2".into()),
                 ..Programs::default()

@@ -18,7 +18,7 @@ impl LabHost {
         if self.power() != Power::On {
             return self.kill();
         }
-        if self.agent && self.programs.dir.is_some() {
+        if self.has_agent() {
             self.end_components()?;
         }
         for name in ["khad", "khavip"] {

@@ -1,0 +1,162 @@
+//! Lab hosts as Kubernetes nodes: containerd with locally built images, a Pod network, and a kubelet that a stock
+//! `kubeadm join` starts.
+//!
+//! | script | runs | job |
+//! |---|---|---|
+//! | `fetch.sh` | on the machine, once | fetches binaries and builds images into the cache |
+//! | `boot.sh` | in the host, at every boot | private directories, routes and configuration |
+//! | `services.sh` | in the node's mount and cgroup namespaces | runs containerd and the kubelet |
+//! | `systemctl.sh` | in the host, called by kubeadm | starts and stops the kubelet |
+
+pub(crate) mod cgroups;
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use khactl_sys::detach::detach;
+
+use crate::error::{LabError, Result};
+use crate::layout::{HostLayout, Role};
+
+const FETCH: &str = include_str!("node/fetch.sh");
+const BOOT: &str = include_str!("node/boot.sh");
+const SERVICES: &str = include_str!("node/services.sh");
+const SYSTEMCTL: &str = include_str!("node/systemctl.sh");
+
+/// The node's entries in the search path of commands in a host.
+pub(crate) const PATH: &str = "/opt/khactl/init:/opt/khactl/node/bin";
+
+/// The kubeadm of older releases requires crictl and conntrack, which lab nodes lack.
+const MINOR_MIN: u32 = 32;
+
+/// The label of a control-plane host's Node, and the key of its taint.
+pub const CONTROL_PLANE_ROLE: &str = "node-role.kubernetes.io/control-plane";
+
+/// An image that every node has. Its entrypoint is `sh`.
+pub const BUSYBOX_IMAGE: &str = "localhost/busybox:lab";
+
+/// The `addons` section of a spec for lab nodes. kube-proxy must not resize the conntrack table, which is the machine's.
+pub const ADDONS: &str = "  addons:
+    coredns:
+      image: localhost/coredns:lab
+    kubeProxy:
+      image: localhost/kube-proxy:lab
+      config: {conntrack: {maxPerCore: 0}, oomScoreAdj: 0}
+";
+
+/// The binaries and images of lab nodes for one Kubernetes version, in the cache.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodePrograms {
+    version: String,
+    dir: PathBuf,
+}
+
+impl NodePrograms {
+    /// Locates them below `cache`; fails for a version that lab nodes cannot run.
+    pub fn new(cache: &Path, version: &str) -> Result<Self> {
+        if minor_of(version).is_none_or(|minor| minor < MINOR_MIN) {
+            return Err(LabError::NodeVersion {
+                version: version.to_owned(),
+                minor_min: MINOR_MIN,
+            });
+        }
+        // A changed recipe must not reuse the results of an older one.
+        let mut recipe = DefaultHasher::new();
+        FETCH.hash(&mut recipe);
+        let name = format!("{version}-{:016x}", recipe.finish());
+        Ok(Self {
+            version: version.to_owned(),
+            dir: cache.join("nodes").join(name),
+        })
+    }
+
+    /// Whether [`NodePrograms::fetch`] has nothing to download.
+    pub fn is_cached(&self) -> bool {
+        self.dir.is_dir()
+    }
+
+    /// Fetches them unless they are cached; returns the directory for [`crate::LabOptions::node_programs`].
+    pub fn fetch(self) -> Result<PathBuf> {
+        if !self.is_cached() {
+            let dir = std::path::absolute(&self.dir).map_err(LabError::file("find", &self.dir))?;
+            let mut bash = Command::new("bash");
+            bash.args(["-c", FETCH, "fetch", &self.version]).arg(dir);
+            run(bash, |output| LabError::NodeFetch { output })?;
+        }
+        Ok(self.dir)
+    }
+}
+
+/// What the nodes of one lab share.
+#[derive(Debug, Clone)]
+pub(crate) struct Nodes {
+    pub(crate) programs: PathBuf,
+    pub(crate) addresses: Vec<Ipv4Addr>,
+}
+
+impl Nodes {
+    /// Prepares a host that has just booted. `bash` is a command that runs inside the host.
+    pub(crate) fn boot(
+        &self,
+        host: &HostLayout,
+        state_dir: &Path,
+        mut bash: Command,
+    ) -> Result<()> {
+        let taints = match host.role {
+            Role::ControlPlane => format!("{CONTROL_PLANE_ROLE}:NoSchedule"),
+            Role::Worker | Role::Client => String::new(),
+        };
+        bash.args(["-c", BOOT, "lab-node"])
+            .args([&host.disk, &self.programs])
+            .args([host.address.to_string(), taints])
+            .args(self.addresses.iter().map(Ipv4Addr::to_string))
+            .env("SERVICES", SERVICES)
+            .env("SYSTEMCTL", SYSTEMCTL)
+            .env("LEGACY_CGROUPS", cgroups::create(host, state_dir)?.trim_end());
+        // The services outlive this process and must not inherit its locks or pipes.
+        detach(&mut bash, None);
+        run(bash, |output| LabError::Boot {
+            host: host.name.clone(),
+            output,
+        })
+    }
+}
+
+/// Runs a script; `failed` receives its standard error.
+fn run(mut bash: Command, failed: impl FnOnce(String) -> LabError) -> Result<()> {
+    let output = bash
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|source| LabError::Spawn {
+            program: "bash".to_owned(),
+            source,
+        })?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(failed(format!("{} ({})", stderr.trim(), output.status)))
+}
+
+/// 34 for `v1.34.3`.
+fn minor_of(version: &str) -> Option<u32> {
+    let (minor, patch) = version.strip_prefix("v1.")?.split_once('.')?;
+    patch.parse::<u32>().ok()?;
+    minor.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_and_malformed_versions_are_refused_before_anything_is_fetched() {
+        let cache = Path::new("/cache");
+        assert!(NodePrograms::new(cache, "v1.32.0").is_ok());
+        for version in ["v1.31.4", "1.34.3", "v1.34", "v1.34.3/../x", ""] {
+            assert!(NodePrograms::new(cache, version).is_err(), "{version}");
+        }
+    }
+}
