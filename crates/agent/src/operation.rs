@@ -7,10 +7,12 @@ mod follow;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod leave;
+pub(crate) mod manifests;
 mod progress;
 pub(crate) mod recover;
 pub(crate) mod remove;
 pub(crate) mod restart;
+pub(crate) mod worker_token;
 
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::state::{ClusterState, OperationState};

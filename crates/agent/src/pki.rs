@@ -1,4 +1,5 @@
 //! Issues and renews certificates.
 
+pub(crate) mod api_client;
 pub(crate) mod issue;
 pub(crate) mod renewal;

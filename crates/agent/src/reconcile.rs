@@ -9,3 +9,4 @@ pub(crate) mod placement_loop;
 pub(crate) mod prober;
 pub(crate) mod takeover;
 pub(crate) mod vip_loop;
+pub(crate) mod workloads;

@@ -3,3 +3,4 @@
 pub(crate) mod cluster_status;
 pub(crate) mod logs;
 pub(crate) mod overview;
+pub(crate) mod workloads;

@@ -4,6 +4,7 @@ mod bundle;
 mod cluster;
 mod host;
 mod lab;
+mod manifests;
 mod token;
 
 use std::ffi::OsString;
@@ -22,6 +23,7 @@ pub use lab::{
     LabCommand, LabCutArgs, LabDemoArgs, LabExecArgs, LabHostArgs, LabName, LabProbeArgs,
     LabUpArgs, LabVerifyArgs, LabWriteArgs,
 };
+pub use manifests::{ManifestsCommand, ManifestsOptions};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 
 /// Where khad listens when nothing else is said.
@@ -115,6 +117,9 @@ pub enum Command {
     /// Tokens that let hosts join
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Kubernetes objects that the cluster stores and keeps applied
+    #[command(subcommand)]
+    Manifests(ManifestsCommand),
     /// Show the cluster, what is wrong with it and what to do
     Status(StatusArgs),
     /// Who holds the VIP
@@ -132,7 +137,7 @@ pub enum Command {
     /// Bundles: the programs of a control plane in one file
     #[command(subcommand)]
     Bundle(BundleCommand),
-    /// Print a kubeconfig that reaches the API through the VIP
+    /// Print a kubeconfig that reaches the API through the endpoint or the VIP
     Kubeconfig(KubeconfigArgs),
     /// Print a component's log
     Logs(LogsArgs),

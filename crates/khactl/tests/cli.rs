@@ -244,7 +244,29 @@ impl Admin for Fake {
             token: "abc123.secret.pin".into(),
             id: "abc123".into(),
             expires_at_ms: 1_700_000_000_000,
+            ..CreateTokenResponse::default()
         }))
+    }
+
+    async fn apply_manifests(
+        &self,
+        _: Request<khactl_proto::v1::ApplyManifestsRequest>,
+    ) -> Result<Response<khactl_proto::v1::ChangeManifestsResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn delete_manifests(
+        &self,
+        _: Request<khactl_proto::v1::DeleteManifestsRequest>,
+    ) -> Result<Response<khactl_proto::v1::ChangeManifestsResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn list_manifests(
+        &self,
+        _: Request<khactl_proto::v1::ListManifestsRequest>,
+    ) -> Result<Response<khactl_proto::v1::ListManifestsResponse>, Status> {
+        Err(Status::unimplemented(""))
     }
 
     async fn list_tokens(

@@ -1,1 +1,18 @@
-//! x
+//! What khactl does through the Kubernetes API: manifests, add-ons, worker tokens, kubelet serving certificates and the checks
+//! that API servers reach Pods. It knows nothing of the agent, and time is an argument.
+//!
+//! ```text
+//! files ──manifest::read──▶ objects ──Package──▶ cluster state ──reconcile──▶ API server
+//! spec  ──builtin─────────▶ objects ──┘
+//! ```
+
+mod api;
+pub mod builtin;
+pub mod health;
+pub mod manifest;
+pub mod node;
+pub mod reconcile;
+pub mod serving;
+pub mod token;
+
+pub use api::{Api, ApiError};

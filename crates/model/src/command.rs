@@ -21,6 +21,8 @@ pub struct Entry {
 /// A change of the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
+    /// A change of the stored manifests.
+    Manifests(crate::manifests::ManifestCommand),
     /// The first entry of every cluster.
     CreateCluster(CreateCluster),
     /// Admits a host and consumes its token.

@@ -8,6 +8,7 @@ mod arguments;
 mod features;
 mod host;
 mod journal;
+mod manifests;
 mod operation;
 mod recovery;
 mod removal;
@@ -19,6 +20,7 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::manifests::Manifests;
 use crate::spec::{ClusterSpec, ValidSpec};
 
 pub use crate::command::{SealedAuthority, SealedSecret};
@@ -48,6 +50,9 @@ pub struct ClusterState {
     pub secrets: BTreeMap<String, SealedSecret>,
     /// Join tokens by id.
     pub tokens: BTreeMap<String, Token>,
+    /// The sets of Kubernetes objects that the leader keeps applied.
+    #[serde(default, skip_serializing_if = "Manifests::is_unused")]
+    pub manifests: Manifests,
     /// Who takes part in the VIP's lease.
     pub lease: LeaseMembership,
     /// Which arguments the hosts' components run with.
@@ -129,6 +134,17 @@ impl ClusterState {
         newest_first
             .filter(|spec| spec.revision <= revision)
             .find_map(|spec| Some((spec.revision, ClusterSpec::parse_in_force(&spec.yaml).ok()?)))
+    }
+
+    /// The host of the `spec.endpoint` before the active one, while a revision with it is kept. Certificates keep it, so that
+    /// clients can move to the new endpoint one by one.
+    pub fn former_endpoint(&self) -> Option<String> {
+        let mut hosts = self.specs.iter().rev().map(|revision| {
+            let spec = ClusterSpec::parse_in_force(&revision.yaml).ok()?;
+            Some(spec.endpoint.as_ref()?.host.clone())
+        });
+        let active = hosts.next()?;
+        hosts.flatten().find(|host| Some(host) != active.as_ref())
     }
 
     /// Whether khactl runs the cluster's etcd and control plane: the cluster was made with an authority for

@@ -18,6 +18,9 @@ pub struct ClusterStatus {
     pub leader: Option<String>,
     /// The Raft term.
     pub term: u64,
+    /// `HOST:PORT` of `spec.endpoint`; absent if the spec has none.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub endpoint: String,
     /// The VIP.
     pub vip: VipStatus,
     /// Every host.

@@ -47,6 +47,9 @@ const LIVE: [&str; 14] = [
     "spec.controlPlane.etcd.probes",
 ];
 
+/// Fields from which the hosts renew certificates and the leader renders objects, without a restart.
+const RENDERED: [&str; 2] = ["spec.endpoint", "spec.addons"];
+
 /// What hosts take in their turn: their components are restarted with it.
 const ARGUMENTS: [&str; 6] = [
     "spec.controlPlane.apiServer.extraArgs",
@@ -222,6 +225,9 @@ fn refusal(path: &str) -> Option<ChangeRefusal> {
         path.strip_prefix(of)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     };
+    if RENDERED.iter().any(|free| below(free)) {
+        return None;
+    }
     if ELECTION
         .iter()
         .any(|place| path.ends_with(&format!(".extraArgs.{place}")))

@@ -1,5 +1,7 @@
 //! Log entries: versioned protobuf on the wire and on the disk, `khactl_model` in memory.
 
+mod manifests;
+
 use khactl_model::command::{
     AddToken, AdmitHost, Advance, Command, CreateCluster, Entry, OperationKind, Recover,
     SealedAuthority, SealedSecret, SetEtcdStage, StepState,
@@ -71,6 +73,7 @@ fn secret_from(secret: v1::SealedSecret) -> SealedSecret {
 /// Encodes an entry for the log.
 pub fn encode(entry: &Entry) -> Vec<u8> {
     let command = match entry.command.clone() {
+        Command::Manifests(change) => manifests::encode(change),
         Command::CreateCluster(c) => Wire::CreateCluster(v1::CreateCluster {
             id: c.id,
             name: c.name,
@@ -210,6 +213,9 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
         });
     }
     let command = match wire.command.ok_or(EntryError::Unknown)? {
+        Wire::StageManifests(stage) => Command::Manifests(manifests::stage(stage)),
+        Wire::ActivateManifests(activate) => Command::Manifests(manifests::activate(activate)),
+        Wire::ForgetObjects(forget) => Command::Manifests(manifests::forget(forget)),
         Wire::CreateCluster(c) => Command::CreateCluster(CreateCluster {
             address: field("address", &c.address, c.address.parse().ok())?,
             id: c.id,

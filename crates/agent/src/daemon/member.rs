@@ -20,7 +20,7 @@ use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket, require_admin};
 use crate::pki::renewal;
-use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover};
+use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover, workloads};
 use crate::refused::{Refused, chain};
 use crate::service::admin::AdminService;
 use crate::service::bundle::BundleService;
@@ -71,10 +71,16 @@ pub(super) async fn bind_root(agent: &Agent) -> Result<UnixSocket, NetError> {
     }
 }
 
+fn admin_server(agent: &Arc<Agent>) -> AdminServer<AdminService> {
+    // A manifest set arrives in one message.
+    AdminServer::new(AdminService::new(Arc::clone(agent)))
+        .max_decoding_message_size(khactl_model::manifests::SET_BYTES_MAX + 1024)
+}
+
 /// Serves root on this host. Only after [`resume`]: a member that is not up yet would
 /// pass for a host that is none.
 pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
-    let routes = Routes::new(AdminServer::new(AdminService::new(Arc::clone(agent))));
+    let routes = Routes::new(admin_server(agent));
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve root", async move {
         if let Err(error) = socket.serve(routes, stopping).await {
@@ -198,6 +204,7 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
     leader_loop::spawn(agent, &node);
     own_steps::spawn(agent, &node);
     placement_loop::spawn(agent, &node);
+    workloads::spawn(agent, &node);
     membership::spawn(agent, &node);
     bundle::spawn(agent, &node);
     renewal::spawn(agent, &node, live);
@@ -241,10 +248,7 @@ fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
         EnrolServer::new(EnrolService::new(Arc::clone(node)))
             .max_decoding_message_size(ENROL_BYTES_MAX),
     )
-    .add_service(InterceptedService::new(
-        AdminServer::new(AdminService::new(Arc::clone(agent))),
-        for_admins,
-    ));
+    .add_service(InterceptedService::new(admin_server(agent), for_admins));
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve agents", async move {
         if let Err(error) = listener.serve(routes, stopping).await {

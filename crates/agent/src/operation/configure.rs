@@ -71,6 +71,7 @@ pub(crate) async fn apply(
     let mode = request.mode();
     let restarts = changes_arguments(&changes);
     let mut notes = notes(&state, &next, restarts);
+    notes.extend(workload_notes(&present, &next));
     if mode != Mode::Compare {
         refuse(&changes)?;
         features::require(node, DOING, spec_requirement(&next.to_yaml())).await?;
@@ -173,6 +174,21 @@ fn notes(state: &ClusterState, next: &ValidSpec, restarts: bool) -> Vec<String> 
         .chain(idle_weights(next))
         .chain(restarts.then(|| turns.to_owned()))
         .collect()
+}
+
+fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item = String> {
+    let dropped = khactl_kube::health::node_restriction_dropped(next);
+    let moved = (present.api_endpoint() != next.api_endpoint()).then(|| {
+        format!(
+            "kubeconfigs and joined nodes keep using {}: point them at {} before you retire it",
+            present.api_endpoint(),
+            next.api_endpoint()
+        )
+    });
+    let kubelet = (present.addons.kubelet != next.addons.kubelet)
+        .then(|| "nodes read spec.addons.kubelet when they join; on the others run `kubeadm upgrade node phase kubelet-config` and restart the kubelet".to_owned());
+    let dropped = dropped.map(|found| format!("{} ({})", found.text, found.code));
+    [dropped, moved, kubelet].into_iter().flatten()
 }
 
 fn idle_weights(next: &ValidSpec) -> Option<String> {

@@ -115,14 +115,26 @@ fn what_next(node: &Node, spec: &ValidSpec) -> String {
         .iter()
         .map(|vip| std::net::SocketAddr::new(vip.address(), spec.balancer.port).to_string())
         .collect();
+    let answers = match (&spec.endpoint, vips.is_empty()) {
+        (None, _) => format!("https://{}", vips.join(" and https://")),
+        (Some(_), false) => format!(
+            "https://{}; point {} at it",
+            vips.join(" and https://"),
+            spec.api_endpoint()
+        ),
+        (Some(_), true) => format!(
+            "https://{}; add that to the load balancer at {}, with the health check GET /readyz",
+            std::net::SocketAddr::new(node.member.address, spec.control_plane.api_server.port),
+            spec.api_endpoint()
+        ),
+    };
     let clients = match spec.control_plane.mode {
         Mode::Managed => "`(umask 077; khactl kubeconfig > admin.conf)`",
         Mode::External => "let the clients call it there",
     };
     format!(
-        "the API answers at https://{}. Next: {clients}; on a member `khactl token create`, and on each further host \
+        "the API answers at {answers}. Next: {clients}; on a member `khactl token create`, and on each further host \
          `khactl join {} --token TOKEN`. One host alone bears no fault: three bear one",
-        vips.join(" and https://"),
         std::net::SocketAddr::new(node.member.address, khactl_model::AGENT_PORT),
     )
 }

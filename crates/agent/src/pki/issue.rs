@@ -80,9 +80,23 @@ pub(crate) fn sign_with(
     authority: &Authority,
     kind: LeafKind,
     spec: &ValidSpec,
-    (host_name, address): (&str, IpAddr),
+    host: (&str, IpAddr),
     csr_pem: &str,
 ) -> Result<String, Refused> {
+    sign_for(authority, kind, spec, host, csr_pem, None)
+}
+
+fn sign_for(
+    authority: &Authority,
+    kind: LeafKind,
+    spec: &ValidSpec,
+    (host_name, address): (&str, IpAddr),
+    csr_pem: &str,
+    former_endpoint: Option<String>,
+) -> Result<String, Refused> {
+    let mut extra_sans = spec.control_plane.api_server.extra_sans.clone();
+    extra_sans.extend(spec.endpoint.iter().map(|endpoint| endpoint.host.clone()));
+    extra_sans.extend(former_endpoint);
     let doing = format!("sign a certificate `{}` for host {host_name}", kind.name());
     let vips: Vec<IpAddr> = spec.vip.addresses.iter().map(|v| v.address()).collect();
     let subject = Subject {
@@ -91,7 +105,7 @@ pub(crate) fn sign_with(
         vip_addresses: &vips,
         service_address: spec.network.first_service_address(),
         cluster_domain: &spec.network.cluster_domain,
-        extra_sans: &spec.control_plane.api_server.extra_sans,
+        extra_sans: &extra_sans,
     };
     let refused = |error: PkiError| pki_refused(&doing, &error);
     let request = CheckedRequest::from_pem(csr_pem).map_err(refused)?;
@@ -149,7 +163,15 @@ pub(crate) fn sign(
         ));
     }
     let authority = authority(state, sealing, kind.issuer())?;
-    sign_with(&authority, kind, &spec, (host_name, host.address), csr_pem)
+    let former = (kind == LeafKind::Apiserver).then(|| state.former_endpoint());
+    sign_for(
+        &authority,
+        kind,
+        &spec,
+        (host_name, host.address),
+        csr_pem,
+        former.flatten(),
+    )
 }
 
 /// Has a request for a leaf of this host signed: by the leader, or here if no other host leads.
@@ -174,7 +196,7 @@ pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<S
         })
 }
 
-fn authority(
+pub(super) fn authority(
     state: &ClusterState,
     sealing: &SealingKey,
     name: AuthorityName,
@@ -232,7 +254,7 @@ fn unseal(
         .map_err(|error| pki_refused(&format!("open the sealed secret {name}"), &error))
 }
 
-/// The administrator's kubeconfig: the API at the VIP. The leaf is the one that this host keeps
+/// The administrator's kubeconfig: the API at the endpoint or the VIP. The leaf is the one that this host keeps
 /// for root.
 ///
 /// # Errors
@@ -241,15 +263,7 @@ pub(crate) fn admin_kubeconfig(node: &Node) -> Result<String, Refused> {
     let doing = "make a kubeconfig";
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
-    let vip = spec
-        .vip
-        .addresses
-        .first()
-        .ok_or_else(|| no_authority("VIP"))?;
-    let server = format!(
-        "https://{}",
-        std::net::SocketAddr::new(vip.address(), spec.balancer.port)
-    );
+    let server = format!("https://{}", spec.api_endpoint());
     if spec.control_plane.mode == Mode::External {
         return Err(Refused::new(
             "KHA2051",
@@ -297,7 +311,8 @@ pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> Refused {
     )
 }
 
-fn no_authority(name: &str) -> Refused {
+/// The state lacks a CA, a secret or the spec.
+pub(crate) fn no_authority(name: &str) -> Refused {
     Refused::new(
         "KHA3048",
         "use the cluster's authorities",

@@ -208,6 +208,9 @@ impl HostLoop {
         let mut report = report(host.id, arguments, &facts, &plan, &failures);
         report.unready |= self.agent.shutting_down.load(Ordering::Relaxed);
         report.problems.extend(self.spec.problem(&host.name));
+        report
+            .problems
+            .extend(self.node.workloads.host_problems.borrow().clone());
         report.restarts.clone_from(&host.restarts);
         report.steps.clone_from(&self.node.own_steps.borrow());
         report.full = self.node.raft.is_full();

@@ -14,13 +14,14 @@ use tonic::{Request, Response, Status};
 use crate::lifecycle::{reset, shutdown};
 use crate::net::{require_admin, require_local};
 use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove, restart};
+use crate::operation::{manifests, worker_token};
 use crate::pki::issue;
 use crate::preflight;
 use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::features;
 use crate::state::node::Node;
-use crate::status::{cluster_status, logs};
+use crate::status::{cluster_status, logs, workloads};
 use crate::time;
 use crate::vip::client::VipClient;
 use crate::vip::transfer;
@@ -88,6 +89,15 @@ impl AdminService {
         let name = require_admin(request)?;
         Ok(format!("{name}@{}", self.agent.config.host_name))
     }
+}
+
+fn join_command(node: &Node, token: &JoinToken) -> String {
+    let agent = std::net::SocketAddr::new(node.member.address, khactl_model::AGENT_PORT);
+    let quote = if agent.is_ipv6() { "'" } else { "" };
+    format!(
+        "khactl join {quote}{agent}{quote} --token {}",
+        token.text().as_str()
+    )
 }
 
 #[tonic::async_trait]
@@ -281,6 +291,20 @@ impl Admin for AdminService {
         let actor = self.actor(&request)?;
         let node = self.node(doing)?;
         let request = request.into_inner();
+        if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
+            return Err(Refused::new(
+                "KHA2041",
+                doing,
+                format!("a life of {} ms", request.ttl_ms),
+                "give it between 1s and 168h",
+            )
+            .into());
+        }
+        if request.role == worker_token::ROLE {
+            return Ok(Response::new(
+                worker_token::create(&node, &actor, &request).await?,
+            ));
+        }
         let role = if request.role.is_empty() {
             Some(Role::ControlPlane)
         } else {
@@ -291,19 +315,10 @@ impl Admin for AdminService {
                 "KHA2040",
                 doing,
                 format!("there is no role `{}`", request.role),
-                "use control-plane or witness",
+                "use control-plane, witness or worker",
             )
             .into());
         };
-        if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
-            return Err(Refused::new(
-                "KHA2041",
-                doing,
-                format!("a life of {} ms", request.ttl_ms),
-                "give it between 1s and 168h",
-            )
-            .into());
-        }
         if request.uses == 0 || request.uses > USES_MAX {
             return Err(Refused::new(
                 "KHA2042",
@@ -333,6 +348,8 @@ impl Admin for AdminService {
         Ok(Response::new(v1::CreateTokenResponse {
             id: token.id().to_owned(),
             token: token.text().to_string(),
+            join_command: join_command(&node, &token),
+            warnings: Vec::new(),
             expires_at_ms,
         }))
     }
@@ -356,10 +373,16 @@ impl Admin for AdminService {
                 expires_at_ms: token.expires_at_ms,
                 uses_left: token.uses_left,
                 revoked: token.revoked,
+                reusable: false,
                 used_by: token.used_by.into_iter().map(|(name, _)| name).collect(),
             })
             .collect();
-        Ok(Response::new(v1::ListTokensResponse { tokens }))
+        let mut list = v1::ListTokensResponse {
+            tokens,
+            warnings: Vec::new(),
+        };
+        worker_token::add_to_list(&node, &mut list).await;
+        Ok(Response::new(list))
     }
 
     async fn revoke_token(
@@ -368,16 +391,45 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
         let doing = "revoke a token";
         let actor = self.actor(&request)?;
-        self.node(doing)?
-            .propose(
-                &actor,
-                Command::DropToken {
-                    id: request.into_inner().id,
-                },
-            )
-            .await
-            .map_err(|r| r.while_doing(doing))?;
+        let (node, id) = (self.node(doing)?, request.into_inner().id);
+        if !worker_token::revoke(&node, &actor, &id).await? {
+            node.propose(&actor, Command::DropToken { id })
+                .await
+                .map_err(|r| r.while_doing(doing))?;
+        }
         Ok(Response::new(v1::RevokeTokenResponse {}))
+    }
+
+    async fn apply_manifests(
+        &self,
+        request: Request<v1::ApplyManifestsRequest>,
+    ) -> Result<Response<v1::ChangeManifestsResponse>, Status> {
+        let actor = self.actor(&request)?;
+        let node = self.node(manifests::APPLY)?;
+        Ok(Response::new(
+            manifests::apply(&node, &actor, request.into_inner()).await?,
+        ))
+    }
+
+    async fn delete_manifests(
+        &self,
+        request: Request<v1::DeleteManifestsRequest>,
+    ) -> Result<Response<v1::ChangeManifestsResponse>, Status> {
+        let actor = self.actor(&request)?;
+        let node = self.node(manifests::DELETE)?;
+        Ok(Response::new(
+            manifests::delete(&node, &actor, request.into_inner()).await?,
+        ))
+    }
+
+    async fn list_manifests(
+        &self,
+        request: Request<v1::ListManifestsRequest>,
+    ) -> Result<Response<v1::ListManifestsResponse>, Status> {
+        require_admin(&request)?;
+        let node = self.node("list the manifests")?;
+        let name = request.into_inner().name;
+        Ok(Response::new(workloads::list(&node, &name).await?))
     }
 
     async fn status(

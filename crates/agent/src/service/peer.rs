@@ -17,7 +17,7 @@ use crate::preflight::{argument_files, rollout};
 use crate::refused::Refused;
 use crate::state::features;
 use crate::state::node::{Node, raft_refused};
-use crate::status::{cluster_status, logs};
+use crate::status::{cluster_status, logs, workloads};
 use crate::time;
 use crate::vip::transfer;
 
@@ -177,6 +177,17 @@ impl Peer for PeerService {
         Ok(Response::new(v1::StatusResponse {
             json: cluster_status::to_json(&cluster_status::local(&self.node))?,
         }))
+    }
+
+    async fn list_manifests(
+        &self,
+        request: Request<v1::ListManifestsRequest>,
+    ) -> Result<Response<v1::ListManifestsResponse>, Status> {
+        self.caller(&request)?;
+        let name = request.into_inner().name;
+        Ok(Response::new(
+            workloads::list_here(&self.node, &name).await?,
+        ))
     }
 
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;

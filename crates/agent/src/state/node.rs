@@ -29,6 +29,7 @@ use crate::state::removal::MembershipStatus;
 use crate::state::reports::Reports;
 use crate::state::unready::Unready;
 use crate::state::views::{AgentCertificate, HostView, LeaderView, RaftView, VipView};
+use crate::state::workloads::Workloads;
 use crate::time;
 use khactl_pki::SealingKey;
 
@@ -58,6 +59,8 @@ pub struct Node {
     pub unready: Unready,
     /// Whose identity this host's processes were seen with.
     pub identities: Identities,
+    /// The client of the Kubernetes API, and what was last seen there.
+    pub workloads: Workloads,
     /// What the host loop last saw.
     pub host_view: watch::Sender<HostView>,
     /// What the leader's loop last saw.
@@ -105,6 +108,7 @@ impl Node {
             fences: Fences::default(),
             unready: Unready::default(),
             identities: Identities::default(),
+            workloads: Workloads::default(),
             host_view: watch::channel(HostView::default()).0,
             leader_view: watch::channel(LeaderView::default()).0,
             vip_view: watch::channel(VipView::default()).0,
@@ -201,6 +205,7 @@ impl Node {
         let repeatable = matches!(
             command,
             Command::RecordStep { .. }
+                | Command::Manifests(_)
                 | Command::StartOperation { .. }
                 | Command::SetEtcdStage(_)
                 | Command::AdmitHost(_)

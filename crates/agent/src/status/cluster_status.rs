@@ -6,6 +6,7 @@ use crate::refused::Refused;
 use crate::state::leader_status;
 use crate::state::node::Node;
 use crate::status::overview::{View, overview};
+use crate::status::workloads;
 use crate::time;
 
 /// The status as this host sees it; on the leader that is the cluster's.
@@ -20,15 +21,16 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
     if let Some(own) = node.host_view.borrow().report.clone() {
         reports.insert(node.member.host_id, (own, 0));
     }
-    let (vip, lease_ms) = state
-        .readable_spec()
+    let spec = state.readable_spec();
+    let (vip, lease_ms) = spec
+        .as_ref()
         .map(|spec| {
             let addresses = spec.vip.addresses.iter().map(ToString::to_string).collect();
             ((addresses, spec.balancer.port), spec.vip.lease_ms())
         })
         .unwrap_or_default();
     let leader_view = node.leader_view.borrow().clone();
-    overview(&View {
+    let mut status = overview(&View {
         state: &state,
         raft: &raft,
         reports: &reports,
@@ -39,7 +41,11 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         waiting: leader_view.waiting,
         operations: &leader_view.operations,
         problems: leader_view.problems,
-    })
+    });
+    if let Some(spec) = &spec {
+        workloads::complete(&mut status, node, spec);
+    }
+    status
 }
 
 /// The cluster's status, for decisions.

@@ -126,6 +126,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         revision: state.specs.last().map_or(0, |s| s.revision),
         leader: view.raft.leader.and_then(name_of),
         term: view.raft.term,
+        endpoint: String::new(),
         vip: VipStatus {
             addresses: view.vip.0.clone(),
             port: view.vip.1,

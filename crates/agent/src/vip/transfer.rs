@@ -38,6 +38,17 @@ const TRIES: u32 = 3;
 /// Why that host cannot have it, or that it did not come to hold it.
 pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResponse, Refused> {
     let state = node.state();
+    if state
+        .readable_spec()
+        .is_some_and(|spec| spec.vip.addresses.is_empty())
+    {
+        return Err(Refused::new(
+            "KHA2407",
+            VIP,
+            "this cluster has no VIP: clients use spec.endpoint",
+            "take the host out of rotation at your load balancer",
+        ));
+    }
     let target = target(&state, host_name, VIP)?;
     if target.role == Role::Witness {
         return Err(Refused::new(

@@ -9,7 +9,7 @@ use crate::timespan;
 /// `khactl token …`
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token; it is shown this once and never stored
+    /// Make a token; it is shown only this once
     Create(TokenCreateArgs),
     /// Show all tokens, without their secrets
     List,
@@ -29,12 +29,15 @@ pub struct TokenCreateArgs {
     /// How long it may be used
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = timespan::parse)]
     pub ttl: Duration,
-    /// How many hosts may join with it
-    #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
-    pub uses: u32,
-    /// The only host that may use it
+    /// How many hosts may join with it, 1 by default; not for workers
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    pub uses: Option<u32>,
+    /// The only host that may use it; not for workers
     #[arg(long, value_name = "NAME")]
     pub host: Option<String>,
+    /// Print the command for the new host instead of the token alone; always so for workers
+    #[arg(long)]
+    pub print_join_command: bool,
 }
 
 /// What a token admits.
@@ -44,6 +47,8 @@ pub enum TokenRole {
     ControlPlane,
     /// An agent and an etcd member without apiserver
     Witness,
+    /// A Kubernetes node that runs `kubeadm join`; the token is reusable until it expires
+    Worker,
 }
 
 impl TokenRole {
@@ -52,6 +57,7 @@ impl TokenRole {
         match self {
             Self::ControlPlane => "control-plane",
             Self::Witness => "witness",
+            Self::Worker => "worker",
         }
     }
 }

@@ -12,6 +12,7 @@ mod kubeconfig;
 mod lab;
 mod leave;
 mod logs;
+mod manifests;
 mod manual;
 mod operation;
 mod preflight;
@@ -50,6 +51,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Restart(args) => wait_for(restart::run(&agent()?, args, output)),
         Command::Operation(command) => wait_for(journal::run(&agent()?, command, output)),
         Command::Token(command) => wait_for(token::run(&agent()?, command, output)),
+        Command::Manifests(command) => wait_for(manifests::run(&agent()?, command, output)),
         Command::Status(args) => wait_for(status::run(&agent()?, args, output)),
         Command::Vip(command) => wait_for(transfer::vip(&agent()?, command, output)),
         Command::Leader(command) => wait_for(transfer::leader(&agent()?, command, output)),

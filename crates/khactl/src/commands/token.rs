@@ -7,7 +7,7 @@ use khactl_proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest
 use serde::Serialize;
 use serde_json::json;
 
-use crate::cli::{TokenCommand, TokenCreateArgs};
+use crate::cli::{Format, TokenCommand, TokenCreateArgs, TokenRole};
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::moment;
@@ -20,7 +20,13 @@ struct Created {
     id: String,
     role: &'static str,
     expires_at: String,
+    /// 0 for a reusable token.
     uses: u32,
+    reusable: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    join_command: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -32,11 +38,14 @@ struct Shown {
     expires_at: String,
     uses_left: u32,
     used_by: Vec<String>,
+    reusable: bool,
 }
 
 #[derive(Serialize)]
 struct Tokens {
     tokens: Vec<Shown>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 pub(super) async fn run(
@@ -52,10 +61,12 @@ pub(super) async fn run(
 }
 
 async fn create(agent: &Agent, args: &TokenCreateArgs, output: Output) -> Result<(), Failure> {
+    let reusable = args.role == TokenRole::Worker;
+    let uses = args.uses.unwrap_or(u32::from(!reusable));
     let request = CreateTokenRequest {
         role: args.role.as_str().into(),
         ttl_ms: u64::try_from(args.ttl.as_millis()).unwrap_or(u64::MAX),
-        uses: args.uses,
+        uses,
         host_name: args.host.clone().unwrap_or_default(),
     };
     let answer = agent
@@ -70,19 +81,43 @@ async fn create(agent: &Agent, args: &TokenCreateArgs, output: Output) -> Result
         id: answer.id,
         role: args.role.as_str(),
         expires_at: time(answer.expires_at_ms),
-        uses: args.uses,
+        uses,
+        reusable,
+        join_command: answer.join_command,
+        warnings: answer.warnings,
     };
-    output.show(&created, || created.token.clone())?;
-    if output.is_live() {
+    // An older agent sends no command.
+    let command = match created.join_command.as_str() {
+        "" => format!("khactl join THIS-HOST:9443 --token {}", created.token),
+        command => command.to_owned(),
+    };
+    let whole = reusable || args.print_join_command;
+    output.show(&created, || {
+        if whole { &command } else { &created.token }.clone()
+    })?;
+    let until = &created.expires_at;
+    if reusable && output.format == Format::Table {
+        let id = &created.id;
+        let _ = writeln!(
+            std::io::stderr(),
+            "this token is a Kubernetes Secret: any number of nodes can join with it until {until}, or until `khactl token revoke {id}`"
+        );
+    } else if output.is_live() && !whole {
         // Apart from the token, and not where a script takes that: its log would have the secret.
         let _ = writeln!(
             std::io::stderr(),
-            "valid until {}; on the new host:\n  khactl join THIS-HOST:9443 --token {}",
-            created.expires_at,
-            created.token
+            "valid until {until}; on the new host:\n  {command}"
         );
     }
+    warn(&created.warnings, output);
     Ok(())
+}
+
+/// Programs get the warnings in the result.
+fn warn(warnings: &[String], output: Output) {
+    for warning in warnings.iter().filter(|_| output.format == Format::Table) {
+        let _ = writeln!(std::io::stderr(), "warning: {warning}");
+    }
 }
 
 async fn list(agent: &Agent, output: Output) -> Result<(), Failure> {
@@ -100,7 +135,9 @@ async fn list(agent: &Agent, output: Output) -> Result<(), Failure> {
             .into_iter()
             .map(|token| shown(token, now_ms))
             .collect(),
+        warnings: answer.warnings,
     };
+    warn(&tokens.warnings, output);
     output.show(&tokens, || render(&tokens.tokens))
 }
 
@@ -118,7 +155,7 @@ async fn revoke(agent: &Agent, id: &str, output: Output) -> Result<(), Failure> 
 fn shown(token: Token, now_ms: i64) -> Shown {
     let state = if token.revoked {
         "revoked"
-    } else if token.uses_left == 0 {
+    } else if token.uses_left == 0 && !token.reusable {
         "used"
     } else if token.expires_at_ms <= now_ms {
         "expired"
@@ -133,6 +170,7 @@ fn shown(token: Token, now_ms: i64) -> Shown {
         expires_at: time(token.expires_at_ms),
         uses_left: token.uses_left,
         used_by: token.used_by,
+        reusable: token.reusable,
     }
 }
 
@@ -152,8 +190,12 @@ fn render(tokens: &[Shown]) -> String {
             token.role.clone(),
             or_dash(&token.host),
             token.state.into(),
-            token.expires_at.clone(),
-            token.uses_left.to_string(),
+            or_dash(&token.expires_at),
+            if token.reusable {
+                "any".to_owned()
+            } else {
+                token.uses_left.to_string()
+            },
             or_dash(&token.used_by.join(", ")),
         ]
     });

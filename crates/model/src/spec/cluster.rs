@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Serialize, Serializer};
 
-use super::{AddressPrefix, BalancerLimits, LeaderElection, Probes};
+use super::{AddonsSpec, AddressPrefix, BalancerLimits, Cidrs, Endpoint, LeaderElection, Probes};
 use crate::component::ComponentName;
 
 /// The only `apiVersion` there is.
@@ -32,16 +32,21 @@ pub struct ClusterSpec {
     pub control_plane: ControlPlaneSpec,
     /// The cluster's own networks.
     pub network: NetworkSpec,
+    /// Where clients reach the API, if not at the first VIP.
+    pub endpoint: Option<Endpoint>,
+    /// What khactl installs in the cluster.
+    pub addons: AddonsSpec,
 }
 
 /// `spec.vip`
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct VipSpec {
     /// At most one address per IP family, with the prefix length of the hosts' network. The prefix is used to find the
-    /// interface.
-    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>", length(min = 1), extend("items" = super::schema::strings(&["10.77.0.100/24"]))))]
+    /// interface. Required unless `spec.endpoint` is set.
+    #[cfg_attr(feature = "schema", schemars(with = "Vec<String>", extend("items" = super::schema::strings(&["10.77.0.100/24"]))))]
     pub addresses: Vec<AddressPrefix>,
     /// The interface that the VIP is assigned to. `auto` selects the interface whose network contains the VIP.
     #[cfg_attr(feature = "schema", schemars(with = "String", default, example = &"eth0"))]
@@ -393,12 +398,12 @@ impl ComponentSpec {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
 pub struct NetworkSpec {
-    /// The pod network.
-    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"10.244.0.0/16", extend("default" = super::reading::default_networks()[0])))]
-    pub pod_cidr: AddressPrefix,
-    /// The service network.
-    #[cfg_attr(feature = "schema", schemars(with = "String", example = &"10.96.0.0/12", extend("default" = super::reading::default_networks()[1])))]
-    pub service_cidr: AddressPrefix,
+    /// The pod network. For dual-stack, one range of each IP family, separated by a comma or as a list.
+    #[cfg_attr(feature = "schema", schemars(schema_with = "super::schema::cidrs", example = &"10.244.0.0/16", extend("default" = super::reading::default_networks()[0])))]
+    pub pod_cidr: Cidrs,
+    /// The service network, in the same form. The first range of both networks must be of the hosts' IP family.
+    #[cfg_attr(feature = "schema", schemars(schema_with = "super::schema::cidrs", example = &"10.96.0.0/12", extend("default" = super::reading::default_networks()[1])))]
+    pub service_cidr: Cidrs,
     /// The DNS domain of services.
     #[cfg_attr(feature = "schema", schemars(example = &"cluster.local", extend("default" = super::reading::CLUSTER_DOMAIN)))]
     pub cluster_domain: String,
@@ -408,9 +413,8 @@ impl NetworkSpec {
     /// The address of the `kubernetes` service: the first of the services' network.
     pub fn first_service_address(&self) -> IpAddr {
         // A services' network of one address is refused; even then its own address would do no harm here.
-        self.service_cidr
-            .nth(1)
-            .unwrap_or_else(|| self.service_cidr.network())
+        let range = self.service_cidr.primary;
+        range.nth(1).unwrap_or_else(|| range.network())
     }
 }
 

@@ -42,7 +42,7 @@ pub(crate) struct Scalar<'t> {
 /// The entries of one mapping; an absent mapping has none.
 pub(crate) struct Fields<'t> {
     path: String,
-    entries: BTreeMap<&'t str, &'t Node>,
+    pub(super) entries: BTreeMap<&'t str, &'t Node>,
 }
 
 impl<'t> Fields<'t> {
@@ -54,8 +54,18 @@ impl<'t> Fields<'t> {
         self.node(name).is_some()
     }
 
+    /// Whether the field is written down, even if it is left empty.
+    pub(crate) fn names(&self, name: &str) -> bool {
+        self.entries.contains_key(name)
+    }
+
+    pub(crate) fn is_list(&self, name: &str) -> bool {
+        self.node(name)
+            .is_some_and(|node| matches!(node.value, Value::List(_)))
+    }
+
     /// The value of a field; none if it is absent or left empty.
-    fn node(&self, name: &str) -> Option<&'t Node> {
+    pub(super) fn node(&self, name: &str) -> Option<&'t Node> {
         self.entries
             .get(name)
             .copied()
@@ -126,7 +136,7 @@ impl Reader {
         self.entries(parent.node(name), parent.path(name), Some(known))
     }
 
-    fn entries<'t>(
+    pub(super) fn entries<'t>(
         &mut self,
         node: Option<&'t Node>,
         path: String,

@@ -186,6 +186,15 @@ impl Check<'_> {
         let Some(own) = self.host.own_address else {
             return;
         };
+        let services = self.spec.effective_service_cidr().primary;
+        if services.address().is_ipv4() != own.is_ipv4() {
+            self.problem(
+                "spec.network.serviceCidr",
+                Code::HostFamilyMismatch,
+                format!("the service network {services} and this host's address {own} are of different IP families, and kube-apiserver does not start that way"),
+                "Put ranges of the host's family first in podCidr and serviceCidr, or set advertiseAddress in /etc/khactl/khad.yaml.",
+            );
+        }
         let network = &self.spec.network;
         for (path, whose, cidr) in [
             ("spec.network.podCidr", "pods'", network.pod_cidr),

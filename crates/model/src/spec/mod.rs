@@ -9,12 +9,16 @@
 //!
 //! Never touches a file, a clock or the network; what only a host can know is `check_on_host`.
 
+mod addons;
 mod address_prefix;
+mod cidrs;
 mod cluster;
+mod endpoint;
 mod fields;
 mod host_check;
 mod leader_election;
 mod limits;
+mod mapping;
 mod own_arguments;
 mod position;
 mod probe_reading;
@@ -31,12 +35,15 @@ mod validation;
 #[cfg(test)]
 mod tests;
 
+pub use addons::{AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec};
 pub use address_prefix::{AddressPrefix, NotAnAddressPrefix};
+pub use cidrs::Cidrs;
 pub use cluster::{
     API_PORT, API_VERSION, ApiServerSpec, BalanceMethod, BalancerSpec, ClusterSpec, ComponentSpec,
     ControlPlaneSpec, ExternalSpec, HealthScheme, HealthSpec, Interface, KIND, KubernetesVersion,
     Mode, NetworkSpec, Profile, RaftSpec, VipSpec,
 };
+pub use endpoint::Endpoint;
 pub use host_check::{HostFactsForSpec, InterfaceFacts, check_on_host};
 pub use leader_election::{LeaderElection, duration_text};
 pub use limits::BalancerLimits;

@@ -54,11 +54,13 @@ pub enum Code {
     HostInsideClusterNetwork,
     /// KHA1025: a listener on every address of this host has the port.
     PortTaken,
+    /// KHA1026: the host's address and the primary service range are of different IP families.
+    HostFamilyMismatch,
 }
 
 impl Code {
     /// Every code, for the documentation's completeness test.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Syntax,
         Self::UnknownField,
         Self::Malformed,
@@ -81,6 +83,7 @@ impl Code {
         Self::InterfaceDown,
         Self::HostInsideClusterNetwork,
         Self::PortTaken,
+        Self::HostFamilyMismatch,
     ];
 
     /// The number behind `KHA`.
@@ -108,6 +111,7 @@ impl Code {
             Self::InterfaceDown => 1023,
             Self::HostInsideClusterNetwork => 1024,
             Self::PortTaken => 1025,
+            Self::HostFamilyMismatch => 1026,
         }
     }
 }

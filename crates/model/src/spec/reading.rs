@@ -1,6 +1,5 @@
 //! From a tree to a `ClusterSpec`: which fields there are, where, and what is in force where one is absent.
 
-use super::AddressPrefix;
 use super::cluster::{
     API_VERSION, ApiServerSpec, BalancerSpec, ClusterSpec, ComponentSpec, ControlPlaneSpec,
     ExternalSpec, HealthSpec, Interface, KIND, Mode, NetworkSpec, Profile, RaftSpec, VipSpec,
@@ -13,6 +12,7 @@ use super::probe_reading;
 use super::problem::Code;
 use super::scalars;
 use super::tree::{Node, Tree};
+use super::{AddressPrefix, addons, cidrs, endpoint};
 use crate::component::ComponentName;
 use crate::leader_lease;
 
@@ -52,7 +52,15 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
     let spec = r.section(
         &top,
         "spec",
-        &["vip", "balancer", "raft", "controlPlane", "network"],
+        &[
+            "vip",
+            "balancer",
+            "raft",
+            "controlPlane",
+            "network",
+            "endpoint",
+            "addons",
+        ],
     );
     let read = ClusterSpec {
         name: name.unwrap_or_default(),
@@ -61,7 +69,19 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         raft: raft(r, &spec),
         control_plane: control_plane(r, &spec),
         network: network(r, &spec),
+        endpoint: r.optional(&spec, "endpoint", endpoint::read),
+        addons: addons::read(r, &spec),
     };
+    for name in ["endpoint", "addons"] {
+        if read.control_plane.mode == Mode::External && spec.has(name) {
+            r.problem(
+                &spec.path(name),
+                Code::ModeConflict,
+                format!("{name} is given, and mode is external: khactl has no access to this cluster's API or certificates"),
+                "Remove it, and set it in the tool that runs the control plane.",
+            );
+        }
+    }
     if read.control_plane.mode == Mode::External && spec.has("network") {
         r.problem(
             &spec.path("network"),
@@ -98,7 +118,7 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
     ];
     let vip = r.section(spec, "vip", &known);
     let addresses = r.list(&vip, "addresses", scalars::vip).unwrap_or_default();
-    if !vip.has("addresses") {
+    if !vip.has("addresses") && !spec.has("endpoint") {
         r.missing(
             &vip.path("addresses"),
             "Write the floating address, for example [10.77.0.100/24].",
@@ -395,13 +415,8 @@ fn network(r: &mut Reader, spec: &Fields<'_>) -> NetworkSpec {
     );
     let [pods, services] = default_networks();
     NetworkSpec {
-        pod_cidr: r.value(&network, "podCidr", pods, scalars::network("10.244.0.0/16")),
-        service_cidr: r.value(
-            &network,
-            "serviceCidr",
-            services,
-            scalars::network("10.96.0.0/12"),
-        ),
+        pod_cidr: cidrs::read(r, &network, "podCidr", pods, "10.244.0.0/16"),
+        service_cidr: cidrs::read(r, &network, "serviceCidr", services, "10.96.0.0/12"),
         cluster_domain: r.value(
             &network,
             "clusterDomain",

@@ -61,6 +61,11 @@ pub(super) fn strings(examples: &[&str]) -> Value {
     json!({"type": "string", "examples": examples})
 }
 
+/// One range or two, as a string or a list.
+pub(super) fn cidrs(_: &mut SchemaGenerator) -> Schema {
+    schemars::json_schema!({"type": ["string", "array"], "items": {"type": "string"}, "maxItems": 2})
+}
+
 /// For a type whose missing fields the reader fills in without a `Default`.
 pub(super) fn all_optional(schema: &mut Schema) {
     schema.remove("required");

@@ -10,7 +10,7 @@ use super::cluster::{
 };
 use super::position::Positions;
 use super::problem::{Code, SpecProblems};
-use super::{reading, validation};
+use super::{AddonsSpec, Endpoint, reading, validation};
 
 /// A cluster's spec without a mistake that can be seen in the file alone. Made by [`ClusterSpec::parse`], and by
 /// [`ClusterSpec::parse_in_force`] of what was one.
@@ -83,6 +83,8 @@ impl Serialize for ValidSpec {
             raft,
             control_plane,
             network,
+            endpoint,
+            addons,
         } = &self.spec;
         Document {
             api_version: API_VERSION,
@@ -94,6 +96,8 @@ impl Serialize for ValidSpec {
                 raft,
                 control_plane,
                 network: (control_plane.mode == Mode::Managed).then_some(network),
+                endpoint: endpoint.as_ref(),
+                addons: (!addons.is_unset()).then_some(addons),
             },
         }
         .serialize(serializer)
@@ -129,9 +133,9 @@ struct Metadata<'a> {
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-#[cfg_attr(feature = "schema", schemars(extend("required" = ["vip", "controlPlane"])))]
+#[cfg_attr(feature = "schema", schemars(extend("required" = ["controlPlane"], "anyOf" = [{"required": ["vip"]}, {"required": ["endpoint"]}])))]
 struct Body<'a> {
-    /// The virtual IP address (VIP).
+    /// The virtual IP address (VIP). Required unless `endpoint` is set.
     vip: &'a VipSpec,
     /// The load balancer in front of the API servers. It runs on every host.
     balancer: &'a BalancerSpec,
@@ -143,4 +147,12 @@ struct Body<'a> {
     // `None` in external mode, which rejects it.
     #[serde(skip_serializing_if = "Option::is_none")]
     network: Option<&'a NetworkSpec>,
+    /// The DNS name or address of the API for certificates, kubeconfigs and joins, as `HOST` or `HOST:PORT`. The default port is
+    /// `balancer.port` with a VIP, and `apiServer.port` without one. Only in `managed` mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<String>", example = &"api.example.org:6443"))]
+    endpoint: Option<&'a Endpoint>,
+    /// CoreDNS, kube-proxy and the kubelet configuration. Only in `managed` mode.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    addons: Option<&'a AddonsSpec>,
 }

@@ -20,6 +20,9 @@ const RESERVED_PORTS: [(u16, &str); 8] = [
     (10259, "kube-scheduler"),
 ];
 
+const PODS: &str = "spec.network.podCidr";
+const SERVICES: &str = "spec.network.serviceCidr";
+
 pub(crate) fn validate(spec: &ClusterSpec, r: &mut Reader) {
     vip(spec, r);
     lease(spec, r);
@@ -42,7 +45,8 @@ fn problem(r: &mut Reader, paths: [&str; 2], code: Code, message: String, cure: 
 
 fn vip(spec: &ClusterSpec, r: &mut Reader) {
     const LIST: &str = "spec.vip.addresses";
-    if spec.vip.addresses.is_empty() && !r.truncated {
+    let optional = spec.endpoint.is_some() || r.is_broken("spec.endpoint");
+    if spec.vip.addresses.is_empty() && !optional && !r.truncated {
         let cure = "Write the floating address, for example [10.77.0.100/24].".to_owned();
         problem(
             r,
@@ -287,16 +291,61 @@ fn raft(spec: &ClusterSpec, r: &mut Reader) {
 
 /// In external mode the cluster's networks are somebody else's, and these fields are refused.
 fn networks(spec: &ClusterSpec, r: &mut Reader) {
-    const PODS: &str = "spec.network.podCidr";
-    const SERVICES: &str = "spec.network.serviceCidr";
     let (pods, services) = (spec.network.pod_cidr, spec.network.service_cidr);
+    family(spec, pods.primary, Some(services.primary), r);
+    let Some(second) = pods.secondary.or(services.secondary) else {
+        return;
+    };
+    let path = if pods.secondary.is_some() {
+        PODS
+    } else {
+        SERVICES
+    };
+    let version = spec.control_plane.kubernetes_version;
+    if version.is_some_and(|version| version.minor < 21) {
+        let message =
+            format!("{second} is a second range, and dual-stack needs Kubernetes v1.21 or later");
+        let cure = "Keep one range, or use a newer bundle.".to_owned();
+        problem(r, [path; 2], Code::NetworkConflict, message, cure);
+    } else if pods.secondary.is_some() {
+        family(spec, second, services.secondary, r);
+    } else {
+        let message = format!("{second} is of a family that the pod network {pods} lacks");
+        let cure = format!("Add a range of that family to {PODS}.");
+        problem(r, [SERVICES, PODS], Code::NetworkConflict, message, cure);
+    }
+}
+
+/// The ranges of one IP family. Services may lack the second family.
+fn family(
+    spec: &ClusterSpec,
+    pods: AddressPrefix,
+    services: Option<AddressPrefix>,
+    r: &mut Reader,
+) {
+    if let Some(services) = services {
+        pods_against_services(pods, services, r);
+    }
+    let ranges = [
+        (PODS, "pods'", Some(pods)),
+        (SERVICES, "services'", services),
+    ];
+    vips_against(spec, ranges, r);
+    if let Some(services) = services {
+        service_size(services, r);
+    }
+    pod_size(pods, r);
+}
+
+fn pods_against_services(pods: AddressPrefix, services: AddressPrefix, r: &mut Reader) {
     if pods.address().is_ipv4() != services.address().is_ipv4() {
         problem(
             r,
             [SERVICES, PODS],
             Code::NetworkConflict,
             format!("{services} and the pods' network {pods} are of different families"),
-            "Write both in IPv4 or both in IPv6.".to_owned(),
+            "Write both in IPv4 or both in IPv6; for dual-stack, both in the same order."
+                .to_owned(),
         );
     } else if pods.overlaps(services) {
         problem(
@@ -307,10 +356,17 @@ fn networks(spec: &ClusterSpec, r: &mut Reader) {
             "Move one of the two.".to_owned(),
         );
     }
+}
+
+fn vips_against(
+    spec: &ClusterSpec,
+    ranges: [(&str, &str, Option<AddressPrefix>); 2],
+    r: &mut Reader,
+) {
     for (index, vip) in spec.vip.addresses.iter().enumerate() {
         let vip_path = r.positions.item("spec.vip.addresses", index);
-        for (path, whose, network) in [(PODS, "pods'", pods), (SERVICES, "services'", services)] {
-            if vip.overlaps(network) {
+        for (path, whose, network) in ranges {
+            if let Some(network) = network.filter(|network| vip.overlaps(*network)) {
                 problem(
                     r,
                     [&vip_path, path],
@@ -322,12 +378,10 @@ fn networks(spec: &ClusterSpec, r: &mut Reader) {
             }
         }
     }
-    network_sizes(pods, services, r);
 }
 
-/// The limits of kube-apiserver (20 bits of service addresses) and of kube-controller-manager (a node gets a
-/// /24 or a /64 of the pods' network, and at most 16 bits count the nodes).
-fn network_sizes(pods: AddressPrefix, services: AddressPrefix, r: &mut Reader) {
+/// kube-apiserver takes at most 20 bits of service addresses.
+fn service_size(services: AddressPrefix, r: &mut Reader) {
     let width = if services.address().is_ipv4() {
         32
     } else {
@@ -346,6 +400,10 @@ fn network_sizes(pods: AddressPrefix, services: AddressPrefix, r: &mut Reader) {
             ),
         );
     }
+}
+
+/// kube-controller-manager gives a node a /24 or a /64 of the pods' network, and at most 16 bits count the nodes.
+fn pod_size(pods: AddressPrefix, r: &mut Reader) {
     let node = if pods.address().is_ipv4() { 24 } else { 64 };
     if !(node - 16..=node).contains(&pods.prefix()) {
         problem(

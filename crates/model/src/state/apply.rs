@@ -84,6 +84,7 @@ impl ClusterState {
 
     fn execute(&mut self, entry: &Entry) -> Result<u64, Refused> {
         match &entry.command {
+            Command::Manifests(change) => self.change_manifests(change, entry.at_ms),
             Command::CreateCluster(create) => self.create_cluster(entry, create),
             Command::AdmitHost(admit) => self.admit_host(admit, entry.at_ms),
             Command::AddToken(add) => self.add_token(add, entry.at_ms),
@@ -522,6 +523,7 @@ fn token_refused(token: &Token, fault: TokenFault, host_name: &str) -> Refused {
 
 fn audit_text(command: &Command) -> Option<String> {
     Some(match command {
+        Command::Manifests(change) => super::manifests::audit_text(change)?,
         Command::CreateCluster(c) => format!("create cluster {} with host {}", c.name, c.host_name),
         Command::AdmitHost(a) => format!(
             "admit host {} at {} with token {}",

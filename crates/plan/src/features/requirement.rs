@@ -120,6 +120,7 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
             kind: kind @ (OperationKind::Rollout | OperationKind::Restart),
             ..
         } => level_1(&format!("the operation `{}`", kind.as_str())),
+        Command::Manifests(_) => level_1("storing manifests"),
         Command::AdvanceOperation(_) => level_1("advancing an operation"),
         Command::PauseOperation { .. } => level_1("pausing an operation"),
         Command::CreateCluster(create) => spec_requirement(&create.spec_yaml),
@@ -147,10 +148,19 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
 /// What a spec's stored text requires. It looks at the text, because a newer agent may forward fields that this one lacks.
 pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
     let feature = match serde_saphyr::from_str::<Value>(yaml) {
-        Ok(tree) => newer_field("", &tree)?,
+        Ok(tree) => newer_field("", &tree).or_else(|| dual_stack(&tree))?,
         Err(_) => "a spec that is not YAML".to_owned(),
     };
     Some(Requirement { level: 1, feature })
+}
+
+/// Level 0 reads one range in each network.
+fn dual_stack(tree: &Value) -> Option<String> {
+    ["podCidr", "serviceCidr"].into_iter().find_map(|name| {
+        let value = &tree["spec"]["network"][name];
+        let two = value.is_array() || value.as_str()?.contains(',');
+        two.then(|| format!("a dual-stack spec.network.{name}"))
+    })
 }
 
 /// The path of the first field at or below `section` that level 0 does not read.

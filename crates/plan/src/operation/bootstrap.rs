@@ -139,7 +139,9 @@ fn vip(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     }
     when(cx, run, |_, report| match &report.vip {
         None => Err("khavip does not answer yet".to_owned()),
-        Some(vip) if vip.holder.is_none() => Err(held_by_nobody(vip)),
+        Some(vip) if vip.holder.is_none() && !cx.spec.vip.addresses.is_empty() => {
+            Err(held_by_nobody(vip))
+        }
         Some(vip) if vip.backends.iter().any(|(_, healthy)| *healthy) => Ok(()),
         Some(_) => Err("no API server behind it is healthy yet".to_owned()),
     })

@@ -145,7 +145,12 @@ fn lacks_a_name(cx: &Cx<'_>, fact: &LeafFact) -> bool {
         .map(|vip| vip.address().to_string());
     let service = cx.spec.network.first_service_address();
     let extra = cx.spec.control_plane.api_server.extra_sans.iter().cloned();
-    let mut wanted = vips.chain(extra).chain([
+    let endpoint = cx
+        .spec
+        .endpoint
+        .iter()
+        .map(|endpoint| endpoint.host.clone());
+    let mut wanted = vips.chain(extra).chain(endpoint).chain([
         cx.host.name.clone(),
         cx.host.address.to_string(),
         service.to_string(),

@@ -48,6 +48,10 @@ fn head(status: &ClusterStatus) -> String {
         "cluster  {}: {leader}, spec revision {}, feature level {}",
         status.cluster, status.revision, status.feature_level
     );
+    let cluster = match status.endpoint.as_str() {
+        "" => cluster,
+        endpoint => format!("{cluster}\nendpoint {endpoint}"),
+    };
     if vip.addresses.is_empty() {
         return cluster;
     }
@@ -297,6 +301,7 @@ mod tests {
         ClusterStatus {
             feature_level: 0,
             advisories: Vec::new(),
+            endpoint: String::new(),
             cluster: "prod".into(),
             cluster_id: "0123".into(),
             revision: 1,

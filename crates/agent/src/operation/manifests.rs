@@ -1,0 +1,120 @@
+//! `khactl manifests apply` and `delete`: they change the cluster state, and the leader does the rest.
+
+use khactl_kube::manifest::{Package, PackageError};
+use khactl_model::manifests::RESERVED_PREFIX;
+use khactl_plan::features::Requirement;
+use khactl_proto::v1;
+
+use crate::pki::issue;
+use crate::refused::Refused;
+use crate::state::node::Node;
+use crate::state::{features, manifests};
+use crate::status::workloads::no_such_set;
+
+pub(crate) const APPLY: &str = "apply manifests";
+pub(crate) const DELETE: &str = "delete manifests";
+
+/// Validates and stores a set.
+///
+/// # Errors
+/// The name or the content is not valid, or the state refuses it.
+pub(crate) async fn apply(
+    node: &Node,
+    actor: &str,
+    request: v1::ApplyManifestsRequest,
+) -> Result<v1::ChangeManifestsResponse, Refused> {
+    check_name(APPLY, &request.name)?;
+    require_api(node, APPLY, "storing manifests").await?;
+    let bytes = request.objects.into();
+    let package = tokio::task::spawn_blocking(move || Package::verify(bytes))
+        .await
+        .unwrap_or_else(|error| Err(PackageError::Invalid(error.to_string())))
+        .map_err(|error| package_refused(APPLY, &error))?;
+    let nonce = issue::entropy()?;
+    let stored = manifests::store(
+        node,
+        actor,
+        &request.name,
+        package,
+        request.prune_protected,
+        nonce,
+    );
+    stored.await.map_err(|r| r.while_doing(APPLY))
+}
+
+/// Empties a set. It disappears with its last object.
+///
+/// # Errors
+/// There is no such set, or no quorum.
+pub(crate) async fn delete(
+    node: &Node,
+    actor: &str,
+    request: v1::DeleteManifestsRequest,
+) -> Result<v1::ChangeManifestsResponse, Refused> {
+    check_name(DELETE, &request.name)?;
+    require_api(node, DELETE, "storing manifests").await?;
+    if !node.state().manifests.sets.contains_key(&request.name) {
+        return Err(no_such_set(DELETE, &request.name));
+    }
+    let nonce = issue::entropy()?;
+    let stored = manifests::store(
+        node,
+        actor,
+        &request.name,
+        Package::default(),
+        request.prune_protected,
+        nonce,
+    );
+    stored.await.map_err(|r| r.while_doing(DELETE))
+}
+
+/// Reads the current state, and refuses a cluster in which khactl cannot manage Kubernetes objects.
+pub(super) async fn require_api(node: &Node, doing: &str, feature: &str) -> Result<(), Refused> {
+    node.barrier().await.map_err(|r| r.while_doing(doing))?;
+    if !node.state().runs_etcd() {
+        return Err(Refused::new(
+            "KHA2406",
+            doing,
+            "the cluster is in external mode, so khactl has no access to its API",
+            "use kubectl, or the tool that runs the control plane",
+        ));
+    }
+    let feature = feature.to_owned();
+    features::require(node, doing, Some(Requirement { level: 1, feature })).await
+}
+
+fn package_refused(doing: &str, error: &PackageError) -> Refused {
+    match error {
+        PackageError::TooLarge(_) => {
+            Refused::new("KHA2402", doing, error, "split it into several sets")
+        }
+        _ => Refused::new(
+            "KHA2401",
+            doing,
+            error,
+            "use a khactl of khad's version; nothing was changed",
+        ),
+    }
+}
+
+fn check_name(doing: &str, name: &str) -> Result<(), Refused> {
+    let allowed =
+        |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+    let (wrong, advice) = if name.starts_with(RESERVED_PREFIX) {
+        (
+            format!("names that begin with {RESERVED_PREFIX} are reserved for khactl's own sets"),
+            "choose another name; add-ons are configured and switched off under spec.addons",
+        )
+    } else if name.len() > 63
+        || !name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        || !name.bytes().all(allowed)
+    {
+        (
+            "the name of the set is not valid".to_owned(),
+            "use 1 to 63 lowercase letters, digits, dashes and dots, for example metrics-server",
+        )
+    } else {
+        return Ok(());
+    };
+    Err(Refused::new("KHA2400", doing, wrong, advice))
+}

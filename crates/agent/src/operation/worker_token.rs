@@ -1,0 +1,190 @@
+//! Worker tokens. They are Secrets in Kubernetes, not part of the cluster state.
+
+use khactl_kube::builtin::KUBEADM;
+use khactl_kube::token::{self, WorkerToken};
+use khactl_kube::{ApiError, health};
+use khactl_model::manifests::{ObjectState, SetStatus};
+use khactl_model::status::Problem;
+use khactl_pki::{AuthorityName, LeafFacts};
+use khactl_proto::v1;
+use std::time::Duration;
+
+use super::manifests::require_api;
+use crate::pki::api_client::api;
+use crate::pki::issue::{self, no_authority};
+use crate::reconcile::workloads::builtin;
+use crate::refused::Refused;
+use crate::state::node::Node;
+use crate::status::workloads;
+use crate::time;
+
+/// The role's name in requests and lists.
+pub(crate) const ROLE: &str = "worker";
+const CREATE: &str = "create a worker token";
+/// For the leader to apply kubeadm's objects.
+const APPLY_MS: u64 = 45_000;
+/// For the controller manager to sign `cluster-info`.
+const SIGN_MS: u64 = 10_000;
+const POLL: Duration = Duration::from_millis(100);
+/// The other tokens must stay listable while the API is down.
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Creates a token, and returns once its join command works.
+///
+/// # Errors
+/// The request has a limit that such a token cannot keep, or the API does not take the token or kubeadm's objects.
+pub(crate) async fn create(
+    node: &Node,
+    actor: &str,
+    request: &v1::CreateTokenRequest,
+) -> Result<v1::CreateTokenResponse, Refused> {
+    if request.uses != 0 || !request.host_name.is_empty() {
+        return Err(Refused::new(
+            "KHA2043",
+            CREATE,
+            "a worker token is a Kubernetes Secret, which any host can use any number of times until it expires",
+            "leave out --uses and --host; use a short --ttl, or revoke the token after the join",
+        ));
+    }
+    require_api(node, CREATE, "a worker token").await?;
+    let state = node.state();
+    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let ca = state.authorities.get(AuthorityName::Kubernetes.as_str());
+    let ca = ca.and_then(|ca| LeafFacts::from_pem(&ca.certificate_pem).ok());
+    let pin = ca.ok_or_else(|| no_authority("kubernetes"))?.pin.to_hex();
+    let stored = builtin::store(node, actor, KUBEADM, &spec, 0).await;
+    stored.map_err(|r| r.while_doing(CREATE))?;
+    let kept = await_objects(node).await?;
+
+    let api = api(node).await?;
+    let token = WorkerToken::new(issue::entropy()?, issue::entropy()?);
+    let expires_at_ms = time::wall_ms().saturating_add_unsigned(request.ttl_ms) / 1000 * 1000;
+    token
+        .create(&api, expires_at_ms, actor)
+        .await
+        .map_err(|error| api_refused(CREATE, &error))?;
+    tracing::info!(
+        actor,
+        id = token.id(),
+        expires_at_ms,
+        "a worker token was created"
+    );
+
+    let advisories = kept
+        .into_iter()
+        .chain(health::node_restriction_dropped(&spec));
+    let mut warnings: Vec<String> = advisories
+        .map(|found| format!("{} ({}); {}", found.text, found.code, found.advice))
+        .collect();
+    let deadline = time::boot_ms() + SIGN_MS.min(request.ttl_ms);
+    while !token.is_usable(&api).await {
+        if time::boot_ms() >= deadline {
+            warnings.push("kube-controller-manager has not signed cluster-info with this token yet; `kubeadm join` waits until it has".to_owned());
+            break;
+        }
+        time::pause(POLL).await;
+    }
+    Ok(v1::CreateTokenResponse {
+        id: token.id().to_owned(),
+        token: token.text(),
+        join_command: token.join_command(&spec.api_endpoint(), &pin),
+        expires_at_ms,
+        warnings,
+    })
+}
+
+/// Gives the advisory about objects that khactl left as it found them.
+async fn await_objects(node: &Node) -> Result<Option<Problem>, Refused> {
+    let deadline = time::boot_ms() + APPLY_MS;
+    loop {
+        let listed = workloads::list(node, KUBEADM).await;
+        let sets = listed
+            .map(|answer| serde_json::from_str::<Vec<SetStatus>>(&answer.json).unwrap_or_default());
+        let (why, is_final) = match sets.as_deref() {
+            Ok([set]) => {
+                let find = |state| set.objects.iter().find(|object| object.state == state);
+                let Some(open) = find(ObjectState::Failed).or(find(ObjectState::Pending)) else {
+                    return Ok(workloads::kept(KUBEADM, &set.objects));
+                };
+                (
+                    format!(
+                        "{} is {}: {}",
+                        open.object,
+                        open.state.as_str(),
+                        open.detail
+                    ),
+                    open.state == ObjectState::Failed,
+                )
+            }
+            Ok(_) => ("the leader's answer cannot be read".to_owned(), true),
+            Err(refused) => (refused.wrong.clone(), false),
+        };
+        if is_final || time::boot_ms() >= deadline {
+            return Err(Refused::new(
+                "KHA2044",
+                CREATE,
+                format!(
+                    "the objects that `kubeadm join` needs are not applied: {}",
+                    why.trim_end_matches(": ")
+                ),
+                format!(
+                    "see `khactl status` and `khactl manifests list {KUBEADM}`, then run the command again"
+                ),
+            ));
+        }
+        time::pause(POLL).await;
+    }
+}
+
+/// Adds the worker tokens to a list, or a warning if the API does not answer.
+pub(crate) async fn add_to_list(node: &Node, list: &mut v1::ListTokensResponse) {
+    if !node.state().runs_etcd() {
+        return;
+    }
+    let read = async {
+        let api = api(node).await.map_err(|refused| refused.wrong)?;
+        token::list(&api).await.map_err(|error| error.to_string())
+    };
+    let read = tokio::time::timeout(LIST_TIMEOUT, read).await;
+    match read.unwrap_or_else(|_| Err("the API does not answer".to_owned())) {
+        Ok(tokens) => list
+            .tokens
+            .extend(tokens.into_iter().map(|token| v1::Token {
+                id: token.id,
+                role: ROLE.to_owned(),
+                expires_at_ms: token.expires_at_ms.unwrap_or(i64::MAX),
+                reusable: true,
+                ..v1::Token::default()
+            })),
+        Err(why) => list
+            .warnings
+            .push(format!("worker tokens are not listed: {why}")),
+    }
+}
+
+/// Deletes a worker token; false if the id is not that of one.
+///
+/// # Errors
+/// The API does not answer.
+pub(crate) async fn revoke(node: &Node, actor: &str, id: &str) -> Result<bool, Refused> {
+    let doing = "revoke a token";
+    // A join token that was just created on another host must not be looked for in the API.
+    let _ = node.barrier().await;
+    let state = node.state();
+    if state.tokens.contains_key(id) || !state.runs_etcd() || !token::is_id(id) {
+        return Ok(false);
+    }
+    let revoked = token::revoke(&api(node).await?, id)
+        .await
+        .map_err(|error| api_refused(doing, &error))?;
+    if revoked {
+        tracing::info!(actor, id, "a worker token was revoked");
+    }
+    Ok(revoked)
+}
+
+fn api_refused(doing: &str, error: &ApiError) -> Refused {
+    let advice =
+        "worker tokens are stored in Kubernetes; see `khactl status`, then run the command again";
+    Refused::new("KHA2045", doing, error, advice)
+}

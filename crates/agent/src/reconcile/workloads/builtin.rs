@@ -1,0 +1,130 @@
+//! Renders the add-ons and kubeadm's objects from the spec, and stores them as sets when they differ.
+
+use khactl_kube::builtin::{COREDNS, Inputs, KUBE_PROXY, KUBEADM, render};
+use khactl_kube::node;
+use khactl_model::spec::ClusterSpec;
+use khactl_model::status::Problem;
+use khactl_pki::AuthorityName;
+use std::time::Duration;
+
+use super::{actor, changed, checks, revisions};
+use crate::pki::api_client::api;
+use crate::pki::issue;
+use crate::refused::Refused;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::manifests;
+use crate::state::node::Node;
+
+const LOOK_EVERY: Duration = Duration::from_secs(3);
+
+pub(super) async fn run(node: &Node) {
+    let mut current = CurrentSpec::default();
+    let mut stored = None;
+    loop {
+        let seen = revisions(node);
+        let mut rest = LOOK_EVERY;
+        if let Some(spec) = current.active(&node.state()) {
+            let has_dns = spec
+                .addons
+                .coredns
+                .as_ref()
+                .is_some_and(|addon| addon.enabled);
+            let nodes = if has_dns {
+                count_nodes(node).await
+            } else {
+                Some(0)
+            };
+            if let Some(count @ 2..) = nodes {
+                rest = checks::survey_interval(count);
+            }
+            let inputs = Some((seen, nodes.map(|count| count.min(2))));
+            if stored != inputs && store_all(node, &spec, nodes).await {
+                stored = inputs;
+            }
+        }
+        let _ = tokio::time::timeout(rest, changed(node, seen)).await;
+    }
+}
+
+/// `None` while the API does not answer.
+async fn count_nodes(node: &Node) -> Option<usize> {
+    let nodes = node::list(&api(node).await.ok()?).await.ok()?;
+    Some(nodes.iter().filter(|node| node.counts_for_spread()).count())
+}
+
+/// Whether all are stored.
+async fn store_all(node: &Node, spec: &ClusterSpec, nodes: Option<usize>) -> bool {
+    let (mut problems, mut advisories) = (Vec::new(), Vec::new());
+    for name in [KUBEADM, KUBE_PROXY, COREDNS] {
+        let exists = node.state().manifests.sets.contains_key(name);
+        // Without the number of Nodes a stored CoreDNS would lose its spread, and restart.
+        if (name == KUBEADM && !exists) || (name == COREDNS && exists && nodes.is_none()) {
+            continue;
+        }
+        match store(node, &actor(node), name, spec, nodes.unwrap_or(0)).await {
+            Ok(advisory) => advisories.extend(advisory),
+            Err(refused) => problems.push(Problem {
+                code: "KHA3205".to_owned(),
+                host: String::new(),
+                text: format!("the set {name} is not stored: {}", refused.wrong),
+                advice: refused.advice,
+            }),
+        }
+    }
+    let complete = problems.is_empty();
+    node.workloads.leader.send_modify(|view| {
+        view.problems.insert("builtin", problems);
+        view.advisories.insert("builtin", advisories);
+    });
+    complete
+}
+
+/// Renders one set and stores it if it differs. Gives an advisory if a user's set declares some of its objects.
+///
+/// # Errors
+/// The state refuses it, or there is no quorum.
+pub(crate) async fn store(
+    node: &Node,
+    actor: &str,
+    name: &str,
+    spec: &ClusterSpec,
+    nodes: usize,
+) -> Result<Option<Problem>, Refused> {
+    let state = node.state();
+    let ca = state.authorities.get(AuthorityName::Kubernetes.as_str());
+    let ca_pem = &ca
+        .ok_or_else(|| issue::no_authority("kubernetes"))?
+        .certificate_pem;
+    let rendered = render(
+        name,
+        &Inputs {
+            spec,
+            ca_pem,
+            nodes,
+        },
+        &state.manifests,
+    )
+    .map_err(|error| Refused::new("KHA2401", "render an add-on", error, "correct spec.addons"))?;
+    manifests::store(
+        node,
+        actor,
+        name,
+        rendered.package,
+        false,
+        issue::entropy()?,
+    )
+    .await?;
+    let left_out = rendered.left_out.iter();
+    let left_out: Vec<_> = left_out
+        .map(|(object, set)| format!("{object} (set {set})"))
+        .collect();
+    Ok((!left_out.is_empty()).then(|| Problem {
+        code: "KHA3213".to_owned(),
+        host: String::new(),
+        text: format!(
+            "{name} leaves out what other sets declare: {}",
+            left_out.join(", ")
+        ),
+        advice: "remove these objects from those sets, or switch the add-on off".to_owned(),
+    }))
+}

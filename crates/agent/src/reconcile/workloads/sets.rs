@@ -1,0 +1,149 @@
+//! Keeps every set applied. Each has a loop of its own, so that one which waits for a webhook cannot hold up the one that
+//! repairs that webhook.
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use khactl_kube::reconcile::{Pass, Reconciler};
+use khactl_model::command::Command;
+use khactl_model::manifests::{ManifestCommand, ManifestSet, ObjectState};
+use khactl_model::state::ClusterState;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{actor, changed, revisions};
+use crate::pki::api_client::api;
+use crate::refused::Refused;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::manifests;
+use crate::state::node::Node;
+use crate::time;
+
+/// Between two checks for drift.
+const DRIFT_MS: u64 = 15_000;
+/// The first delay before a retry. It grows to [`DRIFT_MS`].
+const RETRY_MS: u64 = 200;
+/// Deleted sets whose last report is kept for the command that waits for it.
+const DELETED_MAX: usize = 16;
+
+pub(super) async fn run(node: &Node) {
+    let (mut names, mut loops) = (BTreeSet::new(), FuturesUnordered::new());
+    loop {
+        let seen = revisions(node);
+        for name in node.state().manifests.sets.keys() {
+            if names.insert(name.clone()) {
+                loops.push(keep_applied(node, name.clone()));
+            }
+        }
+        tokio::select! {
+            Some(name) = loops.next() => drop(names.remove(&name)),
+            () = changed(node, seen) => {}
+        }
+    }
+}
+
+/// Gives the name back when the set is gone.
+async fn keep_applied(node: &Node, name: String) -> String {
+    let (mut reconciler, mut spec) = (Reconciler::default(), CurrentSpec::default());
+    let (mut drift_at_ms, mut retry_ms) = (0, RETRY_MS);
+    loop {
+        let seen = revisions(node);
+        let state = node.state();
+        if !state.manifests.sets.contains_key(&name) {
+            return name;
+        }
+        let take_over = spec
+            .active(&state)
+            .is_some_and(|spec| spec.addons.take_over);
+        let turn = async {
+            let check_drift = time::boot_ms() >= drift_at_ms;
+            let settled = pass(node, state, &name, &mut reconciler, take_over, check_drift).await;
+            if check_drift {
+                drift_at_ms = time::boot_ms() + DRIFT_MS;
+            }
+            let mut rest_ms = drift_at_ms.saturating_sub(time::boot_ms());
+            if let Err(refused) = &settled {
+                tracing::debug!(set = name, %refused, "a manifest set was not reconciled");
+            }
+            if settled == Ok(true) {
+                retry_ms = RETRY_MS;
+            } else {
+                rest_ms = rest_ms.min(retry_ms);
+                retry_ms = (retry_ms * 3 / 2).min(DRIFT_MS);
+            }
+            time::pause(Duration::from_millis(rest_ms)).await;
+        };
+        tokio::select! {
+            () = turn => {}
+            // A pass must not go on with what was wanted before.
+            () = changed(node, seen) => (drift_at_ms, retry_ms) = (0, RETRY_MS),
+        }
+    }
+}
+
+/// Whether nothing is left to retry soon.
+async fn pass(
+    node: &Node,
+    state: std::sync::Arc<ClusterState>,
+    name: &str,
+    reconciler: &mut Reconciler,
+    take_over: bool,
+    check_drift: bool,
+) -> Result<bool, Refused> {
+    let set = &state.manifests.sets[name];
+    if !set.retired.is_empty() {
+        // Only a leader that still has its quorum deletes anything.
+        node.barrier().await?;
+    }
+    let done = reconciler
+        .pass(&Pass {
+            api: &api(node).await?,
+            manifests: &state.manifests,
+            name,
+            set,
+            open: &|| manifests::open(node, name, set),
+            take_over,
+            check_drift,
+            now_ms: time::boot_ms(),
+        })
+        .await;
+    let settled = publish(node, &state, name, set, reconciler);
+    // A log entry has room for this many of the longest names.
+    for objects in done.chunks(500) {
+        let forget = ManifestCommand::Forget {
+            name: name.to_owned(),
+            revision: set.revision,
+            objects: objects.to_vec(),
+        };
+        node.propose_here(&actor(node), Command::Manifests(forget))
+            .await?;
+    }
+    Ok(settled)
+}
+
+fn publish(
+    node: &Node,
+    state: &ClusterState,
+    name: &str,
+    set: &ManifestSet,
+    reconciler: &Reconciler,
+) -> bool {
+    let report = reconciler.report(set);
+    let settled = !report.iter().any(|object| object.state.is_open());
+    node.workloads.leader.send_modify(|view| {
+        let before = view.sets.get(name).map_or(&[][..], |(_, objects)| objects);
+        let notable = [ObjectState::Failed, ObjectState::Pruned, ObjectState::Released];
+        for now in report.iter().filter(|now| notable.contains(&now.state)) {
+            if !before.iter().any(|old| old.state == now.state && old.object == now.object) {
+                tracing::info!(set = name, object = %now.object, state = now.state.as_str(), detail = now.detail, "a manifest object changed state");
+            }
+        }
+        view.sets.insert(name.to_owned(), (set.revision, report));
+        let deleted = view.sets.iter().filter(|(name, _)| !state.manifests.sets.contains_key(*name));
+        let mut deleted: Vec<_> = deleted.map(|(name, (revision, _))| (*revision, name.clone())).collect();
+        deleted.sort();
+        for (_, name) in deleted.iter().rev().skip(DELETED_MAX) {
+            view.sets.remove(name);
+        }
+    });
+    settled
+}

@@ -1,0 +1,123 @@
+//! Seals manifest sets and puts them into the log, in chunks that a final entry activates.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use khactl_kube::manifest::Package;
+use khactl_model::command::Command;
+use khactl_model::manifests::{Activate, CHUNK_BYTES, ManifestCommand, ManifestSet};
+use khactl_pki::NONCE_BYTES;
+use khactl_proto::v1::ChangeManifestsResponse;
+
+use crate::refused::{Refused, chain};
+use crate::state::node::Node;
+
+const DOING: &str = "store manifests";
+
+/// Makes a package the content of a set, unless it is already. An empty package deletes the set. `nonce` is random.
+///
+/// # Errors
+/// A limit is exceeded, another set declares one of the objects, or there is no quorum.
+pub(crate) async fn store(
+    node: &Node,
+    actor: &str,
+    name: &str,
+    package: Package,
+    prune_protected: bool,
+    nonce: [u8; NONCE_BYTES],
+) -> Result<ChangeManifestsResponse, Refused> {
+    let present = node.state().manifests.sets.get(name).cloned();
+    let unchanged = match &present {
+        None => package.objects.is_empty(),
+        Some(set) => {
+            (set.retired.is_empty() || set.prune_protected == prune_protected)
+                && set.objects == package.objects
+                && (set.objects.is_empty()
+                    || open(node, name, set).is_ok_and(|old| old == package.bytes))
+        }
+    };
+    if unchanged {
+        return Ok(ChangeManifestsResponse {
+            revision: present.map_or(0, |set| set.revision),
+            changed: false,
+        });
+    }
+    let sealed = node
+        .sealing
+        .seal(
+            &node.member.cluster_id,
+            &sealed_name(name),
+            nonce,
+            &package.bytes,
+        )
+        .map_err(|error| Refused::new("KHA3044", DOING, chain(&error), "report this as a bug"))?;
+    let set = ManifestSet {
+        payload: STANDARD.encode(sealed).as_str().into(),
+        objects: package.objects,
+        prune_protected,
+        ..ManifestSet::default()
+    };
+    Ok(ChangeManifestsResponse {
+        revision: store_sealed(node, actor, name, &set).await?,
+        changed: true,
+    })
+}
+
+/// Proposes a set that is sealed for this cluster id and name, and gives its new revision. It needs feature level 1, but no
+/// cluster in the state yet.
+///
+/// # Errors
+/// As [`store`].
+pub(crate) async fn store_sealed(
+    node: &Node,
+    actor: &str,
+    name: &str,
+    set: &ManifestSet,
+) -> Result<u64, Refused> {
+    let propose = async |command| {
+        let proposed = node.propose(actor, Command::Manifests(command)).await;
+        proposed.map_err(|refused| refused.while_doing(DOING))
+    };
+    let mut rest = set.payload.as_str();
+    // The payload begins with its random nonce, so a repeated call resumes the same upload.
+    let upload: String = rest.chars().take(16).collect();
+    let mut chunks = 0;
+    // The last chunk keeps the whole tag, by which a repeated activation is recognized.
+    while rest.len() > CHUNK_BYTES + 64 {
+        let (chunk, after) = rest.split_at(rest.floor_char_boundary(CHUNK_BYTES));
+        propose(ManifestCommand::Stage {
+            upload: upload.clone(),
+            index: chunks,
+            chunk: chunk.into(),
+        })
+        .await?;
+        (rest, chunks) = (after, chunks + 1);
+    }
+    propose(ManifestCommand::Activate(Activate {
+        name: name.to_owned(),
+        upload,
+        chunks,
+        last_chunk: rest.into(),
+        objects: set.objects.clone(),
+        retired: set.retired.clone(),
+        prune_protected: set.prune_protected,
+    }))
+    .await
+}
+
+/// A set's compressed objects.
+///
+/// # Errors
+/// Why the payload cannot be unsealed.
+pub(crate) fn open(node: &Node, name: &str, set: &ManifestSet) -> Result<Vec<u8>, String> {
+    let sealed = STANDARD
+        .decode(set.payload.as_str())
+        .map_err(|error| error.to_string())?;
+    let opened = node
+        .sealing
+        .unseal(&node.member.cluster_id, &sealed_name(name), &sealed);
+    Ok(std::mem::take(&mut *opened.map_err(|error| chain(&error))?))
+}
+
+fn sealed_name(name: &str) -> String {
+    format!("manifests/{name}")
+}

@@ -1,0 +1,195 @@
+//! What became of the manifests, and what `status` says about workloads.
+
+use khactl_kube::health;
+use khactl_model::manifests::{ManifestSet, ObjectState, ObjectStatus, RESERVED_PREFIX, SetStatus};
+use khactl_model::spec::ClusterSpec;
+use khactl_model::status::{ClusterStatus, Problem};
+use khactl_proto::v1;
+use std::time::Duration;
+
+use crate::refused::Refused;
+use crate::state::node::Node;
+use crate::time;
+
+const DOING: &str = "list the manifests";
+const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The leader's list of all sets, or of the named one with its objects.
+///
+/// # Errors
+/// There is no such set, or no leader.
+pub(crate) async fn list(node: &Node, name: &str) -> Result<v1::ListManifestsResponse, Refused> {
+    let Some(leader) = node.leader_address() else {
+        return list_here(node, name).await;
+    };
+    let request = v1::ListManifestsRequest {
+        name: name.to_owned(),
+    };
+    match node
+        .peer(leader)
+        .list_manifests(time::within(LEADER_TIMEOUT, request))
+        .await
+    {
+        Ok(answer) => Ok(answer.into_inner()),
+        // An older leader means feature level 0, where there are no sets.
+        Err(status) if status.code() == tonic::Code::Unimplemented => list_here(node, name).await,
+        Err(status) => Err(Refused::of_call(DOING, &status)),
+    }
+}
+
+/// The same from this host's memory.
+///
+/// # Errors
+/// As [`list`].
+pub(crate) async fn list_here(
+    node: &Node,
+    name: &str,
+) -> Result<v1::ListManifestsResponse, Refused> {
+    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    let state = node.state();
+    let view = node.workloads.leader.borrow();
+    let sets: Vec<SetStatus> = if name.is_empty() {
+        let summary = |(name, set): (&String, _)| SetStatus {
+            objects: Vec::new(),
+            ..set_status(name, Some(set), view.sets.get(name))
+        };
+        state.manifests.sets.iter().map(summary).collect()
+    } else {
+        match (state.manifests.sets.get(name), view.sets.get(name)) {
+            (None, None) => return Err(no_such_set(DOING, name)),
+            (set, seen) => vec![set_status(name, set, seen)],
+        }
+    };
+    let json = serde_json::to_string(&sets)
+        .map_err(|error| Refused::new("KHA3051", DOING, error, "report this as a bug"))?;
+    Ok(v1::ListManifestsResponse { json })
+}
+
+/// The error for a name that no set has.
+pub(crate) fn no_such_set(doing: &str, name: &str) -> Refused {
+    let wrong = format!("there is no manifest set {name}");
+    Refused::new(
+        "KHA2405",
+        doing,
+        wrong,
+        "`khactl manifests list` shows the sets",
+    )
+}
+
+fn set_status(
+    name: &str,
+    set: Option<&ManifestSet>,
+    seen: Option<&(u64, Vec<ObjectStatus>)>,
+) -> SetStatus {
+    let (revision, objects) = match (set, seen) {
+        (Some(set), _) if seen.is_none_or(|(revision, _)| *revision != set.revision) => (
+            set.revision,
+            khactl_kube::reconcile::Reconciler::default().report(set),
+        ),
+        (_, seen) => seen.cloned().unwrap_or_default(),
+    };
+    let count = |state| {
+        objects
+            .iter()
+            .filter(|object| object.state == state)
+            .count()
+    };
+    let state = match set {
+        None => "deleted",
+        Some(_) if count(ObjectState::Failed) > 0 => "failed",
+        Some(set) if set.objects.is_empty() => "deleting",
+        Some(_) if objects.iter().any(|object| object.state.is_open()) => "pending",
+        Some(_) => "applied",
+    };
+    SetStatus {
+        name: name.to_owned(),
+        revision,
+        state: state.to_owned(),
+        bytes: set.map_or(0, |set| set.payload.bytes()),
+        desired: set.map_or(0, |set| set.objects.len()),
+        applied: count(ObjectState::Applied),
+        objects,
+    }
+}
+
+/// Adds the endpoint, and the problems and advisories of workloads.
+pub(super) fn complete(status: &mut ClusterStatus, node: &Node, spec: &ClusterSpec) {
+    if spec.endpoint.is_some() {
+        status.endpoint = spec.api_endpoint();
+    }
+    // Without a VIP the lease only fences the controllers, and its holder serves nothing special.
+    if spec.vip.addresses.is_empty() {
+        status.vip.holder = None;
+        status.vip.fencing.clear();
+        status.hosts.iter_mut().for_each(|host| host.vip.clear());
+        status
+            .problems
+            .retain(|problem| !matches!(problem.code.as_str(), "KHA3023" | "KHA3004"));
+    }
+    let state = node.state();
+    let view = node.workloads.leader.borrow();
+    for (name, set) in &state.manifests.sets {
+        let seen = view
+            .sets
+            .get(name)
+            .filter(|(revision, _)| *revision == set.revision);
+        if let Some((_, objects)) = seen {
+            status.problems.extend(failed(name, objects));
+            status.advisories.extend(kept(name, objects));
+        }
+    }
+    status
+        .problems
+        .extend(view.problems.values().flatten().cloned());
+    status
+        .advisories
+        .extend(view.advisories.values().flatten().cloned());
+    status
+        .advisories
+        .extend(health::node_restriction_dropped(spec));
+    // Below level 1 the field cannot be set, and another advisory says so.
+    status
+        .advisories
+        .extend(health::no_addons(spec).filter(|_| state.feature_level > 0));
+}
+
+fn failed(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {
+    let mut failed = objects
+        .iter()
+        .filter(|object| object.state == ObjectState::Failed);
+    let first = failed.next()?;
+    let more = match failed.count() {
+        0 => String::new(),
+        count => format!(" (and {count} more)"),
+    };
+    let source = if name.starts_with(RESERVED_PREFIX) {
+        "spec.addons"
+    } else {
+        "the manifest"
+    };
+    Some(Problem {
+        code: "KHA3203".to_owned(),
+        host: String::new(),
+        text: format!(
+            "in the manifest set {name}, {}{more} failed: {}",
+            first.object, first.detail
+        ),
+        advice: format!(
+            "`khactl manifests list {name}` shows every object; correct {source}, or delete an object whose immutable field has changed"
+        ),
+    })
+}
+
+/// The advisory about a built-in set's objects that someone else created.
+pub(crate) fn kept(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {
+    let kept = objects
+        .iter()
+        .filter(|object| object.state == ObjectState::Kept);
+    let kept: Vec<String> = kept.map(|status| status.object.to_string()).collect();
+    (!kept.is_empty()).then(|| Problem {
+        code: "KHA3213".to_owned(),
+        host: String::new(),
+        text: format!("{name} leaves unchanged what khactl did not create: {}", kept.join(", ")),
+        advice: "set spec.addons.takeOver to overwrite these objects, or delete them, or switch the add-on off".to_owned(),
+    })
+}

@@ -1,0 +1,266 @@
+//! A client that speaks JSON to the API. Every call has a deadline.
+
+use std::fmt::{self, Write as _};
+use std::time::Duration;
+
+use http::Method;
+use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than the API server waits for a webhook, so that its error arrives and names the webhook.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(35);
+const PAGE_ITEMS: usize = 100;
+const JSON: &str = "application/json";
+const METADATA: &str =
+    "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1,application/json";
+
+/// Why a call failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ApiError {
+    /// The API server answered with an error.
+    #[error("{message}")]
+    Rejected {
+        /// The HTTP status.
+        code: u16,
+        /// The server's explanation.
+        message: String,
+    },
+    /// There was no usable answer.
+    #[error("the API does not answer: {0}")]
+    Unreachable(String),
+    /// The kubeconfig or the request cannot be used.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl ApiError {
+    /// The HTTP status, if the server answered.
+    pub fn code(&self) -> Option<u16> {
+        match self {
+            Self::Rejected { code, .. } => Some(*code),
+            _ => None,
+        }
+    }
+}
+
+/// A connection to a cluster. Clones share it.
+#[derive(Clone)]
+pub struct Api(kube::Client);
+
+impl fmt::Debug for Api {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Api")
+    }
+}
+
+#[derive(Deserialize)]
+struct Page<T> {
+    items: Option<Vec<T>>,
+    metadata: PageMetadata,
+}
+
+#[derive(Deserialize)]
+struct PageMetadata {
+    #[serde(default)]
+    r#continue: String,
+}
+
+impl Api {
+    /// A client for the current context of a kubeconfig. It ignores proxies, also those of the environment.
+    pub async fn from_kubeconfig(yaml: &str) -> Result<Self, ApiError> {
+        // The parser's error would quote the text, which holds a key.
+        let mut file = Kubeconfig::from_yaml(yaml)
+            .map_err(|_| ApiError::Invalid("the kubeconfig cannot be parsed".to_owned()))?;
+        // A placeholder, dropped below, keeps the loader from parsing HTTPS_PROXY.
+        for cluster in file.clusters.iter_mut().filter_map(|c| c.cluster.as_mut()) {
+            cluster.proxy_url = Some("http://unused.invalid".to_owned());
+        }
+        let invalid = |error: &dyn std::error::Error| ApiError::Invalid(chain(error));
+        let mut config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
+            .await
+            .map_err(|error| invalid(&error))?;
+        config.proxy_url = None;
+        config.default_retry = false;
+        config.connect_timeout = Some(CONNECT_TIMEOUT);
+        let client = kube::Client::try_from(config).map_err(|error| invalid(&error))?;
+        Ok(Self(client))
+    }
+
+    /// Reads a path such as `/api/v1/namespaces`.
+    pub async fn get(&self, path: &str) -> Result<Value, ApiError> {
+        self.read(path, JSON).await
+    }
+
+    /// The object at a path; `None` if there is none.
+    pub(crate) async fn find<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<Option<T>, ApiError> {
+        optional(self.read(path, JSON).await)
+    }
+
+    /// The same with only its metadata.
+    pub(crate) async fn metadata<T: DeserializeOwned>(
+        &self,
+        path: &str,
+    ) -> Result<Option<T>, ApiError> {
+        optional(self.read(path, METADATA).await)
+    }
+
+    /// Reads a collection page by page, keeping only the fields of `T`.
+    pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, ApiError> {
+        let joint = if path.contains('?') { '&' } else { '?' };
+        let (mut items, mut next) = (Vec::new(), String::new());
+        loop {
+            let path = format!("{path}{joint}limit={PAGE_ITEMS}&continue={}", escape(&next));
+            let page: Page<T> = self.read(&path, JSON).await?;
+            items.extend(page.items.into_iter().flatten());
+            next = page.metadata.r#continue;
+            if next.is_empty() {
+                return Ok(items);
+            }
+        }
+    }
+
+    /// Passes once the API server serves requests.
+    pub async fn ready(&self) -> Result<(), ApiError> {
+        let headers = [JSON; 2];
+        self.send(Method::GET, "/readyz", headers, Vec::new())
+            .await
+            .map(drop)
+    }
+
+    /// POST, PUT or DELETE with a JSON body.
+    pub(crate) async fn write(
+        &self,
+        method: Method,
+        path: &str,
+        body: &Value,
+    ) -> Result<(), ApiError> {
+        let body = body.to_string().into_bytes();
+        self.send(method, path, [JSON; 2], body).await.map(drop)
+    }
+
+    /// A JSON merge patch.
+    pub(crate) async fn merge(&self, path: &str, changes: &Value) -> Result<(), ApiError> {
+        let headers = [METADATA, "application/merge-patch+json"];
+        let body = changes.to_string().into_bytes();
+        self.send(Method::PATCH, path, headers, body)
+            .await
+            .map(drop)
+    }
+
+    /// Server-side apply. khactl takes the fields over from other managers.
+    pub(crate) async fn apply<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        object: &Value,
+    ) -> Result<T, ApiError> {
+        let path = format!("{path}?fieldManager=khactl&force=true&fieldValidation=Strict");
+        let headers = [METADATA, "application/apply-patch+yaml"];
+        let body = yaml_safe_json(object).into_bytes();
+        parse(&self.send(Method::PATCH, &path, headers, body).await?)
+    }
+
+    async fn read<T: DeserializeOwned>(&self, path: &str, accept: &str) -> Result<T, ApiError> {
+        parse(
+            &self
+                .send(Method::GET, path, [accept, JSON], Vec::new())
+                .await?,
+        )
+    }
+
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        [accept, content_type]: [&str; 2],
+        body: Vec<u8>,
+    ) -> Result<String, ApiError> {
+        let timeout = if method == Method::GET {
+            READ_TIMEOUT
+        } else {
+            WRITE_TIMEOUT
+        };
+        let request = http::Request::builder()
+            .method(method)
+            .uri(path)
+            .header(ACCEPT, accept)
+            .header(CONTENT_TYPE, content_type)
+            .header(USER_AGENT, concat!("khactl/", env!("CARGO_PKG_VERSION")))
+            .body(body)
+            .map_err(|error| ApiError::Invalid(error.to_string()))?;
+        match tokio::time::timeout(timeout, self.0.request_text(request)).await {
+            Ok(Ok(text)) => Ok(text),
+            Ok(Err(kube::Error::Api(status))) => Err(ApiError::Rejected {
+                code: status.code,
+                message: status.message,
+            }),
+            Ok(Err(error)) => Err(ApiError::Unreachable(chain(&error))),
+            Err(_) => Err(ApiError::Unreachable(format!(
+                "timed out after {} s",
+                timeout.as_secs()
+            ))),
+        }
+    }
+}
+
+/// The API server parses an apply patch as YAML, which rejects or folds some characters that JSON leaves unescaped.
+fn yaml_safe_json(object: &Value) -> String {
+    let special = |c: char| {
+        matches!(
+            c,
+            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}'
+        )
+    };
+    let json = object.to_string();
+    let mut safe = String::with_capacity(json.len());
+    for character in json.chars() {
+        if special(character) {
+            let _ = write!(safe, "\\u{:04x}", u32::from(character));
+        } else {
+            safe.push(character);
+        }
+    }
+    safe
+}
+
+fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ApiError> {
+    serde_json::from_str(text).map_err(|error| {
+        ApiError::Unreachable(format!(
+            "the answer is not the expected JSON at column {}",
+            error.column()
+        ))
+    })
+}
+
+fn optional<T>(outcome: Result<T, ApiError>) -> Result<Option<T>, ApiError> {
+    match outcome {
+        Err(error) if error.code() == Some(404) => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+/// Percent-encodes one path segment or query value.
+pub(crate) fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte) {
+            escaped.push(byte.into());
+        } else {
+            let _ = write!(escaped, "%{byte:02X}");
+        }
+    }
+    escaped
+}
+
+/// The innermost cause says what happened; the layers around it only name libraries.
+fn chain(error: &dyn std::error::Error) -> String {
+    let innermost = std::iter::successors(Some(error), |error| error.source()).last();
+    innermost.unwrap_or(error).to_string()
+}

@@ -1,0 +1,137 @@
+//! What a stock `kubeadm join` reads, and the permissions with which kubelets get and renew their client certificates.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use khactl_model::spec::{ClusterSpec, KubernetesVersion};
+use serde_json::{Value, json};
+
+use super::{
+    Inputs, RBAC, SYSTEM, binding, config_map, dns_address, group, merge, readers, role, since,
+    yaml,
+};
+use crate::token::GROUP;
+
+const CSR_ROLES: &str = "system:certificates.k8s.io:certificatesigningrequests";
+
+pub(super) fn objects(inputs: &Inputs<'_>, version: KubernetesVersion) -> Vec<Value> {
+    let spec = inputs.spec;
+    let kubelet_name = if since(version, 24) {
+        "kubelet-config".to_owned()
+    } else {
+        format!("kubelet-config-{}.{}", version.major, version.minor)
+    };
+    let joining = [group(GROUP)];
+    let nodes = [group("system:nodes")];
+    let both = [group(GROUP), group("system:nodes")];
+    let anonymous = [json!({"apiGroup": RBAC, "kind": "User", "name": "system:anonymous"})];
+    let get_nodes = json!([{"apiGroups": [""], "resources": ["nodes"], "verbs": ["get"]}]);
+    let mut objects = vec![
+        config_map(
+            "kube-public",
+            "cluster-info",
+            &json!({"kubeconfig": cluster_info(inputs)}),
+        ),
+        config_map(
+            SYSTEM,
+            "kubeadm-config",
+            &json!({"ClusterConfiguration": cluster(spec, version)}),
+        ),
+        config_map(SYSTEM, &kubelet_name, &json!({"kubelet": kubelet(spec)})),
+        role("", "kubeadm:get-nodes", &get_nodes),
+        binding("", "kubeadm:get-nodes", "kubeadm:get-nodes", &joining),
+        binding(
+            "",
+            "kubeadm:kubelet-bootstrap",
+            "system:node-bootstrapper",
+            &joining,
+        ),
+        binding(
+            "",
+            "kubeadm:node-autoapprove-bootstrap",
+            &format!("{CSR_ROLES}:nodeclient"),
+            &joining,
+        ),
+        binding(
+            "",
+            "kubeadm:node-autoapprove-certificate-rotation",
+            &format!("{CSR_ROLES}:selfnodeclient"),
+            &nodes,
+        ),
+    ];
+    objects.extend(readers(
+        "kube-public",
+        "kubeadm:bootstrap-signer-clusterinfo",
+        "cluster-info",
+        &anonymous,
+    ));
+    objects.extend(readers(
+        SYSTEM,
+        "kubeadm:nodes-kubeadm-config",
+        "kubeadm-config",
+        &both,
+    ));
+    objects.extend(readers(
+        SYSTEM,
+        &format!("kubeadm:{kubelet_name}"),
+        &kubelet_name,
+        &both,
+    ));
+    objects
+}
+
+fn cluster_info(inputs: &Inputs<'_>) -> String {
+    yaml(json!({
+        "apiVersion": "v1",
+        "kind": "Config",
+        "clusters": [{"name": "", "cluster": {
+            "server": format!("https://{}", inputs.spec.api_endpoint()),
+            "certificate-authority-data": STANDARD.encode(inputs.ca_pem),
+        }}],
+    }))
+}
+
+fn cluster(spec: &ClusterSpec, version: KubernetesVersion) -> String {
+    let api_version = match version.minor {
+        ..22 => "v1beta2",
+        22..31 => "v1beta3",
+        _ => "v1beta4",
+    };
+    yaml(json!({
+        "apiVersion": format!("kubeadm.k8s.io/{api_version}"),
+        "kind": "ClusterConfiguration",
+        "clusterName": spec.name,
+        "kubernetesVersion": version,
+        "controlPlaneEndpoint": spec.api_endpoint(),
+        "imageRepository": spec.addons.repository(),
+        "networking": {
+            "dnsDomain": spec.network.cluster_domain,
+            "podSubnet": spec.effective_pod_cidr(),
+            "serviceSubnet": spec.effective_service_cidr(),
+        },
+    }))
+}
+
+fn kubelet(spec: &ClusterSpec) -> String {
+    let mut config = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1",
+        "kind": "KubeletConfiguration",
+        "authentication": {
+            "anonymous": {"enabled": false},
+            "webhook": {"enabled": true},
+            "x509": {"clientCAFile": "/etc/kubernetes/pki/ca.crt"},
+        },
+        "authorization": {"mode": "Webhook"},
+        "cgroupDriver": "systemd",
+        "clusterDNS": [dns_address(spec)],
+        "clusterDomain": spec.network.cluster_domain,
+        "healthzBindAddress": "127.0.0.1",
+        "healthzPort": 10248,
+        "rotateCertificates": true,
+        "serverTLSBootstrap": true,
+        "staticPodPath": "/etc/kubernetes/manifests",
+    });
+    if let Some(kubelet) = &spec.addons.kubelet {
+        merge(&mut config, &kubelet.config);
+    }
+    yaml(config)
+}

@@ -1,0 +1,68 @@
+//! Advisories about workloads: nothing has failed yet.
+
+use khactl_model::spec::{ClusterSpec, Mode};
+use khactl_model::state::{Host, Role};
+use khactl_model::status::Problem;
+
+use super::problem;
+use crate::node::Node;
+
+/// Whether the API servers call a Service's Pods directly instead of its cluster IP.
+pub fn routes_to_endpoints(spec: &ClusterSpec) -> bool {
+    let flag = spec
+        .control_plane
+        .api_server
+        .extra_args
+        .get("enable-aggregator-routing");
+    flag.is_some_and(|value| matches!(value.as_str(), "1" | "t" | "T" | "true" | "True" | "TRUE"))
+}
+
+/// The hosts with an API server that are no Ready node, once the cluster has Nodes.
+pub fn hosts_without_node<'a>(
+    spec: &ClusterSpec,
+    hosts: impl Iterator<Item = &'a Host>,
+    nodes: &[Node],
+) -> Vec<Problem> {
+    if nodes.is_empty() || routes_to_endpoints(spec) {
+        return Vec::new();
+    }
+    let is_node = |host: &Host| {
+        let address = host.address.to_string();
+        let mut ready = nodes.iter().filter(|node| node.is_ready());
+        ready.any(|node| {
+            node.claims()
+                .any(|claim| claim == host.name || claim == address)
+        })
+    };
+    hosts
+        .filter(|host| host.role == Role::ControlPlane && host.removal.is_none() && !is_node(host))
+        .map(|host| {
+            let text = "it is not a Ready node, so its API server may not reach webhooks and aggregated APIs in Pods";
+            let advice = "join it as a tainted node, as docs/workers.md describes; if it is one, check its kubelet";
+            problem("KHA3210", &host.name, text.to_owned(), advice.to_owned())
+        })
+        .collect()
+}
+
+/// `extraArgs` replaces khactl's list of admission plug-ins instead of adding to it.
+pub fn node_restriction_dropped(spec: &ClusterSpec) -> Option<Problem> {
+    let arguments = &spec.control_plane.api_server.extra_args;
+    let plugins = arguments.get("enable-admission-plugins")?;
+    let kept = plugins
+        .split(',')
+        .any(|plugin| plugin.trim() == "NodeRestriction");
+    (!kept).then(|| {
+        let text = "enable-admission-plugins in apiServer.extraArgs drops NodeRestriction, so any kubelet can modify other Nodes and their Pods";
+        let advice = "add NodeRestriction to that list, then run `khactl config apply`";
+        problem("KHA3211", "", text.to_owned(), advice.to_owned())
+    })
+}
+
+/// A spec that says nothing about add-ons.
+pub fn no_addons(spec: &ClusterSpec) -> Option<Problem> {
+    (spec.control_plane.mode == Mode::Managed && spec.addons.is_unset()).then(|| {
+        let text = "the spec has no addons, so khactl installs neither CoreDNS nor kube-proxy";
+        let advice = "add `addons: {coredns: {}, kubeProxy: {}}` to the spec; set `enabled: false` in each if you install them yourself";
+        problem("KHA3212", "", text.to_owned(), advice.to_owned())
+    })
+}

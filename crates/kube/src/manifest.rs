@@ -1,0 +1,200 @@
+//! From the files that users have to the package that the cluster stores.
+
+mod object;
+mod package;
+mod scalar;
+mod yaml;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+pub use object::Object;
+pub(crate) use package::Lines;
+pub use package::{Package, PackageError};
+
+/// What is wrong with a manifest. It never quotes a value, which might be a secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{file}:{line}: {message}")]
+pub struct ManifestError {
+    /// The file's path.
+    pub file: String,
+    /// From 1.
+    pub line: usize,
+    /// What is wrong.
+    pub message: String,
+}
+
+/// A line and what is wrong there.
+type Mistake = (usize, String);
+
+/// Collects the objects of a set, file by file.
+#[derive(Debug, Default)]
+pub struct Collector {
+    objects: Vec<Object>,
+    /// Where each object was declared, by identity.
+    places: BTreeMap<[String; 4], String>,
+    errors: Vec<ManifestError>,
+}
+
+impl Collector {
+    /// Reads YAML or JSON as kubectl does.
+    pub fn read(&mut self, file: &str, bytes: &[u8]) {
+        let read = decode(bytes).and_then(|text| {
+            let mut take = |line, document| self.add(file, line, document);
+            match json_documents(&text) {
+                Ok(documents) if !documents.is_empty() => {
+                    for (line, document) in documents {
+                        take(line, document);
+                    }
+                    Ok(())
+                }
+                Err(mistake) if has_extension(Path::new(file), &["json"]) => Err(mistake),
+                _ => yaml::documents(&text, &mut take),
+            }
+        });
+        if let Err((line, message)) = read {
+            self.refuse(file, line, message);
+        }
+    }
+
+    /// The objects, or every mistake that was found.
+    pub fn finish(self) -> Result<Vec<Object>, Vec<ManifestError>> {
+        if self.errors.is_empty() {
+            Ok(self.objects)
+        } else {
+            Err(self.errors)
+        }
+    }
+
+    fn add(&mut self, file: &str, line: usize, document: Value) {
+        for object in object::flatten(document) {
+            let object = match object {
+                Ok(object) => object,
+                Err(message) => {
+                    self.refuse(file, line, message);
+                    continue;
+                }
+            };
+            let identity = object.reference.identity().map(str::to_owned);
+            if let Some(first) = self.places.get(&identity) {
+                let message = format!("{} is already declared at {first}", object.reference);
+                self.refuse(file, line, message);
+            } else {
+                self.places.insert(identity, format!("{file}:{line}"));
+                self.objects.push(object);
+            }
+        }
+    }
+
+    fn refuse(&mut self, file: &str, line: usize, message: String) {
+        let file = file.to_owned();
+        self.errors.push(ManifestError {
+            file,
+            line,
+            message,
+        });
+    }
+}
+
+/// The file itself, or the `.yaml`, `.yml` and `.json` files below a directory in the order of their paths. Hidden entries are
+/// skipped. An error names the path that could not be read.
+pub fn files(path: &Path) -> Result<Vec<PathBuf>, (PathBuf, std::io::Error)> {
+    let mut found = Vec::new();
+    if path.is_dir() {
+        walk(path, &mut Vec::new(), &mut found)?;
+    } else {
+        found.push(path.to_owned());
+    }
+    Ok(found)
+}
+
+fn walk(
+    directory: &Path,
+    visited: &mut Vec<PathBuf>,
+    found: &mut Vec<PathBuf>,
+) -> Result<(), (PathBuf, std::io::Error)> {
+    let failed = |error| (directory.to_owned(), error);
+    // Symbolic links are followed, and may form a loop.
+    let real = directory.canonicalize().map_err(failed)?;
+    if visited.contains(&real) {
+        return Ok(());
+    }
+    visited.push(real);
+    let entries: Result<Vec<_>, _> = directory.read_dir().map_err(failed)?.collect();
+    let mut entries = entries.map_err(failed)?;
+    entries.retain(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    entries.sort_by_key(std::fs::DirEntry::file_name);
+    for path in entries.iter().map(std::fs::DirEntry::path) {
+        if path.is_dir() {
+            walk(&path, visited, found)?;
+        } else if has_extension(&path, &["yaml", "yml", "json"]) {
+            found.push(path);
+        }
+    }
+    Ok(())
+}
+
+fn has_extension(path: &Path, known: &[&str]) -> bool {
+    let extension = path.extension().unwrap_or_default();
+    known
+        .iter()
+        .any(|known| extension.eq_ignore_ascii_case(known))
+}
+
+/// UTF-8, or UTF-16 with a byte order mark as PowerShell writes it.
+fn decode(bytes: &[u8]) -> Result<String, Mistake> {
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let (pairs, odd) = rest.as_chunks();
+        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
+        let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
+        text.ok_or((1, "the file is not valid UTF-16".to_owned()))
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        _ => String::from_utf8(bytes.to_vec()).map_err(|error| {
+            let valid = String::from_utf8_lossy(&bytes[..error.utf8_error().valid_up_to()]);
+            (
+                line_at_end(&valid),
+                "this is not UTF-8; save the file as UTF-8".to_owned(),
+            )
+        })?,
+    };
+    // The YAML parser takes a NUL for the end of the text, and the objects after it would be pruned.
+    if let Some((before, _)) = text.split_once('\0') {
+        return Err((
+            line_at_end(before),
+            "this is a NUL byte; save the file as UTF-8 text".to_owned(),
+        ));
+    }
+    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n"))
+}
+
+fn line_at_end(text: &str) -> usize {
+    1 + text.matches('\n').count()
+}
+
+/// A sequence of JSON objects, each with its line; none if the text does not begin like one.
+fn json_documents(text: &str) -> Result<Vec<(usize, Value)>, Mistake> {
+    let mut documents = Vec::new();
+    if !text.trim_start().starts_with('{') {
+        return Ok(documents);
+    }
+    let mut stream = serde_json::Deserializer::from_str(text).into_iter();
+    let (mut line, mut counted) = (1, 0);
+    loop {
+        let start = text.len() - text[stream.byte_offset()..].trim_start().len();
+        line += line_at_end(&text[counted..start]) - 1;
+        counted = start;
+        match stream.next() {
+            None => return Ok(documents),
+            Some(Ok(document)) => documents.push((line, document)),
+            Some(Err(error)) => return Err((error.line(), format!("this is not JSON: {error}"))),
+        }
+    }
+}

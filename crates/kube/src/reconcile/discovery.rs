@@ -1,0 +1,98 @@
+//! Finds the URL of a kind. It asks only for the group in question, so an aggregated API that is down holds up nothing else.
+
+use std::collections::BTreeMap;
+
+use khactl_model::manifests::ObjectRef;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::api::escape;
+use crate::{Api, ApiError};
+
+/// A kind as one API version serves it.
+#[derive(Debug, Clone, Deserialize)]
+pub(super) struct Resource {
+    name: String,
+    kind: String,
+    pub(super) namespaced: bool,
+    #[serde(skip)]
+    base: String,
+}
+
+#[derive(Deserialize)]
+struct Resources {
+    resources: Option<Vec<Resource>>,
+}
+
+impl Resource {
+    pub(super) fn path(&self, object: &ObjectRef) -> String {
+        let (base, plural, name) = (&self.base, &self.name, escape(&object.name));
+        if self.namespaced {
+            format!(
+                "{base}/namespaces/{}/{plural}/{name}",
+                object.effective_namespace()
+            )
+        } else {
+            format!("{base}/{plural}/{name}")
+        }
+    }
+}
+
+/// The answers of one pass, by API version.
+#[derive(Default)]
+pub(super) struct Discovery(BTreeMap<String, Result<Vec<Resource>, ApiError>>);
+
+impl Discovery {
+    /// `None` if that version does not serve the kind.
+    pub(super) async fn resource(
+        &mut self,
+        api: &Api,
+        api_version: &str,
+        kind: &str,
+    ) -> Result<Option<Resource>, ApiError> {
+        let root = if api_version.contains('/') {
+            "apis"
+        } else {
+            "api"
+        };
+        let base = format!("/{root}/{api_version}");
+        if !self.0.contains_key(api_version) {
+            let found = api.find::<Resources>(&base).await;
+            let found = found.map(|list| list.and_then(|list| list.resources).unwrap_or_default());
+            self.0.insert(api_version.to_owned(), found);
+        }
+        let resources = self.0[api_version].as_ref().map_err(Clone::clone)?;
+        let found = resources
+            .iter()
+            .find(|resource| resource.kind == kind && !resource.name.contains('/'));
+        Ok(found.map(|resource| Resource {
+            base,
+            ..resource.clone()
+        }))
+    }
+
+    /// The object's kind in any version of its group: the version that it was applied with may no longer be served.
+    pub(super) async fn any_version(
+        &mut self,
+        api: &Api,
+        object: &ObjectRef,
+    ) -> Result<Option<Resource>, ApiError> {
+        let found = self
+            .resource(api, &object.api_version, &object.kind)
+            .await?;
+        if found.is_some() || object.group().is_empty() {
+            return Ok(found);
+        }
+        let group: Value = api
+            .find(&format!("/apis/{}", object.group()))
+            .await?
+            .unwrap_or_default();
+        for version in group["versions"].as_array().into_iter().flatten() {
+            let version = version["groupVersion"].as_str().unwrap_or_default();
+            if let Some(found) = self.resource(api, version, &object.kind).await? {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,147 @@
+//! Approves the serving certificates of kubelets. Kubernetes signs them with the CA that clients trust for the API, and a
+//! kubelet writes its own Node's addresses, so matching the Node is not enough: see [`Reserved`].
+
+mod decide;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use http::Method;
+use khactl_model::status::Problem;
+use serde_json::{Value, json};
+
+use crate::{Api, ApiError, node};
+pub use decide::Reserved;
+
+const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+const SIGNER: &str = "kubernetes.io/kubelet-serving";
+/// A kubelet may ask before its Node has addresses. A request that is pending for longer is reported.
+const REPORT_AFTER_MS: u64 = 30_000;
+/// Older requests are validated again at this interval: that takes a list of all Nodes.
+const RECHECK_MS: u64 = 15_000;
+
+/// Remembers since when requests have been pending.
+#[derive(Debug, Default)]
+pub struct Approver {
+    first_seen_ms: BTreeMap<String, u64>,
+    checked_ms: u64,
+    problems: Vec<Problem>,
+}
+
+impl Approver {
+    /// Approves what matches, and leaves the rest pending for an administrator. Gives the approved requests' names.
+    pub async fn pass(
+        &mut self,
+        api: &Api,
+        reserved: impl FnOnce() -> Reserved,
+        now_ms: u64,
+    ) -> Result<Vec<String>, ApiError> {
+        let all: Vec<Value> = api
+            .list(&format!(
+                "{REQUESTS}?fieldSelector=spec.signerName%3D{SIGNER}"
+            ))
+            .await?;
+        let pending: Vec<&Value> = all.iter().filter(|request| is_pending(request)).collect();
+        let since = |request: &Value| {
+            self.first_seen_ms
+                .get(name(request))
+                .copied()
+                .unwrap_or(now_ms)
+        };
+        self.first_seen_ms = pending
+            .iter()
+            .map(|request| (name(request).to_owned(), since(request)))
+            .collect();
+        if pending.is_empty() {
+            self.problems.clear();
+            return Ok(Vec::new());
+        }
+        let is_new = |since_ms: &u64| now_ms - since_ms < REPORT_AFTER_MS;
+        if !self.first_seen_ms.values().any(is_new) && now_ms - self.checked_ms < RECHECK_MS {
+            return Ok(Vec::new());
+        }
+        self.checked_ms = now_ms;
+        let (nodes, reserved) = (node::list(api).await?, reserved());
+        let (mut approved, mut problems) = (Vec::new(), Vec::new());
+        for request in pending {
+            let why = match decide::validate(request, &nodes, &reserved) {
+                Err(why) => why,
+                Ok(()) => {
+                    let Err(error) = approve(api, request).await else {
+                        approved.push(name(request).to_owned());
+                        continue;
+                    };
+                    format!("approving it failed: {error}")
+                }
+            };
+            let node = decide::requester(request)
+                .filter(|name| nodes.iter().any(|node| node.name() == *name));
+            if let Some(node) = node
+                && !is_new(&self.first_seen_ms[name(request)])
+                && is_newest(request, &all)
+            {
+                problems.push(problem(node, name(request), &why));
+            }
+        }
+        self.problems = problems;
+        Ok(approved)
+    }
+
+    /// The newest request of each Node, if it has been pending for a while.
+    pub fn problems(&self) -> Vec<Problem> {
+        self.problems.clone()
+    }
+}
+
+fn name(request: &Value) -> &str {
+    request["metadata"]["name"].as_str().unwrap_or_default()
+}
+
+fn is_pending(request: &Value) -> bool {
+    request["status"]["conditions"]
+        .as_array()
+        .is_none_or(Vec::is_empty)
+}
+
+fn is_newest(request: &Value, all: &[Value]) -> bool {
+    fn age(request: &Value) -> (Option<&str>, &str) {
+        (
+            request["metadata"]["creationTimestamp"].as_str(),
+            name(request),
+        )
+    }
+    let mut same_node = all
+        .iter()
+        .filter(|other| other["spec"]["username"] == request["spec"]["username"]);
+    same_node.all(|other| age(other) <= age(request))
+}
+
+/// The request carries its `resourceVersion`, so only the request that was validated is approved.
+async fn approve(api: &Api, request: &Value) -> Result<(), ApiError> {
+    let path = format!("{REQUESTS}/{}/approval", crate::api::escape(name(request)));
+    let mut request = request.clone();
+    request["apiVersion"] = "certificates.k8s.io/v1".into();
+    request["kind"] = "CertificateSigningRequest".into();
+    request["status"] = json!({"conditions": [{
+        "type": "Approved",
+        "status": "True",
+        "reason": "KhactlApproved",
+        "message": "The requester, names and addresses match the Node.",
+    }]});
+    api.write(Method::PUT, &path, &request).await
+}
+
+fn problem(node: &str, request: &str, why: &str) -> Problem {
+    Problem {
+        code: "KHA3204".to_owned(),
+        host: String::new(),
+        text: format!(
+            "the serving certificate of node {node} is not approved, so `kubectl logs` and `exec` may fail there: {why}"
+        ),
+        advice: format!(
+            "correct the kubelet's --node-ip or node name, or delete a stale Node; if you trust the request: `kubectl certificate approve {request}`"
+        ),
+    }
+}

@@ -1,0 +1,162 @@
+//! `spec.addons`: what khactl installs in the cluster.
+
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::problem::Code;
+use super::scalars;
+
+/// Where the Kubernetes project publishes its images.
+pub const IMAGE_REPOSITORY: &str = "registry.k8s.io";
+
+/// `spec.addons`
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
+pub struct AddonsSpec {
+    /// The registry and path that the add-ons' images are pulled from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"mirror.example.org/k8s", extend("default" = IMAGE_REPOSITORY)))]
+    pub image_repository: Option<String>,
+    /// Whether to overwrite objects of an add-on, or of `kubeadm join`, that exist and that khactl did not create.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = false)))]
+    pub take_over: bool,
+    /// Cluster DNS. It is installed if this section is present.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coredns: Option<CorednsSpec>,
+    /// The Service proxy on every node. It is installed if this section is present.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kube_proxy: Option<KubeProxySpec>,
+    /// Settings for the kubelets that join with a worker token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubelet: Option<KubeletSpec>,
+}
+
+/// `spec.addons.coredns`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
+pub struct CorednsSpec {
+    /// Set to false to remove the add-on.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
+    pub enabled: bool,
+    /// The complete image name, instead of the version that matches the Kubernetes minor.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"registry.k8s.io/coredns/coredns:v1.12.1"))]
+    pub image: Option<String>,
+    /// The number of Pods. An autoscaler that targets the Deployment overrides it.
+    #[cfg_attr(feature = "schema", schemars(range(min = 2, max = 100), extend("default" = 2)))]
+    pub replicas: u8,
+    /// The complete Corefile, instead of the default. It must keep the `health` and `ready` plugins.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub corefile: Option<String>,
+}
+
+/// `spec.addons.kubeProxy`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
+pub struct KubeProxySpec {
+    /// Set to false to remove the add-on.
+    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
+    pub enabled: bool,
+    /// The complete image name, instead of the cluster's Kubernetes version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "schema", schemars(example = &"registry.k8s.io/kube-proxy:v1.34.3"))]
+    pub image: Option<String>,
+    /// Fields of a `KubeProxyConfiguration`, merged over khactl's defaults. A null removes a default.
+    #[serde(skip_serializing_if = "Map::is_empty")]
+    pub config: Map<String, Value>,
+}
+
+/// `spec.addons.kubelet`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schema", schemars(transform = super::schema::all_optional))]
+pub struct KubeletSpec {
+    /// Fields of a `KubeletConfiguration`, merged over khactl's defaults. A null removes a default. A node reads them when it
+    /// joins.
+    pub config: Map<String, Value>,
+}
+
+impl AddonsSpec {
+    /// Whether the spec says nothing about add-ons.
+    pub fn is_unset(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// Where images are pulled from.
+    pub fn repository(&self) -> &str {
+        self.image_repository.as_deref().unwrap_or(IMAGE_REPOSITORY)
+    }
+}
+
+pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> AddonsSpec {
+    let known = [
+        "imageRepository",
+        "takeOver",
+        "coredns",
+        "kubeProxy",
+        "kubelet",
+    ];
+    let addons = r.section(spec, "addons", &known);
+    let known = ["enabled", "image", "replicas", "corefile"];
+    let section = r.section(&addons, "coredns", &known);
+    let replicas = scalars::number("a number of replicas", 2_u8..=100);
+    let coredns = CorednsSpec {
+        enabled: r.value(&section, "enabled", true, scalars::flag),
+        image: r.optional(&section, "image", image),
+        replicas: r.value(&section, "replicas", 2, replicas),
+        corefile: r.optional(&section, "corefile", corefile),
+    };
+    let section = r.section(&addons, "kubeProxy", &["enabled", "image", "config"]);
+    let kube_proxy = KubeProxySpec {
+        enabled: r.value(&section, "enabled", true, scalars::flag),
+        image: r.optional(&section, "image", image),
+        config: config(r, &section),
+    };
+    let section = r.section(&addons, "kubelet", &["config"]);
+    let config = config(r, &section);
+    AddonsSpec {
+        image_repository: r.optional(&addons, "imageRepository", image),
+        take_over: r.value(&addons, "takeOver", false, scalars::flag),
+        coredns: addons.names("coredns").then_some(coredns),
+        kube_proxy: addons.names("kubeProxy").then_some(kube_proxy),
+        kubelet: (!config.is_empty()).then_some(KubeletSpec { config }),
+    }
+}
+
+fn config(r: &mut Reader, section: &Fields<'_>) -> Map<String, Value> {
+    let config = r.mapping(section, "config");
+    for name in ["apiVersion", "kind"] {
+        if config.get(name).is_some_and(|value| !value.is_string()) {
+            let path = format!("{}.{name}", section.path("config"));
+            r.problem(&path, Code::Malformed, "it is not a name", "Remove it.");
+        }
+    }
+    config
+}
+
+fn image(scalar: Scalar<'_>) -> Result<String, Refusal> {
+    let text = scalar.text.trim_end_matches('/');
+    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@[]".contains(&byte);
+    if text.is_empty() || text.contains("://") || !text.bytes().all(allowed) {
+        return Err(Refusal::malformed(
+            "is not the name of an image or a repository",
+            "Write it without a scheme, for example mirror.example.org/k8s.",
+        ));
+    }
+    Ok(text.to_owned())
+}
+
+fn corefile(scalar: Scalar<'_>) -> Result<String, Refusal> {
+    if !scalar.text.contains('{') {
+        return Err(Refusal::malformed(
+            "has no server block",
+            "Write the text of the Corefile, not its path: `corefile: |`, and the lines below it.",
+        ));
+    }
+    Ok(scalar.text.to_owned())
+}

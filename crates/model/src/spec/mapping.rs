@@ -1,0 +1,42 @@
+//! Reads a mapping whose fields belong to another program, as JSON.
+
+use serde_json::{Map, Number, Value as Json};
+
+use super::fields::{Fields, Reader};
+use super::tree::{Node, Value};
+
+impl Reader {
+    /// A mapping of any depth; empty if it is absent.
+    pub(super) fn mapping(&mut self, fields: &Fields<'_>, name: &str) -> Map<String, Json> {
+        self.object(fields.node(name), fields.path(name))
+    }
+
+    fn object(&mut self, node: Option<&Node>, path: String) -> Map<String, Json> {
+        let fields = self.entries(node, path, None);
+        let entries = fields.entries.iter();
+        entries
+            .map(|(key, node)| ((*key).to_owned(), self.json(node, &fields.path(key))))
+            .collect()
+    }
+
+    fn json(&mut self, node: &Node, path: &str) -> Json {
+        match &node.value {
+            Value::Map(_) => Json::Object(self.object(Some(node), path.to_owned())),
+            Value::List(items) => {
+                let items = items.iter().enumerate();
+                items
+                    .map(|(index, item)| self.json(item, &format!("{path}[{index}]")))
+                    .collect()
+            }
+            Value::Scalar { .. } if node.is_null() => Json::Null,
+            Value::Scalar { text, plain: true } => match text.as_str() {
+                "true" | "True" | "TRUE" => true.into(),
+                "false" | "False" | "FALSE" => false.into(),
+                text => text
+                    .parse::<Number>()
+                    .map_or_else(|_| text.into(), Json::Number),
+            },
+            Value::Scalar { text, .. } => text.as_str().into(),
+        }
+    }
+}

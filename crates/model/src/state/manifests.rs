@@ -1,0 +1,222 @@
+//! Stores manifests: chunks are staged, and one entry makes them a set's content.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{ClusterState, Refused};
+use crate::manifests::{
+    Activate, ManifestCommand, ManifestSet, Manifests, OBJECTS_MAX, ObjectRef, Payload,
+    RESERVED_PREFIX, SET_BYTES_MAX, SETS_MAX, TOTAL_BYTES_MAX,
+};
+
+/// An upload that gets no chunk for this long was abandoned.
+const UPLOAD_LIFE_MS: u64 = 10 * 60 * 1000;
+/// Uploads in progress. With the limits on sizes this keeps a snapshot below Raft's 64 MiB.
+const UPLOADS_MAX: usize = 16;
+/// Desired and retired objects of all sets.
+const REFERENCES_MAX: usize = 10 * OBJECTS_MAX;
+
+impl ClusterState {
+    pub(super) fn change_manifests(
+        &mut self,
+        command: &ManifestCommand,
+        at_ms: i64,
+    ) -> Result<u64, Refused> {
+        let manifests = &mut self.manifests;
+        let changed = match command {
+            ManifestCommand::Stage {
+                upload,
+                index,
+                chunk,
+            } => manifests.stage(upload, *index, chunk, at_ms),
+            ManifestCommand::Activate(activate) => {
+                let outcome = manifests.activate(activate);
+                // Also after a refusal: nobody activates the same upload again.
+                manifests.uploads.remove(&activate.upload);
+                outcome
+            }
+            ManifestCommand::Forget {
+                name,
+                revision,
+                objects,
+            } => Ok(manifests.forget(name, *revision, objects)),
+        }?;
+        manifests
+            .uploads
+            .retain(|_, upload| upload.at_ms.abs_diff(at_ms) < UPLOAD_LIFE_MS);
+        Ok(changed)
+    }
+}
+
+impl Manifests {
+    fn stage(&mut self, id: &str, index: u32, chunk: &Payload, at_ms: i64) -> Result<u64, Refused> {
+        let staged = self
+            .uploads
+            .get(id)
+            .map_or(&[][..], |upload| &upload.chunks);
+        if staged.get(index as usize) == Some(chunk) {
+            return Ok(0);
+        }
+        if staged.len() != index as usize {
+            return Err(interrupted());
+        }
+        check_set_size(size(staged) + chunk.bytes())?;
+        let upload = self.uploads.entry(id.to_owned()).or_default();
+        upload.at_ms = at_ms;
+        upload.chunks.push(chunk.clone());
+        // The oldest uploads give way, so that abandoned ones never block a new one.
+        while self.uploads.len() > UPLOADS_MAX || self.staged_bytes() > TOTAL_BYTES_MAX {
+            let others = self.uploads.iter().filter(|(other, _)| *other != id);
+            let oldest = others.min_by_key(|(_, upload)| upload.at_ms);
+            let Some(oldest) = oldest.map(|(other, _)| other.clone()) else {
+                break;
+            };
+            self.uploads.remove(&oldest);
+        }
+        Ok(0)
+    }
+
+    fn staged_bytes(&self) -> usize {
+        self.uploads
+            .values()
+            .map(|upload| size(&upload.chunks))
+            .sum()
+    }
+
+    fn activate(&mut self, activate: &Activate) -> Result<u64, Refused> {
+        let name = &activate.name;
+        let old = self.sets.get(name);
+        let upload = self.uploads.get(&activate.upload);
+        let staged = upload.map_or(&[][..], |upload| &upload.chunks);
+        if staged.len() != activate.chunks as usize {
+            // A repeated entry: the payload ends with a tag that no other upload has.
+            let tail = activate.last_chunk.as_str();
+            let active = old.filter(|set| !tail.is_empty() && set.payload.as_str().ends_with(tail));
+            return active.map(|set| set.revision).ok_or_else(interrupted);
+        }
+        let bytes = size(staged) + activate.last_chunk.bytes();
+        let mut seen: BTreeSet<_> = activate.objects.iter().map(ObjectRef::identity).collect();
+        let retired: Vec<ObjectRef> = old
+            .into_iter()
+            .flat_map(|set| set.objects.iter().chain(&set.retired))
+            .chain(&activate.retired)
+            .filter(|object| seen.insert(object.identity()))
+            .cloned()
+            .collect();
+        if !activate.objects.is_empty() {
+            self.check_room(name, bytes, activate.objects.len() + retired.len())?;
+            self.check_claims(name, &activate.objects)?;
+        }
+        let parts = staged.iter().chain([&activate.last_chunk]);
+        let payload: String = parts.map(Payload::as_str).collect();
+        self.revision += 1;
+        let set = ManifestSet {
+            revision: self.revision,
+            payload: payload.as_str().into(),
+            objects: activate.objects.clone(),
+            retired,
+            prune_protected: activate.prune_protected,
+        };
+        self.sets.insert(name.clone(), set);
+        Ok(self.forget(name, self.revision, &[]))
+    }
+
+    fn check_room(&self, name: &str, bytes: usize, references: usize) -> Result<(), Refused> {
+        check_set_size(bytes)?;
+        // khactl's own sets are small, and must fit whatever users have stored.
+        if name.starts_with(RESERVED_PREFIX) {
+            return Ok(());
+        }
+        let others = self.sets.iter().filter(|(other, _)| *other != name);
+        let (sets, bytes, references) = others.fold((1, bytes, references), |sum, (_, set)| {
+            let references = set.objects.len() + set.retired.len();
+            (sum.0 + 1, sum.1 + set.payload.bytes(), sum.2 + references)
+        });
+        let exceeded = [
+            (sets, SETS_MAX, "sets"),
+            (bytes, TOTAL_BYTES_MAX, "bytes of compressed manifests"),
+            (references, REFERENCES_MAX, "objects in sets"),
+        ]
+        .into_iter()
+        .find(|(count, limit, _)| count > limit);
+        exceeded.map_or(Ok(()), |(count, limit, what)| {
+            Err(Refused::new(
+                "KHA2402",
+                format!("the cluster would hold {count} {what}, and the limit is {limit}"),
+                "`khactl manifests list` shows the sets; delete one, or apply this one with kubectl",
+            ))
+        })
+    }
+
+    fn check_claims(&self, name: &str, objects: &[ObjectRef]) -> Result<(), Refused> {
+        let claims: BTreeMap<_, _> = self
+            .desired()
+            .filter(|(set, _)| *set != name)
+            .map(|(set, object)| (object.identity(), set))
+            .collect();
+        let claimed = objects
+            .iter()
+            .find_map(|object| Some((object, *claims.get(&object.identity())?)));
+        claimed.map_or(Ok(()), |(object, set)| {
+            let advice = if set.starts_with(RESERVED_PREFIX) {
+                "leave it out, and configure it or switch its add-on off under spec.addons"
+            } else {
+                "keep the object in one of the two sets"
+            };
+            let wrong = format!("{object} belongs to the set {set}");
+            Err(Refused::new("KHA2403", wrong, advice))
+        })
+    }
+
+    fn forget(&mut self, name: &str, revision: u64, objects: &[ObjectRef]) -> u64 {
+        if let Some(set) = self
+            .sets
+            .get_mut(name)
+            .filter(|set| set.revision == revision)
+        {
+            let gone: BTreeSet<_> = objects.iter().collect();
+            set.retired.retain(|object| !gone.contains(object));
+            if set.objects.is_empty() && set.retired.is_empty() {
+                self.sets.remove(name);
+            }
+        }
+        revision
+    }
+}
+
+fn size(chunks: &[Payload]) -> usize {
+    chunks.iter().map(Payload::bytes).sum()
+}
+
+fn check_set_size(bytes: usize) -> Result<(), Refused> {
+    if bytes <= SET_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Refused::new(
+        "KHA2402",
+        format!(
+            "the set is larger than {} MiB after compression",
+            SET_BYTES_MAX >> 20
+        ),
+        "split it into several sets",
+    ))
+}
+
+fn interrupted() -> Refused {
+    Refused::new(
+        "KHA2404",
+        "the upload was interrupted, and its first parts were dropped",
+        "run the command again; nothing was changed",
+    )
+}
+
+/// The audit trail's text; chunks and pruning are too frequent for it.
+pub(super) fn audit_text(command: &ManifestCommand) -> Option<String> {
+    let ManifestCommand::Activate(activate) = command else {
+        return None;
+    };
+    let name = &activate.name;
+    Some(match activate.objects.len() {
+        0 => format!("delete the manifest set {name}"),
+        count => format!("store the manifest set {name} with {count} objects"),
+    })
+}
