@@ -192,7 +192,11 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
             level
         );
     }
-    assert_eq!(cluster.leaders_status().expect("a status").advisories, []);
+    // An existing spec keeps its meaning: it has no add-ons.
+    assert_eq!(
+        codes(&cluster.leaders_status().expect("a status")),
+        ["KHA3212"]
+    );
     cluster
         .khactl("cp2", &["restart", "kube-apiserver", "--host", "cp3"])
         .ok();

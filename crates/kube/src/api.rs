@@ -50,7 +50,7 @@ impl ApiError {
 
 /// A connection to a cluster. Clones share it.
 #[derive(Clone)]
-pub struct Api(kube::Client);
+pub struct Api(pub(crate) kube::Client);
 
 impl fmt::Debug for Api {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

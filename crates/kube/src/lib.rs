@@ -15,4 +15,9 @@ pub mod reconcile;
 pub mod serving;
 pub mod token;
 
+#[cfg(test)]
+mod fake;
+#[cfg(test)]
+mod fixtures;
+
 pub use api::{Api, ApiError};

@@ -387,6 +387,26 @@ mod tests {
     }
 
     #[test]
+    fn the_endpoint_and_addons_change_without_a_restart() {
+        let next = parse(&format!(
+            "{SPEC}  endpoint: a.test\n  addons: {{kubeProxy: {{}}}}\n"
+        ));
+        let changes = spec_changes(&parse(SPEC), &next);
+        let paths: Vec<_> = changes.iter().map(|change| change.path.as_str()).collect();
+        assert_eq!(
+            paths,
+            [
+                "spec.addons.kubeProxy.enabled",
+                "spec.addons.takeOver",
+                "spec.endpoint"
+            ]
+        );
+        assert!(
+            changes.iter().all(|change| change.refusal.is_none()) && !changes_arguments(&changes)
+        );
+    }
+
+    #[test]
     fn a_spec_does_not_differ_from_itself() {
         assert_eq!(spec_changes(&parse(SPEC), &parse(SPEC)), []);
         assert_eq!(

@@ -7,6 +7,7 @@ use khactl_model::command::{
     AddToken, AdmitHost, Command, CreateCluster, Entry, OperationKind, Recover, SealedAuthority,
     SealedSecret, SetEtcdStage, StepState,
 };
+use khactl_model::manifests::{Activate, ManifestCommand, ObjectRef};
 use khactl_model::state::{ClusterState, EtcdStage, Refused, Role};
 use khactl_proto::entry::{self, decode, encode};
 use proptest::prelude::*;
@@ -173,8 +174,66 @@ fn journal() -> impl Strategy<Value = Command> {
     ]
 }
 
+fn manifests() -> impl Strategy<Value = Command> {
+    let objects = || {
+        let object = (names(), names(), names(), names()).prop_map(
+            |(api_version, kind, namespace, name)| ObjectRef {
+                api_version,
+                kind,
+                namespace,
+                name,
+            },
+        );
+        proptest::collection::vec(object, 0..3)
+    };
+    let change = prop_oneof![
+        (names(), 0..3_u32, text()).prop_map(|(upload, index, chunk)| ManifestCommand::Stage {
+            upload,
+            index,
+            chunk: chunk.as_str().into()
+        }),
+        (
+            names(),
+            names(),
+            0..3_u32,
+            text(),
+            objects(),
+            objects(),
+            any::<bool>()
+        )
+            .prop_map(
+                |(name, upload, chunks, last, objects, retired, prune_protected)| {
+                    let last_chunk = last.as_str().into();
+                    ManifestCommand::Activate(Activate {
+                        name,
+                        upload,
+                        chunks,
+                        last_chunk,
+                        objects,
+                        retired,
+                        prune_protected,
+                    })
+                }
+            ),
+        (names(), numbers(), objects()).prop_map(|(name, revision, objects)| {
+            ManifestCommand::Forget {
+                name,
+                revision,
+                objects,
+            }
+        }),
+    ];
+    change.prop_map(Command::Manifests)
+}
+
 fn entries() -> impl Strategy<Value = Entry> {
-    let commands = prop_oneof![create_cluster(), admission(), membership(), journal()];
+    let commands = prop_oneof![
+        create_cluster(),
+        admission(),
+        membership(),
+        journal(),
+        manifests()
+    ];
     (names(), times(), commands).prop_map(|(actor, at_ms, command)| Entry {
         actor,
         at_ms,

@@ -224,6 +224,7 @@ fn values(field: &Place<'_>) -> String {
     let schema = &field.schema;
     match schema["type"].as_str() {
         Some("array") => format!("a list: {}", value(&schema["items"])),
+        Some("object") if schema["additionalProperties"] == true => "a mapping".to_owned(),
         Some("object") => format!("name: {}", value(&schema["additionalProperties"])),
         _ => value(schema),
     }

@@ -172,8 +172,13 @@ fn the_schema_has_the_limits_and_words_that_the_program_keeps() {
 #[test]
 fn the_schema_has_the_defaults_that_the_program_fills_in() {
     let schema = json_schema();
-    let spec = ClusterSpec::parse(&smallest().to_string()).expect("the smallest spec");
-    let filled_in = serde_json::to_value(&spec).expect("a spec is JSON");
+    // The add-ons' defaults apply only to sections that are present.
+    let mut text = smallest();
+    text["spec"]["addons"] = json!({"coredns": {}, "kubeProxy": {}});
+    let spec = ClusterSpec::parse(&text.to_string()).expect("the smallest spec");
+    let mut filled_in = serde_json::to_value(&spec).expect("a spec is JSON");
+    // This default is not stored, so that it can follow upstream.
+    filled_in["spec"]["addons"]["imageRepository"] = spec.addons.repository().into();
     let mut seen = 0;
     for place in Place::root(&schema).all() {
         let mut value = Some(&filled_in);

@@ -223,6 +223,7 @@ mod tests {
 
     fn token(id: &str) -> Token {
         Token {
+            reusable: false,
             id: id.into(),
             role: "control-plane".into(),
             host_name: String::new(),

@@ -1,1 +1,204 @@
-//! Tests.
+use khactl_model::manifests::ManifestSet;
+
+use super::*;
+use crate::fixtures::{node, spec};
+
+const BOTH: &str = "addons: {coredns: {}, kubeProxy: {}}";
+
+fn find(spec: &ClusterSpec, nodes: usize, kind: &str, name: &str) -> Value {
+    let inputs = Inputs {
+        spec,
+        ca_pem: "CA",
+        nodes,
+    };
+    let mut all = [KUBEADM, COREDNS, KUBE_PROXY]
+        .into_iter()
+        .flat_map(|set| objects_of(set, &inputs));
+    all.find(|object| object["kind"] == kind && object["metadata"]["name"] == name)
+        .unwrap_or_default()
+}
+
+fn embedded(spec: &ClusterSpec, name: &str, key: &str) -> Value {
+    serde_saphyr::from_str(
+        find(spec, 0, "ConfigMap", name)["data"][key]
+            .as_str()
+            .unwrap(),
+    )
+    .unwrap()
+}
+
+fn image(workload: &Value) -> &Value {
+    &workload["spec"]["template"]["spec"]["containers"][0]["image"]
+}
+
+#[test]
+fn an_addon_is_rendered_only_if_its_section_is_present_and_enabled() {
+    for (addons, on) in [
+        ("", false),
+        ("addons: {coredns: {enabled: false}}", false),
+        ("addons: {coredns: }", true),
+        (BOTH, true),
+    ] {
+        let spec = spec("v1.34.3", "", addons);
+        let inputs = Inputs {
+            spec: &spec,
+            ca_pem: "CA",
+            nodes: 0,
+        };
+        let rendered = render(COREDNS, &inputs, &Manifests::default()).unwrap();
+        assert_eq!(!rendered.package.objects.is_empty(), on, "{addons}");
+    }
+}
+
+#[test]
+fn images_and_api_versions_follow_the_kubernetes_minor() {
+    let new = spec("v1.34.3", "", BOTH);
+    assert_eq!(
+        image(&find(&new, 0, "Deployment", "coredns")),
+        "registry.k8s.io/coredns/coredns:v1.12.1"
+    );
+    assert_eq!(
+        image(&find(&new, 0, "DaemonSet", "kube-proxy")),
+        "registry.k8s.io/kube-proxy:v1.34.3"
+    );
+    assert_eq!(
+        embedded(&new, "kubeadm-config", "ClusterConfiguration")["apiVersion"],
+        "kubeadm.k8s.io/v1beta4"
+    );
+    let old = spec(
+        "v1.20.2",
+        "",
+        "addons: {imageRepository: mirror.test/k8s/, coredns: {}, kubeProxy: {image: 'own:1'}}",
+    );
+    assert_eq!(
+        image(&find(&old, 0, "Deployment", "coredns")),
+        "mirror.test/k8s/coredns:v1.8.0"
+    );
+    assert_eq!(image(&find(&old, 0, "DaemonSet", "kube-proxy")), "own:1");
+    assert_eq!(
+        find(&old, 0, "PodDisruptionBudget", "coredns")["apiVersion"],
+        "policy/v1beta1"
+    );
+    assert_eq!(
+        embedded(&old, "kubeadm-config", "ClusterConfiguration")["apiVersion"],
+        "kubeadm.k8s.io/v1beta2"
+    );
+    assert_eq!(
+        embedded(&old, "kubelet-config-1.20", "kubelet")["clusterDNS"],
+        json!(["10.96.0.10"])
+    );
+}
+
+#[test]
+fn the_immutable_selectors_are_kubeadms() {
+    let spec = spec("v1.34.3", "", BOTH);
+    for (kind, name, app) in [
+        ("Deployment", "coredns", "kube-dns"),
+        ("DaemonSet", "kube-proxy", "kube-proxy"),
+    ] {
+        assert_eq!(
+            find(&spec, 2, kind, name)["spec"]["selector"],
+            json!({"matchLabels": {"k8s-app": app}})
+        );
+    }
+}
+
+#[test]
+fn coredns_blocks_neither_a_drain_nor_a_rollout_and_is_spread_from_the_second_node_on() {
+    let spec = spec("v1.34.3", "", BOTH);
+    let template = |nodes| find(&spec, nodes, "Deployment", "coredns")["spec"]["template"].clone();
+    let budget = |nodes| {
+        find(&spec, nodes, "PodDisruptionBudget", "coredns")["spec"]["maxUnavailable"].clone()
+    };
+    assert_eq!((budget(1), budget(2)), (json!("100%"), json!(1)));
+    assert_eq!(template(0), template(1));
+    assert_ne!(template(1), template(2));
+    assert_eq!(template(2), template(3));
+    let two = template(2);
+    let constraint = &two["spec"]["topologySpreadConstraints"][0];
+    assert_eq!(constraint["whenUnsatisfiable"], "ScheduleAnyway");
+    assert_eq!(
+        constraint["labelSelector"]["matchLabels"],
+        two["metadata"]["labels"]
+    );
+    assert_eq!(
+        ["True", "Unknown", "False"].map(|ready| node("w1", &[], ready).counts_for_spread()),
+        [true, true, false]
+    );
+}
+
+#[test]
+fn user_settings_are_merged_over_the_defaults_and_restart_the_pods() {
+    let plain = spec("v1.34.3", "", BOTH);
+    let own = spec(
+        "v1.34.3",
+        "apiServer: {extraArgs: {service-cluster-ip-range: 10.50.0.0/16}}",
+        "endpoint: api.test\n  addons: {coredns: {corefile: '. { whoami }'}, kubeProxy: {config: {mode: nftables}}, \
+         kubelet: {config: {maxPods: 50, staticPodPath: null, authentication: {webhook: {cacheTTL: 10s}}}}}",
+    );
+    let kubelet = embedded(&own, "kubelet-config", "kubelet");
+    assert_eq!(
+        kubelet["authentication"]["webhook"],
+        json!({"enabled": true, "cacheTTL": "10s"})
+    );
+    assert_eq!(
+        (&kubelet["maxPods"], kubelet.get("staticPodPath")),
+        (&json!(50), None)
+    );
+    assert_eq!(
+        [
+            &kubelet["rotateCertificates"],
+            &kubelet["serverTLSBootstrap"]
+        ],
+        [true; 2]
+    );
+    assert_eq!(kubelet["clusterDNS"][0], "10.50.0.10");
+    assert_eq!(
+        find(&own, 0, "Service", "kube-dns")["spec"]["clusterIP"],
+        "10.50.0.10"
+    );
+    assert_eq!(
+        embedded(&own, "kube-proxy", "config.conf")["mode"],
+        "nftables"
+    );
+    for (name, key) in [
+        ("kube-proxy", "kubeconfig.conf"),
+        ("cluster-info", "kubeconfig"),
+    ] {
+        assert_eq!(
+            embedded(&own, name, key)["clusters"][0]["cluster"]["server"],
+            "https://api.test:6443"
+        );
+    }
+    for (kind, name) in [("Deployment", "coredns"), ("DaemonSet", "kube-proxy")] {
+        assert_ne!(find(&plain, 0, kind, name), find(&own, 0, kind, name));
+    }
+}
+
+#[test]
+fn an_object_that_a_users_set_declares_is_left_to_it() {
+    let spec = spec("v1.34.3", "", BOTH);
+    let claimed = Object::new(config_map(SYSTEM, "coredns", &json!({})))
+        .unwrap()
+        .reference;
+    let mut stored = Manifests::default();
+    stored.sets.insert(
+        "dns".to_owned(),
+        ManifestSet {
+            objects: vec![claimed.clone()],
+            ..ManifestSet::default()
+        },
+    );
+    let rendered = render(
+        COREDNS,
+        &Inputs {
+            spec: &spec,
+            ca_pem: "CA",
+            nodes: 0,
+        },
+        &stored,
+    )
+    .unwrap();
+    assert!(!rendered.package.objects.contains(&claimed));
+    assert_eq!(rendered.left_out, [(claimed, "dns".to_owned())]);
+}

@@ -1,1 +1,276 @@
-//! Tests.
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use khactl_model::state::SpecRevision;
+use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
+
+use super::decide::validate;
+use super::*;
+use crate::fixtures::{node, spec, state};
+
+fn reserved() -> Reserved {
+    let sans = "apiServer: {extraSans: [extra.example.org, 192.0.2.9, '*.api.example.org', cp1]}";
+    let networks = "network: {podCidr: '10.244.0.0/16,fd00:244::/56', serviceCidr: '10.96.0.0/12,fd00:96::/112'}";
+    let mut state = state(&spec("v1.34.3", sans, "endpoint: old.example.org"));
+    let spec = spec(
+        "v1.34.3",
+        sans,
+        &format!("endpoint: k8s.example.org\n  {networks}"),
+    );
+    state.specs.push(SpecRevision {
+        revision: 2,
+        yaml: spec.to_yaml(),
+        actor: String::new(),
+        at_ms: 0,
+    });
+    Reserved::new(&spec, &state)
+}
+
+fn request_with(name: &str, sans: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Value {
+    let mut params =
+        CertificateParams::new(sans.iter().map(|san| (*san).to_owned()).collect::<Vec<_>>())
+            .unwrap();
+    params.distinguished_name = DistinguishedName::new();
+    params
+        .distinguished_name
+        .push(DnType::OrganizationName, "system:nodes");
+    params
+        .distinguished_name
+        .push(DnType::CommonName, format!("system:node:{name}"));
+    change(&mut params);
+    let pem = params
+        .serialize_request(&KeyPair::generate().unwrap())
+        .unwrap()
+        .pem()
+        .unwrap();
+    json!({"spec": {
+        "signerName": SIGNER,
+        "username": format!("system:node:{name}"),
+        "groups": ["system:nodes", "system:authenticated"],
+        "usages": ["digital signature", "server auth"],
+        "request": STANDARD.encode(pem),
+    }})
+}
+
+/// A kubelet that has written all that it asks for into its Node.
+fn claim(name: &str, sans: &[&str]) -> Result<(), String> {
+    let nodes = [
+        node(name, sans, "True"),
+        node("w2", &["10.0.0.22", "w2.example.org"], "True"),
+    ];
+    validate(&request_with(name, sans, |_| {}), &nodes, &reserved())
+}
+
+#[test]
+fn a_kubelet_gets_its_own_names_and_addresses() {
+    assert_eq!(
+        claim("w1", &["w1", "w1.example.org", "10.0.0.21", "fd00::21"]),
+        Ok(())
+    );
+    assert_eq!(
+        claim("kubernetes-worker-1", &["kubernetes-worker-1"]),
+        Ok(())
+    );
+    assert_eq!(claim("cp1", &["cp1", "10.0.0.11"]), Ok(()));
+}
+
+#[test]
+fn what_could_impersonate_something_else_is_refused_even_if_the_node_lists_it() {
+    for (why, sans) in [
+        (
+            "of the API",
+            &[
+                "10.0.0.100",
+                "::ffff:10.0.0.100",
+                "k8s.example.org",
+                "K8S.Example.org.",
+                "old.example.org",
+            ][..],
+        ),
+        (
+            "of the API",
+            &[
+                "extra.example.org",
+                "192.0.2.9",
+                "a.api.example.org",
+                "localhost",
+            ],
+        ),
+        (
+            "of the API",
+            &[
+                "kubernetes",
+                "kubernetes.default",
+                "kubernetes.default.svc.cluster.local",
+            ],
+        ),
+        (
+            "cluster DNS",
+            &[
+                "hook.system.svc",
+                "hook.system.svc.cluster.local",
+                "10-244-0-5.default.pod.cluster.local",
+            ],
+        ),
+        ("wildcard", &["*.example.org"]),
+        (
+            "of one host",
+            &[
+                "127.0.0.1",
+                "127.1.2.3",
+                "::1",
+                "::ffff:127.0.0.1",
+                "0.0.0.0",
+            ],
+        ),
+        (
+            "service network",
+            &["10.96.0.1", "10.100.0.7", "fd00:96::1"],
+        ),
+        (
+            "control-plane host cp1",
+            &["cp1", "10.0.0.11", "::ffff:10.0.0.11"],
+        ),
+        (
+            "claimed by the Node w2",
+            &["w2", "w2.example.org", "10.0.0.22"],
+        ),
+    ] {
+        for san in sans {
+            let outcome = claim("w1", &["w1", san]);
+            assert!(
+                outcome.as_ref().is_err_and(|error| error.contains(why)),
+                "{san}: {outcome:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_control_plane_name_is_checked_against_the_host_record() {
+    assert!(
+        claim("cp1", &["cp1", "10.0.0.66"])
+            .unwrap_err()
+            .contains("but not its address 10.0.0.11")
+    );
+    assert!(
+        claim("cp1.example.org", &["10.0.0.11"])
+            .unwrap_err()
+            .contains("control-plane host cp1")
+    );
+    assert!(
+        claim("cp1", &["10.0.0.11", "10.0.0.100"])
+            .unwrap_err()
+            .contains("of the API")
+    );
+    let nodes = [
+        node("cp1", &["10.0.0.11"], "True"),
+        node("w1", &["cp1", "10.0.0.11"], "True"),
+    ];
+    assert_eq!(
+        validate(
+            &request_with("cp1", &["cp1", "10.0.0.11"], |_| {}),
+            &nodes,
+            &reserved()
+        ),
+        Ok(())
+    );
+}
+
+#[test]
+fn requester_subject_usages_and_kinds_of_names_must_be_a_kubelets() {
+    let good = request_with("w1", &["w1"], |_| {});
+    let with = |field: &str, value: Value| {
+        let mut request = good.clone();
+        request["spec"][field] = value;
+        request
+    };
+    let with_san =
+        |san: SanType| request_with("w1", &["w1"], |params| params.subject_alt_names.push(san));
+    let nodes = [node("w1", &["10.0.0.21"], "True"), node("w2", &[], "True")];
+    assert_eq!(validate(&good, &nodes, &reserved()), Ok(()));
+    for (request, why) in [
+        (
+            with("username", json!("system:bootstrap:abcdef")),
+            "not a node",
+        ),
+        (
+            with("groups", json!(["system:authenticated"])),
+            "not a node",
+        ),
+        (with("username", json!("system:node:w2")), "subject"),
+        (
+            with("usages", json!(["server auth", "client auth"])),
+            "serving certificate only",
+        ),
+        (
+            with("usages", json!(["digital signature"])),
+            "serving certificate only",
+        ),
+        (
+            with("signerName", json!("kubernetes.io/kube-apiserver-client")),
+            "serving certificate only",
+        ),
+        (with("request", json!("AAAA")), "PEM"),
+        (
+            request_with("w1", &["w1"], |params| {
+                params
+                    .distinguished_name
+                    .push(DnType::OrganizationName, "system:masters")
+            }),
+            "subject",
+        ),
+        (
+            with_san(SanType::Rfc822Name("a@example.org".try_into().unwrap())),
+            "neither a DNS name nor an address",
+        ),
+        (
+            with_san(SanType::URI("spiffe://a".try_into().unwrap())),
+            "neither a DNS name nor an address",
+        ),
+        (request_with("w1", &[], |_| {}), "no name"),
+        (
+            request_with("w1", &["10.0.0.99"], |_| {}),
+            "not among the Node's addresses",
+        ),
+        (request_with("w9", &["w9"], |_| {}), "no such Node"),
+    ] {
+        let outcome = validate(&request, &nodes, &reserved());
+        assert!(
+            outcome.as_ref().is_err_and(|error| error.contains(why)),
+            "{why}: {outcome:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_mismatch_stays_pending_and_only_a_nodes_newest_is_reported_after_thirty_seconds() {
+    let (api, server) = crate::fake::start();
+    let named = |name: &str, node: &str, san: &str| {
+        let mut request = request_with(node, &[san], |_| {});
+        request["metadata"] = json!({"name": name, "creationTimestamp": name});
+        request
+    };
+    let requests = [
+        named("1", "w1", "10.0.0.100"),
+        named("2", "w1", "10.96.0.1"),
+        named("3", "w2", "w2"),
+    ];
+    let nodes = ["w1", "w2"].map(|name| json!({"metadata": {"name": name}}));
+    server
+        .lock()
+        .unwrap()
+        .put(REQUESTS, json!({"items": requests}));
+    server
+        .lock()
+        .unwrap()
+        .put("/api/v1/nodes", json!({"items": nodes}));
+    let mut approver = Approver::default();
+    assert_eq!(approver.pass(&api, reserved, 1_000).await.unwrap(), ["3"]);
+    assert_eq!(approver.problems(), []);
+    approver.pass(&api, reserved, 31_000).await.unwrap();
+    let problems = approver.problems();
+    assert!(
+        problems.len() == 1 && problems[0].advice.contains("approve 2`"),
+        "{problems:?}"
+    );
+}

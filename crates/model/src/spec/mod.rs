@@ -34,6 +34,8 @@ mod validation;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod workload_tests;
 
 pub use addons::{AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec};
 pub use address_prefix::{AddressPrefix, NotAnAddressPrefix};

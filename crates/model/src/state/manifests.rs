@@ -220,3 +220,145 @@ pub(super) fn audit_text(command: &ManifestCommand) -> Option<String> {
         count => format!("store the manifest set {name} with {count} objects"),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::manifests::CHUNK_BYTES;
+
+    fn object(name: &str) -> ObjectRef {
+        ObjectRef {
+            api_version: "v1".into(),
+            kind: "Pod".into(),
+            namespace: String::new(),
+            name: name.into(),
+        }
+    }
+
+    fn stage(upload: &str, index: u32, chunk: &str) -> ManifestCommand {
+        ManifestCommand::Stage {
+            upload: upload.into(),
+            index,
+            chunk: chunk.into(),
+        }
+    }
+
+    /// The upload has the set's name.
+    fn activate(name: &str, chunks: u32, objects: &[&str]) -> ManifestCommand {
+        ManifestCommand::Activate(Activate {
+            name: name.into(),
+            upload: name.into(),
+            chunks,
+            last_chunk: "tail".into(),
+            objects: objects.iter().map(|name| object(name)).collect(),
+            ..Activate::default()
+        })
+    }
+
+    fn change(state: &mut ClusterState, command: &ManifestCommand) -> Result<u64, &'static str> {
+        state
+            .change_manifests(command, 0)
+            .map_err(|refused| refused.code)
+    }
+
+    fn upload(state: &mut ClusterState, name: &str, chunks: u32) -> Result<u64, &'static str> {
+        let chunk = "A".repeat(CHUNK_BYTES);
+        (0..chunks).try_fold(0, |_, index| change(state, &stage(name, index, &chunk)))
+    }
+
+    #[test]
+    fn chunks_change_nothing_until_they_are_activated_and_every_entry_may_repeat() {
+        let mut state = ClusterState::default();
+        for command in [
+            stage("a", 0, "one-"),
+            stage("a", 0, "one-"),
+            stage("a", 1, "two-"),
+        ] {
+            change(&mut state, &command).unwrap();
+        }
+        assert!(state.manifests.sets.is_empty());
+        assert_eq!(change(&mut state, &stage("a", 3, "gap-")), Err("KHA2404"));
+        for _ in 0..2 {
+            assert_eq!(change(&mut state, &activate("a", 2, &["x"])), Ok(1));
+        }
+        assert_eq!(state.manifests.sets["a"].payload.as_str(), "one-two-tail");
+        assert!(state.manifests.uploads.is_empty());
+        assert_eq!(
+            change(&mut state, &activate("b", 2, &["y"])),
+            Err("KHA2404")
+        );
+        let snapshot = serde_json::to_string(&state).unwrap();
+        assert_eq!(
+            serde_json::from_str::<ClusterState>(&snapshot).unwrap(),
+            state
+        );
+    }
+
+    #[test]
+    fn objects_stay_retired_until_they_are_forgotten_or_declared_again() {
+        let mut state = ClusterState::default();
+        for objects in [&["x", "y"][..], &["z"], &["y"]] {
+            change(&mut state, &activate("a", 0, objects)).unwrap();
+        }
+        assert_eq!(
+            state.manifests.sets["a"].retired,
+            [object("z"), object("x")]
+        );
+        assert_eq!(
+            change(&mut state, &activate("b", 0, &["y"])),
+            Err("KHA2403")
+        );
+        assert_eq!(change(&mut state, &activate("b", 0, &["x"])), Ok(4));
+        assert_eq!(change(&mut state, &activate("a", 0, &[])), Ok(5));
+        for (revision, remains) in [(3, true), (5, false)] {
+            let objects = ["x", "y", "z"].map(object).into();
+            change(
+                &mut state,
+                &ManifestCommand::Forget {
+                    name: "a".into(),
+                    revision,
+                    objects,
+                },
+            )
+            .unwrap();
+            assert_eq!(state.manifests.sets.contains_key("a"), remains);
+        }
+    }
+
+    #[test]
+    fn sizes_are_limited_and_khactls_own_sets_still_fit() {
+        let mut state = ClusterState::default();
+        assert_eq!(upload(&mut state, "huge", 43), Err("KHA2402"));
+        for (name, chunks, outcome) in [
+            ("a", 42, Ok(1)),
+            ("b", 42, Ok(2)),
+            ("c", 2, Err("KHA2402")),
+            ("khactl-c", 2, Ok(3)),
+        ] {
+            upload(&mut state, name, chunks).unwrap();
+            assert_eq!(
+                change(&mut state, &activate(name, chunks, &[name])),
+                outcome,
+                "{name}"
+            );
+        }
+        for name in ["d", "e", "f"] {
+            upload(&mut state, name, 42).unwrap();
+        }
+        assert!(state.manifests.staged_bytes() <= TOTAL_BYTES_MAX);
+        assert!(serde_json::to_vec(&state).unwrap().len() < 48 << 20);
+    }
+
+    #[test]
+    fn abandoned_uploads_are_bounded_and_expire() {
+        let mut state = ClusterState::default();
+        for number in 0..40 {
+            change(&mut state, &stage(&number.to_string(), 0, "text")).unwrap();
+        }
+        assert_eq!(state.manifests.uploads.len(), UPLOADS_MAX);
+        state
+            .change_manifests(&stage("late", 0, "text"), 600_000)
+            .unwrap();
+        assert_eq!(state.manifests.uploads.len(), 1);
+    }
+}

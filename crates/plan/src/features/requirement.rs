@@ -206,6 +206,11 @@ mod tests {
     fn a_field_or_a_shape_that_level_0_lacks_requires_level_1() {
         for (yaml, feature) in [
             ("spec: {backup: {}}", "spec.backup"),
+            ("spec: {endpoint: a}", "spec.endpoint"),
+            (
+                "spec: {network: {serviceCidr: 'a,b'}}",
+                "a dual-stack spec.network.serviceCidr",
+            ),
             ("spec: {vip: {newField: false}}", "spec.vip.newField"),
             (
                 "spec: {controlPlane: {etcd: {profile: fast}}}",

@@ -1,0 +1,121 @@
+//! An API server in memory, with just enough behavior for tests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex};
+
+use kube::client::Body;
+use serde_json::{Value, json};
+
+use crate::Api;
+
+#[derive(Default)]
+pub(crate) struct Server {
+    pub(crate) objects: BTreeMap<String, Value>,
+    /// `METHOD path`
+    pub(crate) requests: Vec<String>,
+    /// Answers with this status and message to requests that begin with the key.
+    pub(crate) errors: BTreeMap<String, (u16, String)>,
+    /// API versions such as `/apis/example.test/v1` that are not served.
+    pub(crate) unserved: BTreeSet<String>,
+    pub(crate) version: u64,
+}
+
+/// Every API version serves these kinds.
+const KINDS: [(&str, bool); 5] = [
+    ("ConfigMap", true),
+    ("Deployment", true),
+    ("Widget", true),
+    ("Gadget", false),
+    ("Namespace", false),
+];
+
+pub(crate) fn start() -> (Api, Arc<Mutex<Server>>) {
+    let server = Arc::new(Mutex::new(Server::default()));
+    let shared = Arc::clone(&server);
+    let service = tower::service_fn(move |request: http::Request<Body>| {
+        let server = Arc::clone(&shared);
+        async move {
+            let (parts, body) = request.into_parts();
+            let body =
+                serde_json::from_slice(&body.collect_bytes().await.unwrap()).unwrap_or_default();
+            let (code, answer) =
+                match server
+                    .lock()
+                    .unwrap()
+                    .answer(parts.method.as_str(), parts.uri.path(), body)
+                {
+                    Ok(answer) => (200, answer),
+                    Err((code, message)) => (code, json!({"code": code, "message": message})),
+                };
+            let response = http::Response::builder()
+                .status(code)
+                .body(Body::from(answer.to_string().into_bytes()));
+            Ok::<_, Infallible>(response.unwrap())
+        }
+    });
+    (Api(kube::Client::new(service, "default")), server)
+}
+
+impl Server {
+    /// Stores an object as any client might.
+    pub(crate) fn put(&mut self, path: &str, mut object: Value) -> Value {
+        self.version += 1;
+        let old = self
+            .objects
+            .get(path)
+            .map(|old| old["metadata"]["uid"].clone());
+        object["metadata"]["uid"] = old.unwrap_or_else(|| format!("uid-{}", self.version).into());
+        object["metadata"]["resourceVersion"] = self.version.to_string().into();
+        self.objects.insert(path.to_owned(), object.clone());
+        object
+    }
+
+    fn answer(&mut self, method: &str, path: &str, body: Value) -> Result<Value, (u16, String)> {
+        let request = format!("{method} {path}");
+        self.requests.push(request.clone());
+        if let Some((_, error)) = self
+            .errors
+            .iter()
+            .find(|(start, _)| request.starts_with(*start))
+        {
+            return Err(error.clone());
+        }
+        let missing = || (404, "not found".to_owned());
+        if self
+            .unserved
+            .iter()
+            .any(|version| path.starts_with(version))
+        {
+            return Err(missing());
+        }
+        let depth = path.matches('/').count();
+        match method {
+            "GET" if path == "/readyz" => Ok(json!("ok")),
+            "GET" if path == "/api/v1" || (path.starts_with("/apis/") && depth == 3) => {
+                let resources = KINDS.map(|(kind, namespaced)| json!({"name": format!("{}s", kind.to_lowercase()), "kind": kind, "namespaced": namespaced}));
+                Ok(json!({"resources": resources}))
+            }
+            "GET" => self.objects.get(path).cloned().ok_or_else(missing),
+            "PATCH" if body["kind"].is_null() => {
+                let mut object = self.objects.get(path).cloned().ok_or_else(missing)?;
+                object["metadata"]["annotations"]
+                    .as_object_mut()
+                    .unwrap()
+                    .remove(crate::reconcile::SET);
+                Ok(self.put(path, object))
+            }
+            "PATCH" | "PUT" => Ok(self.put(path, body)),
+            _ => {
+                let object = self.objects.get_mut(path).ok_or_else(missing)?;
+                assert_eq!(body["preconditions"]["uid"], object["metadata"]["uid"]);
+                if object["metadata"]["finalizers"].is_array() {
+                    object["metadata"]["deletionTimestamp"] = "now".into();
+                } else {
+                    self.objects.remove(path);
+                }
+                Ok(json!({}))
+            }
+        }
+    }
+}
