@@ -17,9 +17,11 @@ LONG := test(kubernetes_1_20) or test(a_joiner_that_vanishes) or binary(e2e_watc
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)
-ANY_RELEASE := binary(/^e2e_/) and $(QUICK)
+# Lab workers need Kubernetes 1.32 or newer.
+ANY_RELEASE := binary(/^e2e_/) and not binary(e2e_workers) and $(QUICK)
 # Scripts that are newer than the check.
-SHELLCHECKED := scripts/released scripts/test scripts/tool
+SHELLCHECKED := scripts/released scripts/test scripts/tool crates/lab/src/node/*.sh
+KHACTL_WORKERS ?= 2
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
 help: ## this list
@@ -44,8 +46,8 @@ package: rocksdb ## a .deb and a tarball of the release build, into the cache's 
 	@$(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl --bins
 	@packaging/build
 
-lab: build kube ## three hosts, one control plane: kill the holder and the leader, see the outage
-	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo
+lab: build kube ## three hosts and two workers: kill the holder and the leader, see the outage, scale a Deployment
+	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --workers $(KHACTL_WORKERS)
 
 test: rocksdb kube ## unit, property and root tests, and an end-to-end test of each capability (as root)
 	@scripts/test '$(QUICK)'
@@ -116,7 +118,7 @@ bench-balancer: build package ## the balancer, as it is released, beside haproxy
 
 test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases of Kubernetes (RELEASES), twenty minutes for each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
-	  KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
+	  KHACTL_WORKERS=0 KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
 
 soak: build kube ## the long runs: a thousand crashes, every step killed, every fault of the VIP twenty times
 	@scripts/released
@@ -125,7 +127,7 @@ soak: build kube ## the long runs: a thousand crashes, every step killed, every 
 sim: setup ## the lease's simulation, five million seeds (KHACTL_SIM_SEEDS, KHACTL_SIM_FIRST)
 	@$(ENV); KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-5000000} cargo nextest run --locked --profile soak -p khactl-lease --no-capture -E 'test(/^simulation::no_seed/)'
 
-machine-test: rocksdb ## what no container has, on Debian's own kernel by qemu: VLANs, bonds, cgroups that share out the processors
+machine-test: rocksdb ## what no container has, on Debian's own kernel by qemu: VLANs, bonds, cgroups that share out the processors, a kubelet on cgroup v2
 	@scripts/setup vagrant
 	@scripts/machine test
 

@@ -24,6 +24,12 @@ fn the_quick_starts_lab_works_word_for_word() {
     assert_eq!(made.script, "make lab");
     let told = reader.types(LAB_ALONE).ok();
     assert!(told.contains(" writes acknowledged, 0 lost"), "{told}");
+    // `make test-releases` turns the workers off.
+    if std::env::var_os("KHACTL_WORKERS").is_none_or(|workers| workers != "0") {
+        assert!(told.contains("w2: the node is Ready"), "{told}");
+        assert!(told.contains("scaled from 2 to 4 replicas"), "{told}");
+        assert!(told.contains(" connections served, 0 failed"), "{told}");
+    }
     assert!(told.contains("take everything down"), "{told}");
     // In one shell, as they are typed: the first block says where `khactl` is.
     let told = reader

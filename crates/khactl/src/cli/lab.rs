@@ -59,6 +59,9 @@ pub struct LabUpArgs {
     /// Control-plane hosts
     #[arg(long, value_name = "NUMBER", default_value_t = 3)]
     pub hosts: usize,
+    /// Workers w1, w2, …; with any, the control-plane hosts become tainted nodes too
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    pub workers: usize,
     /// The bundle's folder [default: what `make kube` built]
     #[arg(
         long,
@@ -117,6 +120,9 @@ pub struct LabDemoArgs {
     /// Which lab
     #[command(flatten)]
     pub lab: LabName,
+    /// Workers for a Deployment, which is scaled while a control-plane host is down
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    pub workers: usize,
     /// The bundle's folder [default: what `make kube` built]
     #[arg(
         long,

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread;
 
-use khactl_lab::{Lab, LabOptions, VIP};
+use khactl_lab::{ADDONS, Lab, LabOptions, NodePrograms, VIP};
 use khactl_model::status::ClusterStatus;
 use serde::Deserialize;
 
 use super::called::called;
-use super::failed;
+use super::{failed, nodes};
 use crate::failure::{Failure, chain};
 use crate::output::line;
 
@@ -34,17 +34,26 @@ struct Manifest {
 pub(super) fn boot(
     name: &str,
     hosts: usize,
+    workers: usize,
     bundle: Option<&Path>,
     keep: bool,
 ) -> Result<Lab, Failure> {
     let bundle = match bundle {
         Some(bundle) => bundle.to_owned(),
-        None => default_bundle()?,
+        None => cache()?.join(BUNDLE),
     };
-    manifest(&bundle)?;
-    line(&format!("lab {name}: booting {hosts} hosts"))?;
+    let version = manifest(&bundle)?.kubernetes;
+    let node_programs = (workers > 0)
+        .then(|| node_programs(name, &version))
+        .transpose()?;
+    line(&format!(
+        "lab {name}: booting {} hosts",
+        hosts.saturating_add(workers)
+    ))?;
     let options = LabOptions {
         hosts,
+        workers,
+        node_programs,
         programs_dir: Some(programs_dir()?),
         bundle: Some(bundle),
         keep,
@@ -53,7 +62,18 @@ pub(super) fn boot(
     Lab::up(name, options).map_err(failed("bring the lab up"))
 }
 
-/// init on the first host, join on the others at the same moment, and the client's kubeconfig.
+fn node_programs(name: &str, version: &str) -> Result<PathBuf, Failure> {
+    let doing = failed("prepare the workers");
+    let programs = NodePrograms::new(&cache()?, version).map_err(&doing)?;
+    if !programs.is_cached() {
+        line(&format!(
+            "lab {name}: fetching the kubelet, containerd and the images (once)"
+        ))?;
+    }
+    programs.fetch().map_err(&doing)
+}
+
+/// init on the first host, join on the others at the same moment, the client's kubeconfig, and the nodes if there are workers.
 pub(super) fn form(lab: &Lab) -> Result<(), Failure> {
     let first = &lab.hosts()[0];
     let write = |path: &Path, text: &str| {
@@ -87,7 +107,11 @@ pub(super) fn form(lab: &Lab) -> Result<(), Failure> {
         })?;
     }
     let kubeconfig = ask(lab, first.name(), &["kubeconfig"])?;
-    write(&lab.client().etc_dir().join("kubeconfig"), &kubeconfig)
+    write(&lab.client().etc_dir().join("kubeconfig"), &kubeconfig)?;
+    if lab.workers().is_empty() {
+        return Ok(());
+    }
+    nodes::join_all(lab)
 }
 
 /// What a person can do now, to be run as it is printed.
@@ -97,9 +121,14 @@ pub(super) fn how_to_use(lab: &Lab) -> String {
         name => format!(" --name {name}"),
     };
     let khactl = called();
+    let objects = if lab.workers().is_empty() {
+        "namespaces"
+    } else {
+        "nodes,pods"
+    };
     format!(
         "\nthe API answers at https://{VIP}:{PORT}; from the machine outside the cluster:\n\
-         \x20 {khactl} lab exec{name} client -- kubectl get namespaces\n\
+         \x20 {khactl} lab exec{name} client -- kubectl get {objects}\n\
          the cluster, and the lab:\n\
          \x20 {khactl} lab exec{name} cp1 -- khactl status\n\
          \x20 {khactl} lab status{name}\n\
@@ -160,7 +189,7 @@ fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
 }
 
 /// Runs `khactl` in a host and gives what it prints.
-fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, Failure> {
+pub(super) fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, Failure> {
     let doing = format!("khactl {} on {host}", arguments[0]);
     let answer = lab
         .exec(host, "khactl")
@@ -207,7 +236,8 @@ fn spec(lab: &Lab) -> Result<String, Failure> {
          \x20   addresses: [{VIP}/24]\n\
          \x20 controlPlane:\n\
          \x20   kubernetesVersion: {version}\n\
-         \x20   bundle: {bundle}\n",
+         \x20   bundle: {bundle}\n{addons}",
+        addons = if lab.workers().is_empty() { "" } else { ADDONS },
         name = lab.name(),
         bundle = inside.display(),
     ))
@@ -227,20 +257,20 @@ fn manifest(bundle: &Path) -> Result<Manifest, Failure> {
     serde_json::from_slice(&text).map_err(|error| unusable(chain(&error)))
 }
 
-/// What `make kube` builds, where it builds it.
-fn default_bundle() -> Result<PathBuf, Failure> {
+/// Where `make kube` puts the bundle, and the lab the binaries of its nodes.
+fn cache() -> Result<PathBuf, Failure> {
     if let Some(cache) = std::env::var_os("KHACTL_CACHE") {
-        return Ok(Path::new(&cache).join(BUNDLE));
+        return Ok(cache.into());
     }
     let home = std::env::var_os("HOME").ok_or_else(|| {
         Failure::new(
             "KHA0925",
-            "find the bundle",
+            "find the cache",
             "neither KHACTL_CACHE nor HOME is set",
-            "name it with --bundle",
+            "set KHACTL_CACHE",
         )
     })?;
-    Ok(Path::new(&home).join(".cache/khactl").join(BUNDLE))
+    Ok(Path::new(&home).join(".cache/khactl"))
 }
 
 /// `khad` and `khavip` lie beside `khactl`.

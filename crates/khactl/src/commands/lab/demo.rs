@@ -2,15 +2,17 @@
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
-use std::thread;
 use std::time::Duration;
 
-use khactl_lab::measure::{Measurement, Sample, SampleKind, Tally, micros, now_us, tally};
+use khactl_lab::measure::{Measurement, Sample, SampleKind, Tally, now_us, tally};
 use khactl_lab::{Lab, VIP};
 use serde::Serialize;
 
 use super::cluster::{KUBECONFIG, PORT, boot, form, how_to_use, status, write_private};
 use super::failed;
+use super::kubectl::kubectl;
+use super::wait::{say, wait};
+use super::workload::{Scaling, Workload};
 use crate::cli::{Format, LabDemoArgs};
 use crate::failure::{Failure, chain};
 use crate::output::{Output, line, table};
@@ -18,7 +20,6 @@ use crate::output::{Output, line, table};
 const HOSTS: usize = 3;
 /// Writes that must be acknowledged after an event before the next one: the cluster serves.
 const WRITES_AFTER: usize = 50;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
 const SERVING_WITHIN: Duration = Duration::from_mins(2);
 const READY_WITHIN: Duration = Duration::from_mins(5);
 const WRITTEN: &str = "written.jsonl";
@@ -37,14 +38,22 @@ struct Report {
     events: Vec<Event>,
     acknowledged: usize,
     lost: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deployment: Option<Scaling>,
 }
 
 pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
-    let lab = boot(&args.lab.name, HOSTS, args.bundle.as_deref(), !args.down)?;
+    let lab = boot(
+        &args.lab.name,
+        HOSTS,
+        args.workers,
+        args.bundle.as_deref(),
+        !args.down,
+    )?;
     form(&lab)?;
     say("kubectl get namespaces, from outside the cluster through the VIP:")?;
-    kubectl(&lab, &["get", "namespaces"])?;
-    kubectl(&lab, &["get", "--raw", "/readyz"])?;
+    say(&kubectl(&lab, &["get", "namespaces"])?)?;
+    say(&kubectl(&lab, &["get", "--raw", "/readyz"])?)?;
     say("")?;
     let report = measure(&lab)?;
     output.show(&report, || render(&report))?;
@@ -67,6 +76,7 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
 
 fn measure(lab: &Lab) -> Result<Report, Failure> {
     let doing = failed("measure");
+    let workload = Workload::deploy(lab)?;
     let mut probe = lab.client().exec("khactl").map_err(&doing)?;
     probe.args(["lab", "probe", "--target", &format!("{VIP}:{PORT}")]);
     let probe = Measurement::start(probe).map_err(&doing)?;
@@ -77,9 +87,19 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
 
     let mut moments = Vec::new();
     let holder = wait("a host holds the VIP", SERVING_WITHIN, || holder(lab))?;
-    fall(lab, &write, &holder, "holds the VIP", &mut moments)?;
+    fall(lab, &write, &holder, "holds the VIP", &mut moments, || {
+        Ok(())
+    })?;
     let leader = wait("the agents have a leader", SERVING_WITHIN, || leader(lab))?;
-    fall(lab, &write, &leader, "leads the agents", &mut moments)?;
+    let scale = || workload.map(|workload| workload.scale(&leader)).transpose();
+    let deployment = fall(
+        lab,
+        &write,
+        &leader,
+        "leads the agents",
+        &mut moments,
+        scale,
+    )?;
 
     let connects = probe.stop().map_err(&doing)?;
     let written = write.stop().map_err(&doing)?;
@@ -101,18 +121,20 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
         events,
         acknowledged,
         lost,
+        deployment,
     })
 }
 
 /// Cuts a host's power and gives it back, each until the cluster serves again. A moment without
-/// a name ends the one before it.
-fn fall(
+/// a name ends the one before it. `while_down` runs before the host returns.
+fn fall<T>(
     lab: &Lab,
     write: &Measurement,
     host: &str,
     role: &str,
     moments: &mut Vec<(String, u64)>,
-) -> Result<(), Failure> {
+    while_down: impl FnOnce() -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let doing = failed("cut a host's power");
     say(&format!("killing {host}, which {role}"))?;
     moments.push((format!("{host} killed ({role})"), now_us()));
@@ -120,6 +142,7 @@ fn fall(
     serving(write, now_us())?;
     wait("another host holds the VIP", SERVING_WITHIN, || holder(lab))?;
     moments.push((String::new(), now_us()));
+    let result = while_down()?;
 
     say(&format!("bringing {host} back"))?;
     moments.push((format!("{host} back"), now_us()));
@@ -131,7 +154,7 @@ fn fall(
     })?;
     serving(write, now_us())?;
     moments.push((String::new(), now_us()));
-    Ok(())
+    Ok(result)
 }
 
 fn serving(write: &Measurement, from_us: u64) -> Result<(), Failure> {
@@ -193,62 +216,6 @@ fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure
     Ok((acknowledged, lost))
 }
 
-fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<(), Failure> {
-    let answer = lab
-        .client()
-        .exec("kubectl")
-        .map_err(failed("run kubectl"))?
-        .env("KUBECONFIG", KUBECONFIG)
-        .args(arguments)
-        .output()
-        .map_err(|error| {
-            Failure::new(
-                "KHA0924",
-                "run kubectl",
-                chain(&error),
-                "build the bundle anew",
-            )
-        })?;
-    if !answer.status.success() {
-        return Err(Failure::new(
-            "KHA0924",
-            "run kubectl",
-            String::from_utf8_lossy(&answer.stderr).trim(),
-            "khactl lab exec cp1 -- khactl status shows the cluster",
-        ));
-    }
-    say(String::from_utf8_lossy(&answer.stdout).trim_end())
-}
-
-/// For whoever watches; results alone go to stdout.
-fn say(text: &str) -> Result<(), Failure> {
-    use std::io::Write as _;
-    writeln!(std::io::stderr(), "{text}").map_err(|error| Failure::unwritten(&error))
-}
-
-fn wait<T>(
-    what: &str,
-    within: Duration,
-    mut look: impl FnMut() -> Option<T>,
-) -> Result<T, Failure> {
-    let deadline_us = now_us() + micros(within);
-    loop {
-        if let Some(found) = look() {
-            return Ok(found);
-        }
-        if now_us() >= deadline_us {
-            return Err(Failure::new(
-                "KHA0929",
-                format!("wait until {what}"),
-                format!("it did not come about in {} s", within.as_secs()),
-                "khactl lab exec cp1 -- khactl status shows what is wrong",
-            )
-            .not_ready());
-        }
-        thread::sleep(LOOK_EVERY);
-    }
-}
-
 fn render(report: &Report) -> String {
     let ms = |tally: &Tally| {
         format!(
@@ -267,9 +234,13 @@ fn render(report: &Report) -> String {
             counts(&event.reads),
         ]
     });
+    let deployment = report
+        .deployment
+        .as_ref()
+        .map(|scaling| format!("\n{scaling}"));
     format!(
         "\n{}\n\noutage: the longest time between two successes; counts: good / failed\n\
-         {} writes acknowledged, {} lost",
+         {} writes acknowledged, {} lost{}",
         table(
             &[
                 "EVENT",
@@ -282,7 +253,8 @@ fn render(report: &Report) -> String {
             rows
         ),
         report.acknowledged,
-        report.lost.len()
+        report.lost.len(),
+        deployment.unwrap_or_default()
     )
 }
 
@@ -310,6 +282,7 @@ mod tests {
             ],
             acknowledged: 450,
             lost: vec![],
+            deployment: None,
         };
         insta::assert_snapshot!(render(&report));
     }

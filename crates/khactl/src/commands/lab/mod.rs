@@ -6,9 +6,13 @@ mod cluster;
 mod demo;
 mod hosts;
 mod kubeconfig;
+mod kubectl;
+mod nodes;
 mod probe;
 mod until_closed;
 mod verify;
+mod wait;
+mod workload;
 mod write;
 
 use std::os::unix::fs::MetadataExt;
@@ -46,7 +50,13 @@ pub(super) fn run(command: &LabCommand, output: Output) -> Result<ExitCode, Fail
 }
 
 fn up(args: &LabUpArgs) -> Result<(), Failure> {
-    let lab = cluster::boot(&args.lab.name, args.hosts, args.bundle.as_deref(), true)?;
+    let lab = cluster::boot(
+        &args.lab.name,
+        args.hosts,
+        args.workers,
+        args.bundle.as_deref(),
+        true,
+    )?;
     if args.idle {
         return line("the hosts are up, their agents idle");
     }
@@ -77,6 +87,14 @@ fn failed(doing: &str) -> impl Fn(LabError) -> Failure {
             LabError::NotUp { .. } => ("KHA0922", "start one: khactl lab up"),
             LabError::UnknownHost { .. } | LabError::HostOff { .. } => {
                 ("KHA0923", "khactl lab status shows the hosts")
+            }
+            LabError::NodeVersion { .. } => ("KHA0925", "pass a newer --bundle, or --workers 0"),
+            LabError::NodeFetch { .. } => (
+                "KHA0924",
+                "check the network and the apt sources, or pass --workers 0",
+            ),
+            LabError::NodeControllers { .. } => {
+                ("KHA0920", "run that command as root, or pass --workers 0")
             }
             _ => (
                 "KHA0920",

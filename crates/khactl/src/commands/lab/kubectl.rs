@@ -1,0 +1,39 @@
+//! kubectl on the lab's client, through the VIP.
+
+use khactl_lab::Lab;
+
+use super::cluster::KUBECONFIG;
+use super::failed;
+use crate::failure::{Failure, chain};
+
+/// Runs kubectl once and returns its output.
+pub(super) fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<String, Failure> {
+    let doing = format!("kubectl {}", arguments.join(" "));
+    let answer = lab
+        .client()
+        .exec("kubectl")
+        .map_err(failed(&doing))?
+        .env("KUBECONFIG", KUBECONFIG)
+        .args(["--cache-dir", "/run/khactl/kube"])
+        .args(arguments)
+        .output()
+        .map_err(|error| Failure::new("KHA0924", &doing, chain(&error), "rebuild the bundle"))?;
+    if !answer.status.success() {
+        return Err(Failure::new(
+            "KHA0924",
+            doing,
+            String::from_utf8_lossy(&answer.stderr).trim(),
+            "khactl lab exec cp1 -- khactl status shows the cluster",
+        ));
+    }
+    Ok(String::from_utf8_lossy(&answer.stdout)
+        .trim_end()
+        .to_owned())
+}
+
+/// Waits until all Pods of a Deployment or DaemonSet are available.
+pub(super) fn await_rollout(lab: &Lab, namespace: &str, object: &str) -> Result<(), Failure> {
+    let target = ["--namespace", namespace, object, "--timeout=3m"];
+    kubectl(lab, &[&["wait", "--for=create"], &target[..]].concat())?;
+    kubectl(lab, &[&["rollout", "status"], &target[..]].concat()).map(drop)
+}

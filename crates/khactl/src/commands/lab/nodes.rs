@@ -1,0 +1,76 @@
+//! Joins the workers and the control-plane hosts as Kubernetes nodes, with the command that khactl prints for users.
+
+use std::process::Stdio;
+use std::thread;
+
+use khactl_lab::{CONTROL_PLANE_ROLE, Lab, LabHost, Role};
+use serde::Deserialize;
+
+use super::cluster::ask;
+use super::failed;
+use super::kubectl::{await_rollout, kubectl};
+use crate::failure::{Failure, chain};
+use crate::output::line;
+
+/// The output of `khactl token create --role worker -o json`.
+#[derive(Deserialize)]
+struct WorkerToken {
+    join_command: String,
+}
+
+/// Returns when every node is Ready and kube-proxy and CoreDNS are available.
+pub(super) fn join_all(lab: &Lab) -> Result<(), Failure> {
+    let create = ["token", "create", "--role", "worker", "-o", "json"];
+    let created = ask(lab, lab.hosts()[0].name(), &create)?;
+    let token: WorkerToken = serde_json::from_str(&created).map_err(|error| {
+        Failure::new(
+            "KHA0924",
+            "read the worker token",
+            chain(&error),
+            "use khactl and khad of the same version",
+        )
+    })?;
+    line("joining the nodes with kubeadm")?;
+    thread::scope(|scope| {
+        let nodes = lab.hosts().iter().chain(lab.workers());
+        let joins: Vec<_> = nodes
+            .map(|host| scope.spawn(|| join(lab, host, &token.join_command)))
+            .collect();
+        joins.into_iter().try_for_each(|join| {
+            join.join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
+    })?;
+    await_rollout(lab, "kube-system", "daemonset/kube-proxy")?;
+    await_rollout(lab, "kube-system", "deployment/coredns")?;
+    line("kube-proxy and CoreDNS are running")
+}
+
+fn join(lab: &Lab, host: &LabHost, command: &str) -> Result<(), Failure> {
+    let name = host.name();
+    let doing = format!("kubeadm join on {name}");
+    let advice = format!("khactl lab exec {name} -- tail /var/log/khactl/kubelet.log");
+    let unjoined = |wrong: &str| Failure::new("KHA0924", &doing, wrong, &advice);
+    let joined = host
+        .exec("sh")
+        .map_err(failed(&doing))?
+        .args(["-c", command])
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| unjoined(&chain(&error)))?;
+    if !joined.status.success() {
+        return Err(unjoined(String::from_utf8_lossy(&joined.stderr).trim()));
+    }
+    let node = format!("node/{name}");
+    // kubeadm may return before the kubelet has registered.
+    kubectl(lab, &["wait", &node, "--for=create", "--timeout=3m"])?;
+    if host.layout().role == Role::ControlPlane {
+        // A kubelet may not give itself this label.
+        kubectl(lab, &["label", &node, &format!("{CONTROL_PLANE_ROLE}=")])?;
+    }
+    kubectl(
+        lab,
+        &["wait", &node, "--for=condition=Ready", "--timeout=3m"],
+    )?;
+    line(&format!("{name}: the node is Ready"))
+}

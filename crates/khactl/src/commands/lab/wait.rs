@@ -1,0 +1,39 @@
+//! Waiting for a condition, and progress messages.
+
+use std::thread;
+use std::time::Duration;
+
+use khactl_lab::measure::{micros, now_us};
+
+use crate::failure::Failure;
+
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+
+/// For whoever watches; results alone go to stdout.
+pub(super) fn say(text: &str) -> Result<(), Failure> {
+    use std::io::Write as _;
+    writeln!(std::io::stderr(), "{text}").map_err(|error| Failure::unwritten(&error))
+}
+
+pub(super) fn wait<T>(
+    what: &str,
+    within: Duration,
+    mut look: impl FnMut() -> Option<T>,
+) -> Result<T, Failure> {
+    let deadline_us = now_us() + micros(within);
+    loop {
+        if let Some(found) = look() {
+            return Ok(found);
+        }
+        if now_us() >= deadline_us {
+            return Err(Failure::new(
+                "KHA0929",
+                format!("wait until {what}"),
+                format!("it did not come about in {} s", within.as_secs()),
+                "khactl lab exec cp1 -- khactl status shows what is wrong",
+            )
+            .not_ready());
+        }
+        thread::sleep(LOOK_EVERY);
+    }
+}

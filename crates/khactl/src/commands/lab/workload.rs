@@ -1,0 +1,129 @@
+//! The demo's Deployment: it serves through the power cuts and is scaled while a control-plane host is down.
+
+use std::fmt;
+use std::time::Duration;
+
+use khactl_lab::measure::{Measurement, SampleKind, Tally, now_us, tally};
+use khactl_lab::{BUSYBOX_IMAGE, Lab};
+use serde::Serialize;
+
+use super::failed;
+use super::kubectl::{await_rollout, kubectl};
+use super::wait::{say, wait};
+use crate::failure::Failure;
+
+const DEPLOYMENT: &str = "deployment/web";
+const NODE_PORT: u16 = 30080;
+const REPLICAS_BEFORE: u32 = 2;
+const REPLICAS_AFTER: u32 = 4;
+const SERVING_WITHIN: Duration = Duration::from_mins(1);
+
+/// The Deployment, and a client that keeps connecting to its Service.
+pub(super) struct Workload<'a> {
+    lab: &'a Lab,
+    probe: Measurement,
+    serving_since_us: u64,
+}
+
+/// The result, with the connections since before the first power cut.
+#[derive(Debug, Serialize)]
+pub(super) struct Scaling {
+    host_down: String,
+    replicas_before: u32,
+    replicas_after: u32,
+    took_us: u64,
+    connects: Tally,
+}
+
+impl<'a> Workload<'a> {
+    /// Returns when the Service answers the client; `None` in a lab without workers.
+    pub(super) fn deploy(lab: &'a Lab) -> Result<Option<Self>, Failure> {
+        let Some(worker) = lab.workers().first() else {
+            return Ok(None);
+        };
+        say(&format!("deploying web with {REPLICAS_BEFORE} replicas"))?;
+        let pod = serde_json::json!({"spec": {"template": {"spec": {
+            "terminationGracePeriodSeconds": 1,
+            "containers": [{
+                "name": "busybox",
+                "args": ["-c", "hostname >/tmp/index.html; exec httpd -f -h /tmp"],
+                "readinessProbe": {"tcpSocket": {"port": 80}, "periodSeconds": 1},
+            }],
+        }}}});
+        let (image, port) = (
+            format!("--image={BUSYBOX_IMAGE}"),
+            format!("--node-port={NODE_PORT}"),
+        );
+        kubectl(
+            lab,
+            &["create", "deployment", "web", &image, "--replicas=0"],
+        )?;
+        kubectl(lab, &["patch", DEPLOYMENT, "--patch", &pod.to_string()])?;
+        kubectl(
+            lab,
+            &["create", "service", "nodeport", "web", "--tcp=80", &port],
+        )?;
+        scale_to(lab, REPLICAS_BEFORE)?;
+
+        let doing = failed("connect to the Deployment");
+        let target = format!("{}:{NODE_PORT}", worker.address());
+        let mut probe = lab.client().exec("khactl").map_err(&doing)?;
+        probe.args(["lab", "probe", "--target", &target, "--every-ms", "50"]);
+        let probe = Measurement::start(probe).map_err(&doing)?;
+        wait("the Service answers", SERVING_WITHIN, || {
+            (probe.successes_since(SampleKind::Connect, 0) > 0).then_some(())
+        })?;
+        Ok(Some(Self {
+            lab,
+            probe,
+            serving_since_us: now_us(),
+        }))
+    }
+
+    /// Adds replicas and waits until they are ready.
+    pub(super) fn scale(self, host_down: &str) -> Result<Scaling, Failure> {
+        say(&format!(
+            "scaling web to {REPLICAS_AFTER} replicas while {host_down} is down"
+        ))?;
+        let began_us = now_us();
+        scale_to(self.lab, REPLICAS_AFTER)?;
+        let ended_us = now_us();
+        say(&kubectl(self.lab, &["get", "pods", "-o", "wide"])?)?;
+        let samples = self.probe.stop().map_err(failed("measure"))?;
+        Ok(Scaling {
+            host_down: host_down.to_owned(),
+            replicas_before: REPLICAS_BEFORE,
+            replicas_after: REPLICAS_AFTER,
+            took_us: ended_us.saturating_sub(began_us),
+            connects: tally(
+                &samples,
+                SampleKind::Connect,
+                self.serving_since_us,
+                ended_us,
+            ),
+        })
+    }
+}
+
+fn scale_to(lab: &Lab, replicas: u32) -> Result<(), Failure> {
+    kubectl(
+        lab,
+        &["scale", DEPLOYMENT, &format!("--replicas={replicas}")],
+    )?;
+    await_rollout(lab, "default", DEPLOYMENT)
+}
+
+impl fmt::Display for Scaling {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "Deployment web: scaled from {} to {} replicas in {:.1} s while {} was down; {} connections served, {} failed",
+            self.replicas_before,
+            self.replicas_after,
+            Duration::from_micros(self.took_us).as_secs_f64(),
+            self.host_down,
+            self.connects.ok,
+            self.connects.failed
+        )
+    }
+}
