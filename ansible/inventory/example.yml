@@ -27,3 +27,8 @@ khactl_hosts:
     # khactl_etcd_version: v3.5.30
     # khactl_bundle_mirror: https://mirror.example.org
     # khactl_bundle_proxy: http://proxy.example.org:3128
+# To run Pods, add workers, and set khactl_kubernetes_version and the SSH variables for them too. See "Workers" in README.md.
+# khactl_workers:
+#   hosts:
+#     w1:
+#       ansible_host: 10.77.0.21

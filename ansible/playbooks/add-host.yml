@@ -14,3 +14,6 @@
       vars:
         khactl_found: false
         khactl_apply_config: false
+
+- name: Join the Kubernetes nodes
+  ansible.builtin.import_playbook: nodes.yml

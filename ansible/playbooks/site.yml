@@ -10,3 +10,6 @@
     PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
   roles:
     - role: khactl.cluster.khactl
+
+- name: Join the Kubernetes nodes
+  ansible.builtin.import_playbook: nodes.yml

@@ -20,10 +20,10 @@ def hosts(count, **changes):
     return made
 
 
-def judged(inventory, vip=("10.77.0.100/24",), cluster=None):
+def judged(inventory, vip=("10.77.0.100/24",), cluster=None, endpoint=""):
     """Problems and warnings. Without `cluster` the run leaves no host out."""
     names = [host["inventory_name"] for host in inventory]
-    found = _inventory.inventory_problems(inventory, list(vip), cluster or names)
+    found = _inventory.inventory_problems(inventory, list(vip), cluster or names, endpoint)
     return found["problems"], found["warnings"]
 
 
@@ -60,6 +60,9 @@ class Inventory(unittest.TestCase):
         self.only(judged(hosts(3), ["10.77.0.100"])[0], "lacks its network's prefix length")
         self.only(judged(hosts(3), ["nonsense/24"])[0], "no address")
         self.only(judged(hosts(3), [])[0], "there must be")
+
+    def test_an_endpoint_makes_the_vip_optional(self):
+        self.assertEqual(judged(hosts(3), [], endpoint="api.example.org")[0], [])
 
     def test_names_and_addresses_must_be_such(self):
         self.only(judged(hosts(3, name="CP_3"))[0], "cannot be a host's name")

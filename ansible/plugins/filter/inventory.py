@@ -28,6 +28,10 @@ options:
     type: list
     elements: str
     required: true
+  endpoint:
+    description: The API's name or address. With it, the floating address is optional.
+    type: str
+    default: ""
 """
 
 EXAMPLES = r"""
@@ -90,7 +94,7 @@ def _judge_vip(text, addresses, problems):
             )
 
 
-def inventory_problems(hosts, vip_addresses, cluster):
+def inventory_problems(hosts, vip_addresses, cluster, endpoint=""):
     """Problems and warnings as texts for people."""
     problems, warnings = [], []
     count = len(cluster)
@@ -111,8 +115,8 @@ def inventory_problems(hosts, vip_addresses, cluster):
     if hosts and all(host["role"] == "witness" for host in hosts):
         problems.append("every host is a witness: at least one must run the control plane")
     addresses = _addresses(hosts, problems)
-    if not vip_addresses:
-        problems.append("khactl_vip_addresses: there must be a floating address")
+    if not vip_addresses and not endpoint:
+        problems.append("khactl_vip_addresses: there must be a floating address, unless khactl_endpoint is set")
     for vip in vip_addresses:
         _judge_vip(vip, addresses, problems)
 

@@ -1,5 +1,8 @@
 ---
 # What each means: meta/argument_specs.yml.
+khactl_vip_addresses: []
+khactl_endpoint: ""
+khactl_control_plane_nodes: false
 khactl_kubernetes_version: ""
 khactl_etcd_version: ""
 khactl_bundle: "/var/lib/khactl/bundles/{{ khactl_kubernetes_version }}"

@@ -14,8 +14,16 @@ argument_specs:
       khactl_vip_addresses:
         type: list
         elements: str
-        required: true
-        description: The floating address with its network's prefix length; one per family at the most.
+        default: []
+        description: The floating address with its network's prefix length; one per family at the most. Required unless khactl_endpoint is set.
+      khactl_endpoint:
+        type: str
+        default: ""
+        description: The DNS name or address, with an optional port, that clients and nodes use for the API, such as that of a load balancer.
+      khactl_control_plane_nodes:
+        type: bool
+        default: false
+        description: Whether the control-plane hosts also become tainted nodes, so that the API servers reach Pods. Witnesses never do.
       khactl_kubernetes_version:
         type: str
         default: ""

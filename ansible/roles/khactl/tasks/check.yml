@@ -13,7 +13,9 @@
 
 - name: Judge the inventory
   ansible.builtin.set_fact:
-    khactl_judged: "{{ khactl_hosts_wanted | khactl.cluster.inventory_problems(khactl_vip_addresses, khactl_cluster_hosts) }}"
+    khactl_judged: "{{ khactl_hosts_wanted | khactl.cluster.inventory_problems(khactl_vip_addresses, khactl_cluster_hosts, khactl_any_endpoint) }}"
+  vars:
+    khactl_any_endpoint: "{{ khactl_spec.endpoint | default(khactl_endpoint) }}"
   run_once: true
 
 - name: Warn of what is allowed and unwise

@@ -11,7 +11,8 @@
     khactl_told: "{{ khactl_looks.stdout_lines | default([]) | map('default', '{}', true) | map('from_json') | list }}"
     khactl_states: "{{ khactl_told | map(attribute='hosts', default=[]) | flatten | map(attribute='state') | unique }}"
     khactl_holders: "{{ khactl_told | map(attribute='vip.holder', default='') | select | list }}"
-  until: khactl_states == ['ready'] and khactl_holders | length == 3
+    khactl_without_vip: "{{ khactl_vip_addresses | length == 0 and khactl_spec.endpoint | default(khactl_endpoint) | length > 0 }}"
+  until: khactl_states == ['ready'] and (khactl_holders | length == 3 or khactl_without_vip and khactl_told | select | list | length == 3)
   # Each time takes three seconds, and one until the next.
   # Without a retry Ansible would not look at the condition at all.
   retries: "{{ [khactl_timeout_seconds | int // 4, 1] | max }}"

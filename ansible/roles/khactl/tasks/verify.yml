@@ -13,7 +13,9 @@
     khactl_told: "{{ (khactl_end.stdout | from_json) if khactl_end.rc | default(1) == 0 else {} }}"
     khactl_names: "{{ khactl_hosts_wanted | map(attribute='name') | list }}"
     khactl_ready: "{{ khactl_told.hosts | default([]) | selectattr('state', 'equalto', 'ready') | map(attribute='name') | list }}"
-  until: khactl_names | difference(khactl_ready) | length == 0 and (khactl_told.vip.holder | default('', true)) | length > 0
+  until:
+    - khactl_names | difference(khactl_ready) | length == 0
+    - khactl_vip_addresses | length == 0 or (khactl_told.vip.holder | default('', true)) | length > 0
   retries: "{{ khactl_timeout_seconds }}"
   delay: 1
   when: not ansible_check_mode

@@ -18,9 +18,8 @@ khactl_spec_base:
   kind: Cluster
   metadata:
     name: "{{ khactl_cluster_name }}"
-  spec:
-    vip:
-      addresses: "{{ khactl_vip_addresses }}"
+  spec: "{{ khactl_spec_vip | combine({'endpoint': khactl_endpoint} if khactl_endpoint | length > 0 else {}) }}"
+khactl_spec_vip: "{{ {'vip': {'addresses': khactl_vip_addresses}} if khactl_vip_addresses | length > 0 else {} }}"
 khactl_spec_managed:
   spec:
     controlPlane:

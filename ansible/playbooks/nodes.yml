@@ -1,0 +1,25 @@
+---
+# Makes the workers, and with khactl_control_plane_nodes the control-plane hosts, Kubernetes nodes of an existing cluster.
+- name: Select the Kubernetes nodes
+  # The pattern avoids a warning where the inventory has no workers.
+  hosts: ~^khactl_(hosts|workers)$
+  gather_facts: false
+  tasks:
+    - name: Group the hosts that become nodes
+      ansible.builtin.group_by:
+        key: khactl_nodes
+      changed_when: false
+      when: >-
+        'khactl_workers' in group_names
+        or khactl_control_plane_nodes | default(false) | bool and khactl_role | default('') != 'witness'
+
+- name: Join the Kubernetes nodes
+  hosts: "{{ 'khactl_nodes' if 'khactl_nodes' in groups else '!all' }}"
+  gather_facts: false
+  become: true
+  any_errors_fatal: true
+  environment:
+    # sudo may leave out /usr/local/bin, where the kubelet is installed.
+    PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+  roles:
+    - role: khactl.cluster.khactl_node

@@ -1,0 +1,73 @@
+---
+# One token serves the whole run. It reaches kubeadm through standard input and a file on a tmpfs, never on a command line.
+- name: Find a member that answers
+  khactl.cluster.sh:
+    cmd: khactl -o json status >/dev/null
+  delegate_to: "{{ item }}"
+  loop: "{{ groups['khactl_hosts'] }}"
+  register: khactl_node_members
+  changed_when: false
+  failed_when: false
+  ignore_unreachable: true
+  run_once: true
+
+- name: Join with a worker token
+  when: not ansible_check_mode
+  vars:
+    khactl_node_member: >-
+      {{ khactl_node_members.results | selectattr('rc', 'defined') | selectattr('rc', 'equalto', 0) | map(attribute='item') | first
+      | default(groups['khactl_hosts'][0]) }}
+  block:
+    - name: Create a worker token
+      ansible.builtin.command:
+        argv: [khactl, -o, json, token, create, --role, worker, --ttl, "{{ khactl_token_ttl }}"]
+      delegate_to: "{{ khactl_node_member }}"
+      register: khactl_node_token
+      changed_when: true
+      failed_when: false
+      no_log: true
+      run_once: true
+
+    - name: Show why there is no token
+      ansible.builtin.assert:
+        that: khactl_node_token.rc | default(1) == 0
+        fail_msg: "{{ khactl_node_token.stderr_lines | default([khactl_node_token.msg | default('')], true) }}"
+        quiet: true
+
+    - name: Run kubeadm join
+      ansible.builtin.command:
+        argv:
+          - sh
+          - -ec
+          - |
+            config=$(mktemp /run/khactl-join.XXXXXX)
+            trap 'rm -f "$config"' EXIT
+            cat >"$config"
+            # The leftovers of a failed join would block this one.
+            systemctl stop kubelet.service
+            rm -f /etc/kubernetes/kubelet.conf /etc/kubernetes/bootstrap-kubelet.conf /etc/kubernetes/pki/ca.crt
+            timeout "$0" kubeadm join --config "$config"
+          - "{{ khactl_timeout_seconds }}"
+        stdin: "{{ lookup('ansible.builtin.template', 'join.yaml.j2') }}"
+      register: khactl_node_join
+      changed_when: true
+      failed_when: false
+      no_log: true
+      when: not khactl_node_facts.joined
+  always:
+    - name: Revoke the token
+      ansible.builtin.command:
+        argv: [khactl, token, revoke, "{{ (khactl_node_token.stdout | from_json).token | split('.') | first }}"]
+      delegate_to: "{{ khactl_node_member }}"
+      changed_when: true
+      run_once: true
+      when: khactl_node_token.rc | default(1) == 0
+
+- name: Show why a host could not join
+  ansible.builtin.assert:
+    that: khactl_node_join.rc | default(1) == 0
+    fail_msg: >-
+      {{ ['kubeadm join failed or timed out; see journalctl -u kubelet']
+      + khactl_node_join.stderr_lines | default([]) | map('regex_replace', '[a-z0-9]{6}[.][a-z0-9]{16}', 'TOKEN') | list }}
+    quiet: true
+  when: khactl_node_join is not skipped
