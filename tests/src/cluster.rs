@@ -49,14 +49,21 @@ impl Cluster {
     /// The same with khad, khavip and khactl from another directory.
     #[track_caller]
     pub(crate) fn boot_from(name: &str, hosts: usize, bundle: &Path, programs_dir: &Path) -> Self {
-        diagnosis::keep_failures();
-        let (kubernetes, _) = programs::versions_in(bundle);
         let options = LabOptions {
             hosts,
             programs_dir: Some(programs_dir.to_owned()),
-            bundle: Some(bundle.to_owned()),
             ..LabOptions::default()
         };
+        Self::boot_lab(name, bundle, options)
+    }
+
+    /// Boots a lab with this bundle and otherwise these options.
+    #[track_caller]
+    pub(crate) fn boot_lab(name: &str, bundle: &Path, mut options: LabOptions) -> Self {
+        diagnosis::keep_failures();
+        let (kubernetes, _) = programs::versions_in(bundle);
+        let hosts = options.hosts;
+        options.bundle = Some(bundle.to_owned());
         let began_us = now_us();
         let lab = match Lab::up(name, options) {
             Ok(lab) => lab,
@@ -83,7 +90,13 @@ impl Cluster {
     /// Makes a cluster with this spec of hosts that are idle, as [`Cluster::up`] does.
     #[track_caller]
     pub fn form(&self, spec: &SpecText) {
-        self.init_with("cp1", &spec.yaml()).ok();
+        self.form_from(&spec.yaml());
+    }
+
+    /// The same with the spec as text.
+    #[track_caller]
+    pub fn form_from(&self, spec: &str) {
+        self.init_with("cp1", spec).ok();
         self.step("init is done");
         self.join_all_others();
     }

@@ -47,7 +47,7 @@ pub(crate) fn repeat_failures() {
 /// is called.
 pub(crate) fn print(cluster: &Cluster) {
     eprintln!("---- what the cluster was like ----");
-    for host in cluster.lab().hosts() {
+    for host in cluster.lab().hosts().iter().chain(cluster.lab().workers()) {
         let processes: Vec<_> = host
             .processes()
             .into_iter()

@@ -1,0 +1,84 @@
+//! Kubernetes nodes on lab hosts.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use khactl_lab::measure::now_us;
+use khactl_lab::{CONTROL_PLANE_ROLE, LabOptions, NodePrograms, Role};
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+use crate::{SOON, programs, until};
+
+/// The binaries and images of nodes for the bundle under test, fetched if the cache lacks them.
+#[track_caller]
+pub fn node_programs() -> PathBuf {
+    let (kubernetes, _) = programs::bundle_versions();
+    match NodePrograms::new(&programs::cache(), &kubernetes).and_then(NodePrograms::fetch) {
+        Ok(dir) => dir,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+impl Cluster {
+    /// Boots idle control-plane hosts and workers. All of them can join as nodes.
+    #[track_caller]
+    pub fn boot_with_workers(name: &str, hosts: usize, workers: usize) -> Self {
+        let options = LabOptions {
+            hosts,
+            workers,
+            node_programs: Some(node_programs()),
+            programs_dir: Some(programs::programs_dir()),
+            ..LabOptions::default()
+        };
+        Self::boot_lab(name, &programs::bundle(), options)
+    }
+
+    /// Creates a worker token and returns its `kubeadm join` command.
+    #[track_caller]
+    pub fn join_command(&self, member: &str) -> String {
+        let printed = self
+            .khactl(member, &["token", "create", "--role", "worker"])
+            .ok();
+        let created: Value = serde_json::from_str(&printed).expect("JSON");
+        created["join_command"]
+            .as_str()
+            .expect("a join command")
+            .to_owned()
+    }
+
+    /// Runs the command unmodified on a host; returns the time until its Node is Ready.
+    #[track_caller]
+    pub fn join_node(&self, host: &str, command: &str) -> Duration {
+        let began_us = now_us();
+        self.run(host, "sh", &["-c", command]).ok();
+        let node = format!("node/{host}");
+        self.kubectl_until(&["wait", &node, "--for=condition=Ready"], SOON);
+        let took = Duration::from_micros(now_us().saturating_sub(began_us));
+        if self.host(host).layout().role == Role::ControlPlane {
+            let label = format!("{CONTROL_PLANE_ROLE}=");
+            self.kubectl_until(&["label", "--overwrite", &node, &label], SOON);
+        }
+        took
+    }
+
+    /// The result of `kubectl get ARGUMENTS -o json`.
+    #[track_caller]
+    pub fn object(&self, arguments: &[&str]) -> Value {
+        let printed = self.kubectl_until(&[&["get", "-o", "json"], arguments].concat(), SOON);
+        serde_json::from_str(&printed).expect("JSON")
+    }
+
+    /// Waits until an object exists and satisfies a condition; returns it.
+    #[track_caller]
+    pub fn await_object(
+        &self,
+        what: &str,
+        arguments: &[&str],
+        holds: impl Fn(&Value) -> bool,
+    ) -> Value {
+        until(what, SOON * 2, || {
+            Some(self.object(arguments)).filter(&holds)
+        })
+    }
+}
