@@ -88,7 +88,7 @@ fn answer(path: &str, body: &[u8], caller: IpAddr) -> Option<Value> {
         "/namespaces/default/queue_length" => Some(json!({
             "apiVersion": METRICS,
             "kind": "ExternalMetricValueList",
-            "items": [{"metricName": "queue_length", "timestamp": jiff::Timestamp::now().to_string(), "value": "30"}],
+            "items": [{"metricName": "queue_length", "timestamp": "2026-01-01T00:00:00Z", "value": "30"}],
         })),
         _ => None,
     }

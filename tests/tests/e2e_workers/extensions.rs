@@ -172,7 +172,7 @@ impl Drift {
         Self { generation }
     }
 
-    pub(crate) fn is_repaired_without_touching_the_replicas(self, cluster: &Cluster) {
+    pub(crate) fn await_repair_that_keeps_the_replicas(self, cluster: &Cluster) {
         let deployment = cluster.await_object(
             "the label is restored",
             &["deployment/consumer"],

@@ -55,7 +55,7 @@ fn workloads_run_on_workers_and_survive_lost_hosts() {
     // The repair happens while the test waits for the node controller.
     let drift = extensions::Drift::cause(&cluster);
     let lost = failures::holder_and_worker_lose_power(&cluster);
-    drift.is_repaired_without_touching_the_replicas(&cluster);
+    drift.await_repair_that_keeps_the_replicas(&cluster);
     if by_tier(false, true, true) {
         failures::nodes_return(&cluster, &lost);
         dns::rollout_and_drain_finish_on_two_nodes_and_on_one(&cluster);

@@ -88,10 +88,7 @@ pub(crate) fn is_found_by_dns_across_workers(cluster: &Cluster) {
 
 pub(crate) fn logs_and_port_forward_work(cluster: &Cluster) {
     let pod = await_pods(cluster, "w2", 1);
-    assert_eq!(
-        cluster.kubectl_until(&["logs", &pod], SOON),
-        "served by w2"
-    );
+    assert_eq!(cluster.kubectl_until(&["logs", &pod], SOON), "served by w2");
 
     let kubeconfig = "--kubeconfig=/etc/khactl/kubeconfig";
     let arguments = [
