@@ -3,9 +3,6 @@
 mod advice;
 mod backend;
 
-#[cfg(test)]
-mod tests;
-
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -140,3 +137,6 @@ fn unreachable(host: &str, backend: &Backend, address: SocketAddr, why: &str) ->
         problem("KHA3202", host, text, advice),
     )
 }
+
+#[cfg(test)]
+mod tests;

@@ -274,7 +274,11 @@ async fn is_autoscaled(api: &Api, live: &Live, object: &ObjectRef) -> Result<boo
     }
     let namespace = object.effective_namespace();
     let path = format!("/apis/autoscaling/v1/namespaces/{namespace}/horizontalpodautoscalers");
-    let autoscalers: Vec<Value> = api.list(&path).await?;
+    let autoscalers: Vec<Value> = match api.list(&path).await {
+        // The API group can be switched off.
+        Err(error) if error.code() == Some(404) => Vec::new(),
+        listed => listed?,
+    };
     Ok(autoscalers
         .iter()
         .any(|autoscaler| decide::targets(autoscaler, object)))

@@ -3,9 +3,6 @@
 
 mod decide;
 
-#[cfg(test)]
-mod tests;
-
 use std::collections::BTreeMap;
 
 use http::Method;
@@ -145,3 +142,6 @@ fn problem(node: &str, request: &str, why: &str) -> Problem {
         ),
     }
 }
+
+#[cfg(test)]
+mod tests;
