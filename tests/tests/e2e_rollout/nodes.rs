@@ -118,6 +118,8 @@ fn install_runtime(hosts: &Hosts, host: &str) {
         "chmod +x /usr/local/bin/* && printf '{CONTAINERD_UNIT}' >/etc/systemd/system/containerd.service && systemctl daemon-reload"
     );
     hosts.sh(host, &script).ok();
+    // The kubelet opens the kernel log, which a container lacks.
+    hosts.sh(host, "ln -s /dev/null /dev/kmsg").ok();
 }
 
 /// Whether the text contains six and sixteen lower-case letters or digits with a dot between them.
