@@ -21,6 +21,14 @@ KillMode=process
 WantedBy=multi-user.target
 ";
 
+/// The kubelet needs a kernel log, and sysctl values that a container cannot set. Files stand in for both, as on lab nodes.
+const KERNEL_STAND_INS: &str = r#"set -e
+ln -s /dev/null /dev/kmsg
+for pair in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
+  kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
+  file=$(mktemp -p /run); echo "${pair#*=}" >"$file"; mount --bind -o ro "$file" "/proc/sys/${pair%=*}"
+done"#;
+
 #[test]
 fn playbooks_join_workers_and_control_plane_nodes() {
     let hosts = Hosts::up("e2enodes", 2);
@@ -79,7 +87,7 @@ fn inventory(hosts: &Hosts) -> PathBuf {
         std::os::unix::fs::symlink(from.join(name), source.join(name)).expect("a link");
     }
     let kubelet = json!({
-        "featureGates": {"KubeletInUserNamespace": true},
+        "protectKernelDefaults": true,
         "cgroupsPerQOS": false,
         "enforceNodeAllocatable": ["none"],
         "failSwapOn": false,
@@ -118,8 +126,7 @@ fn install_runtime(hosts: &Hosts, host: &str) {
         "chmod +x /usr/local/bin/* && printf '{CONTAINERD_UNIT}' >/etc/systemd/system/containerd.service && systemctl daemon-reload"
     );
     hosts.sh(host, &script).ok();
-    // The kubelet opens the kernel log, which a container lacks.
-    hosts.sh(host, "ln -s /dev/null /dev/kmsg").ok();
+    hosts.sh(host, KERNEL_STAND_INS).ok();
 }
 
 /// Whether the text contains six and sixteen lower-case letters or digits with a dot between them.
