@@ -63,15 +63,14 @@ impl Approver {
         let (nodes, reserved) = (node::list(api).await?, reserved());
         let (mut approved, mut problems) = (Vec::new(), Vec::new());
         for request in pending {
-            let why = match decide::validate(request, &nodes, &reserved) {
-                Err(why) => why,
-                Ok(()) => {
-                    let Err(error) = approve(api, request).await else {
-                        approved.push(name(request).to_owned());
-                        continue;
-                    };
-                    format!("approving it failed: {error}")
-                }
+            let outcome = async {
+                decide::validate(request, &nodes, &reserved)?;
+                let approval = approve(api, request).await;
+                approval.map_err(|error| format!("approving it failed: {error}"))
+            };
+            let Err(why) = outcome.await else {
+                approved.push(name(request).to_owned());
+                continue;
             };
             let node = decide::requester(request)
                 .filter(|name| nodes.iter().any(|node| node.name() == *name));

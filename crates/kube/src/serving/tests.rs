@@ -215,7 +215,7 @@ fn requester_subject_usages_and_kinds_of_names_must_be_a_kubelets() {
             request_with("w1", &["w1"], |params| {
                 params
                     .distinguished_name
-                    .push(DnType::OrganizationName, "system:masters")
+                    .push(DnType::OrganizationName, "system:masters");
             }),
             "subject",
         ),

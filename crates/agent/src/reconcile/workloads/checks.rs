@@ -37,7 +37,7 @@ pub(super) async fn approve_certificates(node: &Node) {
         match approver.pass(&api, reserved, time::boot_ms()).await {
             Ok(names) if names.is_empty() => {}
             Ok(names) => {
-                tracing::info!(requests = ?names, "kubelet serving certificates were approved")
+                tracing::info!(requests = ?names, "kubelet serving certificates were approved");
             }
             Err(error) => tracing::debug!(%error, "certificate requests were not read"),
         }
