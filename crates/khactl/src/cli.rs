@@ -5,6 +5,7 @@ mod bundle;
 mod cluster;
 mod host;
 mod lab;
+mod manifests;
 mod token;
 
 use std::ffi::OsString;
@@ -27,6 +28,7 @@ pub use lab::{
     LabCommand, LabCutArgs, LabDemoArgs, LabExecArgs, LabHostArgs, LabName, LabProbeArgs,
     LabUpArgs, LabVerifyArgs, LabWriteArgs,
 };
+pub use manifests::{ManifestsCommand, ManifestsOptions};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 
 /// Where khad listens when nothing else is said.
@@ -123,6 +125,9 @@ pub enum Command {
     /// Tokens that let hosts join
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Kubernetes objects that the cluster stores and keeps applied
+    #[command(subcommand)]
+    Manifests(ManifestsCommand),
     /// Show the cluster, what is wrong with it and what to do
     Status(StatusArgs),
     /// Who holds the VIP
@@ -140,7 +145,7 @@ pub enum Command {
     /// Bundles: the programs of a control plane in one file
     #[command(subcommand)]
     Bundle(BundleCommand),
-    /// Print a kubeconfig that reaches the API through the VIP
+    /// Print a kubeconfig that reaches the API through the endpoint or the VIP
     Kubeconfig(KubeconfigArgs),
     /// Print a component's log
     Logs(LogsArgs),

@@ -48,6 +48,9 @@ const LIVE: &[&str] = &[
     "spec.backup",
 ];
 
+/// Fields from which the hosts renew certificates and the leader renders objects, without a restart.
+const RENDERED: [&str; 2] = ["spec.endpoint", "spec.addons"];
+
 /// What hosts take in their turn: their components are restarted with it.
 const ARGUMENTS: [&str; 6] = [
     "spec.controlPlane.apiServer.extraArgs",
@@ -223,6 +226,9 @@ fn refusal(path: &str) -> Option<ChangeRefusal> {
         path.strip_prefix(of)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     };
+    if RENDERED.iter().any(|free| below(free)) {
+        return None;
+    }
     if ELECTION
         .iter()
         .any(|place| path.ends_with(&format!(".extraArgs.{place}")))
@@ -379,6 +385,26 @@ mod tests {
                 (change.path, change.before, change.after, code)
             })
             .collect()
+    }
+
+    #[test]
+    fn the_endpoint_and_addons_change_without_a_restart() {
+        let next = parse(&format!(
+            "{SPEC}  endpoint: a.test\n  addons: {{kubeProxy: {{}}}}\n"
+        ));
+        let changes = spec_changes(&parse(SPEC), &next);
+        let paths: Vec<_> = changes.iter().map(|change| change.path.as_str()).collect();
+        assert_eq!(
+            paths,
+            [
+                "spec.addons.kubeProxy.enabled",
+                "spec.addons.takeOver",
+                "spec.endpoint"
+            ]
+        );
+        assert!(
+            changes.iter().all(|change| change.refusal.is_none()) && !changes_arguments(&changes)
+        );
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! Log entries: versioned protobuf on the wire and on the disk, `khactl_model` in memory.
 
+mod manifests;
+
 use khactl_model::command::{
     AddToken, AdmitHost, Advance, Command, CreateCluster, Entry, OperationKind, Recover,
     RestoreStep, SealedAuthority, SealedSecret, SetEtcdStage, StepState,
@@ -95,6 +97,7 @@ fn token_from(token: v1::AddToken) -> Result<AddToken, EntryError> {
 /// Encodes an entry for the log.
 pub fn encode(entry: &Entry) -> Vec<u8> {
     let command = match entry.command.clone() {
+        Command::Manifests(change) => manifests::encode(change),
         Command::CreateCluster(c) => Wire::CreateCluster(v1::CreateCluster {
             id: c.id,
             name: c.name,
@@ -256,6 +259,9 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
         });
     }
     let command = match wire.command.ok_or(EntryError::Unknown)? {
+        Wire::StageManifests(stage) => Command::Manifests(manifests::stage(stage)),
+        Wire::ActivateManifests(activate) => Command::Manifests(manifests::activate(activate)),
+        Wire::ForgetObjects(forget) => Command::Manifests(manifests::forget(forget)),
         Wire::CreateCluster(c) => Command::CreateCluster(CreateCluster {
             address: field("address", &c.address, c.address.parse().ok())?,
             id: c.id,

@@ -166,8 +166,11 @@ impl Contents {
             &self.state.secrets,
             sha256_hex(self.sealing.bytes()),
         );
+        let sets = self.state.manifests.sets.iter();
+        let manifests: Vec<_> = sets.map(|(name, set)| (name, set.revision)).collect();
         let all = (
             keys,
+            manifests,
             files,
             recipients,
             &spec.control_plane.bundle,

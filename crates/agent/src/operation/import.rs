@@ -215,16 +215,17 @@ fn unserved_endpoint(kubeconfig: &str, spec: &ValidSpec) -> Option<String> {
         .addresses
         .iter()
         .any(|vip| vip.address().to_string() == host);
-    let named = is_vip
+    let endpoint = spec.api_endpoint();
+    let named = is_vip || endpoint.host == host
         || spec
             .control_plane
             .api_server
             .extra_sans
             .iter()
             .any(|name| name == host);
-    (!named || uri.port_u16().unwrap_or(443) != spec.balancer.port).then(|| {
+    (!named || uri.port_u16().unwrap_or(443) != endpoint.port).then(|| {
         format!(
-            "existing kubeconfigs and kubelets use {server}, which the spec does not serve: make that the VIP and its port, or a name \
+            "existing kubeconfigs and kubelets use {server}, which the spec does not serve: set spec.endpoint to it, or make it a name \
              of the VIP in apiServer.extraSans"
         )
     })

@@ -32,7 +32,7 @@ use crate::preflight;
 use crate::preflight::{argument_files, external, flags};
 use crate::refused::Refused;
 use crate::state::agent::Agent;
-use crate::state::features;
+use crate::state::{features, manifests};
 use crate::state::member::{Member, RaftTimes};
 use crate::state::node::{Node, raft_refused};
 
@@ -150,14 +150,26 @@ pub(super) fn what_next(node: &Node, spec: &ValidSpec) -> String {
         .iter()
         .map(|vip| std::net::SocketAddr::new(vip.address(), spec.balancer.port).to_string())
         .collect();
+    let answers = match (&spec.endpoint, vips.is_empty()) {
+        (None, _) => format!("https://{}", vips.join(" and https://")),
+        (Some(_), false) => format!(
+            "https://{}; point {} at it",
+            vips.join(" and https://"),
+            spec.api_endpoint()
+        ),
+        (Some(_), true) => format!(
+            "https://{}; add that to the load balancer at {}, with the health check GET /readyz",
+            std::net::SocketAddr::new(node.member.address, spec.control_plane.api_server.port),
+            spec.api_endpoint()
+        ),
+    };
     let clients = match spec.control_plane.mode {
         Mode::Managed => "`(umask 077; khactl kubeconfig > admin.conf)`",
         Mode::External => "let the clients call it there",
     };
     format!(
-        "the API answers at https://{}. Next: {clients}; on a member `khactl token create`, and on each further host \
+        "the API answers at {answers}. Next: {clients}; on a member `khactl token create`, and on each further host \
          `khactl join {} --token TOKEN`. One host alone bears no fault: three bear one",
-        vips.join(" and https://"),
         std::net::SocketAddr::new(node.member.address, khactl_model::AGENT_PORT),
     )
 }
@@ -244,6 +256,7 @@ pub(super) async fn found(
     progress.begin("authorities").await;
     let begun = running.as_ref().map(|node| node.member.cluster_id.as_str());
     let tokens = std::mem::take(&mut seed.tokens);
+    let sets = std::mem::take(&mut seed.manifests);
     let bootstrap = Bootstrap::prepare(agent, spec, seed, &host_name, address, begun).await?;
     progress.finish("authorities").await;
 
@@ -276,6 +289,9 @@ pub(super) async fn found(
         if let Some(data) = data {
             etcd_data::stage(&agent.config, &data.rebuilt.member, 0).await?;
             etcd_data::switch(&agent.config, 0).await?;
+        }
+        for (name, set) in &sets {
+            manifests::store_sealed(&node, actor, name, set).await?;
         }
         if let Some(origin) = bootstrap.origin {
             node.propose(actor, Command::RecordOrigin { origin, tokens })

@@ -1,6 +1,7 @@
 //! What a new cluster takes over from a backup or from kubeadm. Whatever is missing is generated.
 
 use khactl_model::command::{AddToken, SealedAuthority, SealedSecret};
+use khactl_model::manifests::ManifestSet;
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::Origin;
 use khactl_pki::{Authority, AuthorityName, SealingKey, ServiceAccountKeys};
@@ -28,6 +29,7 @@ pub(super) struct Seed {
     pub secrets: BTreeMap<String, SealedSecret>,
     pub origin: Option<Origin>,
     pub tokens: Vec<AddToken>,
+    pub manifests: BTreeMap<String, ManifestSet>,
 }
 
 impl Seed {
@@ -41,6 +43,7 @@ impl Seed {
             secrets: BTreeMap::new(),
             origin: None,
             tokens: Vec::new(),
+            manifests: BTreeMap::new(),
         })
     }
 

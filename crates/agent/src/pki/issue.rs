@@ -80,10 +80,25 @@ pub(crate) fn sign_with(
     authority: &Authority,
     kind: LeafKind,
     spec: &ValidSpec,
-    (host_name, address): (&str, IpAddr),
+    host: (&str, IpAddr),
     restored_at_ms: Option<i64>,
     csr_pem: &str,
 ) -> Result<String, Refused> {
+    sign_for(authority, kind, spec, host, restored_at_ms, csr_pem, None)
+}
+
+fn sign_for(
+    authority: &Authority,
+    kind: LeafKind,
+    spec: &ValidSpec,
+    (host_name, address): (&str, IpAddr),
+    restored_at_ms: Option<i64>,
+    csr_pem: &str,
+    former_endpoint: Option<String>,
+) -> Result<String, Refused> {
+    let mut extra_sans = spec.control_plane.api_server.extra_sans.clone();
+    extra_sans.extend(spec.endpoint.iter().map(|endpoint| endpoint.host.clone()));
+    extra_sans.extend(former_endpoint);
     let doing = format!("sign a certificate `{}` for host {host_name}", kind.name());
     let vips: Vec<IpAddr> = spec.vip.addresses.iter().map(|v| v.address()).collect();
     let subject = Subject {
@@ -92,7 +107,7 @@ pub(crate) fn sign_with(
         vip_addresses: &vips,
         service_address: spec.network.first_service_address(),
         cluster_domain: &spec.network.cluster_domain,
-        extra_sans: &spec.control_plane.api_server.extra_sans,
+        extra_sans: &extra_sans,
     };
     let refused = |error: PkiError| pki_refused(&doing, &error);
     let request = CheckedRequest::from_pem(csr_pem).map_err(refused)?;
@@ -161,13 +176,15 @@ pub(crate) fn sign(
         .origin
         .as_ref()
         .map(|origin| origin.restored_at_ms);
-    sign_with(
+    let former = (kind == LeafKind::Apiserver).then(|| state.former_endpoint());
+    sign_for(
         &authority,
         kind,
         &spec,
         (host_name, host.address),
         restored_at_ms,
         csr_pem,
+former.flatten(),
     )
 }
 
@@ -193,7 +210,7 @@ pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<S
         })
 }
 
-fn authority(
+pub(super) fn authority(
     state: &ClusterState,
     sealing: &SealingKey,
     name: AuthorityName,
@@ -269,7 +286,7 @@ fn unseal(
         .map_err(|error| pki_refused(&format!("open the sealed secret {name}"), &error))
 }
 
-/// The administrator's kubeconfig: the API at the VIP. The leaf is the one that this host keeps
+/// The administrator's kubeconfig: the API at the endpoint or the VIP. The leaf is the one that this host keeps
 /// for root.
 ///
 /// # Errors
@@ -278,15 +295,7 @@ pub(crate) fn admin_kubeconfig(node: &Node) -> Result<String, Refused> {
     let doing = "make a kubeconfig";
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
-    let vip = spec
-        .vip
-        .addresses
-        .first()
-        .ok_or_else(|| no_authority("VIP"))?;
-    let server = format!(
-        "https://{}",
-        std::net::SocketAddr::new(vip.address(), spec.balancer.port)
-    );
+    let server = format!("https://{}", spec.api_endpoint());
     if spec.control_plane.mode == Mode::External {
         return Err(Refused::new(
             "KHA2051",
@@ -334,7 +343,8 @@ pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> Refused {
     )
 }
 
-fn no_authority(name: &str) -> Refused {
+/// The state lacks a CA, a secret or the spec.
+pub(crate) fn no_authority(name: &str) -> Refused {
     Refused::new(
         "KHA3048",
         "use the cluster's authorities",

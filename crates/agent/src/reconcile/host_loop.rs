@@ -211,6 +211,9 @@ impl HostLoop {
         report.problems.extend(self.node.backup.problems());
         report.shipped_until_ms = self.node.backup.shipped_until_ms();
         report.advisories = khactl_plan::backup::host_advisories(&host.name, &facts);
+        report
+            .problems
+            .extend(self.node.workloads.host_problems.borrow().clone());
         report.restarts.clone_from(&host.restarts);
         report.steps.clone_from(&self.node.own_steps.borrow());
         report.full = self.node.raft.is_full();

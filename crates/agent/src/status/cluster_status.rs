@@ -7,6 +7,7 @@ use crate::refused::Refused;
 use crate::state::leader_status;
 use crate::state::node::Node;
 use crate::status::overview::{View, overview};
+use crate::status::workloads;
 use crate::time;
 
 /// The status as this host sees it; on the leader that is the cluster's.
@@ -21,8 +22,9 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
     if let Some(own) = node.host_view.borrow().report.clone() {
         reports.insert(node.member.host_id, (own, 0));
     }
-    let (vip, lease_ms) = state
-        .readable_spec()
+    let spec = state.readable_spec();
+    let (vip, lease_ms) = spec
+        .as_ref()
         .map(|spec| {
             let addresses = spec.vip.addresses.iter().map(ToString::to_string).collect();
             ((addresses, spec.balancer.port), spec.vip.lease_ms())
@@ -41,6 +43,9 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         operations: &leader_view.operations,
         problems: leader_view.problems,
     });
+    if let Some(spec) = &spec {
+        workloads::complete(&mut status, node, spec);
+    }
     let advisories = reports
         .values()
         .flat_map(|(report, _)| report.advisories.clone());

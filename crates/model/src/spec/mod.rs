@@ -9,13 +9,17 @@
 //!
 //! Never touches a file, a clock or the network; what only a host can know is `check_on_host`.
 
+mod addons;
 mod address_prefix;
 mod backup;
+mod cidrs;
 mod cluster;
+mod endpoint;
 mod fields;
 mod host_check;
 mod leader_election;
 mod limits;
+mod mapping;
 mod own_arguments;
 mod position;
 mod probe_reading;
@@ -32,14 +36,19 @@ mod validation;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod workload_tests;
 
+pub use addons::{AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec};
 pub use address_prefix::{AddressPrefix, NotAnAddressPrefix};
 pub use backup::{BackupSpec, DirectorySpec, RetentionSpec, S3Spec, TargetSpec};
+pub use cidrs::Cidrs;
 pub use cluster::{
     API_PORT, API_VERSION, ApiServerSpec, BalanceMethod, BalancerSpec, ClusterSpec, ComponentSpec,
     ControlPlaneSpec, ExternalSpec, HealthScheme, HealthSpec, Interface, KIND, KubernetesVersion,
     Mode, NetworkSpec, Profile, RaftSpec, VipSpec,
 };
+pub use endpoint::Endpoint;
 pub use host_check::{HostFactsForSpec, InterfaceFacts, check_on_host};
 pub use leader_election::{LeaderElection, duration_text};
 pub use limits::BalancerLimits;

@@ -199,6 +199,7 @@ fn seed(contents: &Contents, live: &[u8], cluster_id: &str) -> Result<Seed, Refu
             former_hosts,
         }),
         tokens: tokens.collect(),
+        manifests: state.manifests.sets.clone(),
     };
     seed.secrets
         .retain(|name, _| name != READ_KEYS && name != PENDING_READ_KEYS);

@@ -50,6 +50,10 @@ fn head(status: &ClusterStatus) -> String {
         "cluster  {}: {leader}, spec revision {}, feature level {}",
         status.cluster, status.revision, status.feature_level
     );
+    let cluster = match status.endpoint.as_str() {
+        "" => cluster,
+        endpoint => format!("{cluster}\nendpoint {endpoint}"),
+    };
     if vip.addresses.is_empty() {
         return cluster;
     }
@@ -300,6 +304,7 @@ mod tests {
             feature_level: 0,
             advisories: Vec::new(),
             backup: None,
+            endpoint: String::new(),
             cluster: "prod".into(),
             cluster_id: "0123".into(),
             revision: 1,
