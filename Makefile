@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-failover bench-load bench-balancer soak sim package docs machine-test vagrant-test
+.PHONY: help setup rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-failover bench-load bench-balancer bench-backup soak sim package docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -20,7 +20,7 @@ PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_conf
 # Lab workers need Kubernetes 1.32 or newer.
 ANY_RELEASE := binary(/^e2e_/) and not binary(e2e_workers) and $(QUICK)
 # Scripts that are newer than the check.
-SHELLCHECKED := scripts/released scripts/test scripts/tool crates/lab/src/node/*.sh
+SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup crates/lab/src/node/*.sh
 KHACTL_WORKERS ?= 2
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -115,6 +115,9 @@ bench-load: build kube package ## does the VIP stay where it is on a busy machin
 bench-balancer: build package ## the balancer, as it is released, beside haproxy over the same backends, about five minutes; table into docs/benchmarks
 	@scripts/setup balancer
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-balancer -- --into docs/benchmarks
+
+bench-backup: build kube package ## backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB, beside the same steps by hand
+	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
 
 test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases of Kubernetes (RELEASES), twenty minutes for each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \

@@ -114,7 +114,10 @@ impl Nodes {
             .args(self.addresses.iter().map(Ipv4Addr::to_string))
             .env("SERVICES", SERVICES)
             .env("SYSTEMCTL", SYSTEMCTL)
-            .env("LEGACY_CGROUPS", cgroups::create(host, state_dir)?.trim_end());
+            .env(
+                "LEGACY_CGROUPS",
+                cgroups::create(host, state_dir)?.trim_end(),
+            );
         // The services outlive this process and must not inherit its locks or pipes.
         detach(&mut bash, None);
         run(bash, |output| LabError::Boot {

@@ -144,7 +144,7 @@ mod tests {
         .unwrap();
         let arguments = &spec.control_plane.api_server.extra_args;
         assert_eq!(
-            Vec::from_iter(arguments.values()),
+            arguments.values().collect::<Vec<_>>(),
             ["/e.yaml", "https://id.example"]
         );
     }

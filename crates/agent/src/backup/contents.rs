@@ -273,8 +273,8 @@ pub(crate) async fn write_missing_files(
             } else {
                 0o755
             };
-            let made = files::ensure_dir(directory, Attributes::mode(mode)).await;
-            made.map_err(|error| host_refused(doing, &error))?;
+            let created = files::ensure_dir(directory, Attributes::mode(mode)).await;
+            created.map_err(|error| host_refused(doing, &error))?;
         }
         let owner = work::owner_of(file.component).await?;
         let attributes = Attributes::owned(if public { 0o644 } else { 0o600 }, owner);

@@ -47,7 +47,7 @@ pub(crate) async fn run(
     agent: &Agent,
     node: &Node,
     places: &[Place],
-    note: &Note,
+    detail: &Note,
 ) -> Result<DrillRecord, Refused> {
     let _one = node.backup.drill.lock().await;
     let (started_at_ms, began_ms) = (time::wall_ms(), time::boot_ms());
@@ -58,7 +58,7 @@ pub(crate) async fn run(
         "",
     ));
     for place in places.iter().filter(|place| place.readable) {
-        outcome = restore(agent, node, place, note)
+        outcome = restore(agent, node, place, detail)
             .await
             .map_err(|refused| Refused {
                 wrong: format!("target {}: {}", place.id, refused.wrong),
@@ -102,7 +102,7 @@ async fn restore(
     agent: &Agent,
     node: &Node,
     place: &Place,
-    note: &Note,
+    detail: &Note,
 ) -> Result<String, Refused> {
     require_memory(available_memory(), 0)?;
     let spec = managed_spec(DOING, &node.state())?;
@@ -120,16 +120,16 @@ async fn restore(
         revision,
         at_ms,
         ..
-    } = source::verify(&node.config, &source, wanted, note).await?;
+    } = source::verify(&node.config, &source, wanted, detail).await?;
     let size = data.size();
     require_memory(available_memory(), size)?;
     data.require_room(&data.work.path(""))?;
     let tools = EtcdTools::of(&spec, &agent.digests, &data.work).await?;
     let rebuilt = data
-        .rebuild(&tools, &spec, ("drill", "http://127.0.0.1:2380"), note)
+        .rebuild(&tools, &spec, ("drill", "http://127.0.0.1:2380"), detail)
         .await?;
-    note.send_replace("starting etcd and kube-apiserver on the restored data".to_owned());
-    let plane = control_plane::ControlPlane::prepare(
+    detail.send_replace("starting etcd and kube-apiserver on the restored data".to_owned());
+    let throwaway = control_plane::ControlPlane::prepare(
         data.work,
         tools,
         size,
@@ -138,7 +138,7 @@ async fn restore(
         &contents.encryption()?,
     )
     .await?;
-    let (namespaces, secrets) = plane.count().await?;
+    let (namespaces, secrets) = throwaway.count().await?;
     if namespaces == 0 || secrets != rebuilt.secrets {
         let wrong = format!(
             "the API server lists {namespaces} namespaces, and {secrets} of the {} stored Secrets",

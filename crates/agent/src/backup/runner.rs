@@ -45,7 +45,7 @@ async fn run(agent: &Agent, node: &Node) {
         let active = setup(node, &mut current);
         let work = async {
             if let Some(active) = &active {
-                serve(agent, node, &active.spec).await;
+                Box::pin(serve(agent, node, &active.spec)).await;
             }
             std::future::pending::<()>().await;
         };

@@ -95,7 +95,7 @@ pub(crate) async fn verify(
                         "downloaded {} of {} MiB",
                         done >> 20,
                         chain.size >> 20
-                    )))
+                    )));
                 };
                 target.get(&path, &archive, &told).await.map_err(failed)?;
             }

@@ -85,7 +85,8 @@ fn admin_server(agent: &Arc<Agent>) -> AdminServer<AdminService> {
 /// Serves root on this host. Only after [`resume`]: a member that is not up yet would
 /// pass for a host that is none.
 pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
-    let routes = Routes::new(admin_server(agent)).add_service(BackupsServer::new(AdminService::new(Arc::clone(agent))));
+    let routes = Routes::new(admin_server(agent))
+        .add_service(BackupsServer::new(AdminService::new(Arc::clone(agent))));
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve root", async move {
         if let Err(error) = socket.serve(routes, stopping).await {
@@ -259,7 +260,10 @@ fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
         EnrolServer::new(EnrolService::new(Arc::clone(node)))
             .max_decoding_message_size(ENROL_BYTES_MAX),
     )
-    .add_service(InterceptedService::new(BackupsServer::new(AdminService::new(Arc::clone(agent))), for_admins))
+    .add_service(InterceptedService::new(
+        BackupsServer::new(AdminService::new(Arc::clone(agent))),
+        for_admins,
+    ))
     .add_service(InterceptedService::new(admin_server(agent), for_admins));
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve agents", async move {

@@ -117,6 +117,7 @@ mod tests {
     fn admin_over_the_network_is_not_local() {
         let mut request = Request::new(());
         request.extensions_mut().insert(Caller {
+            restored_at_ms: 0,
             identity: Identity::Admin { name: "ann".into() },
             local: false,
             key_pin: None,

@@ -168,7 +168,7 @@ pub(crate) async fn drill(
     target: &str,
     sender: &ProgressSender,
 ) -> Result<(), Refused> {
-    let (doing, progress, note) = (drill::DOING, Progress::new(sender), Note::default());
+    let (doing, progress, detail) = (drill::DOING, Progress::new(sender), Note::default());
     let spec = managed_spec(doing, &node.state())?;
     create::require_control_plane(doing, node)?;
     let mut places = places(node, configured(doing, &spec)?);
@@ -182,7 +182,7 @@ pub(crate) async fn drill(
         ));
     }
     let record = progress
-        .during("drill", &note, drill::run(agent, node, &places, &note))
+        .during("drill", &detail, drill::run(agent, node, &places, &detail))
         .await?;
     match record.result {
         DrillResult::Passed => {

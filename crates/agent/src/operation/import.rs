@@ -215,15 +215,16 @@ fn unserved_endpoint(kubeconfig: &str, spec: &ValidSpec) -> Option<String> {
         .addresses
         .iter()
         .any(|vip| vip.address().to_string() == host);
-    let endpoint = spec.api_endpoint();
-    let named = is_vip || endpoint.host == host
+    let endpoint: tonic::transport::Uri = spec.api_endpoint().parse().ok()?;
+    let named = is_vip
+        || endpoint.host() == uri.host()
         || spec
             .control_plane
             .api_server
             .extra_sans
             .iter()
             .any(|name| name == host);
-    (!named || uri.port_u16().unwrap_or(443) != endpoint.port).then(|| {
+    (!named || Some(uri.port_u16().unwrap_or(443)) != endpoint.port_u16()).then(|| {
         format!(
             "existing kubeconfigs and kubelets use {server}, which the spec does not serve: set spec.endpoint to it, or make it a name \
              of the VIP in apiServer.extraSans"

@@ -32,9 +32,9 @@ use crate::preflight;
 use crate::preflight::{argument_files, external, flags};
 use crate::refused::Refused;
 use crate::state::agent::Agent;
-use crate::state::{features, manifests};
 use crate::state::member::{Member, RaftTimes};
 use crate::state::node::{Node, raft_refused};
+use crate::state::{features, manifests};
 
 const DOING: &str = "make this host the first of a cluster";
 /// A group of one elects itself within a second.

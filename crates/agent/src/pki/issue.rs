@@ -184,7 +184,7 @@ pub(crate) fn sign(
         (host_name, host.address),
         restored_at_ms,
         csr_pem,
-former.flatten(),
+        former.flatten(),
     )
 }
 

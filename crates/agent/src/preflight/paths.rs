@@ -181,6 +181,7 @@ mod tests {
             role,
             key_pin: String::new(),
             etcd: EtcdMember {
+                generation: 0,
                 stage: EtcdStage::Voter,
                 member_id: 7,
                 initial_cluster: String::new(),

@@ -122,7 +122,7 @@ impl Admin for AdminService {
         let actor = self.actor(&request)?;
         let request = request.into_inner();
         Ok(self.carry_out("init", |agent, sender| async move {
-            init::run(&agent, &actor, &request, &sender).await
+            Box::pin(init::run(&agent, &actor, &request, &sender)).await
         }))
     }
 

@@ -121,6 +121,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         });
     }
     let mut status = ClusterStatus {
+        backup: None,
         cluster: cluster.map(|c| c.name.clone()).unwrap_or_default(),
         cluster_id: cluster.map(|c| c.id.clone()).unwrap_or_default(),
         revision: state.specs.last().map_or(0, |s| s.revision),

@@ -68,6 +68,11 @@ fn begin(kind: OperationKind, level: u32) -> FakeCluster {
         }
         OperationKind::Rollout => cluster.change_of_arguments("v: '4'"),
         OperationKind::Restart => begin_restart(ComponentName::Etcd, ""),
+        OperationKind::Restore => Command::BeginOperation {
+            kind,
+            host_name: "cp2".to_owned(),
+            params: [(khactl_model::state::GENERATION.to_owned(), "7".to_owned())].into(),
+        },
     };
     cluster.propose(command);
     cluster
@@ -93,7 +98,16 @@ fn assert_achieved(cluster: &FakeCluster, kind: OperationKind, case: &str) {
             assert_eq!(starts(ComponentName::KubeApiserver), [1; 3], "{case}");
         }
         OperationKind::Restart => assert_eq!(starts(ComponentName::Etcd), [1; 3], "{case}"),
+        OperationKind::Restore => assert_eq!(generations(cluster), [7; 3], "{case}"),
     }
+}
+
+fn generations(cluster: &FakeCluster) -> Vec<u64> {
+    cluster
+        .facts
+        .values()
+        .map(|facts| facts.etcd_generation)
+        .collect()
 }
 
 /// However an operation ended: every host is a full member and serves, and nothing is left to do.
@@ -147,6 +161,15 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
                 "{case}: two hosts restart at once"
             );
         }
+        if cluster.state.backups.before_restore.is_some() {
+            let serves = |facts: &khactl_model::facts::Facts| {
+                facts.processes[&ComponentName::KubeApiserver].running
+            };
+            assert!(
+                !cluster.facts.values().any(serves),
+                "{case}: an API server runs before the commit"
+            );
+        }
         let plan = cluster.plan_cluster();
         let running = cluster.state.operations[&id].state == OperationState::Running;
         let Some(effect) = plan.effects.first() else {
@@ -195,7 +218,14 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
     }
     assert_whole(&cluster, &case);
     let ended = &cluster.state.operations[&id];
-    if !aborted {
+    if aborted {
+        assert!(
+            generations(&cluster)
+                .iter()
+                .all(|generation| *generation == 0),
+            "{case}"
+        );
+    } else {
         assert_eq!(ended.state, OperationState::Done, "{case}");
         assert_achieved(&cluster, kind, &case);
         for step in steps
@@ -239,7 +269,10 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
 fn at_every_effect(fault: Fault) {
     for kind in OperationKind::ALL {
         let needs_level_1 = fault == Fault::Pause
-            || matches!(kind, OperationKind::Rollout | OperationKind::Restart);
+            || matches!(
+                kind,
+                OperationKind::Rollout | OperationKind::Restart | OperationKind::Restore
+            );
         for level in u32::from(needs_level_1)..=1 {
             let begun = begin(kind, level);
             let effects = (0..ROUNDS)

@@ -7,9 +7,10 @@ use khactl_model::command::{
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{
     ComponentReport, EtcdMemberFact, ExitFact, Facts, FileFact, HostReport, LeafFact, MishapsFact,
-    ProbeFact, ProcessFact, STABLE_MS, VipFact, VipPeerFact,
+    ProbeFact, ProcessFact, RecoveryFact, STABLE_MS, VipFact, VipPeerFact,
 };
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
+use khactl_model::state::EtcdStage;
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::effect::{Content, Effect};
 use khactl_plan::{
@@ -56,6 +57,8 @@ pub(crate) struct FakeCluster {
     /// Ids of hosts that do not report.
     pub(crate) silent: BTreeSet<u64>,
     pub(crate) etcd: Vec<EtcdMemberFact>,
+    /// Why a recovery cannot bump etcd's revision.
+    pub(crate) not_bumped: Option<String>,
     pub(crate) now_ms: u64,
     pub(crate) wall_s: i64,
     /// Starts of each process on each host.
@@ -86,6 +89,7 @@ impl FakeCluster {
             leader_id: 1,
             silent: BTreeSet::new(),
             etcd: Vec::new(),
+            not_bumped: None,
             now_ms: 1_000,
             wall_s: WALL_S,
             starts: BTreeMap::new(),
@@ -394,6 +398,9 @@ impl FakeCluster {
             })
         });
         HostReport {
+            advisories: Vec::new(),
+            etcd_generation: facts.etcd_generation,
+            shipped_until_ms: None,
             host_id: host.id,
             version: "0.1.0".to_owned(),
             machine: String::new(),
@@ -532,6 +539,16 @@ impl FakeCluster {
                     process.last_exit.clone_from(&process.exit);
                 }
             }
+            Effect::SwitchEtcdData { generation } => self.switch_etcd_data(name, *generation),
+            Effect::RecoverEtcdData { operation } => {
+                facts.etcd_recovery = Some(RecoveryFact {
+                    operation: *operation,
+                    not_bumped: self.not_bumped.clone(),
+                });
+                if self.not_bumped.is_none() {
+                    self.etcd = vec![self.member(name, false)];
+                }
+            }
             Effect::FeedVip(feed) => {
                 if let Some(vip) = &mut facts.vip {
                     vip.fed = feed_digest(feed);
@@ -578,6 +595,28 @@ impl FakeCluster {
                     member.learner &= member.id != *member_id;
                 }
             }
+        }
+    }
+
+    /// The host of a restore has its data, and a rollback finds the earlier data with all its members.
+    fn switch_etcd_data(&mut self, name: &str, generation: u64) {
+        let started = self.host(name).etcd.started;
+        let facts = self.facts.get_mut(name).unwrap();
+        assert!(
+            facts
+                .processes
+                .get(&ComponentName::Etcd)
+                .is_none_or(|etcd| !etcd.running),
+            "{name}'s etcd runs"
+        );
+        (facts.etcd_generation, facts.etcd_data) = (generation, started);
+        if started {
+            let voters = self
+                .state
+                .hosts
+                .values()
+                .filter(|host| host.etcd.stage == EtcdStage::Voter);
+            self.etcd = voters.map(|host| self.member(&host.name, false)).collect();
         }
     }
 

@@ -2,6 +2,7 @@
 //! that only pretend.
 
 mod arguments;
+mod backup;
 mod ending;
 mod engine;
 mod etcd_data;

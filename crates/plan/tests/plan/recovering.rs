@@ -8,7 +8,14 @@ use crate::fake::{FakeCluster, spec};
 
 #[test]
 fn a_host_that_goes_on_alone_makes_etcd_its_own_before_anybody_joins() {
+    assert_eq!(etcd_starts_of_recovery(None), 2);
+    // In place: once with --force-new-cluster, and once without.
+    assert_eq!(etcd_starts_of_recovery(Some("an old etcd")), 3);
+}
+
+fn etcd_starts_of_recovery(not_bumped: Option<&str>) -> u32 {
     let mut cluster = FakeCluster::new(spec("v1.20.2"));
+    cluster.not_bumped = not_bumped.map(str::to_owned);
     cluster.settle(20, |_| 1);
     cluster.admit(2, Role::ControlPlane);
     cluster.admit(3, Role::ControlPlane);
@@ -33,8 +40,6 @@ fn a_host_that_goes_on_alone_makes_etcd_its_own_before_anybody_joins() {
     assert!(!cluster.host("cp1").etcd.alone);
     let members: Vec<_> = cluster.etcd.iter().map(|member| member.id).collect();
     assert_eq!(members, ["cp1", "cp4"].map(|n| cluster.member(n, false).id));
-    // Once to begin anew, and once to forget how.
-    let starts = cluster.starts[&("cp1".to_owned(), ComponentName::Etcd)];
-    assert_eq!(starts, 3);
     assert_eq!(cluster.state.lease.members, [1, 4]);
+    cluster.starts[&("cp1".to_owned(), ComponentName::Etcd)]
 }

@@ -70,9 +70,9 @@ pub(super) async fn run(
             .params
             .get(GENERATION)
             .and_then(|text| text.parse().ok());
-        generation
-            .into_iter()
-            .for_each(|generation| etcd_data::unstage(&agent.config, generation));
+        if let Some(generation) = generation {
+            etcd_data::unstage(&agent.config, generation);
+        }
     }
     followed?;
     progress.done(&text).await;

@@ -21,7 +21,8 @@ const DOING: &str = "create a backup";
 struct Created {
     #[serde(flatten)]
     manifest: Manifest,
-    created_at: String,
+    #[serde(rename = "created_at")]
+    time: String,
     locations: Vec<String>,
     warnings: Vec<String>,
 }
@@ -68,7 +69,7 @@ pub(super) async fn run(
     let manifest: Manifest = parse_answer(DOING, &last.manifest_json)?;
     file.map(NewFile::finish).transpose()?;
     let created = Created {
-        created_at: moment::show(manifest.description.created_at_ms),
+        time: moment::show(manifest.description.created_at_ms),
         manifest,
         locations: match &args.out {
             Some(out) => vec![out.display().to_string()],
@@ -93,7 +94,7 @@ fn render(created: &Created) -> String {
     let size = manifest.files.values().map(|file| file.size).sum();
     format!(
         "created   {}, revision {}, {} before compression\nsigner    {}\nstored    {}",
-        created.created_at,
+        created.time,
         manifest.description.revision,
         HumanBytes(size),
         manifest.signer,

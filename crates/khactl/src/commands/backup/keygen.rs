@@ -11,6 +11,10 @@ use crate::failure::Failure;
 use crate::output::Output;
 
 pub(super) fn run(out: &Path, output: Output) -> Result<(), Failure> {
+    #[expect(
+        deprecated,
+        reason = "the age tools of today's distributions read only X25519 identities"
+    )]
     let identity = Identity::generate();
     let recipient = identity.to_public().to_string();
     let mut file = NewFile::create(out)?;
