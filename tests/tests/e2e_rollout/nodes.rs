@@ -22,8 +22,9 @@ WantedBy=multi-user.target
 ";
 
 /// The kubelet needs a kernel log, and sysctl values that a container cannot set. Files stand in for both, as on lab nodes.
+/// With a symbolic link, the `ProtectKernelLogs` of khad.service would hide /dev/null.
 const KERNEL_STAND_INS: &str = r#"set -e
-ln -s /dev/null /dev/kmsg
+cp -a /dev/null /dev/kmsg
 for pair in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/panic_on_oops=1 \
   kernel/keys/root_maxkeys=1000000 kernel/keys/root_maxbytes=25000000; do
   file=$(mktemp -p /run); echo "${pair#*=}" >"$file"; mount --bind -o ro "$file" "/proc/sys/${pair%=*}"
