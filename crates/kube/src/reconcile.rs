@@ -204,7 +204,7 @@ impl Reconciler {
         let live: Option<Live> = pass.api.metadata(&path).await?;
         if let Some(live) = &live {
             if live.is_terminating() {
-                return Err(Setback::Passing(
+                return Err(Setback::Finalizing(
                     "it is being deleted, and is created again afterwards".to_owned(),
                 ));
             }

@@ -11,6 +11,8 @@ use crate::ApiError;
 
 /// An error that may pass by itself counts as a failure after this long.
 const GRACE_MS: u64 = 60_000;
+/// Deleting a Namespace or a CustomResourceDefinition often takes minutes.
+const FINALIZERS_MS: u64 = 600_000;
 /// The API server may quote a whole Pod template.
 const DETAIL_CHARS_MAX: usize = 500;
 
@@ -165,6 +167,8 @@ pub(super) enum Setback {
     Outage(String),
     /// It may pass: a CRD is not established yet, or a webhook's Pod is starting.
     Passing(String),
+    /// It is being deleted.
+    Finalizing(String),
     /// It stays until someone changes the manifest or the object.
     Permanent(String),
 }
@@ -189,13 +193,17 @@ impl Setback {
         match self {
             Self::Outage(_) => false,
             Self::Passing(_) => lasted_ms >= GRACE_MS,
+            Self::Finalizing(_) => lasted_ms >= FINALIZERS_MS,
             Self::Permanent(_) => true,
         }
     }
 
     /// One bounded line, without the values that the API server quotes of a Secret.
     pub(super) fn detail(&self, object: &ObjectRef) -> String {
-        let (Self::Outage(text) | Self::Passing(text) | Self::Permanent(text)) = self;
+        let (Self::Outage(text)
+        | Self::Passing(text)
+        | Self::Finalizing(text)
+        | Self::Permanent(text)) = self;
         let mut text = text.as_str();
         if object.kind == "Secret" {
             for quote in [", got ", ", error found in "] {

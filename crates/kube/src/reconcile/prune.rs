@@ -50,7 +50,7 @@ pub(super) async fn prune(
             return pruned;
         }
     }
-    Err(Setback::Passing(
+    Err(Setback::Finalizing(
         "its deletion waits for finalizers".to_owned(),
     ))
 }

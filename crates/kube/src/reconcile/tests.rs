@@ -227,6 +227,10 @@ async fn an_object_whose_kind_left_the_set_stays_listed_until_it_is_gone() {
         scene.store(&[map("b")], false).pass().await,
         "b=applied a=pruned web=pruning"
     );
+    for (now_ms, state) in [(599_000, "web=pruning"), (600_000, "web=failed")] {
+        scene.now_ms = now_ms;
+        assert!(scene.pass().await.contains(state), "{state}");
+    }
     scene.server().objects.remove(WEB);
     assert_eq!(scene.pass().await, "b=applied web=pruned a=pruned");
     assert_eq!(scene.state.manifests.sets["app"].retired, []);
