@@ -240,6 +240,17 @@ fn worker_tokens_are_listed_and_revoked(cluster: &Cluster) {
             .khactl("cp2", &[&create[..], &limit].concat())
             .refused_with("KHA2043");
     }
+    let brief = parse(
+        &cluster
+            .khactl("cp2", &[&create[..], &["--ttl", "4s"]].concat())
+            .ok(),
+    );
+    until("the token has expired", SOON, || {
+        let list = parse(&cluster.khactl("cp3", &["token", "list"]).ok());
+        let usable =
+            |token: &serde_json::Value| token["id"] == brief["id"] && token["state"] == "usable";
+        (!list["tokens"].as_array()?.iter().any(usable)).then_some(())
+    });
     let created = parse(&cluster.khactl("cp2", &create).ok());
     let (id, token) = (
         created["id"].as_str().unwrap(),
@@ -446,11 +457,14 @@ fn a_rejected_object_does_not_stop_the_others(cluster: &Cluster) {
     );
     assert_eq!(
         states(&outcome.stdout),
-        ["blue=pruned", "green=applied", "web=failed"]
+        ["blue=pruning", "green=applied", "web=failed"]
     );
     assert!(cluster.problem("KHA3203").is_some());
     let deleted = cluster.khactl("cp3", &["manifests", "delete", "web"]).ok();
-    assert_eq!(states(&deleted), ["green=pruned", "web=pruned"]);
+    assert_eq!(
+        states(&deleted),
+        ["blue=pruned", "green=pruned", "web=pruned"]
+    );
     assert_eq!(cluster.problem("KHA3203"), None);
     cluster.step("an immutable field failed one object");
 }

@@ -130,7 +130,7 @@ fn unreachable(host: &str, backend: &Backend, address: SocketAddr, why: &str) ->
         backend.user
     );
     let advice = format!(
-        "make {host} a node: run the command from `khactl token create --role worker` there, with the kubelet's --node-ip set. If it is one, check kube-proxy and the network plug-in there. docs/workers.md has an alternative"
+        "make {host} a node: run the command from `khactl token create --role worker` there with `--node-name {host}`, and with the kubelet's --node-ip and --register-with-taints=node-role.kubernetes.io/control-plane:NoSchedule set. If it is one, check kube-proxy and the network plug-in there. docs/workers.md has an alternative"
     );
     (
         format!("{service}:{}", backend.port),

@@ -100,11 +100,29 @@ impl Reconciler {
             let outcome = self.apply(pass, &mut discovery, &mut lines, index).await;
             self.note(object, outcome, ObjectState::Pending, pass.now_ms);
         }
+        // A mistyped kind or namespace makes a new object that cannot be applied, and retires the one that was meant.
+        let unapplied = pass.set.objects.iter().find(|object| {
+            !matches!(
+                self.records[*object].state,
+                ObjectState::Applied | ObjectState::Kept
+            )
+        });
         let mut done = Vec::new();
         for object in pass.set.retired.iter().rev() {
             let known = self.records.get(object).map(|record| record.state);
             if !matches!(known, Some(ObjectState::Pruned | ObjectState::Released)) {
-                let outcome = prune::prune(pass, &mut discovery, object).await;
+                // These two hold no data, and may be why the other object is rejected.
+                let may_block = matches!(
+                    object.group(),
+                    "admissionregistration.k8s.io" | "apiregistration.k8s.io"
+                );
+                let outcome = match unapplied.filter(|_| !may_block) {
+                    Some(other) => Ok(Record::new(
+                        ObjectState::Pruning,
+                        &format!("waits until {other} is applied"),
+                    )),
+                    None => prune::prune(pass, &mut discovery, object).await,
+                };
                 self.note(object, outcome, ObjectState::Pruning, pass.now_ms);
             }
             if matches!(

@@ -119,7 +119,7 @@ pub struct ManifestSet {
     pub objects: Vec<ObjectRef>,
     /// Objects of earlier revisions whose removal is not confirmed yet.
     pub retired: Vec<ObjectRef>,
-    /// Retired Namespaces and CustomResourceDefinitions are deleted too.
+    /// Retired Namespaces, CustomResourceDefinitions and volumes are deleted too.
     pub prune_protected: bool,
 }
 

@@ -144,15 +144,18 @@ impl ClusterState {
             .find_map(|spec| Some((spec.revision, ClusterSpec::parse_in_force(&spec.yaml).ok()?)))
     }
 
-    /// The host of the `spec.endpoint` before the active one, while a revision with it is kept. Certificates keep it, so that
+    /// The hosts of `spec.endpoint` in the kept revisions, other than the active one. Certificates keep them, so that
     /// clients can move to the new endpoint one by one.
-    pub fn former_endpoint(&self) -> Option<String> {
+    pub fn former_endpoints(&self) -> std::collections::BTreeSet<String> {
         let mut hosts = self.specs.iter().rev().map(|revision| {
             let spec = ClusterSpec::parse_in_force(&revision.yaml).ok()?;
             Some(spec.endpoint.as_ref()?.host.clone())
         });
-        let active = hosts.next()?;
-        hosts.flatten().find(|host| Some(host) != active.as_ref())
+        let active = hosts.next().flatten();
+        hosts
+            .flatten()
+            .filter(|host| Some(host) != active.as_ref())
+            .collect()
     }
 
     /// Whether khactl runs the cluster's etcd and control plane: the cluster was made with an authority for

@@ -7,18 +7,19 @@ use std::collections::BTreeMap;
 use crate::encryption;
 
 const ISSUER: &str = "service-account-issuer";
+const POD_RANGE: &str = "cluster-cidr";
 const SERVICE_RANGE: &str = "service-cluster-ip-range";
 /// They decide where the stored objects are, and which tokens are valid.
 const CARRIED_OVER: [&str; 3] = [ISSUER, "api-audiences", "etcd-prefix"];
 
-/// The API server of a kubeadm cluster.
+/// A static Pod of a kubeadm cluster: its API server, unless a method says otherwise.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KubeadmApiServer {
+pub struct KubeadmPod {
     flags: BTreeMap<String, Vec<String>>,
     version: Option<KubernetesVersion>,
 }
 
-impl KubeadmApiServer {
+impl KubeadmPod {
     /// Reads `manifests/kube-apiserver.yaml`; `None` if it is no such Pod.
     pub fn parse(text: &[u8]) -> Option<Self> {
         let pod: Value = serde_saphyr::from_slice(text).ok()?;
@@ -47,6 +48,21 @@ impl KubeadmApiServer {
     /// The path of its encryption configuration.
     pub fn encryption_file(&self) -> Option<&str> {
         self.flag(encryption::FLAG)
+    }
+
+    /// What is wrong if this is the Pod of a controller manager that has given Nodes their ranges from another network.
+    pub fn pod_network_conflict(&self, spec: &ValidSpec) -> Option<String> {
+        let ours = spec
+            .control_plane
+            .controller_manager
+            .extra_args
+            .get(POD_RANGE)
+            .cloned();
+        let ours = ours.unwrap_or_else(|| spec.network.pod_cidr.to_string());
+        let theirs = self.flag(POD_RANGE).filter(|theirs| *theirs != ours)?;
+        Some(format!(
+            "the cluster's pod network is {theirs}, and the spec's is {ours}"
+        ))
     }
 
     fn flag(&self, name: &str) -> Option<&str> {
@@ -130,7 +146,7 @@ mod tests {
         let pod = format!(
             "spec: {{containers: [{{image: 'r:5000/kube-apiserver:{tag}', command: [kube-apiserver, {flags}]}}]}}"
         );
-        KubeadmApiServer::parse(pod.as_bytes())
+        KubeadmPod::parse(pod.as_bytes())
             .unwrap()
             .adapt(&spec.unwrap(), Some("/e.yaml"))
     }

@@ -2,10 +2,11 @@
 # Nothing here changes a host.
 - name: Inspect the host
   khactl.cluster.sh:
-    # kubeadm removes the bootstrap file when the join has succeeded.
+    # kubeadm removes the bootstrap file when the join has succeeded. A kubelet that was joined by hand keeps it, and has its certificate.
     cmd: |
       joined=false
       [ ! -f /etc/kubernetes/kubelet.conf ] || [ -f /etc/kubernetes/bootstrap-kubelet.conf ] || joined=true
+      [ ! -f /etc/kubernetes/kubelet.conf ] || [ ! -e /var/lib/kubelet/pki/kubelet-client-current.pem ] || joined=true
       printf '{"joined": %s, "machine": "%s", "swaps": %s, "addresses": "%s"}' "$joined" "$(uname -m)" \
         "$(tail -n +2 /proc/swaps | wc -l)" "$(ip -o address | awk '{ printf " %s", $4 }')"
   register: khactl_node_inspection

@@ -153,14 +153,13 @@ impl Contents {
         })
     }
 
-    /// A digest of the keys, files and versions. It includes sealed data, so it reveals nothing about a weak secret in a file.
+    /// A digest of the keys, files, manifests, spec and tokens. It includes sealed data, so it reveals nothing about a weak secret in a file.
     pub(crate) fn inputs(&self, spec: &ValidSpec) -> String {
         let files: Vec<_> = self
             .files
             .iter()
             .map(|(file, content)| (&file.path, sha256_hex(content)))
             .collect();
-        let recipients = spec.backup.as_ref().map(|backup| &backup.recipients);
         let keys = (
             &self.state.authorities,
             &self.state.secrets,
@@ -172,9 +171,9 @@ impl Contents {
             keys,
             manifests,
             files,
-            recipients,
-            &spec.control_plane.bundle,
-            spec.control_plane.kubernetes_version,
+            spec.to_yaml(),
+            // A restore must not bring back a token that was used or revoked.
+            &self.state.tokens,
         );
         sha256_hex(&serde_json::to_vec(&all).expect("it has text keys alone"))
     }
@@ -260,8 +259,8 @@ pub(crate) async fn write_missing_files(
         }
         let mut readers = wanted.iter().filter(|(other, _)| other.path == file.path);
         let shared = readers.any(|(other, _)| other.component != file.component);
-        // One owner cannot serve two components. A private key is left for the operator, whom the next check tells.
-        let public = shared && !content.windows(11).any(|text| text == b"PRIVATE KEY");
+        // One owner cannot serve two components. Anything secret is left for the operator, whom the next check tells.
+        let public = shared && is_public(content);
         let missing: Vec<&Path> = path
             .ancestors()
             .skip(1)
@@ -282,6 +281,23 @@ pub(crate) async fn write_missing_files(
         written.map_err(|error| host_refused(doing, &error))?;
     }
     Ok(())
+}
+
+/// Whether a file holds nothing but certificates and public keys in PEM.
+fn is_public(content: &[u8]) -> bool {
+    let mut inside = false;
+    String::from_utf8_lossy(content)
+        .lines()
+        .map(str::trim)
+        .all(|line| match line {
+            "-----BEGIN CERTIFICATE-----" | "-----BEGIN PUBLIC KEY-----" => {
+                !std::mem::replace(&mut inside, true)
+            }
+            "-----END CERTIFICATE-----" | "-----END PUBLIC KEY-----" => {
+                std::mem::replace(&mut inside, false)
+            }
+            _ => line.is_empty() || (inside && !line.contains('-')),
+        })
 }
 
 /// Reads the encryption configuration that an argument names, if it names one.
@@ -311,4 +327,24 @@ pub(crate) fn encryption_file(path: &str, content: Secret) -> ArgumentFile {
 
 fn conflict(doing: &str, wrong: &str, advice: &str) -> Refused {
     Refused::new("KHA2527", doing, wrong, advice)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_certificates_and_public_keys_are_restored_for_everyone_to_read() {
+        let certificate = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+        assert!(is_public(certificate.repeat(2).as_bytes()));
+        for secret in [
+            "token: abc",
+            &certificate.replace("CERTIFICATE", "PRIVATE KEY"),
+        ] {
+            assert!(
+                !is_public(format!("{certificate}{secret}").as_bytes()),
+                "{secret}"
+            );
+        }
+    }
 }

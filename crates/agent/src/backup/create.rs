@@ -4,7 +4,7 @@ use khactl_backup::{Description, Manifest, Recipients, Signer, write_archive};
 use khactl_host::bundle::{MANIFEST, Manifest as BundleManifest};
 use khactl_host::etcd::EtcdClient;
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::Role;
+use khactl_model::state::{ClusterState, Role};
 use khactl_plan::sha256_hex;
 use std::io::{self, Cursor, Read, Write};
 use std::path::Path;
@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use super::contents::Contents;
 use super::{blocking, managed_spec, refused};
+use crate::pki::issue::LEASE_KEY;
 use crate::refused::{Refused, host_refused};
 use crate::state::etcd_client;
 use crate::state::node::Node;
@@ -38,6 +39,13 @@ pub(crate) struct Taken<W> {
 pub(crate) fn etcd(doing: &str, node: &Node) -> Result<EtcdClient, Refused> {
     let endpoints = etcd_client::voters(&node.state(), node.member.host_id);
     etcd_client::connect(&node.config, &endpoints, doing)
+}
+
+/// Names one history of revisions. A restore changes etcd's cluster ID. A recovery in place does not, though it may serve the
+/// same revisions again; but every recovery changes the lease key.
+pub(super) fn timeline(state: &ClusterState, etcd_cluster_id: u64) -> u64 {
+    let digest = sha256_hex(state.secrets.get(LEASE_KEY).map_or(&[], |key| &key.sealed));
+    etcd_cluster_id ^ u64::from_str_radix(&digest[..16], 16).unwrap_or(0)
 }
 
 /// The operator's recipients, and the cluster's own, which drills and restores on the running cluster use.
@@ -99,7 +107,7 @@ pub(crate) async fn take<W: Write + Send + 'static>(
         cluster_name: node.member.cluster_name.clone(),
         host: node.member.host_name.clone(),
         created_at_ms: time::wall_ms(),
-        timeline: snapshot.before.cluster_id,
+        timeline: timeline(&contents.state, snapshot.before.cluster_id),
         revision_from: snapshot.before.revision,
         revision: snapshot.revision_after,
         kubernetes: spec

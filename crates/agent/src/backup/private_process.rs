@@ -81,6 +81,10 @@ impl PrivateProcess {
             .kill_on_drop(true)
             .spawn()
             .map_err(failed)?;
+        // It would inherit khad's protection. When memory runs out, it must go before the control plane.
+        if let Some(pid) = child.id() {
+            let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "1000");
+        }
         Ok(Self {
             child,
             log: work.path(&log_name),

@@ -126,6 +126,7 @@ async fn lacking(
     let Some(position) = position.await else {
         return Vec::new();
     };
+    let timeline = create::timeline(&node.state(), position.cluster_id);
     let newest_ms = node
         .state()
         .backups
@@ -142,7 +143,7 @@ async fn lacking(
             let catching_up = spool.has_backlog(place);
             let cluster_id = &node.member.cluster_id;
             let read = place.with(|target| async move {
-                Catalog::read_tail(&*target, cluster_id, position.cluster_id).await
+                Catalog::read_tail(&*target, cluster_id, timeline).await
             });
             let catalog = read.await;
             place.note(node, Activity::List, catalog.as_ref().err());
@@ -150,7 +151,7 @@ async fn lacking(
                 check.wait(RECHECK_MAX_MS);
                 return None;
             };
-            let tail = catalog.tail(position.cluster_id);
+            let tail = catalog.tail(timeline);
             let lacks = tail.is_none_or(|tail| {
                 tail.full.created_at_ms < newest_ms || (tail.gap && !catching_up)
             });

@@ -4,6 +4,8 @@ use futures::future::join_all;
 use khactl_backup::{Catalog, Change, Mark, Recipients, SegmentBuilder, Signer};
 use khactl_host::etcd::{EtcdClient, KeyChange, Position, Watched};
 use khactl_model::spec::{BackupSpec, ValidSpec};
+use khactl_model::state::ClusterState;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
@@ -39,7 +41,9 @@ struct Shipper<'a> {
     spool: &'a Spool,
     recipients: Recipients,
     started: &'a watch::Sender<u64>,
-    /// The timeline, and the changes that are not spooled yet.
+    /// The state at the start. The shipper is replaced when a secret changes.
+    state: Arc<ClusterState>,
+    /// etcd's cluster ID, and the changes that are not spooled yet.
     building: Option<(u64, SegmentBuilder)>,
     /// Where other targets end, to go on from if the present revision turns out to be compacted. The lowest is last.
     later_starts: Vec<i64>,
@@ -75,6 +79,7 @@ pub(super) async fn run(
         spool,
         recipients,
         started,
+        state: node.state(),
         building: None,
         later_starts: Vec::new(),
         healthy_ms: time::boot_ms(),
@@ -110,7 +115,7 @@ fn require_version(etcd: &str) -> Result<(), Refused> {
         khactl_plan::problem::BACKUP_FAILING,
         DOING,
         format!("it requires etcd 3.5.16 or later, and the bundle has {etcd:?}"),
-        "set spec.backup.continuous to false; full backups are still taken",
+        "set spec.backup.continuous to false; full backups are still taken, but restoring one needs that etcd too",
     ))
 }
 
@@ -122,11 +127,11 @@ impl Shipper<'_> {
             .current_member()
             .await
             .map_err(failed)?;
-        let timeline = position.cluster_id;
+        let etcd_id = position.cluster_id;
         if self
             .building
             .as_ref()
-            .is_none_or(|(known, _)| *known != timeline)
+            .is_none_or(|(known, _)| *known != etcd_id)
         {
             self.later_starts = self.ends_of_targets(position).await;
             self.begin(position);
@@ -138,7 +143,7 @@ impl Shipper<'_> {
         loop {
             tokio::select! {
                 watched = watch.next() => match watched.map_err(failed)? {
-                    Watched::Changes(of, changes) if of == timeline => {
+                    Watched::Changes(of, changes) if of == etcd_id => {
                         self.push(changes)?;
                         current_ms = time::boot_ms();
                     }
@@ -183,7 +188,10 @@ impl Shipper<'_> {
 
     /// Up to which revision each target has this timeline, highest first. Segments that overlap do no harm.
     async fn ends_of_targets(&self, position: Position) -> Vec<i64> {
-        let (cluster_id, timeline) = (&self.node.member.cluster_id, position.cluster_id);
+        let (cluster_id, timeline) = (
+            &self.node.member.cluster_id,
+            create::timeline(&self.state, position.cluster_id),
+        );
         let mut reads = Vec::new();
         for place in self.places {
             let read = place.with(move |target| async move {
@@ -205,7 +213,7 @@ impl Shipper<'_> {
         let after = self.later_starts.pop().unwrap_or(position.revision);
         let builder = SegmentBuilder::new(
             &self.node.member.cluster_id,
-            position.cluster_id,
+            create::timeline(&self.state, position.cluster_id),
             after,
             time::wall_ms(),
         );
@@ -245,7 +253,7 @@ impl Shipper<'_> {
         if let Some((_, builder)) = self
             .building
             .as_mut()
-            .filter(|(timeline, _)| *timeline == position.cluster_id)
+            .filter(|(known, _)| *known == position.cluster_id)
         {
             builder.mark(Mark {
                 at_ms: time::wall_ms(),

@@ -39,7 +39,10 @@ impl Place {
             ),
             _ => (problem::TARGET_FAILING, "backups do not reach"),
         };
-        let found = failure.map(|failure| Problem {
+        // Only the backup host tries again, so nothing would clear the problem elsewhere. A command shows the failure itself.
+        let retried = activity == Activity::Upload
+            || node.backup.host(crate::time::boot_ms()) == Some(node.member.host_id);
+        let found = failure.filter(|_| retried).map(|failure| Problem {
             code: code.to_owned(),
             host: node.member.host_name.clone(),
             text: format!("{what} target {}: {}", self.id, failure.wrong),

@@ -188,7 +188,24 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
     let kubelet = (present.addons.kubelet != next.addons.kubelet)
         .then(|| "nodes read spec.addons.kubelet when they join; on the others run `kubeadm upgrade node phase kubelet-config` and restart the kubelet".to_owned());
     let dropped = dropped.map(|found| format!("{} ({})", found.text, found.code));
-    [dropped, moved, kubelet].into_iter().flatten()
+    let enabled = |spec: &ValidSpec| {
+        let addons = &spec.addons;
+        [
+            addons.coredns.as_ref().is_some_and(|addon| addon.enabled),
+            addons
+                .kube_proxy
+                .as_ref()
+                .is_some_and(|addon| addon.enabled),
+        ]
+    };
+    let turned_off = enabled(present)
+        .into_iter()
+        .zip(enabled(next))
+        .any(|(before, after)| before && !after);
+    let deleted = turned_off.then(|| {
+        "an add-on is turned off: the objects that khactl created for it are deleted".to_owned()
+    });
+    [dropped, moved, kubelet, deleted].into_iter().flatten()
 }
 
 fn idle_weights(next: &ValidSpec) -> Option<String> {

@@ -6,7 +6,7 @@ use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::READ_KEYS;
 use khactl_pki::{Authority, AuthorityName, LeafFacts, ServiceAccountKeys};
 use khactl_plan::encryption::{self, NO_ENCRYPTION};
-use khactl_plan::kubeadm::KubeadmApiServer;
+use khactl_plan::kubeadm::KubeadmPod;
 use khactl_proto::v1;
 use std::fmt::Display;
 use std::fs::File;
@@ -93,7 +93,18 @@ impl Import {
             keys.private_pem.as_bytes(),
         )?;
 
-        let server = KubeadmApiServer::parse(text(directory, MANIFEST)?.as_bytes());
+        let manager = text(directory, "manifests/kube-controller-manager.yaml").ok();
+        if let Some(conflict) =
+            manager.and_then(|pod| KubeadmPod::parse(pod.as_bytes())?.pod_network_conflict(spec))
+        {
+            return Err(Refused::new(
+                "KHA2529",
+                DOING,
+                conflict,
+                "set spec.network.podCidr to match; nothing was changed",
+            ));
+        }
+        let server = KubeadmPod::parse(text(directory, MANIFEST)?.as_bytes());
         let server = server.ok_or_else(|| {
             unusable(format!("{MANIFEST} is not the static Pod of an API server"))
         })?;

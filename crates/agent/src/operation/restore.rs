@@ -214,6 +214,18 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Refus
             "restore it on a clean host with a bundle of its minor version",
         ));
     }
+    if (then.network.pod_cidr, then.network.service_cidr)
+        != (spec.network.pod_cidr, spec.network.service_cidr)
+    {
+        let wrong =
+            "the backup's Nodes and Services have addresses from other networks than the spec's";
+        return Err(Refused::new(
+            "KHA2527",
+            DOING,
+            wrong,
+            "keep `spec.network` as it was",
+        ));
+    }
     if storage_prefix(&then) != storage_prefix(spec) {
         let wrong = "the backup was taken with other values of --etcd-prefix or --etcd-servers";
         return Err(Refused::new(

@@ -8,6 +8,7 @@ use khactl_pki::{
     SealingKey, Serial, Subject, profile, restored_name,
 };
 use khactl_proto::v1;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 use zeroize::Zeroizing;
@@ -94,11 +95,11 @@ fn sign_for(
     (host_name, address): (&str, IpAddr),
     restored_at_ms: Option<i64>,
     csr_pem: &str,
-    former_endpoint: Option<String>,
+    former_endpoints: Option<BTreeSet<String>>,
 ) -> Result<String, Refused> {
     let mut extra_sans = spec.control_plane.api_server.extra_sans.clone();
     extra_sans.extend(spec.endpoint.iter().map(|endpoint| endpoint.host.clone()));
-    extra_sans.extend(former_endpoint);
+    extra_sans.extend(former_endpoints.unwrap_or_default());
     let doing = format!("sign a certificate `{}` for host {host_name}", kind.name());
     let vips: Vec<IpAddr> = spec.vip.addresses.iter().map(|v| v.address()).collect();
     let subject = Subject {
@@ -176,7 +177,7 @@ pub(crate) fn sign(
         .origin
         .as_ref()
         .map(|origin| origin.restored_at_ms);
-    let former = (kind == LeafKind::Apiserver).then(|| state.former_endpoint());
+    let former = (kind == LeafKind::Apiserver).then(|| state.former_endpoints());
     sign_for(
         &authority,
         kind,
@@ -184,7 +185,7 @@ pub(crate) fn sign(
         (host_name, host.address),
         restored_at_ms,
         csr_pem,
-        former.flatten(),
+        former,
     )
 }
 

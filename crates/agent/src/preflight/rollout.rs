@@ -75,6 +75,14 @@ pub(crate) async fn check(
     };
     let stored = count_stored(node, state).await;
     let read_keys = issue::secret(state, &node.sealing, READ_KEYS).ok();
+    let own = encryption_file(next)
+        .and_then(|file| std::fs::read(std::path::Path::new("/").join(file.path)).ok());
+    if let Some((own, restored)) = own.zip(read_keys.as_ref()) {
+        let advice =
+            "give the key a name that the restored backup does not use; nothing was changed";
+        encryption::with_read_keys(&own, restored)
+            .map_err(|why| Refused::new("KHA2527", doing, why, advice))?;
+    }
     let after = match read_keys.and_then(|text| EncryptionConfig::parse(&text)) {
         Some(restored) => {
             before = before

@@ -39,7 +39,7 @@ pub enum ManifestsCommand {
 /// What `apply` and `delete` share.
 #[derive(Debug, Args)]
 pub struct ManifestsOptions {
-    /// Also delete Namespaces and CustomResourceDefinitions that leave the set, with everything in them
+    /// Also delete Namespaces, CustomResourceDefinitions and persistent volumes and claims that leave the set, with everything in them
     #[arg(long)]
     pub prune_protected: bool,
     /// Return as soon as the change is stored

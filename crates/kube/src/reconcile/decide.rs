@@ -80,11 +80,14 @@ pub(super) fn is_foreign(live: &Live, set: &str) -> bool {
         .is_none_or(|owner| owner != set)
 }
 
-/// Deleting one of these deletes everything in it, or of its kind.
+/// Deleting one of these deletes everything in it or of its kind, or stored data.
 pub(crate) fn is_protected(object: &ObjectRef) -> bool {
     matches!(
         (object.group(), object.kind.as_str()),
-        ("", "Namespace") | ("apiextensions.k8s.io", "CustomResourceDefinition")
+        (
+            "",
+            "Namespace" | "PersistentVolume" | "PersistentVolumeClaim"
+        ) | ("apiextensions.k8s.io", "CustomResourceDefinition")
     )
 }
 

@@ -347,3 +347,23 @@ fn a_detail_is_bounded_keeps_its_end_and_quotes_no_secret() {
         "{long}"
     );
 }
+
+#[tokio::test]
+async fn a_mistyped_kind_does_not_delete_the_object_that_was_meant() {
+    let mut scene = Scene::new("app");
+    assert_eq!(scene.store(&[map("a")], false).pass().await, "a=applied");
+    let mistyped = object("v1", "Configmap", "a");
+    assert_eq!(
+        scene.store(&[mistyped], false).pass().await,
+        "a=pending a=pruning"
+    );
+    assert_eq!(
+        scene
+            .store(&[map("a")], false)
+            .pass()
+            .await
+            .split(' ')
+            .next(),
+        Some("a=applied")
+    );
+}

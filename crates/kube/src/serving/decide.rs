@@ -17,8 +17,9 @@ const USAGES: [&str; 3] = ["server auth", "digital signature", "key encipherment
 /// The names and addresses with which a kubelet could impersonate the API, a Service or a control-plane host.
 #[derive(Debug, Clone)]
 pub struct Reserved {
-    /// VIPs, endpoints and extra SANs.
+    /// VIPs and endpoints.
     api: Vec<San>,
+    extra_sans: Vec<San>,
     hosts: Vec<(String, IpAddr)>,
     services: [Cidrs; 2],
     domain: String,
@@ -34,10 +35,11 @@ impl Reserved {
             .map(|vip| vip.address().to_string());
         let api = vips
             .chain(spec.endpoint.iter().map(|endpoint| endpoint.host.clone()))
-            .chain(state.former_endpoint())
-            .chain(spec.control_plane.api_server.extra_sans.iter().cloned());
+            .chain(state.former_endpoints());
+        let extra_sans = spec.control_plane.api_server.extra_sans.iter();
         Self {
             api: api.map(|text| canonical(&text)).collect(),
+            extra_sans: extra_sans.map(|text| canonical(text)).collect(),
             hosts: state
                 .hosts
                 .values()
@@ -59,11 +61,15 @@ impl Reserved {
                 "belongs to the control-plane host {host}, whose Node must have that name"
             ));
         }
+        // An extra SAN may repeat a host's own name or address.
+        let extra_sans = self.extra_sans.iter().filter(|_| host.is_none());
+        let is_api = self
+            .api
+            .iter()
+            .chain(extra_sans)
+            .any(|api| covers(api, san));
         let why = match san {
-            // An extra SAN may repeat a host's own name or address.
-            _ if host.is_none() && self.api.iter().any(|api| covers(api, san)) => {
-                "is a name or address of the API"
-            }
+            _ if is_api => "is a name or address of the API",
             San::Ip(address)
                 if address.is_loopback() || address.is_unspecified() || address.is_multicast() =>
             {
@@ -176,8 +182,8 @@ pub(super) fn validate_identity(
             return Err(format!("{shown} is not among the Node's addresses"));
         }
         // What the cluster state or the Node's name proves, another Node cannot dispute.
-        let proven =
-            san == canonical(name) || host.is_some_and(|(_, address)| san == San::Ip(*address));
+        let proven = (matches!(san, San::Dns(_)) && san == canonical(name))
+            || host.is_some_and(|(_, address)| san == San::Ip(*address));
         let rival = nodes
             .iter()
             .find(|other| other.name() != name && claims(other, &san));

@@ -61,6 +61,38 @@ fn claim(name: &str, sans: &[&str]) -> Result<(), String> {
 }
 
 #[test]
+fn a_node_name_proves_no_address() {
+    assert!(
+        claim("10.0.0.22", &["10.0.0.22"])
+            .unwrap_err()
+            .contains("w2")
+    );
+}
+
+#[test]
+fn every_endpoint_is_reserved_also_one_that_is_a_hosts_address() {
+    let mut state = state(&spec("v1.34.3", "", "endpoint: first.example.org"));
+    let specs = ["typo.example.org", "10.0.0.11"]
+        .map(|host| spec("v1.34.3", "", &format!("endpoint: {host}")));
+    for (revision, spec) in (2..).zip(&specs) {
+        state.specs.push(SpecRevision {
+            revision,
+            yaml: spec.to_yaml(),
+            actor: String::new(),
+            at_ms: 0,
+        });
+    }
+    for sans in [["10.0.0.11", "cp1"], ["first.example.org", "10.0.0.11"]] {
+        let (request, nodes) = (
+            request_with("cp1", &sans[..1], |_| {}),
+            [node("cp1", &sans, "True")],
+        );
+        let refusal = validate(&request, &nodes, &Reserved::new(&specs[1], &state)).unwrap_err();
+        assert!(refusal.contains("of the API"), "{refusal}");
+    }
+}
+
+#[test]
 fn a_kubelet_gets_its_own_names_and_addresses() {
     assert_eq!(
         claim("w1", &["w1", "w1.example.org", "10.0.0.21", "fd00::21"]),
