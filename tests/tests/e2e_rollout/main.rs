@@ -2,7 +2,6 @@
 //! and sshd, from nothing.
 
 mod inventories;
-mod nodes;
 mod quick_start;
 mod recap;
 mod tarball;
