@@ -3,7 +3,6 @@
 
 mod backup;
 mod inventories;
-mod nodes;
 mod quick_start;
 mod recap;
 mod tarball;
