@@ -315,7 +315,10 @@ fn a_deleted_namespace_is_restored_to_the_second_before(site: &Site, random: &mu
     };
     let members = membership();
 
-    let printed = cluster.follow_runbook("Data was deleted", &[("TIME", &before.to_string())]);
+    let printed = cluster.follow_runbook(
+        "Data was deleted",
+        &[("2030-01-31T14:05:00Z", &before.to_string())],
+    );
     assert!(printed.contains("late-worker"), "{printed}");
     cluster.await_ready(HOSTS.len());
     cluster.assert_shop(&site.token);

@@ -89,7 +89,7 @@ fn every_block_of_commands_is_one_that_a_shell_reads() {
     for file in documents() {
         let text = read(&file);
         for block in text.split("```sh\n").skip(1) {
-            let script = block.split("\n```").next().unwrap_or(block);
+            let script = block.split("```\n").next().unwrap_or(block);
             seen += 1;
             let mut shell = Command::new("bash")
                 .arg("-n")

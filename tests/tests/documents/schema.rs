@@ -169,12 +169,16 @@ fn the_schema_has_the_limits_and_words_that_the_program_keeps() {
     assert!(seen > 50, "only {seen} checks");
 }
 
+const RECIPIENT: &str = "age1gpvcd93nejcaet4a84s5s7w2smrpmg67qkngxjjhjya22zan0djsnt094t";
+
 #[test]
 fn the_schema_has_the_defaults_that_the_program_fills_in() {
     let schema = json_schema();
     // The add-ons' defaults apply only to sections that are present.
     let mut text = smallest();
     text["spec"]["addons"] = json!({"coredns": {}, "kubeProxy": {}});
+    text["spec"]["backup"] =
+        json!({"recipients": [RECIPIENT], "targets": {"local": {"directory": "/backups"}}});
     let spec = ClusterSpec::parse(&text.to_string()).expect("the smallest spec");
     let mut filled_in = serde_json::to_value(&spec).expect("a spec is JSON");
     // This default is not stored, so that it can follow upstream.
@@ -189,7 +193,7 @@ fn the_schema_has_the_defaults_that_the_program_fills_in() {
         let given = place
             .path
             .iter()
-            .try_fold(&smallest(), |value, key| value.get(key))
+            .try_fold(&text, |value, key| value.get(key))
             .is_some();
         // What is left out where it is empty is no field of the text that the program writes.
         if given

@@ -3,6 +3,7 @@
 
 mod backup;
 mod inventories;
+mod nodes;
 mod quick_start;
 mod recap;
 mod tarball;

@@ -71,3 +71,27 @@
       + khactl_node_join.stderr_lines | default([]) | map('regex_replace', '[a-z0-9]{6}[.][a-z0-9]{16}', 'TOKEN') | list }}
     quiet: true
   when: khactl_node_join is not skipped
+
+# kubeadm returns once the kubelet has its certificate, also if the kubelet crashes right afterwards.
+- name: Confirm that the Node has registered
+  when: khactl_node_join is not skipped
+  block:
+    - name: Wait for the Node
+      ansible.builtin.uri:
+        url: "https://{{ (khactl_node_token.stdout | from_json).join_command.split()[2] | trim(\"'\") }}/api/v1/nodes/{{ khactl_host_name }}"
+        client_cert: /var/lib/kubelet/pki/kubelet-client-current.pem
+        ca_path: /etc/kubernetes/pki/ca.crt
+        use_proxy: false
+      register: khactl_node_registered
+      until: khactl_node_registered is succeeded
+      retries: 20
+      delay: 2
+  rescue:
+    - name: Read the kubelet's log
+      ansible.builtin.command: journalctl --unit kubelet.service --no-pager --output cat --lines 30
+      register: khactl_node_log
+      changed_when: false
+
+    - name: Show why the Node has not registered
+      ansible.builtin.fail:
+        msg: "{{ ['The kubelet has joined, but its Node has not registered'] + khactl_node_log.stdout_lines }}"

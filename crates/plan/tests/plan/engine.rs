@@ -254,6 +254,15 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
     for _ in 0..15 {
         cluster.hosts_act();
         let plan = cluster.plan_cluster();
+        // etcd's membership is a reconciler, and goes on with the restored data.
+        if cluster.state.backups.before_restore.is_some() && !plan.effects.is_empty() {
+            let steps = matches!(
+                plan.effects[0],
+                Effect::Propose(Command::StepRestore { .. } | Command::RecordStep { .. })
+            );
+            assert!(!steps, "{case}: {plan:?}");
+            continue;
+        }
         assert_eq!(plan.effects, [], "{case}");
         assert!(
             plan.status.why().contains("khactl operation resume"),

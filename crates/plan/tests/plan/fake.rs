@@ -242,7 +242,13 @@ impl FakeCluster {
             raft: &self.raft,
             leader_id: self.leader_id,
             etcd_members: self
-                .runs("cp1", ComponentName::Etcd)
+                .state
+                .hosts
+                .values()
+                .any(|host| {
+                    host.etcd.stage == EtcdStage::Voter
+                        && self.runs(&host.name, ComponentName::Etcd)
+                })
                 .then_some(&self.etcd[..]),
             fence_majority_since_ms: self.fence_since_ms,
             unheard_ms: &self.unheard_ms,
