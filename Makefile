@@ -20,7 +20,7 @@ PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_conf
 # Lab workers need Kubernetes 1.32 or newer.
 ANY_RELEASE := binary(/^e2e_/) and not binary(e2e_workers) and $(QUICK)
 # Scripts that are newer than the check.
-SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup crates/lab/src/node/*.sh
+SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint crates/lab/src/node/*.sh
 KHACTL_WORKERS ?= 2
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -74,6 +74,7 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@echo "lint: lints"
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
+	@scripts/python-lint scripts/bench-backup.py
 	@echo "lint: dependencies"
 	@$(ENV); cargo deny --locked --log-level warn check bans licenses sources
 	@$(ENV); scripts/layers

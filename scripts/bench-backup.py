@@ -11,7 +11,9 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable, Iterable
 from pathlib import Path
+from typing import Any
 
 MIB, ROUNDS, TOOLS, BUNDLE = int(sys.argv[1]), int(sys.argv[2]), sys.argv[3], sys.argv[4]
 WORK = Path("/var/lib/khactl/bench")
@@ -22,18 +24,18 @@ WRITES_PER_SECOND, WRITERS, LAG_SECONDS = 200, 4, 20
 DEADLINE_SECONDS = 600
 
 
-def sh(script):
+def sh(script: str) -> str:
     return subprocess.run(["bash", "-eo", "pipefail", "-c", script], check=True, stdout=subprocess.PIPE, text=True).stdout
 
 
-def timed(action, *arguments):
+def timed(action: Callable[..., object], *arguments: object) -> float:
     os.sync()
     began = time.monotonic()
     action(*arguments)
     return time.monotonic() - began
 
 
-def until(what, condition):
+def until(what: str, condition: Callable[[], object]) -> None:
     deadline = time.monotonic() + DEADLINE_SECONDS
     while not condition():
         if time.monotonic() > deadline:
@@ -44,54 +46,54 @@ def until(what, condition):
 class Etcd:
     """One connection to the JSON gateway of the host's etcd."""
 
-    def __init__(self):
+    def __init__(self) -> None:
         context = ssl.create_default_context(cafile=f"{PKI}/etcd-ca.crt")
         context.load_cert_chain(f"{PKI}/etcd-client.crt", f"{PKI}/etcd-client.key")
         self.connection = http.client.HTTPSConnection("127.0.0.1", 2379, context=context)
 
-    def call(self, path, body):
+    def call(self, path: str, body: object) -> Any:
         self.connection.request("POST", f"/v3/{path}", json.dumps(body))
         answer = json.load(self.connection.getresponse())
         if "header" not in answer:
             raise RuntimeError(f"etcd: {answer}")
         return answer
 
-    def put(self, keys):
+    def put(self, keys: Iterable[str]) -> int:
         """Writes the keys in one transaction, and returns its revision."""
         puts = [{"requestPut": {"key": encoded(f"/bench/{key}"), "value": encoded(value(key))}} for key in keys]
         return int(self.call("kv/txn", {"success": puts})["header"]["revision"])
 
 
-def encoded(text):
+def encoded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def value(name):
+def value(name: str) -> str:
     """About 1.8 KiB, like a ConfigMap: mostly repeated text, with 256 random bytes."""
     settings = "".join(f"service.{name}.option-{number}=enabled\\n" for number in range(32))
     return f'{{"kind":"ConfigMap","metadata":{{"name":"{name}"}},"data":{{"token":"{os.urandom(256).hex()}","settings":"{settings}"}}}}'
 
 
-def write_spec(backup):
+def write_spec(backup: dict[str, object]) -> None:
     version = json.loads(Path(BUNDLE, "manifest.json").read_text())["kubernetes"]
     control_plane = {"kubernetesVersion": version, "bundle": BUNDLE, "etcd": {"extraArgs": {"quota-backend-bytes": str(QUOTA)}}}
     spec = {"vip": {"addresses": ["10.77.0.100/24"]}, "controlPlane": control_plane, **backup}
     Path("cluster.yaml").write_text(json.dumps({"apiVersion": "khactl.io/v1alpha1", "kind": "Cluster", "metadata": {"name": "bench"}, "spec": spec}))
 
 
-def fill():
+def fill() -> None:
     etcd, batch = Etcd(), 0
     while int(etcd.call("maintenance/status", {})["dbSize"]) < MIB << 20:
         etcd.put(f"{batch:06}-{number:03}" for number in range(128))
         batch += 1
 
 
-def command_line(program):
+def command_line(program: str) -> list[str]:
     pid = sh(f"pgrep -xo {program}").strip()
     return Path(f"/proc/{pid}/cmdline").read_text().rstrip("\0").split("\0")
 
 
-def restore_by_hand(api_server):
+def restore_by_hand(api_server: list[str]) -> None:
     """To a ready API server, which has the cluster's arguments but other ports. The cluster idles meanwhile."""
     client, peer = "http://127.0.0.1:12379", "http://127.0.0.1:12380"
     member = f"--name hand --data-dir hand --initial-cluster hand={peer} --initial-advertise-peer-urls {peer}"
@@ -114,7 +116,7 @@ def restore_by_hand(api_server):
                 process.wait()
 
 
-def responds(connection, path):
+def responds(connection: http.client.HTTPConnection, path: str) -> bool:
     try:
         connection.request("GET", path)
         return connection.getresponse().status == 200
@@ -124,22 +126,24 @@ def responds(connection, path):
         connection.close()
 
 
-def shipped_revision():
+def shipped_revision() -> int:
     (listing,) = json.loads(sh("khactl -o json backup list"))
     return max((found["to_revision"] for found in listing["ranges"]), default=0)
 
 
-def segment_lag():
+def segment_lag() -> tuple[list[float], float]:
     """For each write, the seconds until the target has it; and the write rate that was achieved."""
-    writes, sightings, began = [], [], time.monotonic()
+    writes: list[tuple[int, float]] = []
+    sightings: list[tuple[int, float]] = []
+    began = time.monotonic()
 
-    def write(writer):
+    def write(writer: int) -> None:
         etcd = Etcd()
         for number in range(writer, WRITES_PER_SECOND * LAG_SECONDS, WRITERS):
             time.sleep(max(0, began + number / WRITES_PER_SECOND - time.monotonic()))
             writes.append((etcd.put([f"lag-{number}"]), time.monotonic()))
 
-    def caught_up():
+    def caught_up() -> bool:
         sightings.append((shipped_revision(), time.monotonic()))
         return not any(writer.is_alive() for writer in writers) and sightings[-1][0] >= max(writes)[0]
 
@@ -151,16 +155,16 @@ def segment_lag():
     return lags, len(writes) / (max(writes)[1] - began)
 
 
-def peak_rss_mib():
+def peak_rss_mib() -> float:
     return int(sh("grep VmHWM /proc/$(pgrep -xo khad)/status").split()[1]) / 1024
 
 
-def compare(what, ours, by_hand):
-    ours, by_hand = statistics.median(ours), statistics.median(by_hand)
+def compare(what: str, our_times: list[float], hand_times: list[float]) -> None:
+    ours, by_hand = statistics.median(our_times), statistics.median(hand_times)
     print(f"{what}: khactl {ours:.2f} s, by hand {by_hand:.2f} s, ratio {ours / by_hand:.2f}", flush=True)
 
 
-def main():
+def main() -> None:
     os.environ["PATH"] += f":{TOOLS}"
     WORK.mkdir()
     os.chdir(WORK)
