@@ -255,7 +255,7 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
         cluster.hosts_act();
         let plan = cluster.plan_cluster();
         // etcd's membership is a reconciler, and goes on with the restored data.
-        if cluster.state.backups.before_restore.is_some() && !plan.effects.is_empty() {
+        if cluster.state.running(OperationKind::Restore).is_some() && !plan.effects.is_empty() {
             let steps = matches!(
                 plan.effects[0],
                 Effect::Propose(Command::StepRestore { .. } | Command::RecordStep { .. })
