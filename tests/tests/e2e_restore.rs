@@ -85,7 +85,8 @@ fn an_aborted_restore_keeps_the_current_data(cluster: &Cluster, archive: &str) {
     });
     cluster.sh("cp1", &format!("khactl operation abort {}", operation.id));
     cluster.host("cp1").signal("kube-apiserver", Signal::CONT);
-    restore.wait(LONG).refusal();
+    let aborted = restore.wait(LONG);
+    assert!(aborted.stderr.contains("KHA2086"), "{aborted}");
     cluster.await_ready(1);
     cluster.assert_there(&["after-the-backup"]);
 }
