@@ -275,11 +275,13 @@ fn assert_mixed(cluster: &Cluster) {
     );
 }
 
+/// Without the advisory that the cluster has no backups, which holds throughout.
 fn codes(status: &ClusterStatus) -> Vec<&str> {
     status
         .advisories
         .iter()
         .map(|found| found.code.as_str())
+        .filter(|code| *code != "KHA3255")
         .collect()
 }
 
