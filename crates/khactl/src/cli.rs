@@ -1,9 +1,11 @@
 //! The command line's types, and nothing else. A family of commands has a file of its own.
 
+mod backup;
 mod bundle;
 mod cluster;
 mod host;
 mod lab;
+mod manifests;
 mod token;
 
 use std::ffi::OsString;
@@ -12,6 +14,10 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 
+pub use backup::{
+    BackupCommand, BackupCreateArgs, BackupDrillArgs, BackupListArgs, BackupReadArgs,
+    BackupRestoreArgs, CredentialsCommand, S3Args,
+};
 pub use bundle::{BundleCommand, BundleCreateArgs, BundleImportArgs};
 pub use cluster::{
     ConfigCommand, KubeconfigArgs, LeaderCommand, LogsArgs, OperationCommand, RestartArgs,
@@ -22,6 +28,7 @@ pub use lab::{
     LabCommand, LabCutArgs, LabDemoArgs, LabExecArgs, LabHostArgs, LabName, LabProbeArgs,
     LabUpArgs, LabVerifyArgs, LabWriteArgs,
 };
+pub use manifests::{ManifestsCommand, ManifestsOptions};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 
 /// Where khad listens when nothing else is said.
@@ -109,12 +116,18 @@ pub enum Command {
     Reset(ResetArgs),
     /// Restart a component on one host after the other; run again, it follows the same restart
     Restart(RestartArgs),
+    /// Back up and restore the cluster
+    #[command(subcommand)]
+    Backup(BackupCommand),
     /// The journal of what was done to the cluster
     #[command(subcommand)]
     Operation(OperationCommand),
     /// Tokens that let hosts join
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Kubernetes objects that the cluster stores and keeps applied
+    #[command(subcommand)]
+    Manifests(ManifestsCommand),
     /// Show the cluster, what is wrong with it and what to do
     Status(StatusArgs),
     /// Who holds the VIP
@@ -132,7 +145,7 @@ pub enum Command {
     /// Bundles: the programs of a control plane in one file
     #[command(subcommand)]
     Bundle(BundleCommand),
-    /// Print a kubeconfig that reaches the API through the VIP
+    /// Print a kubeconfig that reaches the API through the endpoint or the VIP
     Kubeconfig(KubeconfigArgs),
     /// Print a component's log
     Logs(LogsArgs),

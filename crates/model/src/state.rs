@@ -5,9 +5,11 @@
 
 mod apply;
 mod arguments;
+mod backup;
 mod features;
 mod host;
 mod journal;
+mod manifests;
 mod operation;
 mod recovery;
 mod removal;
@@ -19,11 +21,16 @@ mod tests;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::manifests::Manifests;
 use crate::spec::{ClusterSpec, ValidSpec};
 
 pub use crate::command::{SealedAuthority, SealedSecret};
 pub use apply::{AUDIT_MAX, HOSTS_MAX, REMOVED_MAX, Refused, TOKENS_MAX};
 pub use arguments::{Arguments, HostArguments, RolledBack};
+pub use backup::{
+    BackupRecord, Backups, DrillRecord, DrillResult, GENERATION, Origin, PENDING_READ_KEYS,
+    READ_KEYS, STOP,
+};
 pub use host::{EtcdMember, EtcdStage, Host, Role};
 pub use journal::{DRAIN, RESTART};
 pub use operation::{Operation, OperationState, Step};
@@ -48,11 +55,17 @@ pub struct ClusterState {
     pub secrets: BTreeMap<String, SealedSecret>,
     /// Join tokens by id.
     pub tokens: BTreeMap<String, Token>,
+    /// The sets of Kubernetes objects that the leader keeps applied.
+    #[serde(default, skip_serializing_if = "Manifests::is_unused")]
+    pub manifests: Manifests,
     /// Who takes part in the VIP's lease.
     pub lease: LeaseMembership,
     /// Which arguments the hosts' components run with.
     #[serde(default)]
     pub arguments: Arguments,
+    /// Backups, drills and restores.
+    #[serde(default, skip_serializing_if = "Backups::is_empty")]
+    pub backups: Backups,
     /// The journal, by operation id.
     pub operations: BTreeMap<u64, Operation>,
     /// The newest audit entries, oldest first, at most [`AUDIT_MAX`].
@@ -129,6 +142,20 @@ impl ClusterState {
         newest_first
             .filter(|spec| spec.revision <= revision)
             .find_map(|spec| Some((spec.revision, ClusterSpec::parse_in_force(&spec.yaml).ok()?)))
+    }
+
+    /// The hosts of `spec.endpoint` in the kept revisions, other than the active one. Certificates keep them, so that
+    /// clients can move to the new endpoint one by one.
+    pub fn former_endpoints(&self) -> std::collections::BTreeSet<String> {
+        let mut hosts = self.specs.iter().rev().map(|revision| {
+            let spec = ClusterSpec::parse_in_force(&revision.yaml).ok()?;
+            Some(spec.endpoint.as_ref()?.host.clone())
+        });
+        let active = hosts.next().flatten();
+        hosts
+            .flatten()
+            .filter(|host| Some(host) != active.as_ref())
+            .collect()
     }
 
     /// Whether khactl runs the cluster's etcd and control plane: the cluster was made with an authority for

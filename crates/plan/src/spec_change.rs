@@ -30,7 +30,7 @@ pub struct ChangeRefusal {
 
 /// Fields that khavip takes over while it runs, with what lies below them. The lease time travels in every propose,
 /// so that two hosts may have different ones for a moment (docs/lease.md, A5, P5).
-const LIVE: [&str; 14] = [
+const LIVE: &[&str] = &[
     "spec.vip.profile",
     "spec.vip.leaseMs",
     "spec.vip.preference",
@@ -45,7 +45,11 @@ const LIVE: [&str; 14] = [
     "spec.controlPlane.controllerManager.probes",
     "spec.controlPlane.scheduler.probes",
     "spec.controlPlane.etcd.probes",
+    "spec.backup",
 ];
+
+/// Fields from which the hosts renew certificates and the leader renders objects, without a restart.
+const RENDERED: [&str; 2] = ["spec.endpoint", "spec.addons"];
 
 /// What hosts take in their turn: their components are restarted with it.
 const ARGUMENTS: [&str; 6] = [
@@ -222,6 +226,9 @@ fn refusal(path: &str) -> Option<ChangeRefusal> {
         path.strip_prefix(of)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     };
+    if RENDERED.iter().any(|free| below(free)) {
+        return None;
+    }
     if ELECTION
         .iter()
         .any(|place| path.ends_with(&format!(".extraArgs.{place}")))
@@ -378,6 +385,26 @@ mod tests {
                 (change.path, change.before, change.after, code)
             })
             .collect()
+    }
+
+    #[test]
+    fn the_endpoint_and_addons_change_without_a_restart() {
+        let next = parse(&format!(
+            "{SPEC}  endpoint: a.test\n  addons: {{kubeProxy: {{}}}}\n"
+        ));
+        let changes = spec_changes(&parse(SPEC), &next);
+        let paths: Vec<_> = changes.iter().map(|change| change.path.as_str()).collect();
+        assert_eq!(
+            paths,
+            [
+                "spec.addons.kubeProxy.enabled",
+                "spec.addons.takeOver",
+                "spec.endpoint"
+            ]
+        );
+        assert!(
+            changes.iter().all(|change| change.refusal.is_none()) && !changes_arguments(&changes)
+        );
     }
 
     #[test]

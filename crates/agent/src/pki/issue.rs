@@ -2,12 +2,13 @@
 //! holds sealed. Only the leader signs for other hosts.
 
 use khactl_model::spec::{Mode, ValidSpec};
-use khactl_model::state::{ClusterState, Role};
+use khactl_model::state::{ClusterState, Role, SealedSecret};
 use khactl_pki::{
     Authority, AuthorityName, CheckedRequest, Kubeconfig, LeafFacts, LeafKind, Pin, PkiError,
-    SealingKey, Serial, Subject, profile,
+    SealingKey, Serial, Subject, profile, restored_name,
 };
 use khactl_proto::v1;
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 use zeroize::Zeroizing;
@@ -72,7 +73,7 @@ pub(crate) fn key_pin(csr_pem: &str) -> Result<String, Refused> {
         .map_err(|error| pki_refused("read a certificate request", &error))
 }
 
-/// Signs a request for a leaf of that host with that authority.
+/// Signs a request for a leaf of that host with that authority. `restored_at_ms`: see [`restored_name`].
 ///
 /// # Errors
 /// The request's or the cryptography's.
@@ -80,9 +81,25 @@ pub(crate) fn sign_with(
     authority: &Authority,
     kind: LeafKind,
     spec: &ValidSpec,
-    (host_name, address): (&str, IpAddr),
+    host: (&str, IpAddr),
+    restored_at_ms: Option<i64>,
     csr_pem: &str,
 ) -> Result<String, Refused> {
+    sign_for(authority, kind, spec, host, restored_at_ms, csr_pem, None)
+}
+
+fn sign_for(
+    authority: &Authority,
+    kind: LeafKind,
+    spec: &ValidSpec,
+    (host_name, address): (&str, IpAddr),
+    restored_at_ms: Option<i64>,
+    csr_pem: &str,
+    former_endpoints: Option<BTreeSet<String>>,
+) -> Result<String, Refused> {
+    let mut extra_sans = spec.control_plane.api_server.extra_sans.clone();
+    extra_sans.extend(spec.endpoint.iter().map(|endpoint| endpoint.host.clone()));
+    extra_sans.extend(former_endpoints.unwrap_or_default());
     let doing = format!("sign a certificate `{}` for host {host_name}", kind.name());
     let vips: Vec<IpAddr> = spec.vip.addresses.iter().map(|v| v.address()).collect();
     let subject = Subject {
@@ -91,12 +108,18 @@ pub(crate) fn sign_with(
         vip_addresses: &vips,
         service_address: spec.network.first_service_address(),
         cluster_domain: &spec.network.cluster_domain,
-        extra_sans: &spec.control_plane.api_server.extra_sans,
+        extra_sans: &extra_sans,
     };
     let refused = |error: PkiError| pki_refused(&doing, &error);
     let request = CheckedRequest::from_pem(csr_pem).map_err(refused)?;
+    let mut profile = profile(kind, &subject);
+    profile.sans.extend(
+        restored_at_ms
+            .filter(|_| kind == LeafKind::Agent)
+            .map(restored_name),
+    );
     authority
-        .sign(&request, &profile(kind, &subject), now_s(), serial()?)
+        .sign(&request, &profile, now_s(), serial()?)
         .map_err(refused)
 }
 
@@ -149,7 +172,21 @@ pub(crate) fn sign(
         ));
     }
     let authority = authority(state, sealing, kind.issuer())?;
-    sign_with(&authority, kind, &spec, (host_name, host.address), csr_pem)
+    let restored_at_ms = state
+        .backups
+        .origin
+        .as_ref()
+        .map(|origin| origin.restored_at_ms);
+    let former = (kind == LeafKind::Apiserver).then(|| state.former_endpoints());
+    sign_for(
+        &authority,
+        kind,
+        &spec,
+        (host_name, host.address),
+        restored_at_ms,
+        csr_pem,
+        former,
+    )
 }
 
 /// Has a request for a leaf of this host signed: by the leader, or here if no other host leads.
@@ -174,7 +211,7 @@ pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<S
         })
 }
 
-fn authority(
+pub(super) fn authority(
     state: &ClusterState,
     sealing: &SealingKey,
     name: AuthorityName,
@@ -220,6 +257,24 @@ pub fn secret(
     unseal(state, sealing, name, &known.sealed)
 }
 
+/// Seals a secret that has no public part.
+///
+/// # Errors
+/// The cryptography's.
+pub(crate) fn seal(
+    sealing: &SealingKey,
+    cluster_id: &str,
+    name: &str,
+    secret: &[u8],
+) -> Result<SealedSecret, Refused> {
+    let sealed = sealing.seal(cluster_id, name, entropy()?, secret);
+    Ok(SealedSecret {
+        name: name.to_owned(),
+        sealed: sealed.map_err(|error| pki_refused(&format!("seal the secret {name}"), &error))?,
+        public_pem: String::new(),
+    })
+}
+
 fn unseal(
     state: &ClusterState,
     sealing: &SealingKey,
@@ -232,7 +287,7 @@ fn unseal(
         .map_err(|error| pki_refused(&format!("open the sealed secret {name}"), &error))
 }
 
-/// The administrator's kubeconfig: the API at the VIP. The leaf is the one that this host keeps
+/// The administrator's kubeconfig: the API at the endpoint or the VIP. The leaf is the one that this host keeps
 /// for root.
 ///
 /// # Errors
@@ -241,15 +296,7 @@ pub(crate) fn admin_kubeconfig(node: &Node) -> Result<String, Refused> {
     let doing = "make a kubeconfig";
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
-    let vip = spec
-        .vip
-        .addresses
-        .first()
-        .ok_or_else(|| no_authority("VIP"))?;
-    let server = format!(
-        "https://{}",
-        std::net::SocketAddr::new(vip.address(), spec.balancer.port)
-    );
+    let server = format!("https://{}", spec.api_endpoint());
     if spec.control_plane.mode == Mode::External {
         return Err(Refused::new(
             "KHA2051",
@@ -297,7 +344,8 @@ pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> Refused {
     )
 }
 
-fn no_authority(name: &str) -> Refused {
+/// The state lacks a CA, a secret or the spec.
+pub(crate) fn no_authority(name: &str) -> Refused {
     Refused::new(
         "KHA3048",
         "use the cluster's authorities",

@@ -1,17 +1,20 @@
 //! One file per command.
 
 mod backends;
+mod backup;
 mod bundle;
 mod completion;
 mod config;
 mod confirmation;
 mod init;
+mod input;
 mod join;
 mod journal;
 mod kubeconfig;
 mod lab;
 mod leave;
 mod logs;
+mod manifests;
 mod manual;
 mod operation;
 mod preflight;
@@ -48,8 +51,10 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Recover(args) => wait_for(recover::run(&agent()?, args, output)),
         Command::Reset(args) => wait_for(reset::run(&agent()?, args, output)),
         Command::Restart(args) => wait_for(restart::run(&agent()?, args, output)),
+        Command::Backup(command) => wait_for(backup::run(&agent()?, command, output)),
         Command::Operation(command) => wait_for(journal::run(&agent()?, command, output)),
         Command::Token(command) => wait_for(token::run(&agent()?, command, output)),
+        Command::Manifests(command) => wait_for(manifests::run(&agent()?, command, output)),
         Command::Status(args) => wait_for(status::run(&agent()?, args, output)),
         Command::Vip(command) => wait_for(transfer::vip(&agent()?, command, output)),
         Command::Leader(command) => wait_for(transfer::leader(&agent()?, command, output)),

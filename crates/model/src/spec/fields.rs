@@ -6,6 +6,9 @@ use super::position::Positions;
 use super::problem::{Code, Problem};
 use super::tree::{Node, Value};
 
+/// A message that begins like this has its own subject, and is shown without the value.
+const UNQUOTED: &str = "the value ";
+
 /// Why a text is not what a field holds: the end of the sentence `X …`, and what to try.
 #[derive(Debug)]
 pub(crate) struct Refusal {
@@ -21,6 +24,11 @@ impl Refusal {
             cure: cure.into(),
             code: Code::Malformed,
         }
+    }
+
+    /// For a value that the message must not repeat.
+    pub(crate) fn secret(message: &str, cure: &str) -> Self {
+        Self::malformed(format!("{UNQUOTED}{message}"), cure)
     }
 
     pub(crate) fn out_of_range(message: impl Into<String>, cure: impl Into<String>) -> Self {
@@ -42,7 +50,7 @@ pub(crate) struct Scalar<'t> {
 /// The entries of one mapping; an absent mapping has none.
 pub(crate) struct Fields<'t> {
     path: String,
-    entries: BTreeMap<&'t str, &'t Node>,
+    pub(super) entries: BTreeMap<&'t str, &'t Node>,
 }
 
 impl<'t> Fields<'t> {
@@ -54,8 +62,18 @@ impl<'t> Fields<'t> {
         self.node(name).is_some()
     }
 
+    /// Whether the field is written down, even if it is left empty.
+    pub(crate) fn names(&self, name: &str) -> bool {
+        self.entries.contains_key(name)
+    }
+
+    pub(crate) fn is_list(&self, name: &str) -> bool {
+        self.node(name)
+            .is_some_and(|node| matches!(node.value, Value::List(_)))
+    }
+
     /// The value of a field; none if it is absent or left empty.
-    fn node(&self, name: &str) -> Option<&'t Node> {
+    pub(super) fn node(&self, name: &str) -> Option<&'t Node> {
         self.entries
             .get(name)
             .copied()
@@ -126,7 +144,21 @@ impl Reader {
         self.entries(parent.node(name), parent.path(name), Some(known))
     }
 
-    fn entries<'t>(
+    /// A mapping with free keys, each of which has a section with known fields.
+    pub(crate) fn named_sections<'t>(
+        &mut self,
+        parent: &Fields<'t>,
+        name: &str,
+        known: &[&str],
+    ) -> Vec<(String, Fields<'t>)> {
+        let outer = self.entries(parent.node(name), parent.path(name), None);
+        let names = outer.entries.keys();
+        names
+            .map(|name| ((*name).to_owned(), self.section(&outer, name, known)))
+            .collect()
+    }
+
+    pub(super) fn entries<'t>(
         &mut self,
         node: Option<&'t Node>,
         path: String,
@@ -325,12 +357,12 @@ impl Reader {
         } else {
             text
         };
-        self.problem(
-            path,
-            refusal.code,
-            format!("{} {}", shorten(shown), refusal.message),
-            refusal.cure,
-        );
+        let message = if refusal.message.starts_with(UNQUOTED) {
+            refusal.message
+        } else {
+            format!("{} {}", shorten(shown), refusal.message)
+        };
+        self.problem(path, refusal.code, message, refusal.cure);
     }
 }
 

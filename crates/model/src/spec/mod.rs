@@ -9,12 +9,17 @@
 //!
 //! Never touches a file, a clock or the network; what only a host can know is `check_on_host`.
 
+mod addons;
 mod address_prefix;
+mod backup;
+mod cidrs;
 mod cluster;
+mod endpoint;
 mod fields;
 mod host_check;
 mod leader_election;
 mod limits;
+mod mapping;
 mod own_arguments;
 mod position;
 mod probe_reading;
@@ -22,6 +27,7 @@ mod probes;
 mod problem;
 mod reading;
 mod scalars;
+mod schedule;
 #[cfg(feature = "schema")]
 mod schema;
 mod tree;
@@ -30,19 +36,26 @@ mod validation;
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod workload_tests;
 
+pub use addons::{AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec};
 pub use address_prefix::{AddressPrefix, NotAnAddressPrefix};
+pub use backup::{BackupSpec, DirectorySpec, RetentionSpec, S3Spec, TargetSpec};
+pub use cidrs::Cidrs;
 pub use cluster::{
     API_PORT, API_VERSION, ApiServerSpec, BalanceMethod, BalancerSpec, ClusterSpec, ComponentSpec,
     ControlPlaneSpec, ExternalSpec, HealthScheme, HealthSpec, Interface, KIND, KubernetesVersion,
     Mode, NetworkSpec, Profile, RaftSpec, VipSpec,
 };
+pub use endpoint::Endpoint;
 pub use host_check::{HostFactsForSpec, InterfaceFacts, check_on_host};
 pub use leader_election::{LeaderElection, duration_text};
 pub use limits::BalancerLimits;
 pub use position::Position;
 pub use probes::{Exec, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
 pub use problem::{Code, Problem, SpecProblems};
+pub use schedule::Schedule;
 #[cfg(feature = "schema")]
 pub use schema::json_schema;
 pub use valid::ValidSpec;
