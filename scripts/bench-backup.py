@@ -190,8 +190,9 @@ def main() -> None:
         os.remove("hand.db")
         peaks.append(peak_rss_mib())
         sh("khactl reset --yes --force")
-        ours.append(timed(sh, "khactl backup restore archive --key key --yes"))
+        ours.append(timed(sh, "khactl backup restore archive --key key --yes > restore.log"))
     compare("restore on a clean host", ours, by_hand)
+    print(sh("grep ': finished' restore.log"), end="", flush=True)
 
     (WORK / "target").mkdir()
     write_spec({"backup": {"recipients": [recipient], "targets": {"local": {"directory": str(WORK / "target")}}}})
