@@ -208,7 +208,7 @@ impl Shipper<'_> {
         ends
     }
 
-    /// Goes on where the next target ends, or else at the present.
+    /// Continues where the next target ends, or else at the current revision.
     fn begin(&mut self, position: Position) {
         let after = self.later_starts.pop().unwrap_or(position.revision);
         let builder = SegmentBuilder::new(

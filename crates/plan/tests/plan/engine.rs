@@ -254,7 +254,7 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
     for _ in 0..15 {
         cluster.hosts_act();
         let plan = cluster.plan_cluster();
-        // etcd's membership is a reconciler, and goes on with the restored data.
+        // etcd's membership is a reconciler, and continues with the restored data.
         if cluster.state.running(OperationKind::Restore).is_some() && !plan.effects.is_empty() {
             let steps = matches!(
                 plan.effects[0],
