@@ -64,7 +64,8 @@ snapshotter = "$snapshotter"
 bin_dir = "/opt/khactl/node/cni"
 conf_dir = "/run/node/cni"
 END
-# Images cannot be pulled again, and the machine's disk usage must not evict Pods.
+# Images cannot be pulled again, and the machine's disk usage must not evict Pods. The kubelet merges this file over its
+# default thresholds, so each one has to be turned off by name.
 cat >/run/node/kubelet.d/lab.conf <<END
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -77,7 +78,7 @@ makeIPTablesUtilChains: false
 resolvConf: /etc/resolv.conf
 volumePluginDir: /var/lib/kubelet/volume-plugins
 imageGCHighThresholdPercent: 100
-evictionHard: {memory.available: 100Mi}
+evictionHard: {nodefs.available: 0%, nodefs.inodesFree: 0%, imagefs.available: 0%, imagefs.inodesFree: 0%}
 END
 echo "--node-ip=$address ${taints:+--register-with-taints=$taints}" >/run/node/kubelet.flags
 mkfifo /run/node/kubelet.wake
