@@ -398,10 +398,9 @@ fn a_set_is_applied_in_order_and_sealed(cluster: &Cluster) {
 
     // The store holds base64 of the payload, which would begin with zstd's magic number if it were not sealed.
     let store = cluster.host("cp1").data_dir().join("raft");
-    assert!(
-        holds(&store, "widgets.example.test"),
-        "the search finds what is not secret"
-    );
+    until("the search finds what is not secret", SOON, || {
+        holds(&store, "widgets.example.test").then_some(())
+    });
     for plain in [PASSWORD, "Y2FuYXJ5LTdmM2E5YzFlNWI", "KLUv/"] {
         assert!(!holds(&store, plain), "{plain}");
     }
@@ -409,10 +408,19 @@ fn a_set_is_applied_in_order_and_sealed(cluster: &Cluster) {
 }
 
 fn holds(path: &Path, text: &str) -> bool {
-    match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().any(|entry| holds(&entry.path(), text)),
-        Err(_) => String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(text),
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flatten().any(|entry| holds(&entry.path(), text));
     }
+    let mut bytes = fs::read(path).unwrap_or_default();
+    // RocksDB's write-ahead log interrupts a record with a header of 7 bytes at every 32 KiB.
+    if path.extension().is_some_and(|end| end == "log") {
+        let blocks = bytes.chunks(32 << 10);
+        bytes = blocks
+            .flat_map(|block| block.iter().skip(7))
+            .copied()
+            .collect();
+    }
+    String::from_utf8_lossy(&bytes).contains(text)
 }
 
 fn bad_input_changes_nothing(cluster: &Cluster) {

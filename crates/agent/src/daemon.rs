@@ -2,6 +2,7 @@
 
 mod commands;
 mod member;
+mod quarantine;
 mod watchdog;
 
 use crate::backup::work;
@@ -22,7 +23,7 @@ pub fn main() -> anyhow::Result<()> {
     tracing_subscriber::fmt()
         .with_env_filter(
             EnvFilter::try_from_env("KHACTL_LOG")
-                .unwrap_or_else(|_| EnvFilter::new("info,openraft=warn")),
+                .unwrap_or_else(|_| EnvFilter::new("info,openraft=warn,kube_client=off")),
         )
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal())
@@ -81,6 +82,10 @@ async fn run(config: Config) -> anyhow::Result<()> {
         _ = terminate.recv() => false,
         _ = interrupt.recv() => false,
         () = agent.reset_asked.notified() => true,
+        () = agent.restart_asked.notified() => {
+            member::stop(&agent).await;
+            match commands::begin_anew()? {}
+        }
         never = watchdog::keep_telling(look) => match never {},
     };
     if reset {

@@ -9,6 +9,7 @@ mod import;
 pub(crate) mod init;
 pub(crate) mod join;
 pub(crate) mod leave;
+pub(crate) mod maintenance;
 pub(crate) mod manifests;
 mod progress;
 pub(crate) mod recover;
@@ -154,12 +155,13 @@ fn no_host(doing: &str, name: &str) -> Refused {
 /// wants to know. Another run is waited for, since it may be this very one's: who asked for it may have gone, and come back.
 ///
 /// # Errors
-/// It did not end in time.
+/// It did not end in time, or this host is a damaged member.
 async fn one_at_a_time<'a>(
     agent: &'a Agent,
     progress: &Progress<'_>,
     doing: &str,
 ) -> Result<MutexGuard<'a, ()>, Refused> {
+    agent.refuse_if_damaged(doing)?;
     if let Ok(one) = agent.operation.try_lock() {
         return Ok(one);
     }

@@ -1,9 +1,12 @@
 //! The loops that compare what is with what should be, and execute the effects that `khactl_plan` returns.
 
+mod etcd_access;
+pub(crate) mod etcd_loop;
 pub(crate) mod executor;
 pub(crate) mod host_loop;
 pub(crate) mod leader_loop;
 pub(crate) mod observe;
+pub(crate) mod own_files;
 pub(crate) mod own_steps;
 pub(crate) mod placement_loop;
 pub(crate) mod prober;

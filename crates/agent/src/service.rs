@@ -6,4 +6,6 @@ mod backup;
 pub(crate) mod backup_copies;
 pub(crate) mod bundle;
 pub(crate) mod enrol;
+mod maintenance;
 pub(crate) mod peer;
+mod write_check;

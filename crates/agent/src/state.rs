@@ -7,6 +7,7 @@ pub(crate) mod etcd_client;
 pub(crate) mod features;
 pub(crate) mod fences;
 pub(crate) mod identities;
+mod identity_copy;
 pub(crate) mod leader_status;
 pub(crate) mod local_store;
 pub(crate) mod machine;

@@ -273,6 +273,8 @@ impl World {
         self.reports
             .fenced(majority, (self.term, self.state.lease.epoch), now_ms);
         look(&ClusterCx {
+            quarantined: &BTreeMap::new(),
+            wall_ms: 0,
             spec: &self.spec,
             state: &self.state,
             reports: &reports,

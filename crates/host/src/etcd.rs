@@ -5,6 +5,7 @@
 
 mod data;
 mod failure;
+mod maintenance;
 
 use std::fmt;
 use std::sync::Arc;
@@ -60,6 +61,8 @@ pub struct EtcdStatus {
     pub version: String,
     /// Bytes of its database on disk.
     pub db_size: u64,
+    /// The part of them that is in use.
+    pub db_size_in_use: u64,
     /// The leader's id; 0 if it knows none.
     pub leader: u64,
     /// Raft term.
@@ -185,6 +188,7 @@ impl EtcdClient {
             cluster_id: header.cluster_id,
             version: answer.version,
             db_size: u64::try_from(answer.db_size).unwrap_or(0),
+            db_size_in_use: u64::try_from(answer.db_size_in_use).unwrap_or(0),
             leader: answer.leader,
             term: answer.raft_term,
             index: answer.raft_index,

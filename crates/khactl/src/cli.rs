@@ -5,6 +5,7 @@ mod bundle;
 mod cluster;
 mod host;
 mod lab;
+mod maintenance;
 mod manifests;
 mod token;
 
@@ -28,6 +29,7 @@ pub use lab::{
     LabCommand, LabCutArgs, LabDemoArgs, LabExecArgs, LabHostArgs, LabName, LabProbeArgs,
     LabUpArgs, LabVerifyArgs, LabWriteArgs,
 };
+pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsOptions};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 
@@ -116,6 +118,11 @@ pub enum Command {
     Reset(ResetArgs),
     /// Restart a component on one host after the other; run again, it follows the same restart
     Restart(RestartArgs),
+    /// Rebuild a host's damaged Raft store or etcd member from the other hosts
+    Repair(RepairArgs),
+    /// Inspect and maintain etcd
+    #[command(subcommand)]
+    Etcd(EtcdCommand),
     /// Back up and restore the cluster
     #[command(subcommand)]
     Backup(BackupCommand),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use khactl_proto::v1::admin_client::AdminClient;
 use khactl_proto::v1::backups_client::BackupsClient;
+use khactl_proto::v1::maintenance_client::MaintenanceClient;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::net::{TcpStream, UnixStream};
@@ -63,6 +64,10 @@ impl Agent {
 
     pub(crate) async fn backups(&self) -> Result<BackupsClient<Channel>, Failure> {
         Ok(BackupsClient::new(self.channel().await?).max_decoding_message_size(ANSWER_BYTES_MAX))
+    }
+
+    pub(crate) async fn maintenance(&self) -> Result<MaintenanceClient<Channel>, Failure> {
+        Ok(MaintenanceClient::new(self.channel().await?))
     }
 
     async fn channel(&self) -> Result<Channel, Failure> {

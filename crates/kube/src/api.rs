@@ -135,6 +135,13 @@ impl Api {
             .map(drop)
     }
 
+    /// Creates a Lease as a dry run. That passes admission and reads through etcd's quorum, and stores nothing.
+    pub async fn try_write(&self) -> Result<(), ApiError> {
+        let path = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases?dryRun=All";
+        let lease = serde_json::json!({"metadata": {"generateName": "khactl-write-check-"}});
+        self.write(Method::POST, path, &lease).await
+    }
+
     /// POST, PUT or DELETE with a JSON body.
     pub(crate) async fn write(
         &self,

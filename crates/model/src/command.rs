@@ -326,11 +326,15 @@ pub enum OperationKind {
     Restart,
     /// Replaces the data of Kubernetes with that of a backup.
     Restore,
+    /// Rebuilds a host's damaged Raft store or etcd member.
+    Repair,
+    /// Defragments etcd, member by member.
+    Defrag,
 }
 
 impl OperationKind {
     /// Every kind.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::Init,
         Self::Join,
         Self::Remove,
@@ -339,6 +343,8 @@ impl OperationKind {
         Self::Rollout,
         Self::Restart,
         Self::Restore,
+        Self::Repair,
+        Self::Defrag,
     ];
 
     /// Its name in the log and on the command line.
@@ -352,6 +358,8 @@ impl OperationKind {
             Self::Rollout => "rollout",
             Self::Restart => "restart",
             Self::Restore => "restore",
+            Self::Repair => "repair",
+            Self::Defrag => "defrag",
         }
     }
 

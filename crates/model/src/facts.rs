@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::component::ComponentName;
+use crate::etcd::{Defragmented, EtcdHealth};
 
 /// Everything a plan may know of its own host. Times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,9 +32,24 @@ pub struct Facts {
     /// What the last `recover` did to that data.
     #[serde(default)]
     pub etcd_recovery: Option<RecoveryFact>,
+    /// The etcd version in the bundle's manifest; `None` until that has been read.
+    #[serde(default)]
+    pub etcd_version: Option<String>,
     /// The directories with data that a restore or a recovery has replaced.
     #[serde(default)]
     pub etcd_replaced: Vec<String>,
+    /// The line of etcd's last run that blames its data, if that run ended soon after its start.
+    #[serde(default)]
+    pub etcd_damage: Option<String>,
+    /// etcd's data is marked as older than what the member has acknowledged.
+    #[serde(default)]
+    pub etcd_rolled_back: bool,
+    /// etcd has not answered a read from its own database for longer than any defragmentation takes.
+    #[serde(default)]
+    pub etcd_stalled: bool,
+    /// The last defragmentation in which this host has done its part.
+    #[serde(default)]
+    pub defragmented: Option<Defragmented>,
     /// etcd's members as this host's own member tells; `None`: it did not answer.
     pub etcd_members: Option<Vec<EtcdMemberFact>>,
     /// khavip's own status; `None`: it did not answer.
@@ -314,6 +330,12 @@ pub struct HostReport {
     /// [`Facts::etcd_generation`]
     #[serde(default)]
     pub etcd_generation: u64,
+    /// Its etcd member's status; `None`: it does not answer.
+    #[serde(default)]
+    pub etcd: Option<EtcdHealth>,
+    /// [`Facts::defragmented`]
+    #[serde(default)]
+    pub defragmented: Option<Defragmented>,
     /// On the host that takes the backups: up to when changes have reached a target, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub shipped_until_ms: Option<i64>,

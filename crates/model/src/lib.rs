@@ -3,6 +3,7 @@
 
 pub mod command;
 pub mod component;
+pub mod etcd;
 pub mod facts;
 pub mod leader_lease;
 pub mod manifests;

@@ -13,6 +13,7 @@ mod manifests;
 mod operation;
 mod recovery;
 mod removal;
+mod repair;
 mod token;
 
 #[cfg(test)]
@@ -35,6 +36,7 @@ pub use host::{EtcdMember, EtcdStage, Host, Role};
 pub use journal::{DRAIN, RESTART};
 pub use operation::{Operation, OperationState, Step};
 pub use removal::{ABORTED, IRREVOCABLE, Removal, RemovedHost};
+pub use repair::{CAUSE, COMPACT, DEFRAGMENT, EVICT, PART, Part, SET_ASIDE};
 pub use token::{Token, TokenFault};
 
 /// Everything the cluster has agreed on.

@@ -154,6 +154,9 @@ pub struct EtcdStatus {
     pub member_id: String,
     /// `learner` or `voter`.
     pub stage: String,
+    /// Its own status; absent while it does not answer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<crate::etcd::EtcdHealth>,
 }
 
 /// A certificate.
@@ -172,7 +175,7 @@ pub struct CertificateStatus {
 pub struct OperationStatus {
     /// Its id.
     pub id: u64,
-    /// `init`, `join`, `remove`, `leave`, `recover`, `rollout`, `restart` or `restore`.
+    /// `init`, `join`, `remove`, `leave`, `recover`, `rollout`, `restart`, `restore`, `repair` or `defrag`.
     pub kind: String,
     /// The host it is about.
     pub host: String,

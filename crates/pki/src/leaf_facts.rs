@@ -120,6 +120,19 @@ impl LeafFacts {
     }
 }
 
+/// Whether the first certificate of a PEM text has a valid signature of that CA.
+pub fn is_signed_by(pem: &str, authority_pem: &str) -> bool {
+    let verified = || {
+        let (der, authority_der) = (der_of(pem).ok()?, der_of(authority_pem).ok()?);
+        let (_, certificate) = X509Certificate::from_der(&der).ok()?;
+        let (_, authority) = X509Certificate::from_der(&authority_der).ok()?;
+        certificate
+            .verify_signature(Some(authority.public_key()))
+            .ok()
+    };
+    verified().is_some()
+}
+
 /// The DER of the first certificate of a PEM text.
 pub(crate) fn der_of(pem: &str) -> Result<Vec<u8>, PkiError> {
     let refused = |reason| PkiError::ReadCertificate { reason };

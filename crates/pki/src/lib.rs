@@ -29,7 +29,7 @@ pub use authority::{AUTHORITY_LIFE, Authority, AuthorityName, LEAF_LIFE, Serial}
 pub use csr::CheckedRequest;
 pub use error::PkiError;
 pub use kubeconfig::Kubeconfig;
-pub use leaf_facts::{LeafFacts, San};
+pub use leaf_facts::{LeafFacts, San, is_signed_by};
 pub use leaf_key::LeafKey;
 pub use leaf_kind::LeafKind;
 pub use pin::{NotAPin, Pin, PinRefusal};

@@ -33,6 +33,9 @@ impl Component for Apiserver {
         if let Some(plan) = crate::etcd::data::stop_client(cx, ComponentName::KubeApiserver) {
             return plan;
         }
+        if let Some(plan) = crate::etcd::data::stop_for_defragmentation(cx) {
+            return plan;
+        }
         let plan = process::keep(cx, spec(cx));
         let member = &cx.host.etcd;
         if member.stage != EtcdStage::Voter || !member.started {

@@ -179,7 +179,8 @@ pub fn reused_address(state: &ClusterState, host: &Host) -> Option<String> {
 /// What a restore or a recovery has left on a host.
 pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
     let replaced = facts.etcd_replaced.iter().map(|path| {
-        let text = format!("{path} holds etcd data that a restore or a recovery set aside");
+        let text =
+            format!("{path} holds etcd data that a restore, a recovery or a repair set aside");
         note(
             problem::REPLACED_DATA,
             host,

@@ -46,7 +46,7 @@ const CAUSES: [Cause; 8] = [
     Cause {
         code: "KHA3131",
         text: "etcd's database has reached its own limit, whatever room the disk has",
-        advice: "make it smaller: `A full disk` in the documentation's troubleshooting page has the commands",
+        advice: "`khactl etcd status` shows its size, and `khactl etcd defrag` reclaims unused space",
         words: &["database space exceeded"],
     },
     Cause {

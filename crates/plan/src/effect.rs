@@ -117,6 +117,18 @@ pub enum Effect {
         /// etcd's id of the member.
         member_id: u64,
     },
+    /// Leader: make another member etcd's leader.
+    EtcdMoveLeader {
+        /// The client URL of the member that leads.
+        leader_url: String,
+        /// etcd's id of the member that is to lead.
+        member_id: u64,
+    },
+    /// Leader: disarm etcd's alarms of one kind.
+    EtcdDisarm {
+        /// `NOSPACE` or `CORRUPT`.
+        kind: &'static str,
+    },
 }
 
 impl Effect {

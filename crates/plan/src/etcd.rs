@@ -3,10 +3,12 @@
 //! forgotten what it promised, and a first one would begin an empty cluster.
 
 mod args;
+pub(crate) mod damage;
 pub(crate) mod data;
 
 use khactl_model::command::{Command, SetEtcdStage};
 use khactl_model::component::ComponentName;
+use khactl_model::spec::ClusterSpec;
 use khactl_model::state::EtcdStage;
 use khactl_model::status::Problem;
 
@@ -15,6 +17,19 @@ use crate::cx::Cx;
 use crate::effect::{Effect, ProcessSpec};
 use crate::host_plan::hold;
 use crate::{problem, process};
+
+const DEFAULT_QUOTA: u64 = 2 << 30;
+
+/// The limit of etcd's database.
+pub fn quota_bytes(spec: &ClusterSpec) -> u64 {
+    let given = spec
+        .control_plane
+        .etcd
+        .extra_args
+        .get("quota-backend-bytes");
+    let quota = given.and_then(|bytes| bytes.parse().ok());
+    quota.filter(|bytes| *bytes > 0).unwrap_or(DEFAULT_QUOTA)
+}
 
 /// The etcd member.
 #[derive(Debug)]
@@ -51,7 +66,14 @@ impl Component for Etcd {
         if plan.status == Status::Ready && !member.started {
             plan.effects.push(Effect::Propose(in_service(cx)));
         }
-        plan
+        let process = cx
+            .process(ComponentName::Etcd)
+            .filter(|found| found.running);
+        if let Some(process) = process.filter(|_| cx.facts.etcd_stalled) {
+            let why = "it does not answer reads from its own database";
+            return process::end_hung(cx, ComponentName::Etcd, process.pid, why);
+        }
+        damage::consider(cx, plan)
     }
 }
 
@@ -87,8 +109,8 @@ fn data_lost(cx: &Cx<'_>) -> Problem {
             cx.paths.etcd_data()
         ),
         advice: format!(
-            "mount or put back that folder and etcd starts by itself; if it is lost for good, \
-             `khactl remove {name} --force` on another host, then `khactl reset` and `khactl join` here"
+            "mount or put back that directory and etcd starts by itself; otherwise {}",
+            damage::advice(name)
         ),
     }
 }

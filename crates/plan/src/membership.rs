@@ -10,6 +10,7 @@
 //! plan holds one effect at the most. A host leaves only when somebody asked for it, in the reverse
 //! order (see `crate::operation`).
 
+pub(crate) mod alarms;
 mod cx;
 pub(crate) mod etcd;
 mod external;
@@ -45,8 +46,8 @@ pub(crate) enum Step {
 pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
     // Who leaves goes first: a dead member in etcd keeps others from joining it. The lease before
     // etcd: its change is one quick record, and an etcd learner may take long to catch up.
-    let mut stages = vec![operation::restore(cx)];
-    // A restore pre-empts everything else until it has committed.
+    let mut stages = vec![operation::restore(cx), operation::repair(cx)];
+    // A restore pre-empts everything but a repair until it has committed.
     if cx.state.uncommitted_restore().is_none() && !cx.state.restore_stops_api() {
         stages.extend(operation::removals(cx));
         stages.extend(operation::arrivals(cx));
@@ -55,7 +56,7 @@ pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
         stages.extend(operation::restarts(cx));
     }
     if cx.spec.control_plane.mode == Mode::Managed && !cx.state.restore_stops_etcd() {
-        stages.push(etcd::step(cx));
+        stages.extend([alarms::disarm(cx), etcd::step(cx), operation::defrag(cx)]);
     }
     let mut plan = Plan::only(Status::Ready);
     plan.problems = problems(cx);
@@ -83,6 +84,7 @@ pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
 
 fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let mut problems = etcd::problems(cx);
+    problems.extend(alarms::problems(cx));
     problems.extend(operation::problems(cx));
     problems.extend(external::problems(cx));
     let hosts = cx.state.hosts.len();

@@ -5,14 +5,16 @@
 //! new leader resumes where the last one stopped.
 
 mod bootstrap;
+mod defrag;
 mod join;
 mod removal;
+mod repair;
 mod restart;
 mod restore;
 mod rolling;
 mod rollout;
 
-use khactl_model::command::{Command, OperationKind, StepState};
+use khactl_model::command::{Advance, Command, OperationKind, StepState};
 use khactl_model::state::{ABORTED, ClusterState, Host, Operation, OperationState, Role};
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
@@ -21,8 +23,13 @@ use crate::effect::Effect;
 use crate::membership::{ClusterCx, Step};
 
 pub use bootstrap::{API_AT_VIP, CERTIFICATES, held_by_nobody};
+pub use defrag::{SKIP, begin_defrag, judge_defrag};
 pub use join::{BUNDLE, VANISHED_MS};
+pub use repair::{RepairRefusal, begin_repair, is_evicted, repair_needs_members};
 pub use restart::{RestartVerdict, begin_restart, judge_restart};
+
+/// A repair or a defragmentation gives up a step that has waited for so long, so that the next one can begin.
+const STALLED_MS: i64 = 600_000;
 
 /// The steps of a kind of operation.
 #[derive(Debug)]
@@ -137,6 +144,8 @@ pub fn table(kind: OperationKind) -> &'static Table {
         OperationKind::Rollout => &rollout::TABLE,
         OperationKind::Restart => &restart::TABLE,
         OperationKind::Restore => &restore::TABLE,
+        OperationKind::Repair => &repair::TABLE,
+        OperationKind::Defrag => &defrag::TABLE,
     }
 }
 
@@ -220,6 +229,18 @@ pub(crate) fn restore(cx: &ClusterCx<'_>) -> Step {
         .unwrap_or(Step::Passed)
 }
 
+/// The next step of the running repair, or the beginning of one. It waits for no turn: the damage may be what holds that up.
+pub(crate) fn repair(cx: &ClusterCx<'_>) -> Step {
+    let running = recorded(cx, &[OperationKind::Repair]).next();
+    running.map_or_else(|| repair::automatically(cx), |run| next(cx, &run))
+}
+
+/// The next step of the running defragmentation, or the beginning of one.
+pub(crate) fn defrag(cx: &ClusterCx<'_>) -> Step {
+    let running = recorded(cx, &[OperationKind::Defrag]).next();
+    running.map_or_else(|| defrag::automatically(cx), |run| next(cx, &run))
+}
+
 /// The next steps of what restarts components, and what begins such an operation.
 pub(crate) fn restarts(cx: &ClusterCx<'_>) -> Vec<Step> {
     let rollout = match next(cx, &rollout::run(cx)) {
@@ -237,6 +258,8 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     rollout::problems(cx)
         .into_iter()
         .chain(restart::problems(cx))
+        .chain(repair::problems(cx))
+        .chain(defrag::problems(cx))
         .collect()
 }
 
@@ -300,6 +323,28 @@ fn next(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
         }
     }
     write("done", StepState::Done, String::new())
+}
+
+/// Ends the present step and begins `step`, unless it is empty. `host` is in turn from then on.
+fn advance((id, record): (u64, &Operation), step: &str, host: Option<&Host>, what: String) -> Step {
+    let advance = Advance {
+        operation: id,
+        from: record.steps.len() as u64,
+        step: step.to_owned(),
+        cursor: host.map(|host| host.id),
+    };
+    Step::Do(Effect::Propose(Command::AdvanceOperation(advance)), what)
+}
+
+fn unless_stalled(cx: &ClusterCx<'_>, record: &Operation, step: Step) -> Step {
+    let last = record.steps.last();
+    let since_ms = last.map_or(record.started_at_ms, |last| last.changed_at_ms);
+    match step {
+        Step::Wait(why, _) if cx.wall_ms - since_ms > STALLED_MS => {
+            Step::Fail(format!("it has waited for ten minutes: {why}"))
+        }
+        step => step,
+    }
 }
 
 /// An entry of level 0, so that an older agent reads the journal of the operations that it knows.

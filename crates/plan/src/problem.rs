@@ -54,7 +54,27 @@ pub const NO_BACKUPS: &str = "KHA3255";
 pub const DRILL_SKIPPED: &str = "KHA3256";
 /// An advisory: the cluster was restored on a clean host.
 pub const RESTORED: &str = "KHA3257";
-/// An advisory: replaced etcd data is kept on a host.
+/// An advisory: replaced data is kept on a host.
 pub const REPLACED_DATA: &str = "KHA3258";
 /// An advisory: a recovery could not bump the revision.
 pub const NOT_BUMPED: &str = "KHA3259";
+/// etcd has a NOSPACE alarm.
+pub const ETCD_NOSPACE: &str = "KHA3131";
+/// A host reports, and not all of its components serve.
+pub const DEGRADED: &str = "KHA3290";
+/// etcd's data on a host is damaged or rolled back.
+pub const ETCD_DAMAGED: &str = "KHA3291";
+/// An agent's Raft store is lost, damaged or rolled back.
+pub const STORE_DAMAGED: &str = "KHA3292";
+/// A repair is running.
+pub const REPAIRING: &str = "KHA3293";
+/// A host is damaged, and the leader does not repair it.
+pub const NOT_REPAIRED: &str = "KHA3294";
+/// etcd's database is close to its quota.
+pub const ETCD_NEAR_QUOTA: &str = "KHA3295";
+/// etcd has a CORRUPT alarm.
+pub const ETCD_CORRUPT: &str = "KHA3296";
+/// The Kubernetes API does not accept a write.
+pub const NO_WRITES: &str = "KHA3297";
+/// A member needs a defragmentation and has no room for it.
+pub const NO_ROOM_TO_DEFRAGMENT: &str = "KHA3298";

@@ -33,7 +33,7 @@ const DELAY_MAX_MS: u64 = 30_000;
 /// So many quick ends in a row are no mishap.
 const QUICK_EXITS_LOUD: u32 = 3;
 /// Of a process that is no longer wanted here.
-const GRACE_MS: u64 = 20_000;
+pub(crate) const GRACE_MS: u64 = 20_000;
 
 /// Of a process that hangs: it does not get to hear the SIGTERM, but one that is only very slow may.
 const HUNG_GRACE_MS: u64 = 1_000;
@@ -220,7 +220,7 @@ fn spare_hung(until_ms: u64, why: &str) -> Plan {
     }
 }
 
-fn end_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -> Plan {
+pub(crate) fn end_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -> Plan {
     let effect = Effect::EndHung {
         name,
         pid,

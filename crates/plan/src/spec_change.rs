@@ -46,6 +46,7 @@ const LIVE: &[&str] = &[
     "spec.controlPlane.scheduler.probes",
     "spec.controlPlane.etcd.probes",
     "spec.backup",
+    "spec.repair",
 ];
 
 /// Fields from which the hosts renew certificates and the leader renders objects, without a restart.

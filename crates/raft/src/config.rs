@@ -68,6 +68,8 @@ impl Config {
             election_timeout_min: min,
             election_timeout_max: max,
             enable_pre_vote: Some(true),
+            // The links detect a rolled-back follower. One that they miss must not stop the leader.
+            allow_log_reversion: Some(true),
             // A restarted leader would go on without asking anyone.
             enable_leader_restore: Some(false),
             // Elections are switched on when the silence after a start is over.

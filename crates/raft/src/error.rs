@@ -27,20 +27,19 @@ pub enum Error {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The store that was there is not.
-    #[error(
-        "the consensus store {} is gone, and with it what this host has promised to the others; is a disk not mounted? \
-         If it is lost, remove this host from the cluster, run `khactl reset --force` here, and let it join again",
-        path.display()
-    )]
+    #[error("the Raft store {} is missing or empty", path.display())]
     Lost {
         /// The store's folder.
         path: PathBuf,
     },
+    /// A leader has found that the store lacks entries which this member had acknowledged.
+    #[error("the Raft store {} was rolled back to an older copy", path.display())]
+    RolledBack {
+        /// The store's directory.
+        path: PathBuf,
+    },
     /// The store belongs to somebody else.
-    #[error(
-        "the consensus store {} belongs to {found}, this agent is {expected}; was the folder \
-         copied from another host? Put its own back, or run `khactl reset`", path.display()
-    )]
+    #[error("the Raft store {} belongs to {found}, and this agent is {expected}", path.display())]
     Foreign {
         /// The store's folder.
         path: PathBuf,
@@ -63,10 +62,7 @@ pub enum Error {
         reason: String,
     },
     /// What is on disk cannot be right.
-    #[error(
-        "the consensus store {} is damaged: {what}: {reason}; remove this host from the cluster \
-         and let it join again", path.display()
-    )]
+    #[error("the Raft store {} is damaged: {what}: {reason}", path.display())]
     Damaged {
         /// The store's folder.
         path: PathBuf,
@@ -203,6 +199,19 @@ pub enum Error {
         /// How long was waited.
         waited: Duration,
     },
+}
+
+impl Error {
+    /// Whether the store's content is at fault, so that only [`crate::set_aside`] or the right copy helps.
+    pub fn is_damage(&self) -> bool {
+        matches!(
+            self,
+            Self::Lost { .. }
+                | Self::RolledBack { .. }
+                | Self::Foreign { .. }
+                | Self::Damaged { .. }
+        )
+    }
 }
 
 fn ask(leader: Option<&Peer>) -> String {

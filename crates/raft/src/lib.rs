@@ -8,6 +8,7 @@
 //! the vote, the log, the committed and the purged position, and the last snapshot. The
 //! machine itself lives in memory and is rebuilt at start from snapshot and log.
 
+mod acknowledged;
 mod codec;
 mod config;
 mod convert;
@@ -19,6 +20,7 @@ mod machine;
 mod membership;
 mod network;
 mod peer;
+mod quarantine;
 mod raft;
 mod recovery;
 mod service;
@@ -33,6 +35,7 @@ pub use config::Config;
 pub use error::Error;
 pub use machine::Machine;
 pub use peer::{Dial, Peer};
+pub use quarantine::{kept_store, needs_rebuild, set_aside};
 pub use raft::Raft;
 pub use service::Service;
 pub use state_machine::Replica;

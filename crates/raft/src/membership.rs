@@ -30,6 +30,7 @@ impl Raft {
                 ),
             });
         }
+        self.inner.acknowledged.forget(peer.id);
         let node = BasicNode::new(&peer.address);
         let added = self.inner.member.raft.add_learner(peer.id, node, false);
         self.in_time(added).await?.map_err(write_error)?;

@@ -19,6 +19,7 @@ use openraft::{BasicNode, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
+use crate::acknowledged::Acknowledged;
 use crate::codec::{self, CodecError};
 use crate::config::{MAX_MESSAGE_BYTES, SNAPSHOT_CHUNK_BYTES};
 use crate::types::{Snapshot, Types, Vote};
@@ -30,11 +31,13 @@ pub(crate) struct Network {
     cluster: String,
     me: u64,
     append_timeout: Duration,
+    acknowledged: Acknowledged,
 }
 
 impl Network {
-    pub(crate) fn new(config: &Config, dial: Arc<dyn Dial>) -> Self {
+    pub(crate) fn new(config: &Config, dial: Arc<dyn Dial>, acknowledged: Acknowledged) -> Self {
         Self {
+            acknowledged,
             dial,
             cluster: config.cluster.clone(),
             me: config.node_id,
@@ -59,6 +62,7 @@ impl RaftNetworkFactory<Types> for Network {
             me: self.me,
             target,
             append_timeout: self.append_timeout,
+            acknowledged: self.acknowledged.clone(),
         }
     }
 }
@@ -70,6 +74,7 @@ pub(crate) struct Link {
     me: u64,
     target: u64,
     append_timeout: Duration,
+    acknowledged: Acknowledged,
 }
 
 impl Link {
@@ -79,6 +84,27 @@ impl Link {
             from: self.me,
             to: self.target,
         }
+    }
+
+    /// Tells a follower that it was rolled back. To openraft it is unreachable until it has been evicted and added again.
+    async fn accuse(&self, vote: &Vote) -> RPCError<Types> {
+        let message = v1::RaftAppendRequest {
+            route: Some(self.route()),
+            vote: Some(convert::vote_to(vote)),
+            rolled_back: true,
+            ..Default::default()
+        };
+        let (mut client, limit) = (self.client.clone(), self.append_timeout);
+        let call = client.append_entries(timed(message, limit));
+        // The next heartbeat repeats it.
+        let _ = self.call(RPCTypes::AppendEntries, limit, call).await;
+        RPCError::Unreachable(Unreachable::from_string("its store was rolled back"))
+    }
+
+    fn acknowledge(&self, vote: &Vote, index: Option<u64>) {
+        self.acknowledged.update(self.target, vote, |follower| {
+            follower.index = follower.index.max(index);
+        });
     }
 
     /// Runs one call under its deadline, here and on the other side.
@@ -153,6 +179,11 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         use v1::raft_append_response::Outcome;
+        let before = self.acknowledged.of(self.target, &rpc.vote);
+        if before.rolled_back {
+            return Err(self.accuse(&rpc.vote).await);
+        }
+        let previous = rpc.prev_log_id.as_ref().map(|id| id.index);
         // openraft gives every append the time of one heartbeat. That fits a heartbeat; an
         // append with entries waits for the follower's fsync, and cutting it off would only
         // have it sent again.
@@ -171,6 +202,7 @@ impl RaftNetworkV2<Types> for Link {
                 .iter()
                 .map(|e| convert::entry_to_bytes(e).into())
                 .collect(),
+            rolled_back: false,
         };
         let mut client = self.client.clone();
         let response = self
@@ -184,7 +216,22 @@ impl RaftNetworkV2<Types> for Link {
             .outcome
             .ok_or_else(|| malformed(&CodecError::Missing("outcome")))?
         {
-            Outcome::Success(_) => Ok(AppendEntriesResponse::Success),
+            Outcome::Success(_) => {
+                let last = rpc.entries.last().map(|entry| entry.log_id.index);
+                self.acknowledge(&rpc.vote, last.or(previous));
+                Ok(AppendEntriesResponse::Success)
+            }
+            Outcome::Conflict(_) if previous.is_some_and(|index| before.has_lost(index)) => {
+                tracing::error!(
+                    id = self.target,
+                    "a follower has lost entries that it acknowledged"
+                );
+                self.acknowledged
+                    .update(self.target, &rpc.vote, |follower| {
+                        follower.rolled_back = true;
+                    });
+                Err(self.accuse(&rpc.vote).await)
+            }
             // openraft answers a conflict with the entry before those it sent.
             Outcome::Conflict(_) if rpc.prev_log_id.is_some() => {
                 Ok(AppendEntriesResponse::Conflict)
@@ -266,6 +313,7 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         let limit = option.hard_ttl();
+        let last = snapshot.meta.last_log_id.as_ref().map(|id| id.index);
         let head = v1::RaftSnapshotHead {
             route: Some(self.route()),
             vote: Some(convert::vote_to(&vote)),
@@ -287,10 +335,14 @@ impl RaftNetworkV2<Types> for Link {
                 StreamingError::Network(NetworkError::from_string(remote))
             }
         })?;
-        let vote = response.vote.ok_or_else(|| {
+        let theirs = response.vote.ok_or_else(|| {
             StreamingError::Network(NetworkError::from_string("the answer has no vote"))
         })?;
-        Ok(SnapshotResponse::new(convert::vote_from(vote)))
+        let theirs = convert::vote_from(theirs);
+        if theirs == vote {
+            self.acknowledge(&vote, last);
+        }
+        Ok(SnapshotResponse::new(theirs))
     }
 }
 

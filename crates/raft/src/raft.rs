@@ -20,12 +20,14 @@ use openraft::errors::{
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
+use crate::acknowledged::Acknowledged;
 use crate::codec;
 use crate::config::MAX_COMMAND_BYTES;
 use crate::headroom::Headroom;
 use crate::heartbeats;
 use crate::log_store::LogStore;
 use crate::network::Network;
+use crate::quarantine::{Participation, REJOINING};
 use crate::service::Member;
 use crate::silence::Silence;
 use crate::state_machine::{Driven, Replica, StateMachine};
@@ -54,6 +56,7 @@ impl fmt::Debug for Raft {
 pub(crate) struct Inner {
     pub(crate) member: Arc<Member>,
     pub(crate) status: watch::Receiver<Status>,
+    pub(crate) acknowledged: Acknowledged,
     /// One change of the group at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
     /// The status forwarder and the end of the silence; they end with this value.
@@ -101,10 +104,11 @@ impl Raft {
                 .map_err(|error| failed(error.into_io("reading the vote").into()))?
                 .is_none();
             let writer = Writer::start(store.clone()).map_err(|error| failed(error.into()))?;
+            let acknowledged = Acknowledged::default();
             let raft = openraft::Raft::new(
                 config.node_id,
                 Arc::new(settings),
-                Network::new(&config, dial),
+                Network::new(&config, dial, acknowledged.clone()),
                 LogStore::new(store.clone(), writer.clone()),
                 StateMachine::new(machine.clone(), store, writer),
             )
@@ -127,7 +131,12 @@ impl Raft {
             let silence = Silence::new(clock::boottime(), lease, sole_voter || never_voted);
 
             let mut tasks = JoinSet::new();
-            tasks.spawn(end_silence(raft.clone(), silence));
+            let participation = watch::Sender::new(if path.join(REJOINING).exists() {
+                Participation::Rejoining
+            } else {
+                Participation::Voting
+            });
+            tasks.spawn(campaign(raft.clone(), silence, participation.subscribe()));
             let (publish, status) = watch::channel(Status::default());
             tasks.spawn(publish_status(raft.clone(), publish));
             tasks.spawn(heartbeats::send(
@@ -141,10 +150,12 @@ impl Raft {
                         raft,
                         config,
                         silence,
+                        participation,
                         headroom,
                         machine,
                     }),
                     status,
+                    acknowledged,
                     changing: tokio::sync::Mutex::new(()),
                     tasks: std::sync::Mutex::new(tasks),
                     closed: std::sync::Mutex::new(Some(closed)),
@@ -369,13 +380,23 @@ impl Raft {
     }
 }
 
-/// Lets this member campaign when its silence is over.
-async fn end_silence(raft: openraft::Raft<Types, StateMachine>, silence: Silence) {
+/// Lets this member campaign once its silence is over, and while it votes.
+async fn campaign(
+    raft: openraft::Raft<Types, StateMachine>,
+    silence: Silence,
+    mut participation: watch::Receiver<Participation>,
+) {
     // The sleep's clock stops while the host is suspended, the silence's does not: look again.
     while let Some(left) = silence.remaining(clock::boottime()) {
         tokio::time::sleep(left).await;
     }
-    raft.runtime_config().elect(true);
+    loop {
+        let votes = *participation.borrow_and_update() == Participation::Voting;
+        raft.runtime_config().elect(votes);
+        if participation.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Turns openraft's metrics into [`Status`], when they differ.

@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::codec::{self, CodecError};
 use crate::config::{MAX_ENTRIES_PER_APPEND, MAX_MESSAGE_BYTES, MAX_SNAPSHOT_BYTES};
 use crate::headroom::Headroom;
+use crate::quarantine::{self, Participation, ROLLED_BACK};
 use crate::silence::Silence;
 use crate::state_machine::{Driven, StateMachine};
 use crate::types::{Entry, LogId, Snapshot, Types};
@@ -29,6 +30,7 @@ pub(crate) struct Member {
     pub(crate) raft: openraft::Raft<Types, StateMachine>,
     pub(crate) config: Config,
     pub(crate) silence: Silence,
+    pub(crate) participation: tokio::sync::watch::Sender<Participation>,
     pub(crate) headroom: Headroom,
     pub(crate) machine: Arc<dyn Driven>,
 }
@@ -69,10 +71,27 @@ impl Service {
                 config.node_id, route.to
             )));
         }
+        if *self.member.participation.borrow() == Participation::Quarantined {
+            return Err(Status::unavailable("this agent's store was rolled back"));
+        }
         Ok(())
     }
 
+    fn quarantine(&self) {
+        let member = &self.member;
+        member
+            .participation
+            .send_replace(Participation::Quarantined);
+        tracing::error!("the leader has found this agent's store rolled back; it stops voting");
+        if let Err(error) = quarantine::mark(&member.config.data_dir, ROLLED_BACK) {
+            tracing::error!(%error, "the store was not marked as rolled back");
+        }
+    }
+
     fn unless_silent(&self) -> Result<(), Status> {
+        if *self.member.participation.borrow() != Participation::Voting {
+            return Err(Status::unavailable("this agent is rebuilding its store"));
+        }
         match self.member.silence.remaining(khactl_sys::clock::boottime()) {
             None => Ok(()),
             Some(left) => Err(Status::unavailable(format!(
@@ -257,6 +276,10 @@ impl Served for Service {
             .append_entries(rpc)
             .await
             .map_err(|e| stopped(&e))?;
+        // A deposed leader may not know that this member has been rebuilt since.
+        if request.rolled_back && !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+            self.quarantine();
+        }
         let outcome = match answer {
             // The receiving side never answers with a part.
             AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {

@@ -15,6 +15,7 @@ use rocksdb::{
 use tokio::sync::oneshot;
 
 use crate::codec::{self, CodecError};
+use crate::quarantine::{REJOINING, ROLLED_BACK};
 use crate::state_machine::Driven;
 use crate::types::{Entry, LogId, Snapshot, Vote};
 use crate::{Config, Error, convert};
@@ -29,7 +30,7 @@ const LOG: u8 = b'l';
 pub(crate) const LOG_END: &[u8] = b"m";
 
 /// The file by which RocksDB finds all others: without it the folder is an empty store to it.
-const CURRENT: &str = "CURRENT";
+pub(crate) const CURRENT: &str = "CURRENT";
 /// A memtable's size. The whole log between two snapshots is smaller than two of them.
 const MEMTABLE_BYTES: usize = 1024 * 1024;
 /// The log is read from memtables; the cache only helps at start.
@@ -92,20 +93,24 @@ impl Store {
         machine: &dyn Driven,
     ) -> Result<(Self, oneshot::Receiver<()>), Error> {
         let path = config.data_dir.clone();
-        if config.has_store && !path.join(CURRENT).exists() {
+        if path.join(ROLLED_BACK).exists() {
+            return Err(Error::RolledBack { path });
+        }
+        let expected = config.has_store && !path.join(REJOINING).exists();
+        if expected && !path.join(CURRENT).exists() {
             return Err(Error::Lost { path });
         }
         make_private(&path)?;
-        let db = DB::open(&options(), &path).map_err(|source| Error::Open {
-            path: path.clone(),
-            source: source.into(),
-        })?;
+        let db = DB::open(&options(), &path).map_err(|source| unopened(&path, source))?;
         let (closed, on_close) = oneshot::channel();
         let store = Self {
             db,
             path,
             _closed: closed,
         };
+        if expected && store.raw(OWNER)?.is_none() {
+            return Err(Error::Lost { path: store.path });
+        }
         store.own(config)?;
         store.verify(machine)?;
         Ok((store, on_close))
@@ -163,10 +168,7 @@ impl Store {
             .db
             .iterator(IteratorMode::From(&log_key(0), Direction::Forward))
         {
-            let (key, value) = item.map_err(|source| Error::Open {
-                path: self.path.clone(),
-                source: source.into(),
-            })?;
+            let (key, value) = item.map_err(|source| unopened(&self.path, source))?;
             let Some(index) = log_index(&key) else { break };
             let what = format!("log entry {index}");
             let entry = convert::entry_from_bytes(&Bytes::from(value.into_vec()))
@@ -205,10 +207,10 @@ impl Store {
     }
 
     fn raw(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let value = self.db.get(key).map_err(|source| Error::Open {
-            path: self.path.clone(),
-            source: source.into(),
-        })?;
+        let value = self
+            .db
+            .get(key)
+            .map_err(|source| unopened(&self.path, source))?;
         Ok(value.map(Bytes::from))
     }
 
@@ -309,7 +311,19 @@ fn log_index(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(digits))
 }
 
-fn make_private(path: &Path) -> Result<(), Error> {
+/// Tells damaged files from a fault of the host, such as a full disk.
+fn unopened(path: &Path, source: rocksdb::Error) -> Error {
+    let path = path.to_owned();
+    let missing = source.as_ref().contains("No such file or directory");
+    if missing || source.kind() == rocksdb::ErrorKind::Corruption {
+        let (what, reason) = ("its files".to_owned(), source.into_string());
+        return Error::Damaged { path, what, reason };
+    }
+    let source = source.into();
+    Error::Open { path, source }
+}
+
+pub(crate) fn make_private(path: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
     let failed = |source: std::io::Error| Error::Open {
         path: path.to_owned(),

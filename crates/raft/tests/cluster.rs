@@ -172,6 +172,96 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rolled_back_member_stops_voting_until_it_has_been_evicted_and_caught_up() {
+    let dir = temporary();
+    let mut nodes = three(dir.path()).await;
+    let (store, old) = (config(3, dir.path()).data_dir, dir.path().join("old"));
+    let third = nodes.pop().expect("three");
+    let (peer, lead) = (third.peer.clone(), &nodes[0]);
+    let start = || Node::start(config(3, dir.path()), Some(&peer));
+    third.stop().await;
+    let copy = std::process::Command::new("cp")
+        .arg("-a")
+        .args([&store, &old])
+        .status();
+    assert!(copy.expect("cp runs").success());
+    let third = start().await;
+    lead.raft.propose(add(1)).await.expect("accepted");
+    lead.until("it has the entry", |status| status.behind(3) == 0)
+        .await;
+    third.stop().await;
+    std::fs::remove_dir_all(&store).expect("removed");
+    std::fs::rename(&old, &store).expect("rolled back");
+
+    let third = start().await;
+    let detected = async {
+        while !khactl_raft::needs_rebuild(&store) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(LONG, detected)
+        .await
+        .expect("the leader tells it");
+    let ask = v1::RaftVoteRequest {
+        route: Some(route(CLUSTER, 3)),
+        vote: Some(ballot(99, false)),
+        ..Default::default()
+    };
+    let refused = raw(&third)
+        .await
+        .vote(ask.clone())
+        .await
+        .expect_err("it does not vote");
+    assert!(refused.message().contains("rolled back"), "{refused}");
+    lead.raft
+        .propose(add(2))
+        .await
+        .expect("the leader is unharmed");
+    assert!(!third.holds(1));
+    third.stop().await;
+    let machine = Arc::new(Replica::new(Numbers::default()));
+    let refused = Raft::start(
+        config(3, dir.path()),
+        &machine,
+        Arc::new(Loopback::default()),
+    )
+    .await;
+    assert!(
+        matches!(refused, Err(Error::RolledBack { .. })),
+        "{refused:?}"
+    );
+
+    again(|| lead.raft.remove(3)).await;
+    // A second time must not replace the store that is kept.
+    for _ in 0..2 {
+        khactl_raft::set_aside(&store).expect("set aside");
+        start().await.stop().await;
+    }
+    assert!(
+        khactl_raft::kept_store(&store)
+            .expect("kept")
+            .join("rolled-back")
+            .exists()
+    );
+    let third = start().await;
+    admit(lead, &peer).await;
+    applied(&third, lead.raft.linearizable().await.expect("read")).await;
+    assert!(third.holds(1) && third.holds(2) && third.raft.is_rejoining());
+    let refused = raw(&third)
+        .await
+        .vote(ask)
+        .await
+        .expect_err("it does not vote yet");
+    assert!(refused.message().contains("rebuilding"), "{refused}");
+    third.raft.caught_up_again().expect("the mark is removed");
+    again(|| lead.raft.transfer_leader(3)).await;
+    nodes.push(third);
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leadership_passes_to_the_voter_it_is_sent_to() {
     let dir = temporary();
     let nodes = three(dir.path()).await;
@@ -494,6 +584,7 @@ async fn what_is_not_meant_for_this_member_is_refused() {
     let term = node.raft.status().borrow().term;
     let mut client = raw(&node).await;
     let append = |route, entries| v1::RaftAppendRequest {
+        rolled_back: false,
         route,
         vote: Some(ballot(1_000, true)),
         prev_log_id: None,

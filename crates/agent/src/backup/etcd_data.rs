@@ -57,8 +57,13 @@ pub(crate) fn observe(root: &Path, facts: &mut Facts) {
     } else {
         0
     };
-    facts.etcd_data =
-        member.is_dir() && (!member.join(GENERATION).exists() || member.join("wal").is_dir());
+    // Without a write-ahead log etcd would start as a new member.
+    let mut logs = fs::read_dir(member.join("wal"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    facts.etcd_data = logs.any(|log| log.path().extension().is_some_and(|end| end == "wal"));
+    facts.etcd_rolled_back = member.join(khactl_plan::ROLLED_BACK).exists();
     facts.etcd_recovery = recovery_of(root);
     facts.etcd_replaced = aside
         .iter()

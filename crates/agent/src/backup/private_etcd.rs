@@ -16,7 +16,6 @@ use crate::refused::{Refused, chain};
 const CLIENT_SOCKET: &str = "client:0";
 /// The data directory, below the private directory.
 pub(super) const DATA: &str = "data";
-const DEFAULT_QUOTA: u64 = 2 << 30;
 /// Room above the data's size, so that data which has filled its quota can still be prepared.
 const HEADROOM: u64 = 256 << 20;
 const CALL_TIMEOUT: Duration = Duration::from_mins(1);
@@ -51,14 +50,11 @@ impl EtcdTools {
     ) -> Result<Self, Refused> {
         let arguments = &spec.control_plane.etcd.extra_args;
         let limit = |name: &str| Some(format!("--{name}={}", arguments.get(name)?));
-        let quota = arguments
-            .get("quota-backend-bytes")
-            .and_then(|bytes| bytes.parse().ok());
         let tools = Self {
             etcd: binary(spec, digests, "etcd").await?,
             etcdutl: binary(spec, digests, "etcdutl").await?,
             user: work::owner_of(ComponentName::Etcd).await?,
-            quota: quota.filter(|bytes| *bytes > 0).unwrap_or(DEFAULT_QUOTA),
+            quota: khactl_plan::etcd_quota_bytes(spec),
             request_limits: limit("max-request-bytes").into_iter().collect(),
         };
         let help = ["snapshot", "restore", "--help"].map(str::to_owned);
@@ -104,7 +100,12 @@ impl EtcdTools {
             PrivateProcess::start(work, &self.etcd, &arguments, self.user, &directory)?;
         let client = EtcdClient::unix(&directory.join(CLIENT_SOCKET), CALL_TIMEOUT);
         // An alarm survives a restore, and would block reads or writes.
-        let ready = || async { client.disarm_alarms().await.map_err(|error| chain(&error)) };
+        let ready = || async {
+            client
+                .disarm_alarms(None)
+                .await
+                .map_err(|error| chain(&error))
+        };
         process.wait_until(START_TIMEOUT, ready).await?;
         Ok(PrivateEtcd { client, process })
     }

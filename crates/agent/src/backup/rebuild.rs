@@ -118,7 +118,10 @@ impl Data {
             .delete_prefix(&format!("{prefix}masterleases/"))
             .await
             .map_err(etcd_refused)?;
-        client.compact(revision).await.map_err(etcd_refused)?;
+        client
+            .compact(revision, false)
+            .await
+            .map_err(etcd_refused)?;
         let stored = client.status().await.map_err(etcd_refused)?.db_size;
         let over_quota = (stored > tools.quota).then(|| {
             format!(

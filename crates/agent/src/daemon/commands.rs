@@ -178,5 +178,5 @@ pub(crate) fn begin_anew() -> anyhow::Result<Infallible> {
     let error = Command::new(&program)
         .args(std::env::args_os().skip(1))
         .exec();
-    Err(error).with_context(|| format!("starting {} anew after a reset", program.display()))
+    Err(error).with_context(|| format!("starting {} again", program.display()))
 }

@@ -2,11 +2,13 @@
 
 use khactl_model::state::ClusterState;
 use khactl_pki::LeafFacts;
+use khactl_plan::problem::{REPAIRING, STORE_DAMAGED};
 use khactl_proto::v1::admin_server::AdminServer;
 use khactl_proto::v1::backup_copies_server::BackupCopiesServer;
 use khactl_proto::v1::backups_server::BackupsServer;
 use khactl_proto::v1::bundle_server::BundleServer;
 use khactl_proto::v1::enrol_server::EnrolServer;
+use khactl_proto::v1::maintenance_server::MaintenanceServer;
 use khactl_proto::v1::peer_server::PeerServer;
 use khactl_raft::{Dial, Peer, Raft, Replica};
 use std::net::SocketAddr;
@@ -18,12 +20,14 @@ use tonic::service::Routes;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
+use super::quarantine;
 use crate::backup::runner;
 use crate::bundle;
 use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket, require_admin};
 use crate::pki::renewal;
+use crate::reconcile::{etcd_loop, own_files};
 use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover, workloads};
 use crate::refused::{Refused, chain};
 use crate::service::admin::AdminService;
@@ -32,6 +36,7 @@ use crate::service::bundle::BundleService;
 use crate::service::enrol::EnrolService;
 use crate::service::peer::PeerService;
 use crate::state::agent::{Agent, StartRequest};
+use crate::state::local_store::identity_lost;
 use crate::state::machine::ClusterMachine;
 use crate::state::member::Member;
 use crate::state::node::{Node, raft_refused};
@@ -86,7 +91,8 @@ fn admin_server(agent: &Arc<Agent>) -> AdminServer<AdminService> {
 /// pass for a host that is none.
 pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
     let routes = Routes::new(admin_server(agent))
-        .add_service(BackupsServer::new(AdminService::new(Arc::clone(agent))));
+        .add_service(BackupsServer::new(AdminService::new(Arc::clone(agent))))
+        .add_service(MaintenanceServer::new(AdminService::new(Arc::clone(agent))));
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve root", async move {
         if let Err(error) = socket.serve(routes, stopping).await {
@@ -95,19 +101,38 @@ pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
     });
 }
 
-/// Goes on as the member that this host was before.
+/// Resumes as the member that this host was before, or in quarantine if its state is damaged.
+///
+/// # Errors
+/// The port is taken, the disk fails, or a newer agent wrote the state.
+pub(super) async fn resume(agent: &Arc<Agent>) -> Result<(), Refused> {
+    match start_from_disk(agent).await {
+        Err(damage) if quarantine::is_damage(&damage) => {
+            // They have to be known for a shutdown or a reset.
+            if let Ok(Some(member)) = agent.store.member().await {
+                adopt(agent, &member.cluster_id).await?;
+            }
+            quarantine::spawn(agent, damage);
+            Ok(())
+        }
+        outcome => outcome,
+    }
+}
+
+async fn adopt(agent: &Agent, cluster_id: &str) -> Result<(), Refused> {
+    let adopted = agent.processes.adopt_all(cluster_id).await;
+    adopted
+        .map(drop)
+        .map_err(|error| crate::refused::host_refused("find the components that run", &error))
+}
+
+/// Starts as whatever the disk says that this host is.
 ///
 /// # Errors
 /// What is on the disk cannot be used.
-pub(super) async fn resume(agent: &Arc<Agent>) -> Result<(), Refused> {
+pub(super) async fn start_from_disk(agent: &Arc<Agent>) -> Result<(), Refused> {
     if let Some(removal) = agent.store.removal().await? {
-        agent
-            .processes
-            .adopt_all(removal.cluster_id())
-            .await
-            .map_err(|error| {
-                crate::refused::host_refused("find the components that run", &error)
-            })?;
+        adopt(agent, removal.cluster_id()).await?;
         agent.post_removal.set(removal.clone());
         let stopping = agent.tasks.stopping();
         let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
@@ -119,6 +144,7 @@ pub(super) async fn resume(agent: &Arc<Agent>) -> Result<(), Refused> {
         });
         return Ok(());
     }
+    agent.store.restore_identity().await?;
     if let Some(member) = agent.store.member().await? {
         start_member(agent, member).await?;
     }
@@ -151,14 +177,13 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
     let doing = "start as a member";
     let files = agent.store.tls().await?;
     let net = |error: crate::net::NetError| {
-        Refused::new(
-            "KHA3040",
-            doing,
-            chain(&error),
-            "free the port, or mend what is named",
-        )
+        Refused::new("KHA3040", doing, chain(&error), "free the port")
     };
-    let live = LiveCertificate::new(&files).map_err(net)?;
+    let live = LiveCertificate::new(&files).map_err(|error| {
+        let directory = agent.config.data("pki/khad");
+        identity_lost(&format!("in {}: {}", directory.display(), chain(&error)))
+    })?;
+    let sealing = agent.store.sealing_key().await?;
     let listener = TlsListener::bind(
         SocketAddr::new(member.address, khactl_model::AGENT_PORT),
         &live,
@@ -181,16 +206,16 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
     );
     config.has_store = agent.store.has_store().await?;
     let is_first = !config.has_store;
-    agent
-        .processes
-        .adopt_all(&member.cluster_id)
-        .await
-        .map_err(|error| crate::refused::host_refused("find the components that run", &error))?;
+    adopt(agent, &member.cluster_id).await?;
     let machine = Arc::new(Replica::new(ClusterMachine::default()));
     let dial = Arc::new(PeersDial(Arc::clone(&peers)));
-    let raft = Raft::start(config, &machine, dial)
-        .await
-        .map_err(|error| raft_refused(doing, &error))?;
+    let raft = Raft::start(config, &machine, dial).await.map_err(|error| {
+        if !error.is_damage() {
+            return raft_refused(doing, &error);
+        }
+        let advice = khactl_plan::repair_advice(&member.host_name);
+        Refused::new(STORE_DAMAGED, doing, chain(&error), advice)
+    })?;
     // Before anybody is answered: from then on it holds promises.
     if is_first {
         agent.store.save_has_store().await?;
@@ -201,31 +226,66 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
         raft,
         machine,
         peers,
-        agent.store.sealing_key().await?,
+        sealing,
         LeafFacts::from_pem(&files.cert_pem).map_or(0, |facts| facts.restored_at_ms()),
     ));
     serve_agents(agent, &node, listener);
     follow_members(agent, &node);
-    takeover::spawn(agent, &node);
-    host_loop::spawn(agent, &node);
-    leader_loop::spawn(agent, &node);
-    own_steps::spawn(agent, &node);
-    placement_loop::spawn(agent, &node);
-    workloads::spawn(agent, &node);
     membership::spawn(agent, &node);
-    bundle::spawn(agent, &node);
-    runner::spawn(agent, &node);
-    renewal::spawn(agent, &node, live);
     watch_consensus(agent, &node);
-    confirm(agent, &node);
-    agent.set_node(&node);
+    if node.raft.is_rejoining() {
+        start_loops_when_caught_up(agent, &node, live);
+    } else {
+        start_loops(agent, &node, live);
+    }
+    Ok(node)
+}
+
+/// A new store passes through the cluster's whole history, and an earlier state would have the loops undo what is right.
+fn start_loops_when_caught_up(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>) {
+    let (wrong, advice) = (
+        "this host is copying the Raft log after a repair",
+        "wait a moment",
+    );
+    let rejoining = Refused::new(REPAIRING, "start as a member", wrong, advice);
+    agent.damage.send_replace(Some(rejoining));
+    let stopping = agent.tasks.stopping();
+    let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
+    tasks.spawn("catch up", async move {
+        let catch_up = async {
+            while node.barrier().await.is_err() || node.raft.caught_up_again().is_err() {
+                pause(Duration::from_millis(100)).await;
+            }
+            start_loops(&agent, &node, live);
+        };
+        tokio::select! {
+            () = catch_up => {}
+            () = own_files::await_store_loss(&agent) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+fn start_loops(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>) {
+    takeover::spawn(agent, node);
+    host_loop::spawn(agent, node);
+    etcd_loop::spawn(agent, node);
+    leader_loop::spawn(agent, node);
+    own_files::spawn(agent, node);
+    own_steps::spawn(agent, node);
+    placement_loop::spawn(agent, node);
+    workloads::spawn(agent, node);
+    bundle::spawn(agent, node);
+    runner::spawn(agent, node);
+    renewal::spawn(agent, node, live);
+    confirm(agent, node);
+    agent.set_node(node);
     tracing::info!(
         host = node.member.host_name,
         cluster = node.member.cluster_name,
         id = node.member.host_id,
         "started as a member"
     );
-    Ok(node)
 }
 
 fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
@@ -262,6 +322,10 @@ fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
     )
     .add_service(InterceptedService::new(
         BackupsServer::new(AdminService::new(Arc::clone(agent))),
+        for_admins,
+    ))
+    .add_service(InterceptedService::new(
+        MaintenanceServer::new(AdminService::new(Arc::clone(agent))),
         for_admins,
     ))
     .add_service(InterceptedService::new(admin_server(agent), for_admins));

@@ -23,6 +23,7 @@ use crate::lifecycle::membership;
 use crate::lifecycle::post_removal::clear_kernel;
 use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
+use crate::state::local_store::IDENTITY;
 
 const DOING: &str = "clean this host";
 /// Written before anything is taken away, removed after everything was.
@@ -34,7 +35,7 @@ const MARK_BYTES_MAX: u64 = 1 << 10;
 /// khavip hands the VIP over and drains; etcd writes its state out.
 const GRACE: Duration = Duration::from_secs(5);
 /// The folders below the data folder that are khactl's own, but for `state`, which goes last.
-const OURS: [&str; 5] = ["etcd", "raft", "pki", BACKUP_WORK, BACKUP_SPOOL];
+const OURS: [&str; 6] = [IDENTITY, "etcd", "raft", "pki", BACKUP_WORK, BACKUP_SPOOL];
 /// Of the run folder, what khavip has there; `new` is what each is called until it is whole. khad's own goes with khad.
 const KHAVIPS: [&str; 9] = [
     "khavip.sock",
@@ -63,6 +64,9 @@ const ORDER: [ComponentName; 5] = [
 /// is cut off looks the same from here as one that is left.
 pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), Refused> {
     let Some(node) = agent.node() else {
+        if !force && agent.damage.borrow().is_some() {
+            return Err(nobody_tells("this host is a damaged member of a cluster"));
+        }
         return Ok(());
     };
     if force || agent.post_removal.known().is_some() {

@@ -4,6 +4,7 @@ use khactl_host::bundle::{Bundle, DigestCache};
 use khactl_host::files::{self, Attributes, Owner};
 use khactl_host::process::Processes;
 use khactl_host::users;
+use khactl_model::component::ComponentName;
 use khactl_model::status::Problem;
 use khactl_pki::{LeafFacts, LeafKey};
 use khactl_plan::effect::{Content, Effect, ProcessSpec};
@@ -59,6 +60,9 @@ impl EffectExecutor {
                 owner,
             } => self.issue(leaf, cert, key, owner).await,
             Effect::EnsureProcess(spec) => {
+                if spec.name == ComponentName::Etcd {
+                    super::etcd_access::fix(&self.agent.config).await;
+                }
                 ensure(&self.agent.processes, &self.agent.digests, spec).await
             }
             Effect::StopProcess { name, grace_ms } => self
@@ -96,6 +100,8 @@ impl EffectExecutor {
             | Effect::RaftTransfer { .. }
             | Effect::EtcdAddLearner { .. }
             | Effect::EtcdPromote { .. }
+            | Effect::EtcdMoveLeader { .. }
+            | Effect::EtcdDisarm { .. }
             | Effect::EtcdRemove { .. } => Ok(()),
         };
         outcome.map_err(|refused| problem(&self.node.member.host_name, &refused))

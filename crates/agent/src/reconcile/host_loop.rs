@@ -186,6 +186,8 @@ impl HostLoop {
             host: &host,
             paths: &self.paths,
             vip: self.node.vip_view.borrow().clone(),
+            etcd: self.node.etcd_view.borrow().clone(),
+            sealing: &self.node.sealing,
         };
         let facts = self.observer.look(&self.agent, &self.prober, &looked).await;
         for (name, process) in &facts.processes {
@@ -214,6 +216,12 @@ impl HostLoop {
         report
             .problems
             .extend(self.node.workloads.host_problems.borrow().clone());
+        let kept = khactl_raft::kept_store(&self.agent.config.data("raft"));
+        report
+            .advisories
+            .extend(kept.map(|path| kept_store(&host.name, &path)));
+        report.etcd.clone_from(&looked.etcd.health);
+        report.defragmented.clone_from(&facts.defragmented);
         report.restarts.clone_from(&host.restarts);
         report.steps.clone_from(&self.node.own_steps.borrow());
         report.full = self.node.raft.is_full();
@@ -426,6 +434,18 @@ fn report(
         etcd_generation: facts.etcd_generation,
         feature_level: khactl_plan::features::SUPPORTED_LEVEL,
         ..HostReport::default()
+    }
+}
+
+fn kept_store(host: &str, path: &std::path::Path) -> Problem {
+    Problem {
+        code: khactl_plan::problem::REPLACED_DATA.to_owned(),
+        host: host.to_owned(),
+        text: format!(
+            "{} holds a Raft store that a repair set aside",
+            path.display()
+        ),
+        advice: "delete it once you no longer need it to find the cause".to_owned(),
     }
 }
 

@@ -6,6 +6,7 @@ use khactl_model::facts::EtcdMemberFact;
 use khactl_model::spec::Mode;
 use khactl_model::state::{ClusterState, EtcdStage};
 use khactl_plan::effect::Effect;
+use khactl_plan::operation::repair_needs_members;
 use khactl_plan::{ClusterCx, RaftFacts, Status as PlanStatus, fence_majority, plan_cluster};
 use khactl_raft::Peer;
 use std::sync::Arc;
@@ -119,11 +120,13 @@ impl LeaderLoop {
             return Turn::Rest(CHANGING);
         };
         let asked_of = self.generations(&state);
-        let etcd_members = if spec.control_plane.mode == Mode::Managed && needs_etcd(&state) {
-            self.etcd_members().await
-        } else {
-            None
-        };
+        let repairs = repair_needs_members(&state, &self.node.reports().aged(now_ms));
+        let etcd_members =
+            if spec.control_plane.mode == Mode::Managed && (repairs || needs_etcd(&state)) {
+                self.etcd_members().await
+            } else {
+                None
+            };
         // etcd may have taken its time: everything else is read after it.
         let state = self.node.state();
         let etcd_members = etcd_members.filter(|_| self.generations(&state) == asked_of);
@@ -146,7 +149,10 @@ impl LeaderLoop {
             .node
             .reports()
             .unheard(state.hosts.values().map(|host| host.id), now_ms);
+        let quarantined = self.node.reports().quarantined(now_ms);
         let cx = ClusterCx {
+            quarantined: &quarantined,
+            wall_ms: time::wall_ms(),
             unheard_ms: &unheard_ms,
             spec: &spec,
             state: &state,
@@ -296,6 +302,23 @@ impl LeaderLoop {
                     .await
                     .map_err(|e| host_refused(&doing, &e))
             }
+            Effect::EtcdMoveLeader {
+                leader_url,
+                member_id,
+            } => {
+                let doing = "move etcd's leadership";
+                etcd_client::connect(&self.node.config, &[leader_url], doing)?
+                    .move_leader(member_id)
+                    .await
+                    .map_err(|e| host_refused(doing, &e))
+            }
+            Effect::EtcdDisarm { kind } => {
+                let doing = format!("disarm etcd's {kind} alarm");
+                self.etcd(&doing)?
+                    .disarm_alarms(Some(kind))
+                    .await
+                    .map_err(|e| host_refused(&doing, &e))
+            }
             // Here or nowhere: what this leader saw, another one may not rely on (M2).
             Effect::Propose(command) => {
                 let actor = format!("host:{}", self.node.member.host_name);
@@ -383,7 +406,10 @@ pub(crate) fn judge<T>(
     let now_ms = time::boot_ms();
     let reports = node.reports().aged(now_ms);
     let etcd_members = node.leader_view.borrow().etcd_members.clone();
+    let quarantined = node.reports().quarantined(now_ms);
     Ok(verdict(&ClusterCx {
+        quarantined: &quarantined,
+        wall_ms: time::wall_ms(),
         unheard_ms: &std::collections::BTreeMap::new(),
         spec: &spec,
         state: &state,

@@ -1,24 +1,29 @@
 //! Looks at this host: files, leaves, processes, what their probes came to. It judges nothing.
 
+use khactl_host::bundle::Bundle;
 use khactl_host::logs;
 use khactl_host::ports::{self, Protocol};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, FileFact, LeafFact, ProcessFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
-use khactl_pki::LeafFacts;
+use khactl_pki::{LeafFacts, LeafKey, SealingKey, is_signed_by};
+use khactl_plan::effect::Content;
 use khactl_plan::{LeafPlace, Paths, Watched, taken_address, watched};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use crate::backup::etcd_data;
+use crate::pki::issue;
 use crate::reconcile::prober::Prober;
 use crate::state::agent::Agent;
-use crate::state::views::VipView;
+use crate::state::views::{EtcdView, VipView};
 
 /// So many lines of a log are told when its component ended.
 const LAST_LINES: usize = 20;
+/// A panic of etcd prints the stacks of all goroutines after its cause.
+const ETCD_LINES: usize = 2_000;
 /// Every host's report holds them, and the status of all. gRPC's warnings in Kubernetes 1.34 come to their reason after 400.
 const LAST_LINE_CHARS_MAX: usize = 600;
 
@@ -29,9 +34,14 @@ type Stamp = (u64, i64, i64, u64, u32, u32);
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
     files: HashMap<String, (Stamp, FileFact)>,
-    leaves: HashMap<String, (Stamp, LeafFact)>,
+    /// By the stamps of the certificate and the key; `None` for a pair that is unusable.
+    leaves: HashMap<String, ([Stamp; 2], Option<LeafFact>)>,
+    /// The digests of files that were found to hold their sealed content.
+    unsealed: HashMap<String, String>,
     users: HashMap<u32, String>,
     words: HashMap<ComponentName, LastWords>,
+    /// By the bundle's directory.
+    etcd_versions: HashMap<String, String>,
 }
 
 /// What was found when a component had ended.
@@ -42,6 +52,8 @@ struct LastWords {
     lines: Vec<String>,
     /// Who had its port.
     stranger: Option<String>,
+    /// For etcd: the line that blames its data.
+    damage: Option<String>,
 }
 
 /// What one look needs to know.
@@ -57,6 +69,10 @@ pub(crate) struct Looked<'a> {
     pub paths: &'a Paths,
     /// What khavip's own loop last saw.
     pub vip: VipView,
+    /// What etcd's loop last saw.
+    pub etcd: EtcdView,
+    /// Opens the cluster's keys, to compare them with their files.
+    pub sealing: &'a SealingKey,
 }
 
 impl Observer {
@@ -72,8 +88,17 @@ impl Observer {
             // khavip's own loop looks at that.
             khavip_outdated: false,
             files: self.files(&watched),
-            leaves: self.leaves(&watched.leaves),
+            leaves: self.leaves(&watched.leaves, at.state),
+            etcd_damage: self
+                .words
+                .get(&ComponentName::Etcd)
+                .and_then(|words| words.damage.clone()),
+            etcd_stalled: processes
+                .get(&ComponentName::Etcd)
+                .is_some_and(|etcd| at.etcd.stalled == Some(etcd.pid)),
+            defragmented: at.etcd.defragmented.clone(),
             etcd_members: None,
+            etcd_version: self.etcd_version(agent, at.spec).await,
             vip: at
                 .vip
                 .fact
@@ -97,8 +122,20 @@ impl Observer {
             probes: answers,
             ..Facts::default()
         };
+        self.drop_damaged_keys(&watched, at, &mut facts.files);
         etcd_data::observe(Path::new(&at.paths.etcd_data()), &mut facts);
         facts
+    }
+
+    /// Read once, so that etcd's arguments do not change while the bundle is unreadable.
+    async fn etcd_version(&mut self, agent: &Agent, spec: &ValidSpec) -> Option<String> {
+        let directory = spec.control_plane.bundle.as_ref()?;
+        if !self.etcd_versions.contains_key(directory) {
+            let bundle = Bundle::open(directory, &agent.digests).await.ok()?;
+            let version = bundle.manifest().etcd.clone();
+            self.etcd_versions.insert(directory.clone(), version);
+        }
+        self.etcd_versions.get(directory).cloned()
     }
 
     /// The last words of whatever ended soon after its start, read once for each end: later lines are of the next
@@ -131,7 +168,12 @@ impl Observer {
                 Some(address) => ports::holder(Protocol::Tcp, address).await.ok().flatten(),
                 None => None,
             };
+            let damage = match name {
+                ComponentName::Etcd => logs::tail(dir, name.as_str(), ETCD_LINES, None).await.ok(),
+                _ => None,
+            };
             let words = LastWords {
+                damage: damage.and_then(|log| khactl_plan::blames_data(&log)),
                 at_ms: exit.at_ms,
                 lines,
                 stranger: stranger.map(|holder| holder.to_string()),
@@ -195,39 +237,80 @@ impl Observer {
         facts
     }
 
-    fn leaves(&mut self, places: &[LeafPlace]) -> BTreeMap<String, LeafFact> {
-        let mut facts = BTreeMap::new();
-        for place in places {
-            let Ok(metadata) = std::fs::metadata(&place.cert) else {
+    /// A key file with other content counts as missing, so that it is written again.
+    fn drop_damaged_keys(
+        &mut self,
+        watched: &Watched,
+        at: &Looked<'_>,
+        files: &mut BTreeMap<String, FileFact>,
+    ) {
+        for (path, content) in &watched.sealed {
+            let Some(found) = files.get(path) else {
                 continue;
             };
-            if !Path::new(&place.key).exists() {
+            if self.unsealed.get(path) == Some(&found.sha256) {
                 continue;
             }
-            let stamp = stamp(&metadata);
-            if let Some((known, fact)) = self.leaves.get(&place.cert)
-                && *known == stamp
+            let wanted = match content {
+                Content::AuthorityKey(name) => issue::authority_key(at.state, at.sealing, name)
+                    .map(|key| khactl_plan::sha256_hex(key.as_bytes())),
+                Content::Secret(name) => issue::secret(at.state, at.sealing, name)
+                    .map(|key| khactl_plan::sha256_hex(&key)),
+                _ => continue,
+            };
+            if wanted.is_ok_and(|wanted| wanted != found.sha256) {
+                tracing::warn!("{path} is damaged, and is written again");
+                files.remove(path);
+            } else {
+                self.unsealed.insert(path.clone(), found.sha256.clone());
+            }
+        }
+    }
+
+    fn leaves(&mut self, places: &[LeafPlace], state: &ClusterState) -> BTreeMap<String, LeafFact> {
+        let mut facts = BTreeMap::new();
+        for place in places {
+            let [Ok(cert), Ok(key)] = [&place.cert, &place.key].map(std::fs::metadata) else {
+                continue;
+            };
+            let stamps = [stamp(&cert), stamp(&key)];
+            if self
+                .leaves
+                .get(&place.cert)
+                .is_none_or(|(known, _)| *known != stamps)
             {
-                facts.insert(place.leaf.to_owned(), fact.clone());
-                continue;
+                let read = read_leaf(place, state).inspect_err(|cause| {
+                    tracing::warn!("{}: {cause}; a new certificate is issued", place.cert);
+                });
+                self.leaves.insert(place.cert.clone(), (stamps, read.ok()));
             }
-            let read = std::fs::read_to_string(&place.cert)
-                .ok()
-                .and_then(|pem| LeafFacts::from_pem(&pem).ok());
-            if let Some(read) = read {
-                let fact = LeafFact {
-                    not_before_s: read.not_before_s,
-                    not_after_s: read.not_after_s,
-                    sans: read.sans.iter().map(ToString::to_string).collect(),
-                    authority: String::new(),
-                };
-                self.leaves
-                    .insert(place.cert.clone(), (stamp, fact.clone()));
-                facts.insert(place.leaf.to_owned(), fact);
+            if let Some((_, Some(fact))) = self.leaves.get(&place.cert) {
+                facts.insert(place.leaf.to_owned(), fact.clone());
             }
         }
         facts
     }
+}
+
+fn read_leaf(place: &LeafPlace, state: &ClusterState) -> Result<LeafFact, &'static str> {
+    let read =
+        |path: &str| zeroize::Zeroizing::new(std::fs::read_to_string(path).unwrap_or_default());
+    let pem = read(&place.cert);
+    let leaf = LeafFacts::from_pem(&pem).map_err(|_| "the certificate is damaged")?;
+    let key = LeafKey::from_pem(place.leaf, &read(&place.key)).map_err(|_| "its key is damaged")?;
+    if key.pin() != leaf.pin {
+        return Err("its key belongs to another certificate");
+    }
+    let mut authorities = state.authorities.values();
+    if !authorities.any(|authority| is_signed_by(&pem, &authority.certificate_pem)) {
+        return Err("no CA of this cluster has signed it");
+    }
+    Ok(LeafFact {
+        not_before_s: leaf.not_before_s,
+        not_after_s: leaf.not_after_s,
+        sans: leaf.sans,
+        authority: String::new(),
+    })
 }
 
 fn stamp(metadata: &std::fs::Metadata) -> Stamp {

@@ -46,6 +46,7 @@ impl AdminService {
     }
 
     pub(super) fn node(&self, doing: &str) -> Result<Arc<Node>, Refused> {
+        self.agent.refuse_if_damaged(doing)?;
         self.agent.node().ok_or_else(|| {
             if let Some(removal) = self.agent.post_removal.known() {
                 let problem = removal.problem();
@@ -441,8 +442,15 @@ impl Admin for AdminService {
             let json = cluster_status::to_json(&removal.status())?;
             return Ok(Response::new(v1::StatusResponse { json }));
         }
+        let damage = self.agent.damage.borrow().clone();
+        if let Some(damage) = damage {
+            let json =
+                cluster_status::to_json(&cluster_status::of_damaged(&self.agent, &damage).await)?;
+            return Ok(Response::new(v1::StatusResponse { json }));
+        }
         let node = self.node("show the status")?;
         let json = cluster_status::json_of_cluster(&node).await?;
+        let json = super::write_check::complete(&node, json).await;
         Ok(Response::new(v1::StatusResponse { json }))
     }
 

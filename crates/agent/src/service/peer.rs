@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 
 use crate::lifecycle::membership::require_member;
 use crate::net;
-use crate::operation::{remove, restart};
+use crate::operation::{maintenance, remove, restart};
 use crate::pki::issue;
 use crate::preflight;
 use crate::preflight::{argument_files, rollout};
@@ -168,6 +168,27 @@ impl Peer for PeerService {
         let operation =
             restart::begin(&self.node, &actor, &request.restart.unwrap_or_default()).await?;
         Ok(Response::new(v1::BeginRestartResponse { operation }))
+    }
+
+    async fn begin_maintenance(
+        &self,
+        request: Request<v1::BeginMaintenanceRequest>,
+    ) -> Result<Response<v1::BeginMaintenanceResponse>, Status> {
+        let caller = self.caller(&request)?;
+        let v1::BeginMaintenanceRequest { actor, work } = request.into_inner();
+        let work = work.ok_or_else(|| Status::unimplemented("unknown maintenance"))?;
+        let operation = maintenance::begin(&self.node, &actor_of(&caller, actor), &work).await?;
+        Ok(Response::new(v1::BeginMaintenanceResponse { operation }))
+    }
+
+    async fn report_quarantine(
+        &self,
+        request: Request<v1::QuarantineRequest>,
+    ) -> Result<Response<v1::QuarantineResponse>, Status> {
+        let caller = self.caller(&request)?;
+        let cause = &request.get_ref().cause;
+        let evicted = maintenance::hear_quarantined(&self.node, &caller, cause).await;
+        Ok(Response::new(v1::QuarantineResponse { evicted }))
     }
 
     async fn status(

@@ -38,6 +38,10 @@ pub struct Agent {
     pub post_removal: PostRemoval,
     /// `khactl reset` may clean this host: khad ends, cleans and starts anew.
     pub reset_asked: Notify,
+    /// The Raft store cannot be used any more: khad executes itself again, and starts in quarantine.
+    pub restart_asked: Notify,
+    /// Why this host, which is a member, does not run as one.
+    pub damage: watch::Sender<Option<Refused>>,
     /// The host goes down: its API server is to get nothing new.
     pub shutting_down: AtomicBool,
     /// One init or join at a time.
@@ -62,6 +66,8 @@ impl Agent {
             tasks: Tasks::default(),
             post_removal: PostRemoval::default(),
             reset_asked: Notify::new(),
+            restart_asked: Notify::new(),
+            damage: watch::Sender::default(),
             shutting_down: AtomicBool::new(false),
             operation: Mutex::default(),
             node: watch::channel(None).0,
@@ -77,6 +83,16 @@ impl Agent {
     /// The daemon has started this member.
     pub fn set_node(&self, node: &Arc<Node>) {
         self.node.send_replace(Some(Arc::clone(node)));
+        self.damage.send_replace(None);
+    }
+
+    /// A damaged member must not be taken for an idle host.
+    ///
+    /// # Errors
+    /// The damage.
+    pub fn refuse_if_damaged(&self, doing: &str) -> Result<(), Refused> {
+        let damage = self.damage.borrow().clone();
+        damage.map_or(Ok(()), |damage| Err(damage.while_doing(doing)))
     }
 
     /// Has the daemon start consensus, the loops and the agents' port.

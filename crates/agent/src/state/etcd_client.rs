@@ -31,6 +31,19 @@ pub(crate) fn connect(
     endpoints: &[String],
     doing: &str,
 ) -> Result<EtcdClient, Refused> {
+    connect_within(config, endpoints, doing, TIMEOUT)
+}
+
+/// The same with another limit for each call.
+///
+/// # Errors
+/// As [`connect`].
+pub(crate) fn connect_within(
+    config: &Config,
+    endpoints: &[String],
+    doing: &str,
+    timeout: Duration,
+) -> Result<EtcdClient, Refused> {
     let read = |file: &str| {
         let path = config.data(&format!("pki/khad/{file}"));
         std::fs::read(&path).map_err(|error| {
@@ -49,5 +62,5 @@ pub(crate) fn connect(
     let tls = material
         .client_config("asking etcd", Alpn::H2)
         .map_err(|error| host_refused(doing, &error))?;
-    EtcdClient::new(endpoints, &tls, TIMEOUT).map_err(|error| host_refused(doing, &error))
+    EtcdClient::new(endpoints, &tls, timeout).map_err(|error| host_refused(doing, &error))
 }

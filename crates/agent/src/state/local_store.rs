@@ -7,20 +7,31 @@
 //! pki/khad/ca.crt         khactl-ca
 //! pki/khad/tls.crt .key   this host's leaf
 //! pki/khad/sealing.key    32 bytes
+//! identity/copy           from feature level 1 on: a second copy of all these but departed.json
 //! ```
 
-use khactl_host::files::{self, Attributes};
+use khactl_host::files::{self, Attributes, Owner};
 use khactl_model::command::OperationKind;
 use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
 use crate::config::Config;
 use crate::net::TlsFiles;
 use crate::refused::{Refused, chain};
-use crate::state::member::Member;
+use crate::state::identity_copy::{FILES, IdentityCopy};
+use crate::state::member::{Contact, Member};
 use crate::state::removal::RemovalRecord;
 use khactl_pki::SealingKey;
 
+/// The codes of a host that cannot prove who it is.
+pub(crate) const IDENTITY_LOST: [&str; 2] = ["KHA3041", "KHA3043"];
+/// The directory of the identity's copy.
+pub(crate) const IDENTITY: &str = "identity";
+const COPY: &str = "identity/copy";
+const REJOIN: &str = "put the file back; or run `khactl remove HOST --force` for this host on another one, then `khactl reset --force` \
+                      and `khactl join` here; without another host, restore a backup";
 /// Empty; it is there once the consensus store is.
 const HAS_STORE: &str = "state/has-store";
 /// The kind of this host's own operation, from its start until a command has reported its end.
@@ -33,6 +44,8 @@ const BYTES_MAX: u64 = 1 << 20;
 pub struct LocalStore {
     data: PathBuf,
     run: PathBuf,
+    /// Held while a file and its copy may differ.
+    writing: Arc<Mutex<()>>,
 }
 
 impl LocalStore {
@@ -41,6 +54,7 @@ impl LocalStore {
         Self {
             data: config.data_dir.clone(),
             run: config.run_dir.clone(),
+            writing: Arc::default(),
         }
     }
 
@@ -62,7 +76,7 @@ impl LocalStore {
             ("pki", 0o711),
             ("pki/khad", 0o700),
         ] {
-            files::ensure_dir(self.at(below), Attributes::mode(mode))
+            files::ensure_dir(self.at(below), Attributes::owned(mode, own_user()))
                 .await
                 .map_err(|error| kept("make khactl's folders", &error))?;
         }
@@ -80,14 +94,20 @@ impl LocalStore {
             .await
             .map_err(|error| kept(doing, &error))?
         else {
-            return Ok(None);
+            // Only a member has a store.
+            let was_member = self.has_store().await? || self.at("raft/CURRENT").exists();
+            return if was_member {
+                Err(missing(&path))
+            } else {
+                Ok(None)
+            };
         };
         serde_json::from_slice(&bytes).map(Some).map_err(|error| {
             Refused::new(
-                "KHA3041",
+                IDENTITY_LOST[0],
                 doing,
                 format!("{} is damaged: {error}", path.display()),
-                "restore it from a backup, or let the host join again",
+                REJOIN,
             )
         })
     }
@@ -166,12 +186,79 @@ impl LocalStore {
     /// # Errors
     /// The file system's.
     pub async fn forget_keys(&self) -> Result<(), Refused> {
-        files::remove_tree(self.at("pki")).await.map_err(|error| {
-            kept(
-                "remove the keys of a cluster that this host has left",
-                &error,
-            )
-        })
+        let _writing = self.writing.lock().await;
+        for below in [IDENTITY, "pki"] {
+            let removed = files::remove_tree(self.at(below)).await;
+            let doing = "remove the keys of a cluster that this host has left";
+            removed.map_err(|error| kept(doing, &error))?;
+        }
+        Ok(())
+    }
+
+    /// The other hosts, as the identity's copy lists them; `None` without an intact copy.
+    pub(crate) async fn peers(&self) -> Option<Vec<Contact>> {
+        Some(self.copy().await?.peers.clone())
+    }
+
+    /// Notes the other hosts in the identity's copy, which is made from the files if there is no intact one.
+    ///
+    /// # Errors
+    /// A file is missing, or the file system's.
+    pub(crate) async fn copy_identity(&self, peers: Vec<Contact>) -> Result<(), Refused> {
+        let _writing = self.writing.lock().await;
+        let mut copy = self.copy().await.unwrap_or_default();
+        copy.peers = peers;
+        for (below, _) in FILES {
+            if !copy.files.contains_key(below) {
+                let bytes = self.read(below).await?;
+                let bytes = bytes.ok_or_else(|| missing(&self.at(below)))?;
+                copy.files.insert(below.to_owned(), bytes);
+            }
+        }
+        self.save_copy(&copy).await
+    }
+
+    /// Rewrites each file that differs from the identity's copy. Other content is kept beside it as `NAME.damaged`.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub(crate) async fn restore_identity(&self) -> Result<(), Refused> {
+        let _writing = self.writing.lock().await;
+        let Some(copy) = self.copy().await else {
+            return Ok(());
+        };
+        self.prepare().await?;
+        for (below, mode) in FILES {
+            let Some(bytes) = copy.files.get(below) else {
+                continue;
+            };
+            let path = self.at(below);
+            let cause = match files::facts(&path).await.ok().flatten() {
+                None => "was missing",
+                Some(found) if found.sha256 != khactl_plan::sha256_hex(bytes) => {
+                    let aside = files::rename(&path, self.at(&format!("{below}.damaged"))).await;
+                    aside.map_err(|error| kept("set a damaged file aside", &error))?;
+                    "was damaged"
+                }
+                Some(found) if found.mode != mode || found.owner.uid != own_user().uid => {
+                    "had the wrong owner or mode"
+                }
+                Some(_) => continue,
+            };
+            self.write_file(below, bytes.clone(), mode).await?;
+            tracing::warn!("{} {cause}; it was restored from its copy", path.display());
+        }
+        Ok(())
+    }
+
+    async fn copy(&self) -> Option<IdentityCopy> {
+        IdentityCopy::decode(&Zeroizing::new(self.read(COPY).await.ok()??))
+    }
+
+    async fn save_copy(&self, copy: &IdentityCopy) -> Result<(), Refused> {
+        let made = files::ensure_dir(self.at(IDENTITY), Attributes::owned(0o700, own_user())).await;
+        made.map_err(|error| kept("make khactl's folders", &error))?;
+        self.write_file(COPY, copy.encode(), 0o600).await
     }
 
     /// Writes the agent's leaf, its authority and the sealing key.
@@ -254,9 +341,28 @@ impl LocalStore {
     }
 
     async fn write(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), Refused> {
-        files::write(self.at(below), bytes, Attributes::mode(mode))
+        let _writing = self.writing.lock().await;
+        if let Some(mut copy) = self.copy().await
+            && let Some(copied) = copy.files.get_mut(below)
+        {
+            copied.clone_from(&bytes);
+            self.save_copy(&copy).await?;
+        }
+        self.write_file(below, bytes, mode).await
+    }
+
+    async fn write_file(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), Refused> {
+        files::write(self.at(below), bytes, Attributes::owned(mode, own_user()))
             .await
             .map_err(|error| kept("write what this host keeps", &error))
+    }
+}
+
+/// The user that khad runs as.
+pub(crate) fn own_user() -> Owner {
+    Owner {
+        uid: rustix::process::geteuid().as_raw(),
+        gid: rustix::process::getegid().as_raw(),
     }
 }
 
@@ -270,10 +376,10 @@ fn kept(doing: &str, error: &khactl_host::HostError) -> Refused {
 }
 
 fn missing(path: &std::path::Path) -> Refused {
-    Refused::new(
-        "KHA3043",
-        "read what this host keeps",
-        format!("{} is missing or damaged", path.display()),
-        "let the host join again",
-    )
+    identity_lost(&format!("{} is missing or damaged", path.display()))
+}
+
+/// The error of a host that cannot prove who it is.
+pub(crate) fn identity_lost(wrong: &str) -> Refused {
+    Refused::new(IDENTITY_LOST[1], "read this host's identity", wrong, REJOIN)
 }

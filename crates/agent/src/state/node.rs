@@ -29,7 +29,7 @@ use crate::state::member::Member;
 use crate::state::removal::MembershipStatus;
 use crate::state::reports::Reports;
 use crate::state::unready::Unready;
-use crate::state::views::{AgentCertificate, HostView, LeaderView, RaftView, VipView};
+use crate::state::views::{AgentCertificate, EtcdView, HostView, LeaderView, RaftView, VipView};
 use crate::state::workloads::Workloads;
 use crate::time;
 use khactl_pki::SealingKey;
@@ -66,6 +66,8 @@ pub struct Node {
     pub host_view: watch::Sender<HostView>,
     /// What the leader's loop last saw.
     pub leader_view: watch::Sender<LeaderView>,
+    /// What etcd's loop last saw.
+    pub etcd_view: watch::Sender<EtcdView>,
     /// What khavip's loop last saw.
     pub vip_view: watch::Sender<VipView>,
     /// Why the bundle that the spec names is not on this host yet; none while it is there.
@@ -117,6 +119,7 @@ impl Node {
             workloads: Workloads::default(),
             host_view: watch::channel(HostView::default()).0,
             leader_view: watch::channel(LeaderView::default()).0,
+            etcd_view: watch::Sender::default(),
             vip_view: watch::channel(VipView::default()).0,
             bundle_problem: watch::channel(None).0,
             leaf: watch::channel(AgentCertificate::default()).0,

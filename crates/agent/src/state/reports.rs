@@ -23,6 +23,8 @@ struct Lag {
 #[derive(Debug, Default)]
 pub struct Reports {
     by_host: BTreeMap<u64, (HostReport, u64)>,
+    /// The hosts whose Raft store is damaged, with the cause and the time of their last word.
+    quarantined: BTreeMap<u64, (String, u64)>,
     /// The term of the present leadership, and since when.
     leading: Option<(u64, u64)>,
     /// Which leadership's and epoch's majority, and since when.
@@ -39,8 +41,26 @@ impl Reports {
     /// A report came in at that boot time. Whether it tells anything new but measurements.
     pub fn insert(&mut self, report: HostReport, now_ms: u64) -> bool {
         let told = told(&report);
+        self.quarantined.remove(&report.host_id);
         let before = self.by_host.insert(report.host_id, (report, now_ms));
         before.is_none_or(|(before, _)| self::told(&before) != told)
+    }
+
+    /// A host has no usable store, so its last report no longer holds. Without a cause it is about to rebuild the store.
+    pub fn quarantine(&mut self, host_id: u64, cause: Option<String>, now_ms: u64) {
+        self.by_host.remove(&host_id);
+        self.quarantined.remove(&host_id);
+        self.quarantined
+            .extend(cause.map(|cause| (host_id, (cause, now_ms))));
+    }
+
+    /// The hosts that have reported a damaged store lately, with the cause.
+    pub fn quarantined(&self, now_ms: u64) -> BTreeMap<u64, String> {
+        self.quarantined
+            .iter()
+            .filter(|(_, (_, at_ms))| now_ms.saturating_sub(*at_ms) <= REPORT_FRESH_MS)
+            .map(|(id, (cause, _))| (*id, cause.clone()))
+            .collect()
     }
 
     /// The term that this agent leads, if it does. What was collected under another leadership is
@@ -152,6 +172,9 @@ impl Reports {
 fn told(report: &HostReport) -> HostReport {
     let mut told = report.clone();
     told.shipped_until_ms = None;
+    if let Some(etcd) = &mut told.etcd {
+        (etcd.index, etcd.db_bytes, etcd.used_bytes, etcd.free_bytes) = (0, 0, 0, 0);
+    }
     for component in &mut told.components {
         component.ran_ms = 0;
     }

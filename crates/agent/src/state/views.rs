@@ -1,6 +1,7 @@
 //! What the loops last saw, published for whoever reports it or waits on it.
 
 use khactl_model::component::ComponentName;
+use khactl_model::etcd::{Defragmented, EtcdHealth};
 use khactl_model::facts::{EtcdMemberFact, HealthCaFact, HostReport, VipFact};
 use khactl_model::status::Problem;
 use khactl_plan::HostPlan;
@@ -50,6 +51,17 @@ pub struct VipView {
     pub health_ca: Option<HealthCaFact>,
     /// What went wrong in carrying effects out.
     pub failures: Vec<Problem>,
+}
+
+/// What etcd's loop last saw.
+#[derive(Debug, Clone, Default)]
+pub struct EtcdView {
+    /// The member's status; `None`: it does not answer.
+    pub health: Option<EtcdHealth>,
+    /// The process that has not answered reads from its own database for ten minutes.
+    pub stalled: Option<u32>,
+    /// How this host's last turn in a defragmentation ended.
+    pub defragmented: Option<Defragmented>,
 }
 
 /// What is known of the agent's own certificate.

@@ -3,7 +3,8 @@
 use khactl_backup::Signer;
 use khactl_model::status::{BackupStatus, ClusterStatus};
 
-use crate::refused::Refused;
+use crate::refused::{Refused, problem};
+use crate::state::agent::Agent;
 use crate::state::leader_status;
 use crate::state::node::Node;
 use crate::status::overview::{View, overview};
@@ -68,6 +69,21 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         khactl_plan::backup::describe(&mut status, backup, spec, &state, time::wall_ms());
     }
     status
+}
+
+/// The status of a host that cannot run as a member.
+pub(crate) async fn of_damaged(agent: &Agent, damage: &Refused) -> ClusterStatus {
+    let member = agent.store.member().await.ok().flatten();
+    let (cluster, cluster_id) = member
+        .map(|m| (m.cluster_name, m.cluster_id))
+        .unwrap_or_default();
+    ClusterStatus {
+        cluster,
+        cluster_id,
+        problems: vec![problem(&agent.config.host_name, damage)],
+        seen_by: agent.config.host_name.clone(),
+        ..ClusterStatus::default()
+    }
 }
 
 /// The cluster's status, for decisions.

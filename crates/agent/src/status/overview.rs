@@ -9,6 +9,7 @@ use khactl_model::status::{
     CertificateStatus, ClusterStatus, ComponentStatus, EtcdStatus, HostStatus, OperationStatus,
     Problem, VipStatus,
 };
+use khactl_plan::problem::{DEGRADED, REPAIRING, STORE_DAMAGED};
 use std::collections::BTreeMap;
 
 use crate::state::views::RaftView;
@@ -53,7 +54,14 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
     for host in state.hosts.values() {
         let report = view.reports.get(&host.id);
         let fresh = report.filter(|(_, age)| *age < SILENT_MS).map(|(r, _)| r);
-        let status = host_status(view, host, fresh);
+        let mut status = host_status(view, host, fresh);
+        let damaged = view.problems.iter().any(|found| {
+            found.host == host.name && [STORE_DAMAGED, REPAIRING].contains(&found.code.as_str())
+        });
+        if damaged && host.removal.is_none() {
+            "degraded".clone_into(&mut status.state);
+        }
+        let degraded = status.state == "degraded";
         if status.state == "silent" && view.raft.leading {
             problems.push(Problem {
                 code: "KHA3001".into(),
@@ -93,6 +101,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
             });
         }
         problems.extend(report.problems.iter().cloned());
+        problems.extend(not_serving(host, report).filter(|_| degraded && !damaged));
         problems.extend(vip::problems(view, host, report));
         if let Some(vip) = &report.vip {
             problems.extend(vip.problems.iter().map(|problem| Problem {
@@ -147,6 +156,11 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
                 host: h.name.clone(),
                 member_id: format!("{:x}", h.etcd.member_id),
                 stage: h.etcd.stage.as_str().to_owned(),
+                health: view
+                    .reports
+                    .get(&h.id)
+                    .filter(|(_, age)| *age < SILENT_MS)
+                    .and_then(|(report, _)| report.etcd.clone()),
             })
             .collect(),
         certificates,
@@ -159,6 +173,25 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
     };
     status.advisories = khactl_plan::features::advisories(&status);
     status
+}
+
+/// The first of a degraded host's components that does not serve. Those after it depend on it.
+fn not_serving(host: &Host, report: &HostReport) -> Option<Problem> {
+    let mut components = report.components.iter();
+    let found =
+        components.find(|c| !matches!(c.state, ComponentState::Ready | ComponentState::Absent))?;
+    Some(Problem {
+        code: DEGRADED.into(),
+        host: host.name.clone(),
+        text: format!(
+            "the host is degraded: {} is not ready: {}",
+            found.name, found.detail
+        ),
+        advice: format!(
+            "this is normal during a restart; if it lasts, see `khactl logs {} --host {}`",
+            found.name, host.name
+        ),
+    })
 }
 
 fn replication_stuck(host: &Host, behind: u64) -> Problem {

@@ -21,7 +21,6 @@ const STALL: Duration = Duration::from_mins(1);
 /// The SHA-256 that follows the database in a snapshot.
 const HASH_BYTES: u64 = 32;
 const DELETE: i32 = 1;
-const DISARM: i32 = 2;
 
 /// Where an etcd cluster's history stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -272,12 +271,14 @@ impl EtcdClient {
         Ok(answer.header.unwrap_or_default().revision)
     }
 
-    /// Drops the history before that revision, unless that has been done.
-    pub async fn compact(&self, revision: i64) -> Result<(), HostError> {
+    /// Drops the history before that revision, unless that has been done. With `physical`, returns once the pages are free.
+    pub async fn compact(&self, revision: i64, physical: bool) -> Result<(), HostError> {
         let compacted = self
             .call("compacting", |channel| async move {
                 let mut client = pb::kv_client::KvClient::new(channel);
-                client.compact(pb::CompactionRequest { revision }).await
+                client
+                    .compact(pb::CompactionRequest { revision, physical })
+                    .await
             })
             .await;
         match compacted {
@@ -301,27 +302,7 @@ impl EtcdClient {
         Ok(answer.id)
     }
 
-    /// Disarms every alarm.
-    pub async fn disarm_alarms(&self) -> Result<(), HostError> {
-        let ask = |request: pb::AlarmRequest| {
-            self.call("disarming alarms", move |channel| async move {
-                pb::maintenance_client::MaintenanceClient::new(channel)
-                    .alarm(request)
-                    .await
-            })
-        };
-        for pb::AlarmMember { member_id, alarm } in ask(pb::AlarmRequest::default()).await?.alarms {
-            ask(pb::AlarmRequest {
-                action: DISARM,
-                member_id,
-                alarm,
-            })
-            .await?;
-        }
-        Ok(())
-    }
-
-    async fn range(
+    pub(super) async fn range(
         &self,
         key: &[u8],
         range_end: Vec<u8>,

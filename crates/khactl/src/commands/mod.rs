@@ -14,6 +14,7 @@ mod kubeconfig;
 mod lab;
 mod leave;
 mod logs;
+mod maintenance;
 mod manifests;
 mod manual;
 mod operation;
@@ -51,6 +52,8 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Recover(args) => wait_for(recover::run(&agent()?, args, output)),
         Command::Reset(args) => wait_for(reset::run(&agent()?, args, output)),
         Command::Restart(args) => wait_for(restart::run(&agent()?, args, output)),
+        Command::Repair(args) => wait_for(maintenance::repair(&agent()?, args, output)),
+        Command::Etcd(command) => wait_for(maintenance::etcd(&agent()?, command, output)),
         Command::Backup(command) => wait_for(backup::run(&agent()?, command, output)),
         Command::Operation(command) => wait_for(journal::run(&agent()?, command, output)),
         Command::Token(command) => wait_for(token::run(&agent()?, command, output)),

@@ -24,10 +24,19 @@ pub(super) async fn run(agent: &Agent, args: &RestartArgs, output: Output) -> Re
         });
         operation::follow("restart", agent, answer, args.timeout, output).await
     };
-    match restart(args.yes).await {
+    confirm_interruption("restart", args.yes, restart).await
+}
+
+/// Runs a command, and once more after asking the operator if the agent says that it interrupts service.
+pub(super) async fn confirm_interruption(
+    word: &str,
+    accepted: bool,
+    run: impl AsyncFn(bool) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    match run(accepted).await {
         Err(refusal) if refusal.code == NEEDS_CONFIRMATION && io::stdin().is_terminal() => {
-            confirm(&refusal.doing, &refusal.wrong, "restart")?;
-            restart(true).await
+            confirm(&refusal.doing, &refusal.wrong, word)?;
+            run(true).await
         }
         outcome => outcome,
     }

@@ -44,6 +44,10 @@ pub(super) async fn run(agent: &Agent, args: &StatusArgs, output: Output) -> Res
     }
 }
 
+pub(super) async fn read(agent: &Agent) -> Result<ClusterStatus, Failure> {
+    serde_json::from_str(&ask(agent).await?).map_err(|e| unread(&e))
+}
+
 async fn ask(agent: &Agent) -> Result<String, Failure> {
     let doing = "show the status";
     let answer = async {

@@ -34,6 +34,8 @@ pub struct ClusterSpec {
     pub network: NetworkSpec,
     /// `None`: no scheduled backups.
     pub backup: Option<super::BackupSpec>,
+    /// Automatic repair.
+    pub repair: super::RepairSpec,
     /// Where clients reach the API, if not at the first VIP.
     pub endpoint: Option<Endpoint>,
     /// What khactl installs in the cluster.

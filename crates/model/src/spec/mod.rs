@@ -26,6 +26,7 @@ mod probe_reading;
 mod probes;
 mod problem;
 mod reading;
+mod repair;
 mod scalars;
 mod schedule;
 #[cfg(feature = "schema")]
@@ -55,6 +56,7 @@ pub use limits::BalancerLimits;
 pub use position::Position;
 pub use probes::{Exec, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
 pub use problem::{Code, Problem, SpecProblems};
+pub use repair::RepairSpec;
 pub use schedule::Schedule;
 #[cfg(feature = "schema")]
 pub use schema::json_schema;

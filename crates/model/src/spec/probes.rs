@@ -133,10 +133,10 @@ impl Probes {
             ComponentName::Khavip => Self::NONE,
             ComponentName::Etcd => Self {
                 // /health fails while there is no leader; /metrics answers as long as the process does. A member
-                // that reads a large log comes up late.
+                // that reads a large log comes up late. Under NOSPACE a member still serves reads and deletions.
                 startup: Some(get(component, "/metrics", [1_000, 1_000], 600)),
                 liveness: Some(get(component, "/metrics", [5_000, 3_000], 3)),
-                readiness: Some(get(component, "/health", SEEN_MS, 2)),
+                readiness: Some(get(component, "/health?exclude=NOSPACE", SEEN_MS, 2)),
             },
             ComponentName::KubeApiserver => Self {
                 startup: Some(get(component, "/livez?exclude=etcd", [1_000, 1_000], 300)),

@@ -59,6 +59,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
             "controlPlane",
             "network",
             "backup",
+            "repair",
             "endpoint",
             "addons",
         ],
@@ -71,6 +72,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         control_plane: control_plane(r, &spec),
         network: network(r, &spec),
         backup: super::backup::read(r, &spec),
+        repair: super::repair::read(r, &spec),
         endpoint: r.optional(&spec, "endpoint", endpoint::read),
         addons: addons::read(r, &spec),
     };

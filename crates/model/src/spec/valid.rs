@@ -84,6 +84,7 @@ impl Serialize for ValidSpec {
             control_plane,
             network,
             backup,
+            repair,
             endpoint,
             addons,
         } = &self.spec;
@@ -98,6 +99,7 @@ impl Serialize for ValidSpec {
                 control_plane,
                 network: (control_plane.mode == Mode::Managed).then_some(network),
                 backup: backup.as_ref(),
+                repair,
                 endpoint: endpoint.as_ref(),
                 addons: (!addons.is_unset()).then_some(addons),
             },
@@ -152,6 +154,10 @@ struct Body<'a> {
     /// Scheduled and continuous backups. Only in `managed` mode. Requires feature level 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     backup: Option<&'a super::BackupSpec>,
+    /// Automatic repair of damaged hosts, and maintenance of etcd. Requires feature level 1.
+    #[serde(skip_serializing_if = "super::RepairSpec::is_default")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<super::RepairSpec>"))]
+    repair: &'a super::RepairSpec,
     /// The DNS name or address of the API for certificates, kubeconfigs and joins, as `HOST` or `HOST:PORT`. The default port is
     /// `balancer.port` with a VIP, and `apiServer.port` without one. Only in `managed` mode.
     #[serde(skip_serializing_if = "Option::is_none")]

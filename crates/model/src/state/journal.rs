@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{ClusterState, Operation, OperationState, Refused};
+use super::{ClusterState, Operation, OperationState, Part, Refused, SET_ASIDE};
 use crate::command::{Advance, Entry, OperationKind, StepState};
 use crate::component::ComponentName;
 
@@ -38,10 +38,11 @@ impl ClusterState {
             .find_map(|(_, known)| known.cursor)
     }
 
-    /// Whether a host's API server gets no new connections, because it or its etcd member restarts.
+    /// Whether a host's API server gets no new connections, because it or its etcd member is about to stop serving.
     pub fn is_drained(&self, host_id: u64) -> bool {
         let restart = self.running(OperationKind::Restart);
         self.arguments.in_turn() == Some(host_id)
+            || self.is_in_maintenance(host_id)
             || restart.is_some_and(|(_, restart)| {
                 restart.cursor == Some(host_id)
                     && matches!(
@@ -123,6 +124,10 @@ impl ClusterState {
         known.cursor = advance.cursor;
         known.next_step(&advance.step, &host_name.unwrap_or_default(), at_ms);
         let restarted = known.component().filter(|_| advance.step == RESTART);
+        if known.part() == Some(Part::Etcd) && advance.step == SET_ASIDE {
+            let host_name = known.host_name.clone();
+            self.reset_etcd_member(&host_name, at_ms);
+        }
         let mut hosts = self.hosts.values_mut();
         if let Some((component, host)) =
             restarted.zip(hosts.find(|host| Some(host.id) == advance.cursor))

@@ -1,4 +1,4 @@
-//! Replacing this host's etcd data, for a restore or a recovery. The components that use etcd stop first, because their caches
+//! Replacing this host's etcd data, for a restore, a recovery or a repair. The components that use etcd stop first, because their caches
 //! describe the old data. Then etcd stops, and then the data changes.
 
 use khactl_model::command::OperationKind;
@@ -37,6 +37,24 @@ pub(crate) fn stop_client(cx: &Cx<'_>, name: ComponentName) -> Option<Plan> {
     Some(stop(cx, name, why))
 }
 
+/// The plan of an API server whose etcd member is about to be defragmented. Stopping it gracefully moves its clients to the
+/// others. The host starts it again by itself, also if the leader is lost meanwhile.
+pub(crate) fn stop_for_defragmentation(cx: &Cx<'_>) -> Option<Plan> {
+    let (id, defrag) = cx.state.defragments(cx.host.id)?;
+    let done = cx.facts.defragmented.as_ref();
+    if done.is_some_and(|done| done.operation == id) || !cx.state.stops_api_server(defrag) {
+        return None;
+    }
+    let name = ComponentName::KubeApiserver;
+    let mut plan = Plan::only(Status::waiting("etcd is being defragmented"));
+    let grace_ms = crate::process::GRACE_MS;
+    plan.effects.extend(
+        cx.runs(name)
+            .then_some(Effect::StopProcess { name, grace_ms }),
+    );
+    Some(plan)
+}
+
 /// Whether etcd has to drop the other members itself, because the recovery could not prepare a copy.
 pub(super) fn recovers_in_place(cx: &Cx<'_>) -> bool {
     cx.host.etcd.alone && prepared(cx).is_some_and(|recovery| recovery.not_bumped.is_some())
@@ -45,7 +63,10 @@ pub(super) fn recovers_in_place(cx: &Cx<'_>) -> bool {
 fn pending(cx: &Cx<'_>) -> Option<(&'static str, Effect)> {
     let generation = cx.host.etcd.generation;
     if cx.facts.etcd_generation != generation {
-        return Some((RESTORING, Effect::SwitchEtcdData { generation }));
+        return Some((
+            "etcd's data is being replaced",
+            Effect::SwitchEtcdData { generation },
+        ));
     }
     // A restore that the recovery has interrupted is rolled back first.
     let recovers = cx.host.etcd.alone && cx.state.backups.before_restore.is_none();

@@ -117,7 +117,12 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
     match command {
         Command::BeginOperation { kind, .. }
         | Command::StartOperation {
-            kind: kind @ (OperationKind::Rollout | OperationKind::Restart | OperationKind::Restore),
+            kind:
+                kind @ (OperationKind::Rollout
+                | OperationKind::Restart
+                | OperationKind::Restore
+                | OperationKind::Repair
+                | OperationKind::Defrag),
             ..
         } => level_1(&format!("the operation `{}`", kind.as_str())),
         Command::Manifests(_) => level_1("storing manifests"),

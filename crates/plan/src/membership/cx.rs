@@ -1,6 +1,7 @@
 //! What the leader knows when it plans the cluster's membership.
 
 use khactl_model::component::ComponentName;
+use khactl_model::etcd::EtcdHealth;
 use khactl_model::facts::{ComponentReport, ComponentState, EtcdMemberFact, HostReport};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
@@ -22,6 +23,8 @@ pub struct ClusterCx<'a> {
     pub reports: &'a BTreeMap<u64, (HostReport, u64)>,
     /// For each host without a report: how long this leader has known of it, in milliseconds.
     pub unheard_ms: &'a BTreeMap<u64, u64>,
+    /// The hosts that have reported a damaged Raft store lately, each with the cause. They send no other report.
+    pub quarantined: &'a BTreeMap<u64, String>,
     /// Raft's own view.
     pub raft: &'a RaftFacts,
     /// The host that plans: it leads.
@@ -38,6 +41,8 @@ pub struct ClusterCx<'a> {
     pub leader_since_ms: u64,
     /// Milliseconds of CLOCK_BOOTTIME.
     pub now_ms: u64,
+    /// Milliseconds since the Unix epoch, the clock of the journal.
+    pub wall_ms: i64,
 }
 
 /// What Raft tells its leader.
@@ -97,8 +102,17 @@ impl<'a> ClusterCx<'a> {
             .find(|c| c.name == name)
     }
 
-    /// Whether the host's etcd member serves.
+    /// The status of the host's etcd member, if it answers.
+    pub(crate) fn etcd_health(&self, host: &Host) -> Option<&'a EtcdHealth> {
+        self.report(host.id)?.etcd.as_ref()
+    }
+
+    /// Whether the host's etcd member counts toward a quorum. An alarm fails every member's probe, although they all vote.
     pub(crate) fn etcd_ready(&self, host: &Host) -> bool {
+        let alarmed = |health: &EtcdHealth| health.has_leader && !health.alarms.is_empty();
+        if self.etcd_runs(host) && self.etcd_health(host).is_some_and(alarmed) {
+            return true;
+        }
         self.component(host.id, ComponentName::Etcd)
             .is_some_and(|etcd| etcd.state == ComponentState::Ready)
     }

@@ -36,6 +36,19 @@ pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
     if members.len() > 1
         && let Some(host) = hosts.iter().find(|host| host.etcd.alone)
     {
+        // Before etcd 3.5.25 and 3.6.6, `--force-new-cluster` can keep learners. One voter can remove them.
+        let mut others = members
+            .iter()
+            .filter(|member| Some(*member) != member_of(host, members));
+        if others.clone().all(|member| member.learner)
+            && let Some(leftover) = others.next()
+        {
+            let effect = Effect::EtcdRemove {
+                host_name: "a former host".to_owned(),
+                member_id: leftover.id,
+            };
+            return Step::Do(effect, "removing a leftover etcd learner".to_owned());
+        }
         let why = format!("etcd begins anew with {} as its only member", host.name);
         return Step::Wait(why, None);
     }
@@ -168,11 +181,7 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
                 host.name,
                 host.etcd_peer_url()
             ),
-            advice: format!(
-                "somebody removed it by hand: `khactl remove {0} --force` on another host, then `khactl \
-                 reset` and `khactl join` on {0}",
-                host.name
-            ),
+            advice: crate::etcd::damage::advice(&host.name),
         });
     let foreign = members
         .iter()

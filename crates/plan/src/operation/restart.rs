@@ -1,10 +1,12 @@
 //! `restart`: one component restarts on one host after the other. The leader also begins it by itself, before the in-memory
 //! loopback certificate of an API server expires.
 
-use khactl_model::command::{Advance, COMPONENT, Command, OperationKind};
+use khactl_model::command::{COMPONENT, Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
-use khactl_model::state::{DRAIN, EtcdStage, Host, Operation, OperationState, RESTART, Role};
+use khactl_model::state::{
+    CAUSE, DRAIN, EtcdStage, Host, Operation, OperationState, RESTART, Role,
+};
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
@@ -19,8 +21,6 @@ use crate::problem;
 const API_SERVER_AGE_MAX_MS: u64 = 300 * 24 * 3_600_000;
 /// From this age on it is a problem, whatever has kept the restart from happening.
 const API_SERVER_OVERDUE_MS: u64 = 310 * 24 * 3_600_000;
-/// A parameter of the restarts that the leader begins by itself.
-const CAUSE: &str = "cause";
 
 /// Its entries journal the steps, once for each host.
 pub(super) static TABLE: Table = Table {
@@ -171,13 +171,7 @@ impl<'a> Restart<'a> {
 
     /// Ends the present step and begins `step` on `host`; without a host it ends the turn.
     fn advance(&self, step: &str, host: Option<&Host>, what: String) -> Step {
-        let advance = Advance {
-            operation: self.id,
-            from: self.record.steps.len() as u64,
-            step: step.to_owned(),
-            cursor: host.map(|host| host.id),
-        };
-        Step::Do(Effect::Propose(Command::AdvanceOperation(advance)), what)
+        super::advance((self.id, self.record), step, host, what)
     }
 
     /// Waits while the restart on that host would not be safe. An interruption was accepted when the operation began.

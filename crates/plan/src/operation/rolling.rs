@@ -25,12 +25,18 @@ pub(super) fn other_change(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<
     }
     if let Some(other) = cx.state.host_in_turn().filter(|id| Some(*id) != own_turn) {
         let name = &cx.state.host_by_id(other)?.name;
-        return Some(match cx.state.running(OperationKind::Restart) {
-            Some((id, restart)) if restart.cursor == Some(other) => format!(
-                "operation {id} is restarting a component of {name}; `khactl operation abort {id}` ends it"
-            ),
-            _ => format!("a rollout is restarting the components of {name}"),
-        });
+        let mut running = cx.state.running_operations();
+        return Some(
+            match running.find(|(_, known)| known.cursor == Some(other)) {
+                Some((id, known)) if known.kind == OperationKind::Defrag => {
+                    format!("operation {id} is defragmenting the etcd member of {name}")
+                }
+                Some((id, _)) => format!(
+                    "operation {id} is restarting a component of {name}; `khactl operation abort {id}` ends it"
+                ),
+                None => format!("a rollout is restarting the components of {name}"),
+            },
+        );
     }
     // An abort ends the turn, but a host that was told to restart still does, and its last report is from before that.
     let told = cx.staying().into_iter().find(|host| {

@@ -377,7 +377,9 @@ fn unwell(cx: &ClusterCx<'_>, host: &Host, failing: &BTreeSet<ComponentName>) ->
             && (has_ended_too_often(found) || awaits_turn(report) || lacks_keys(cx, host, found));
         // For what fails, perhaps; etcd waits for nothing that comes by itself.
         let waits = found.state == ComponentState::Waiting && found.name != ComponentName::Etcd;
-        fails || (waits && !failing.is_empty())
+        let stuck =
+            does_not_serve(report, found) && failing.iter().any(|name| bears(*name, found.name));
+        fails || stuck || (waits && !failing.is_empty())
     };
     let mut wrong = report.components.iter().filter(|found| !is_well(found));
     let found = wrong.find(|found| !forgiven(found))?;
@@ -394,7 +396,10 @@ fn failing(cx: &ClusterCx<'_>, host: &Host) -> BTreeSet<ComponentName> {
         .flat_map(|report| &report.components)
         .filter(|found| {
             !is_well(found)
-                && (renewed || has_ended_too_often(found) || lacks_keys(cx, host, found))
+                && (renewed
+                    || has_ended_too_often(found)
+                    || lacks_keys(cx, host, found)
+                    || report.is_some_and(|report| does_not_serve(report, found)))
         })
         .map(|found| found.name)
         .collect();
@@ -403,6 +408,14 @@ fn failing(cx: &ClusterCx<'_>, host: &Host) -> BTreeSet<ComponentName> {
     }
     let changed = changed(cx, host).unwrap_or_default();
     ending.intersection(&changed).copied().collect()
+}
+
+/// Whether a component has run for a minute and keeps failing its readiness probe.
+fn does_not_serve(report: &HostReport, component: &ComponentReport) -> bool {
+    let mut problems = report.problems.iter();
+    problems.any(|found| {
+        found.code == problem::DOES_NOT_SERVE && found.text.starts_with(component.name.as_str())
+    })
 }
 
 /// Whether a running API server still has the earlier encryption configuration. If it has started since others began to encrypt,

@@ -24,6 +24,8 @@ pub struct Watched {
     pub files: Vec<String>,
     /// Leaves.
     pub leaves: Vec<LeafPlace>,
+    /// The files with sealed content, which only the agent can compare. One that differs must be left out of the facts.
+    pub sealed: Vec<(String, Content)>,
 }
 
 /// What to look at before planning this host: anything else in [`khactl_model::facts::Facts`]'
@@ -40,7 +42,9 @@ pub fn watched(spec: &ValidSpec, state: &ClusterState, host: &Host, paths: &Path
         .chain(pairs)
         .map(|file| file.path.clone());
     let leaves = wanted.leaves.iter();
+    let sealed = |pair: &Pair| (pair.private.path.clone(), pair.private.content.clone());
     Watched {
+        sealed: wanted.pairs.iter().map(sealed).collect(),
         folders: wanted
             .folders
             .iter()

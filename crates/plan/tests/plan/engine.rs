@@ -7,7 +7,9 @@ use khactl_model::facts::ComponentState;
 use khactl_model::state::{EtcdStage, OperationState, Role};
 use khactl_plan::Status;
 use khactl_plan::effect::Effect;
-use khactl_plan::operation::{Journal, abort, begin_restart, journaled_steps, table};
+use khactl_plan::operation::{
+    Journal, abort, begin_defrag, begin_repair, begin_restart, journaled_steps, table,
+};
 
 use crate::fake::{FakeCluster, spec};
 
@@ -68,6 +70,10 @@ fn begin(kind: OperationKind, level: u32) -> FakeCluster {
         }
         OperationKind::Rollout => cluster.change_of_arguments("v: '4'"),
         OperationKind::Restart => begin_restart(ComponentName::Etcd, ""),
+        OperationKind::Repair => {
+            cluster.as_leader(|cx| begin_repair(cx, cluster.host("cp2"), true).unwrap())
+        }
+        OperationKind::Defrag => cluster.as_leader(|cx| begin_defrag(cx, "", None)),
         OperationKind::Restore => Command::BeginOperation {
             kind,
             host_name: "cp2".to_owned(),
@@ -99,6 +105,8 @@ fn assert_achieved(cluster: &FakeCluster, kind: OperationKind, case: &str) {
         }
         OperationKind::Restart => assert_eq!(starts(ComponentName::Etcd), [1; 3], "{case}"),
         OperationKind::Restore => assert_eq!(generations(cluster), [7; 3], "{case}"),
+        OperationKind::Repair => assert_eq!(generations(cluster), [0, 1, 0], "{case}"),
+        OperationKind::Defrag => assert_eq!(cluster.defragmented, ["cp2", "cp3", "cp1"], "{case}"),
     }
 }
 
@@ -155,7 +163,13 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
     let (mut effects, mut aborted) = (0, false);
     for _ in 0..ROUNDS {
         cluster.hosts_act();
-        if matches!(kind, OperationKind::Rollout | OperationKind::Restart) {
+        if matches!(
+            kind,
+            OperationKind::Rollout
+                | OperationKind::Restart
+                | OperationKind::Repair
+                | OperationKind::Defrag
+        ) {
             assert!(
                 unready_hosts(&cluster) <= 1,
                 "{case}: two hosts restart at once"
@@ -254,8 +268,10 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
     for _ in 0..15 {
         cluster.hosts_act();
         let plan = cluster.plan_cluster();
-        // etcd's membership is a reconciler, and continues with the restored data.
-        if cluster.state.running(OperationKind::Restore).is_some() && !plan.effects.is_empty() {
+        // etcd's membership is a reconciler, and continues with the new data.
+        let replaces_data = [OperationKind::Restore, OperationKind::Repair]
+            .contains(&cluster.state.operations[&operation].kind);
+        if replaces_data && !plan.effects.is_empty() {
             let steps = matches!(
                 plan.effects[0],
                 Effect::Propose(Command::StepRestore { .. } | Command::RecordStep { .. })
@@ -280,7 +296,11 @@ fn at_every_effect(fault: Fault) {
         let needs_level_1 = fault == Fault::Pause
             || matches!(
                 kind,
-                OperationKind::Rollout | OperationKind::Restart | OperationKind::Restore
+                OperationKind::Rollout
+                    | OperationKind::Restart
+                    | OperationKind::Restore
+                    | OperationKind::Repair
+                    | OperationKind::Defrag
             );
         for level in u32::from(needs_level_1)..=1 {
             let begun = begin(kind, level);

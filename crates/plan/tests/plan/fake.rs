@@ -5,6 +5,7 @@ use khactl_model::command::{
     AddToken, AdmitHost, Command, CreateCluster, Entry, SealedAuthority, SealedSecret,
 };
 use khactl_model::component::ComponentName;
+use khactl_model::etcd::{Defragmented, EtcdHealth};
 use khactl_model::facts::{
     ComponentReport, EtcdMemberFact, ExitFact, Facts, FileFact, HostReport, LeafFact, MishapsFact,
     ProbeFact, ProcessFact, RecoveryFact, STABLE_MS, VipFact, VipPeerFact,
@@ -13,6 +14,7 @@ use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
 use khactl_model::state::EtcdStage;
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::effect::{Content, Effect};
+use khactl_plan::operation::is_evicted;
 use khactl_plan::{
     ClusterCx, Cx, HostPlan, Paths, Plan, RaftFacts, Status, crash_of, digest, feed_digest,
     fence_majority, plan_cluster, plan_host, sha256_hex, with_arguments_of,
@@ -57,6 +59,13 @@ pub(crate) struct FakeCluster {
     /// Ids of hosts that do not report.
     pub(crate) silent: BTreeSet<u64>,
     pub(crate) etcd: Vec<EtcdMemberFact>,
+    /// Ids of hosts whose Raft store is damaged, with the cause.
+    pub(crate) quarantined: BTreeMap<u64, String>,
+    /// What running etcd members say, where it is not [`healthy_etcd`].
+    pub(crate) etcd_health: BTreeMap<u64, EtcdHealth>,
+    pub(crate) etcd_leader: u64,
+    /// The hosts whose members were defragmented, in that order.
+    pub(crate) defragmented: Vec<String>,
     /// Why a recovery cannot bump etcd's revision.
     pub(crate) not_bumped: Option<String>,
     pub(crate) now_ms: u64,
@@ -89,6 +98,10 @@ impl FakeCluster {
             leader_id: 1,
             silent: BTreeSet::new(),
             etcd: Vec::new(),
+            quarantined: BTreeMap::new(),
+            etcd_health: BTreeMap::new(),
+            etcd_leader: 1,
+            defragmented: Vec::new(),
             not_bumped: None,
             now_ms: 1_000,
             wall_s: WALL_S,
@@ -164,6 +177,14 @@ impl FakeCluster {
     /// Half a second passes, and every host that is not silent acts once. The first one holds the VIP.
     pub(crate) fn hosts_act(&mut self) {
         self.pass(500);
+        for host in self.state.hosts.clone().values() {
+            if self.quarantined.contains_key(&host.id) && self.as_leader(|cx| is_evicted(cx, host))
+            {
+                self.quarantined.remove(&host.id);
+                self.silent.remove(&host.id);
+            }
+            self.take_defragmentation_turn(host);
+        }
         let live = self
             .state
             .hosts
@@ -177,6 +198,47 @@ impl FakeCluster {
                 self.carry_out(&name, &effect);
             }
         }
+    }
+
+    /// That host's Raft store is damaged, until a repair has evicted it.
+    pub(crate) fn quarantine(&mut self, id: u64) {
+        self.quarantined
+            .insert(id, "the store is missing".to_owned());
+        self.silent.insert(id);
+    }
+
+    fn take_defragmentation_turn(&mut self, host: &Host) {
+        let Some((operation, defrag)) = self.state.defragments(host.id) else {
+            return;
+        };
+        let done = Some(Defragmented {
+            operation,
+            error: None,
+        });
+        let serves = self.runs(&host.name, ComponentName::KubeApiserver);
+        if self.facts[&host.name].defragmented == done
+            || (serves && self.state.stops_api_server(defrag))
+        {
+            return;
+        }
+        assert!(
+            self.etcd_leader != host.id || self.etcd.len() == 1,
+            "etcd's leader is defragmented"
+        );
+        self.facts.get_mut(&host.name).unwrap().defragmented = done;
+        self.defragmented.push(host.name.clone());
+        if let Some(health) = self.etcd_health.get_mut(&host.id) {
+            health.db_bytes = health.used_bytes;
+        }
+    }
+
+    fn health_of(&self, host: &Host) -> Option<EtcdHealth> {
+        let health = self.etcd_health.get(&host.id).cloned();
+        self.runs(&host.name, ComponentName::Etcd)
+            .then(|| EtcdHealth {
+                is_leader: host.id == self.etcd_leader,
+                ..health.unwrap_or_else(healthy_etcd)
+            })
     }
 
     /// The same, and then the leader acts once.
@@ -254,6 +316,8 @@ impl FakeCluster {
             unheard_ms: &self.unheard_ms,
             turn_since_ms: self.turn_since_ms,
             leader_since_ms: self.leader_since_ms,
+            quarantined: &self.quarantined,
+            wall_ms: (self.wall_s - WALL_S) * 1000,
             now_ms: self.now_ms,
         })
     }
@@ -407,6 +471,8 @@ impl FakeCluster {
             advisories: Vec::new(),
             etcd_generation: facts.etcd_generation,
             shipped_until_ms: None,
+            etcd: self.health_of(host),
+            defragmented: facts.defragmented.clone(),
             host_id: host.id,
             version: "0.1.0".to_owned(),
             machine: String::new(),
@@ -429,7 +495,7 @@ impl FakeCluster {
     pub(crate) fn propose(&mut self, command: Command) {
         let entry = Entry {
             actor: "test".to_owned(),
-            at_ms: 0,
+            at_ms: (self.wall_s - WALL_S) * 1000,
             command,
         };
         // A refusal is what a repeated proposal gets.
@@ -596,6 +662,13 @@ impl FakeCluster {
                     self.etcd.push(member);
                 }
             }
+            Effect::EtcdMoveLeader { member_id, .. } => self.etcd_leader = member_id - 0xe7cd_0000,
+            Effect::EtcdDisarm { kind } => {
+                for health in self.etcd_health.values_mut() {
+                    health.alarms.retain(|alarm| alarm.kind != *kind);
+                    health.hash = None;
+                }
+            }
             Effect::EtcdPromote { member_id, .. } => {
                 for member in &mut self.etcd {
                     member.learner &= member.id != *member_id;
@@ -616,6 +689,7 @@ impl FakeCluster {
             "{name}'s etcd runs"
         );
         (facts.etcd_generation, facts.etcd_data) = (generation, started);
+        (facts.etcd_damage, facts.etcd_rolled_back) = (None, false);
         if started {
             let voters = self
                 .state
@@ -659,6 +733,17 @@ impl FakeCluster {
         vips.chain(extra)
             .chain([name.to_owned(), host.address.to_string(), service])
             .collect()
+    }
+}
+
+pub(crate) fn healthy_etcd() -> EtcdHealth {
+    EtcdHealth {
+        has_leader: true,
+        db_bytes: 10 << 20,
+        used_bytes: 10 << 20,
+        quota_bytes: 2 << 30,
+        free_bytes: 10 << 30,
+        ..EtcdHealth::default()
     }
 }
 

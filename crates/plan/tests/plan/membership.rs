@@ -46,6 +46,8 @@ fn plan_with(
     members: Option<&[EtcdMemberFact]>,
 ) -> Plan {
     plan_cluster(&ClusterCx {
+        quarantined: &cluster.quarantined,
+        wall_ms: 0,
         spec: &cluster.spec,
         state: &cluster.state,
         reports,
@@ -258,6 +260,8 @@ fn the_lease_changes_when_a_majority_is_fenced_for_s_under_this_leader() {
     let reports = cluster.reports();
     let plan = |since, leader_since_ms, now_ms| {
         plan_cluster(&ClusterCx {
+            quarantined: &cluster.quarantined,
+            wall_ms: 0,
             spec: &cluster.spec,
             state: &cluster.state,
             reports: &reports,

@@ -13,6 +13,29 @@ fn a_host_that_goes_on_alone_makes_etcd_its_own_before_anybody_joins() {
     assert_eq!(etcd_starts_of_recovery(Some("an old etcd")), 3);
 }
 
+#[test]
+fn a_learner_that_etcd_keeps_through_a_recovery_is_removed() {
+    let mut cluster = FakeCluster::of(3);
+    let leftover = cluster.member("cp3", true);
+    cluster.raft.voters = [1].into();
+    cluster.propose(Command::Recover(Recover {
+        host_id: 1,
+        lease_key: SealedSecret {
+            name: "lease-key".to_owned(),
+            sealed: vec![4],
+            public_pem: String::new(),
+        },
+    }));
+    cluster.settle(60, |_| 1);
+    cluster.etcd.push(leftover);
+    for host in cluster.state.hosts.values_mut() {
+        host.etcd.alone = true;
+    }
+    cluster.settle(60, |_| 1);
+    assert_eq!(cluster.etcd.len(), 1);
+    assert!(!cluster.host("cp1").etcd.alone);
+}
+
 fn etcd_starts_of_recovery(not_bumped: Option<&str>) -> u32 {
     let mut cluster = FakeCluster::new(spec("v1.20.2"));
     cluster.not_bumped = not_bumped.map(str::to_owned);

@@ -97,6 +97,8 @@ fn cx<'a>(
     reports: &'a BTreeMap<u64, (HostReport, u64)>,
 ) -> ClusterCx<'a> {
     ClusterCx {
+        quarantined: &cluster.quarantined,
+        wall_ms: 0,
         spec: &cluster.spec,
         state: &cluster.state,
         reports,

@@ -1,0 +1,115 @@
+//! khad on a host whose own state is damaged. It stays up and explains, and the components keep running unsupervised. A damaged
+//! Raft store is reported to the other hosts until their leader has evicted this one; it is then set aside and rebuilt.
+
+use futures::future::join_all;
+use khactl_plan::problem::STORE_DAMAGED;
+use khactl_proto::v1::{self, peer_client::PeerClient};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::member;
+use crate::lifecycle::post_removal;
+use crate::net::{self, LiveCertificate, Peers};
+use crate::refused::{Refused, chain};
+use crate::state::agent::Agent;
+use crate::state::local_store::IDENTITY_LOST;
+use crate::state::member::{Contact, Member};
+use crate::state::removal::{REMOVED, RemovalRecord};
+use crate::time;
+
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// After so many reports the start is tried again, because an operator may have mounted a disk or put a file back.
+const REPORTS_PER_START: usize = 5;
+
+/// Whether the start failed because of what is on the disk.
+pub(super) fn is_damage(refused: &Refused) -> bool {
+    refused.code == STORE_DAMAGED || IDENTITY_LOST.contains(&refused.code.as_str())
+}
+
+/// Keeps trying to start as a member.
+pub(super) fn spawn(agent: &Arc<Agent>, damage: Refused) {
+    tell(agent, &damage);
+    let stopping = agent.tasks.stopping();
+    let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
+    tasks.spawn("quarantine", async move {
+        tokio::select! {
+            () = run(&agent, damage) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+fn tell(agent: &Agent, damage: &Refused) {
+    if agent.damage.send_replace(Some(damage.clone())).as_ref() != Some(damage) {
+        tracing::error!(code = damage.code, "{damage}");
+    }
+}
+
+async fn run(agent: &Arc<Agent>, mut damage: Refused) {
+    loop {
+        let reporter = Reporter::new(agent).await;
+        for _ in 0..REPORTS_PER_START {
+            match reporter.as_ref().filter(|_| damage.code == STORE_DAMAGED) {
+                Some(reporter) if reporter.is_evicted(agent, &damage.wrong).await => {
+                    match khactl_raft::set_aside(&agent.config.data("raft")) {
+                        Ok(()) => break,
+                        Err(error) => {
+                            tracing::error!(error = %chain(&error), "the store was not set aside");
+                        }
+                    }
+                }
+                _ if agent.post_removal.known().is_some() => return,
+                _ => {}
+            }
+            time::pause(REPORT_EVERY).await;
+        }
+        match member::start_from_disk(agent).await {
+            Ok(()) => return,
+            Err(refused) => damage = refused,
+        }
+        tell(agent, &damage);
+    }
+}
+
+struct Reporter {
+    member: Member,
+    peers: Arc<Peers>,
+    contacts: Vec<Contact>,
+}
+
+impl Reporter {
+    async fn new(agent: &Agent) -> Option<Self> {
+        let member = agent.store.member().await.ok()??;
+        let peers = Peers::new(LiveCertificate::new(&agent.store.tls().await.ok()?).ok()?);
+        let known = agent.store.peers().await;
+        let contacts = known.unwrap_or_else(|| member.contacts.clone());
+        peers.set_members(contacts.iter().map(|c| (c.address, c.name.clone())));
+        Some(Self {
+            member,
+            peers,
+            contacts,
+        })
+    }
+
+    /// Reports to every host. If this one was removed meanwhile, it cleans up instead.
+    async fn is_evicted(&self, agent: &Agent, cause: &str) -> bool {
+        let calls = self.contacts.iter().map(|contact| async {
+            let cause = cause.to_owned();
+            let request = time::within(REPORT_TIMEOUT, v1::QuarantineRequest { cause });
+            let mut peer = PeerClient::new(self.peers.channel(contact.address));
+            peer.report_quarantine(request).await
+        });
+        let answers = join_all(calls).await;
+        let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
+        if let Some(removed) = errors.filter_map(net::refusal).find(|r| r.code == REMOVED) {
+            agent.damage.send_replace(None);
+            post_removal::clean_up(agent, RemovalRecord::of(&self.member, &removed.wrong)).await;
+            return false;
+        }
+        answers
+            .iter()
+            .flatten()
+            .any(|answer| answer.get_ref().evicted)
+    }
+}

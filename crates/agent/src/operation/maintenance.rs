@@ -1,0 +1,185 @@
+//! `khactl repair` and `khactl etcd defrag`: the leader validates and begins them, and this host follows.
+
+use khactl_model::command::OperationKind;
+use khactl_model::state::EVICT;
+use khactl_plan::features::Requirement;
+use khactl_plan::operation::{self as plan, RepairRefusal, RestartVerdict, SKIP};
+use khactl_proto::v1::{self, begin_maintenance_request::Work};
+
+use super::follow::Follower;
+use super::progress::Progress;
+use super::{LOG_TIMEOUT, ProgressSender, applied, heard_from_hosts, no_host, on_leader};
+use crate::reconcile::leader_loop;
+use crate::refused::{Refused, host_refused};
+use crate::state::node::Node;
+use crate::state::{etcd_client, features};
+use crate::time;
+
+pub(crate) const DISARMING: &str = "disarm etcd's alarms";
+/// The evidence is another host's text, and goes into the journal.
+const CAUSE_CHARS_MAX: usize = 500;
+
+/// What is being done, the kind of operation, and its host.
+pub(crate) fn describe(work: &Work) -> (&'static str, OperationKind, &str) {
+    match work {
+        Work::Repair(ask) => ("repair a host", OperationKind::Repair, &ask.host),
+        Work::Defragment(ask) => ("defragment etcd", OperationKind::Defrag, &ask.host),
+    }
+}
+
+/// Runs it, or follows the same one that is in progress.
+///
+/// # Errors
+/// It is refused, has failed or was aborted.
+pub(crate) async fn run(
+    node: &Node,
+    actor: &str,
+    work: &Work,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let progress = Progress::new(sender);
+    let (doing, kind, host) = describe(work);
+    node.barrier().await.map_err(|r| r.while_doing(doing))?;
+    // Here too, because an older leader does not know the call.
+    let feature = format!("the operation `{}`", kind.as_str());
+    features::require(node, doing, Some(Requirement { level: 1, feature })).await?;
+    let earlier = node.state().running(kind).map(|(id, _)| id);
+    let message = v1::BeginMaintenanceRequest {
+        actor: actor.to_owned(),
+        work: Some(work.clone()),
+    };
+    let id = on_leader(
+        node,
+        doing,
+        || begin(node, actor, work),
+        &message,
+        |mut leader, call| async move {
+            Ok(leader.begin_maintenance(call).await?.into_inner().operation)
+        },
+    )
+    .await?;
+    applied(node, doing, LOG_TIMEOUT, |state| {
+        state.operations.contains_key(&id)
+    })
+    .await?;
+    let follower = Follower::new(node, &progress, id, earlier == Some(id));
+    if kind == OperationKind::Repair {
+        follower.steps_from(EVICT).await?;
+        let text = format!("{host} is repaired; `khactl status` shows where its old data is kept");
+        progress.done(&text).await;
+        return Ok(());
+    }
+    follower.turns().await?;
+    let state = node.state();
+    let steps = state
+        .operations
+        .get(&id)
+        .into_iter()
+        .flat_map(|known| &known.steps);
+    for step in steps.filter(|step| step.name == SKIP) {
+        let text = format!(
+            "{} was skipped: it has no room for a second copy of the database",
+            step.text
+        );
+        progress.warn(SKIP, &text).await;
+    }
+    progress
+        .done("the defragmentation has finished; `khactl etcd status` shows the sizes")
+        .await;
+    Ok(())
+}
+
+/// Validates it and begins it. On the leader only.
+///
+/// # Errors
+/// It is refused, or this host does not lead.
+pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, Refused> {
+    let (doing, kind, name) = describe(work);
+    heard_from_hosts(node).await;
+    let state = node.state();
+    if let Some((id, _)) = state
+        .running(kind)
+        .filter(|(_, known)| known.host_name == name)
+    {
+        return Ok(id);
+    }
+    let host = state.hosts.get(name);
+    let not_now = |why: String| {
+        let advice = "nothing was changed; resolve that, then run the command again";
+        Refused::new("KHA2601", doing, why, advice)
+    };
+    let command = match (work, host) {
+        (Work::Repair(ask), Some(host)) => {
+            let verdict =
+                leader_loop::judge(node, doing, |cx| plan::begin_repair(cx, host, ask.force))?;
+            verdict.map_err(|refusal| match refusal {
+                RepairRefusal::Unsafe(why) => not_now(why),
+                RepairRefusal::NoDamage => Refused::new(
+                    "KHA2600",
+                    doing,
+                    format!("no damage was found on {name}"),
+                    "`khactl status` shows other problems; `--force` rebuilds the host's etcd member anyway",
+                ),
+            })?
+        }
+        (Work::Defragment(ask), _) if host.is_some() || name.is_empty() => {
+            require_etcd(node, doing)?;
+            let judge = |cx: &khactl_plan::ClusterCx<'_>| {
+                (plan::judge_defrag(cx), plan::begin_defrag(cx, name, None))
+            };
+            match leader_loop::judge(node, doing, judge)? {
+                (RestartVerdict::Unsafe(why), _) => return Err(not_now(why)),
+                (RestartVerdict::Interrupts(why), _) if !ask.accept_interruption => {
+                    let advice = "run the command again with `--yes`";
+                    return Err(Refused::new("KHA2353", doing, why, advice));
+                }
+                (_, command) => command,
+            }
+        }
+        _ => return Err(no_host(doing, name)),
+    };
+    let begun = node.propose_here(actor, command).await;
+    begun.map_err(|r| r.while_doing(doing))
+}
+
+fn require_etcd(node: &Node, doing: &str) -> Result<(), Refused> {
+    if node.state().runs_etcd() {
+        return Ok(());
+    }
+    let wrong = "khactl does not run etcd in external mode";
+    Err(Refused::new(
+        "KHA2602",
+        doing,
+        wrong,
+        "use the tools that manage this cluster's etcd",
+    ))
+}
+
+/// Disarms all alarms. etcd raises again those whose cause remains.
+///
+/// # Errors
+/// etcd has no quorum.
+pub(crate) async fn disarm(node: &Node) -> Result<(), Refused> {
+    require_etcd(node, DISARMING)?;
+    let endpoints = etcd_client::voters(&node.state(), node.member.host_id);
+    let client = etcd_client::connect(&node.config, &endpoints, DISARMING)?;
+    let disarmed = client.disarm_alarms(None).await;
+    disarmed.map_err(|error| host_refused(DISARMING, &error))
+}
+
+/// A host reports that its store is damaged. Whether it may set the store aside now, which only the leader can tell.
+pub(crate) async fn hear_quarantined(node: &Node, host_name: &str, cause: &str) -> bool {
+    if !node.raft.is_leader() {
+        return false;
+    }
+    let confirmed = node.barrier().await.is_ok();
+    let Some(host) = node.state().hosts.get(host_name).cloned() else {
+        return false;
+    };
+    let verdict = leader_loop::judge(node, "repair a host", |cx| plan::is_evicted(cx, &host));
+    let evicted = confirmed && verdict.unwrap_or(false);
+    let cause = (!evicted).then(|| cause.chars().take(CAUSE_CHARS_MAX).collect());
+    node.reports().quarantine(host.id, cause, time::boot_ms());
+    node.cluster_changed.notify_one();
+    evicted
+}

@@ -1,0 +1,186 @@
+//! Asks this host's etcd member for its status, and defragments it when it is this host's turn.
+
+use khactl_host::HostError;
+use khactl_host::etcd::{EtcdClient, EtcdFailure};
+use khactl_model::component::ComponentName;
+use khactl_model::etcd::{CORRUPT, Defragmented, EtcdAlarm, EtcdHealth};
+use khactl_model::state::COMPACT;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::refused::{Refused, host_refused};
+use crate::state::agent::Agent;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::etcd_client;
+use crate::state::node::Node;
+use crate::time;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const HASH_TIMEOUT: Duration = Duration::from_mins(2);
+/// Ample for the largest database that etcd supports.
+const DEFRAGMENT_TIMEOUT: Duration = Duration::from_mins(9);
+const READ_EVERY_MS: u64 = 10_000;
+/// Longer than a defragmentation, which blocks reads too.
+const STALLED_MS: u64 = 600_000;
+/// Members can differ for a moment after the alarm, until all have applied it.
+const HASH_AFTER_MS: u64 = 2_000;
+
+/// Starts the loops.
+pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let stopping = agent.tasks.stopping();
+    let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
+    tasks.spawn("etcd loop", async move {
+        tokio::select! {
+            () = Poller::default().run(&agent, &node) => {}
+            () = take_turns(&agent, &node) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+fn pid_of(agent: &Agent, name: ComponentName) -> Option<u32> {
+    let processes = agent.processes.facts();
+    processes.get(&name).filter(|p| p.running).map(|p| p.pid)
+}
+
+fn own_member(node: &Node, timeout: Duration) -> Result<EtcdClient, Refused> {
+    let endpoint = node.host().map(|host| host.etcd_client_url());
+    etcd_client::connect_within(&node.config, endpoint.as_slice(), "ask etcd", timeout)
+}
+
+/// What is remembered of one etcd process.
+#[derive(Default)]
+struct Poller {
+    pid: Option<u32>,
+    client: Option<EtcdClient>,
+    spec: CurrentSpec,
+    read_at_ms: u64,
+    stalled_since_ms: Option<u64>,
+    corrupt_since_ms: Option<u64>,
+    hash: Option<(i64, i64, u32)>,
+}
+
+impl Poller {
+    async fn run(mut self, agent: &Agent, node: &Node) {
+        loop {
+            let pid = pid_of(agent, ComponentName::Etcd);
+            if pid != self.pid {
+                self = Self {
+                    pid,
+                    ..Self::default()
+                };
+            }
+            let health = match pid {
+                Some(_) => self.health(node).await,
+                None => None,
+            };
+            let stalled = self.stalled_since_ms;
+            let stalled = stalled.is_some_and(|since| time::boot_ms() - since >= STALLED_MS);
+            node.etcd_view.send_modify(|view| {
+                view.health = health;
+                view.stalled = pid.filter(|_| stalled);
+            });
+            time::pause(LOOK_EVERY).await;
+        }
+    }
+
+    async fn health(&mut self, node: &Node) -> Option<EtcdHealth> {
+        // After an error a new client reads the certificate again.
+        let client = self.client.take();
+        let client = client.or_else(|| own_member(node, STATUS_TIMEOUT).ok())?;
+        let now_ms = time::boot_ms();
+        if now_ms >= self.read_at_ms + READ_EVERY_MS {
+            self.read_at_ms = now_ms;
+            // A member that waits for a quorum after its start accepts connections without serving them.
+            let served =
+                node.etcd_view.borrow().health.is_some() || self.stalled_since_ms.is_some();
+            let timed_out = matches!(
+                client.read_locally().await,
+                Err(HostError::Etcd {
+                    failure: EtcdFailure::TimedOut,
+                    ..
+                })
+            );
+            let since_ms = self.stalled_since_ms.unwrap_or(now_ms);
+            self.stalled_since_ms = (served && timed_out).then_some(since_ms);
+        }
+        let status = client.status().await.ok()?;
+        self.client = Some(client);
+        let (_, spec) = self.spec.on_host(&node.state(), node.member.host_id)?;
+        let space = khactl_host::network::disk_space(&node.config.data("etcd"));
+        let alarms = status.errors.iter().filter_map(|e| EtcdAlarm::parse(e));
+        let mut health = EtcdHealth {
+            version: status.version,
+            is_leader: status.leader == status.member_id,
+            has_leader: status.leader != 0,
+            term: status.term,
+            index: status.index,
+            db_bytes: status.db_size,
+            used_bytes: status.db_size_in_use,
+            quota_bytes: khactl_plan::etcd_quota_bytes(&spec),
+            free_bytes: space.map_or(0, |space| space.free),
+            alarms: alarms.collect(),
+            hash: None,
+        };
+        health.alarms.sort();
+        let since_ms = self.corrupt_since_ms.unwrap_or(now_ms);
+        self.corrupt_since_ms = health.has_alarm(CORRUPT).then_some(since_ms);
+        // The alarm blocks all writes, so one hash holds as long as it lasts.
+        match self.corrupt_since_ms {
+            None => self.hash = None,
+            Some(since_ms) if self.hash.is_none() && now_ms >= since_ms + HASH_AFTER_MS => {
+                self.hash = own_member(node, HASH_TIMEOUT).ok()?.hash().await.ok();
+            }
+            Some(_) => {}
+        }
+        health.hash = self.hash;
+        Some(health)
+    }
+}
+
+/// A turn that a crash of khad has interrupted is repeated, which is harmless.
+async fn take_turns(agent: &Agent, node: &Node) {
+    let (mut applied, mut processes) = (node.raft.applied(), agent.processes.changes());
+    let mut done = None;
+    loop {
+        let state = node.state();
+        let turn = state.defragments(node.member.host_id);
+        let turn = turn.filter(|(id, defrag)| {
+            let serves = pid_of(agent, ComponentName::KubeApiserver).is_some();
+            done != Some(*id) && !(serves && state.stops_api_server(defrag))
+        });
+        if let Some((operation, defrag)) = turn {
+            let outcome = defragment(node, defrag.params.contains_key(COMPACT)).await;
+            let error = outcome.err().map(|refused| refused.wrong);
+            tracing::info!(operation, ?error, "etcd's defragmentation has ended");
+            done = Some(operation);
+            let result = Some(Defragmented { operation, error });
+            node.etcd_view
+                .send_modify(|view| view.defragmented = result);
+            node.changed.notify_one();
+        }
+        let changed = tokio::select! {
+            changed = applied.changed() => changed,
+            changed = processes.changed() => changed,
+        };
+        if changed.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}
+
+async fn defragment(node: &Node, compact: bool) -> Result<(), Refused> {
+    let client = own_member(node, DEFRAGMENT_TIMEOUT)?;
+    let work = async {
+        // The API servers cannot compact under NOSPACE, because they record each compaction with a write.
+        if compact {
+            client
+                .compact(client.linearizable_read().await?, true)
+                .await?;
+        }
+        client.defragment().await
+    };
+    work.await
+        .map_err(|error| host_refused("defragment etcd", &error))
+}

@@ -1,0 +1,93 @@
+//! Watches the agent's own files while it runs, so that damage is repaired before the next start depends on them.
+
+use khactl_host::files::{self, Attributes};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::net::LiveCertificate;
+use crate::refused::{Refused, host_refused};
+use crate::state::agent::Agent;
+use crate::state::local_store::own_user;
+use crate::state::member::Contact;
+use crate::state::node::Node;
+use crate::time;
+
+const LOOK_EVERY: Duration = Duration::from_secs(2);
+
+/// Starts the loop.
+pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let stopping = agent.tasks.stopping();
+    let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
+    tasks.spawn("watch the agent's files", async move {
+        tokio::select! {
+            () = run(&agent, &node) => {}
+            () = await_store_loss(&agent) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+/// Has khad restart into quarantine once its Raft store is deleted or found to be rolled back.
+pub(crate) async fn await_store_loss(agent: &Agent) {
+    while !khactl_raft::needs_rebuild(&agent.config.data("raft")) {
+        time::pause(LOOK_EVERY / 2).await;
+    }
+    tracing::error!("the Raft store is lost or rolled back; khad restarts without it");
+    agent.restart_asked.notify_one();
+}
+
+async fn run(agent: &Agent, node: &Node) {
+    let (mut applied, mut last_error) = (node.raft.applied(), None);
+    while node.membership.removed().is_none() {
+        let error = look(agent, node).await.err();
+        if let Some(refused) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(%refused, "the agent's files were not checked");
+        }
+        last_error = error;
+        // A new host has to reach the copy soon, but a busy log must not keep this loop busy.
+        time::pause(LOOK_EVERY / 4).await;
+        let _ = tokio::time::timeout(LOOK_EVERY, applied.changed()).await;
+    }
+}
+
+async fn look(agent: &Agent, node: &Node) -> Result<(), Refused> {
+    let (store, state) = (&agent.store, node.state());
+    store.restore_identity().await?;
+    let raft = agent.config.data("raft");
+    if raft.is_dir() {
+        let private = files::ensure_dir(raft, Attributes::owned(0o700, own_user())).await;
+        private.map_err(|error| host_refused("protect the Raft store", &error))?;
+    }
+    // An agent of level 0 would leave the copy behind when it resets the host.
+    if state.feature_level == 0 || node.host().is_none() {
+        return Ok(());
+    }
+    let others = state
+        .hosts
+        .values()
+        .filter(|host| host.id != node.member.host_id);
+    let peers: Vec<_> = others
+        .map(|host| Contact {
+            id: host.id,
+            name: host.name.clone(),
+            address: host.agent_address(),
+        })
+        .collect();
+    let known = store.peers().await;
+    if known.as_ref() == Some(&peers) {
+        return Ok(());
+    }
+    if known.is_none() {
+        // A new copy must not preserve damage. What the agent has in memory is right.
+        let tls = store.tls().await?;
+        if LiveCertificate::new(&tls).is_err() {
+            return Ok(());
+        }
+        store.save_identity(&tls, &node.sealing).await?;
+        store.save_has_store().await?;
+        if !matches!(store.member().await, Ok(Some(_))) {
+            store.save_member(&node.member).await?;
+        }
+    }
+    store.copy_identity(peers).await
+}

@@ -1,0 +1,51 @@
+//! What operators ask about repairs and etcd, with the authorization of `Admin`.
+
+use khactl_proto::v1::{self, begin_maintenance_request::Work, maintenance_server::Maintenance};
+use tonic::{Request, Response, Status};
+
+use super::admin::{AdminService, ProgressStream};
+use crate::operation::maintenance;
+
+impl AdminService {
+    fn maintain(&self, actor: String, work: Work) -> Result<Response<ProgressStream>, Status> {
+        let (doing, kind, _) = maintenance::describe(&work);
+        let node = self.node(doing)?;
+        Ok(self.carry_out(kind.as_str(), |_, sender| async move {
+            maintenance::run(&node, &actor, &work, &sender).await
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl Maintenance for AdminService {
+    type RepairStream = ProgressStream;
+
+    async fn repair(
+        &self,
+        request: Request<v1::RepairRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        self.maintain(self.actor(&request)?, Work::Repair(request.into_inner()))
+    }
+
+    type DefragmentStream = ProgressStream;
+
+    async fn defragment(
+        &self,
+        request: Request<v1::DefragmentRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        self.maintain(
+            self.actor(&request)?,
+            Work::Defragment(request.into_inner()),
+        )
+    }
+
+    async fn disarm(
+        &self,
+        request: Request<v1::DisarmRequest>,
+    ) -> Result<Response<v1::DisarmResponse>, Status> {
+        let actor = self.actor(&request)?;
+        maintenance::disarm(&*self.node(maintenance::DISARMING)?).await?;
+        tracing::info!(actor, "etcd's alarms were disarmed");
+        Ok(Response::new(v1::DisarmResponse {}))
+    }
+}

@@ -1,0 +1,65 @@
+//! `khactl status` tries a write. Components can pass every probe while a webhook or etcd refuses all writes.
+
+use khactl_kube::ApiError;
+use khactl_model::status::Problem;
+use serde_json::Value;
+use std::time::Duration;
+
+use crate::pki::api_client::api;
+use crate::state::node::Node;
+
+const TIMEOUT: Duration = Duration::from_secs(4);
+/// While a host is not ready the status has a problem anyway, and must not wait for an API server that hangs.
+const TIMEOUT_IF_UNHEALTHY: Duration = Duration::from_millis(200);
+
+/// The status, with a problem if the API does not accept a write.
+pub(super) async fn complete(node: &Node, json: String) -> String {
+    let parsed = serde_json::from_str::<Value>(&json).ok();
+    let Some(mut status) = parsed.filter(|_| node.state().runs_etcd()) else {
+        return json;
+    };
+    let mut hosts = status["hosts"].as_array().into_iter().flatten();
+    let explained = hosts.any(|host| {
+        ["degraded", "silent", "unknown"]
+            .iter()
+            .any(|s| host["state"] == *s)
+    }) && status["problems"]
+        .as_array()
+        .is_some_and(|problems| !problems.is_empty());
+    let Ok(api) = api(node).await else {
+        return json;
+    };
+    let write = async {
+        match api.try_write().await {
+            // The pooled connection may have led to an API server that has stopped since.
+            Err(ApiError::Unreachable(_)) => api.try_write().await,
+            answered => answered,
+        }
+    };
+    let timeout = if explained {
+        TIMEOUT_IF_UNHEALTHY
+    } else {
+        TIMEOUT
+    };
+    let cause = match tokio::time::timeout(timeout, write).await {
+        Ok(Ok(())) => return json,
+        Err(_) if explained => return json,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => format!("there was no answer within {} s", TIMEOUT.as_secs()),
+    };
+    let advice = if cause.contains("webhook") {
+        "bring the webhook's backend up, or delete its configuration: `kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations`"
+    } else {
+        "see the other problems, `khactl etcd status` and `khactl logs kube-apiserver`; an admission webhook that hangs has this effect too"
+    };
+    let problem = Problem {
+        code: khactl_plan::problem::NO_WRITES.to_owned(),
+        host: String::new(),
+        text: format!("the Kubernetes API does not accept writes: {cause}"),
+        advice: advice.to_owned(),
+    };
+    if let Some(problems) = status["problems"].as_array_mut() {
+        problems.push(serde_json::json!(problem));
+    }
+    status.to_string()
+}

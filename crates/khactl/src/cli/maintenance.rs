@@ -1,0 +1,49 @@
+//! `khactl repair` and `khactl etcd`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::timespan;
+
+/// `khactl repair`
+#[derive(Debug, Args)]
+pub struct RepairArgs {
+    /// The damaged host
+    pub host: String,
+    /// Rebuild its etcd member even if no damage was found
+    #[arg(long)]
+    pub force: bool,
+    /// How long to wait until it has finished
+    #[arg(long, value_name = "TIME", default_value = "15m", value_parser = timespan::parse)]
+    pub timeout: Duration,
+}
+
+/// `khactl etcd`
+#[derive(Debug, Subcommand)]
+pub enum EtcdCommand {
+    /// Show each member's role, database size and quota
+    Status,
+    /// Reclaim unused space, one drained member at a time, the leader last
+    Defrag(DefragArgs),
+    /// List the active alarms
+    Alarms {
+        /// Disarm them; etcd raises an alarm again if its cause remains
+        #[arg(long)]
+        disarm: bool,
+    },
+}
+
+/// `khactl etcd defrag`
+#[derive(Debug, Args)]
+pub struct DefragArgs {
+    /// Defragment only this host's member
+    #[arg(long)]
+    pub host: Option<String>,
+    /// Do not ask if the API pauses meanwhile, as it does with fewer than three members
+    #[arg(long)]
+    pub yes: bool,
+    /// How long to wait until it has finished
+    #[arg(long, value_name = "TIME", default_value = "30m", value_parser = timespan::parse)]
+    pub timeout: Duration,
+}

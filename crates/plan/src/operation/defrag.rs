@@ -1,0 +1,233 @@
+//! `defrag`: etcd's members rewrite their databases one at a time, the leader last. A member serves nothing meanwhile, so its host
+//! is drained, etcd's leadership moves away, and its API server stops, which sends the open connections elsewhere.
+
+use khactl_model::command::{Command, OperationKind};
+use khactl_model::component::ComponentName;
+use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
+use khactl_model::state::{CAUSE, COMPACT, DEFRAGMENT, DRAIN, Host, Operation};
+use khactl_model::status::Problem;
+use std::collections::BTreeMap;
+
+use super::{Journal, RestartVerdict, Run, StepDef, Table, advance, rolling, unless_stalled};
+use crate::effect::Effect;
+use crate::membership::{ClusterCx, Step, alarms};
+use crate::problem;
+
+/// The step in the journal for a member without room for a second copy of its database.
+pub const SKIP: &str = "skip-no-room";
+
+/// Less is not worth a restart of the API servers.
+const RECLAIMED_MIN: u64 = 100 << 20;
+/// What must stay free beside the copy: etcd allocates its log in files of 64 MB.
+const RESERVE_BYTES: u64 = 128 << 20;
+/// Between two automatic defragmentations that no alarm asks for.
+const ROUTINE_INTERVAL_MS: i64 = 3_600_000;
+/// A host that is lost in its turn must not hold up other changes.
+const SILENT_MAX_MS: u64 = 30_000;
+
+/// Its entries journal the steps, once for each member.
+pub(super) static TABLE: Table = Table {
+    recheck: true,
+    steps: &[StepDef::new(DEFRAGMENT, turns)
+        .reversible()
+        .journal(Journal::Never)],
+};
+
+fn has_room(health: &EtcdHealth) -> bool {
+    health.free_bytes >= health.used_bytes.saturating_add(RESERVE_BYTES)
+}
+
+fn is_fragmented(health: &EtcdHealth) -> bool {
+    let unused = health.db_bytes.saturating_sub(health.used_bytes);
+    unused >= RECLAIMED_MIN.max(health.db_bytes / 2)
+        || (alarms::is_near_quota(health) && unused >= health.quota_bytes / 10)
+}
+
+/// Why no member may be taken out of service now.
+fn hindrance(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<String> {
+    let busy = [OperationKind::Repair, OperationKind::Restore];
+    if let Some((id, other)) = busy.into_iter().find_map(|kind| cx.state.running(kind)) {
+        return Some(format!(
+            "operation {id} ({}) is running",
+            other.kind.as_str()
+        ));
+    }
+    if alarms::has_alarm(cx, CORRUPT) {
+        return Some("etcd has a CORRUPT alarm".to_owned());
+    }
+    let serves = |host: &&Host| cx.etcd_ready(host) && cx.etcd_health(host).is_some();
+    // Under NOSPACE there are no writes to protect, and a dead host must not keep it so.
+    let down = alarms::voters(cx).into_iter().find(|host| !serves(host));
+    let down = down.filter(|_| !alarms::has_alarm(cx, NOSPACE));
+    down.map(|host| format!("the etcd member of {} is not ready", host.name))
+        .or_else(|| rolling::other_change(cx, own_turn))
+}
+
+/// Validates a defragmentation.
+pub fn judge_defrag(cx: &ClusterCx<'_>) -> RestartVerdict {
+    if let Some(why) = hindrance(cx, None) {
+        RestartVerdict::Unsafe(why)
+    } else if alarms::voters(cx).len() < 3 && !alarms::has_alarm(cx, NOSPACE) {
+        let why = "etcd has fewer than three members, so the API pauses while one is defragmented";
+        RestartVerdict::Interrupts(why.to_owned())
+    } else {
+        RestartVerdict::Safe
+    }
+}
+
+/// The command that begins a defragmentation of one member, or of all if `host_name` is empty.
+pub fn begin_defrag(cx: &ClusterCx<'_>, host_name: &str, cause: Option<&str>) -> Command {
+    let mut params = BTreeMap::new();
+    params.extend(cause.map(|cause| (CAUSE.to_owned(), cause.to_owned())));
+    if alarms::has_alarm(cx, NOSPACE) {
+        params.insert(COMPACT.to_owned(), "true".to_owned());
+    }
+    Command::BeginOperation {
+        kind: OperationKind::Defrag,
+        host_name: host_name.to_owned(),
+        params,
+    }
+}
+
+/// Begins a defragmentation under NOSPACE, or when enough space is unused.
+pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
+    let nospace = alarms::has_alarm(cx, NOSPACE);
+    let mut members = alarms::answering(cx);
+    members.retain(|(_, health)| has_room(health) && (nospace || is_fragmented(health)));
+    if members.is_empty() || !cx.spec.repair.automatic || cx.state.feature_level == 0 {
+        return Step::Passed;
+    }
+    let (cause, interval_ms) = if nospace {
+        (NOSPACE, i64::from(cx.spec.repair.min_interval_s) * 1000)
+    } else {
+        ("unused-space", ROUTINE_INTERVAL_MS)
+    };
+    let recent = cx.state.operations.values().any(|known| {
+        known.kind == OperationKind::Defrag
+            && known.params.contains_key(COMPACT) >= nospace
+            && (0..interval_ms).contains(&(cx.wall_ms - known.started_at_ms))
+    });
+    let allowed = match judge_defrag(cx) {
+        RestartVerdict::Safe => true,
+        RestartVerdict::Interrupts(_) => members.iter().any(|(_, h)| alarms::is_near_quota(h)),
+        RestartVerdict::Unsafe(_) => false,
+    };
+    if recent || !allowed {
+        return Step::Passed;
+    }
+    let begin = Effect::Propose(begin_defrag(cx, "", Some(cause)));
+    Step::Do(begin, "etcd is defragmented".to_owned())
+}
+
+fn turns(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    let Some((id, record)) = run.record else {
+        return Step::Passed;
+    };
+    let end_turn = || advance((id, record), "", None, "the turn ends".to_owned());
+    let Some(cursor) = record.cursor else {
+        return unless_stalled(cx, record, next_member(cx, (id, record)));
+    };
+    let host = cx.state.host_by_id(cursor);
+    let Some(host) = host.filter(|host| host.removal.is_none()) else {
+        return end_turn();
+    };
+    if cx.report(host.id).is_none() && cx.silent_ms(host.id) > SILENT_MAX_MS {
+        return Step::Fail(cx.not_reporting(host));
+    }
+    let step = match record.steps.last().map(|step| step.name.as_str()) {
+        Some(DRAIN) => drain(cx, (id, record), host),
+        Some(DEFRAGMENT) => unverified(cx, (id, record), host).unwrap_or_else(end_turn),
+        _ => end_turn(),
+    };
+    unless_stalled(cx, record, step)
+}
+
+fn next_member(cx: &ClusterCx<'_>, operation: (u64, &Operation)) -> Step {
+    let record = operation.1;
+    let mut left = alarms::voters(cx);
+    left.retain(|host| {
+        let had_turn = record.steps.iter().any(|step| step.text == host.name);
+        !had_turn && (record.host_name.is_empty() || record.host_name == host.name)
+    });
+    let answering = left
+        .iter()
+        .filter_map(|host| Some((*host, cx.etcd_health(host)?)));
+    let next = answering.min_by_key(|(_, health)| health.is_leader);
+    match (left.first(), next, hindrance(cx, None)) {
+        (None, ..) => Step::Passed,
+        (_, _, Some(why)) => Step::Wait(why, None),
+        (Some(host), None, _) => Step::Wait(
+            format!("the etcd member of {} does not answer", host.name),
+            None,
+        ),
+        (_, Some((host, health)), None) => {
+            let step = if has_room(health) { DRAIN } else { SKIP };
+            advance(
+                operation,
+                step,
+                Some(host),
+                format!("{}: {step}", host.name),
+            )
+        }
+    }
+}
+
+fn drain(cx: &ClusterCx<'_>, operation: (u64, &Operation), host: &Host) -> Step {
+    // A new leader has not heard from the hosts yet.
+    let settling = cx.now_ms < cx.leader_since_ms + crate::REPORT_FRESH_MS;
+    match hindrance(cx, Some(host.id)) {
+        Some(why) if settling => return Step::Wait(why, None),
+        // Waiting would hold the turn, which the fix may need.
+        Some(why) => return Step::Fail(why),
+        None => {}
+    }
+    let leads = cx.etcd_health(host).is_some_and(|health| health.is_leader);
+    let mut others = alarms::voters(cx).into_iter();
+    if leads && let Some(other) = others.find(|other| other.id != host.id && cx.etcd_ready(other)) {
+        let effect = Effect::EtcdMoveLeader {
+            leader_url: host.etcd_client_url(),
+            member_id: other.etcd.member_id,
+        };
+        return Step::Do(effect, format!("etcd's leadership moves to {}", other.name));
+    }
+    let what = format!("the etcd member of {} is defragmented", host.name);
+    rolling::undrained(cx, host).unwrap_or_else(|| advance(operation, DEFRAGMENT, Some(host), what))
+}
+
+fn unverified(cx: &ClusterCx<'_>, (id, record): (u64, &Operation), host: &Host) -> Option<Step> {
+    let name = &host.name;
+    let Some(report) = cx.report(host.id) else {
+        return Some(Step::Wait(cx.not_reporting(host), None));
+    };
+    let result = report.defragmented.as_ref();
+    let Some(result) = result.filter(|result| result.operation == id) else {
+        let why = format!("the etcd member of {name} is being defragmented");
+        return Some(Step::Wait(why, None));
+    };
+    if let Some(error) = &result.error {
+        return Some(Step::Fail(format!("{name}: {error}")));
+    }
+    let concerned = report.components.iter().filter(|found| {
+        found.name == ComponentName::Etcd
+            || (found.name == ComponentName::KubeApiserver && !record.params.contains_key(COMPACT))
+    });
+    rolling::unverified(cx, host, concerned, "after the defragmentation")
+}
+
+/// Members that need a defragmentation and have no room for it.
+pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
+    let mut members = alarms::answering(cx);
+    members.retain(|(_, h)| !has_room(h) && (is_fragmented(h) || h.has_alarm(NOSPACE)));
+    let skipped = members.into_iter().map(|(host, health)| Problem {
+        code: problem::NO_ROOM_TO_DEFRAGMENT.to_owned(),
+        host: host.name.clone(),
+        text: format!(
+            "etcd is not defragmented: that needs {} MiB of disk space, and {} MiB are free",
+            (health.used_bytes + RESERVE_BYTES) >> 20,
+            health.free_bytes >> 20
+        ),
+        advice: "free space on the file system of etcd's data, then run `khactl etcd defrag`"
+            .to_owned(),
+    });
+    skipped.collect()
+}

@@ -1,0 +1,349 @@
+//! `repair`: rebuilds one host's Raft store or etcd member from a healthy majority. The damaged member is evicted, the host sets
+//! its data aside, and `crate::membership` adds it again like a new host.
+
+use khactl_model::command::{Command, OperationKind};
+use khactl_model::etcd::CORRUPT;
+use khactl_model::facts::HostReport;
+use khactl_model::state::{
+    CAUSE, ClusterState, EVICT, EtcdStage, GENERATION, Host, Operation, PART, Part, SET_ASIDE,
+};
+use khactl_model::status::Problem;
+use std::collections::BTreeMap;
+
+use super::{Journal, Run, StepDef, Table, advance, rolling, unless_stalled};
+use crate::effect::Effect;
+use crate::etcd::damage::advice;
+use crate::membership::quorum::Group;
+use crate::membership::{ClusterCx, REPORT_FRESH_MS, Step, alarms, etcd};
+use crate::problem;
+
+pub(super) static TABLE: Table = Table {
+    recheck: false,
+    steps: &[
+        StepDef::new(EVICT, |cx, run| step(cx, run, evict)),
+        StepDef::new(SET_ASIDE, |cx, run| step(cx, run, set_aside)).journal(Journal::WhenPassed),
+        StepDef::new("rejoin", |cx, run| step(cx, run, rejoin)),
+    ],
+};
+
+/// Why a repair that an operator asked for does not begin.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum RepairRefusal {
+    /// There is no evidence of damage.
+    NoDamage,
+    /// It would not be safe now: why.
+    Unsafe(String),
+}
+
+/// The cause of a repair without evidence.
+const FORCED: &str = "--force";
+
+fn reported_damage(report: &HostReport) -> Option<&Problem> {
+    let codes = [problem::ETCD_DATA_LOST, problem::ETCD_DAMAGED];
+    let mut problems = report.problems.iter();
+    problems.find(|found| codes.contains(&found.code.as_str()))
+}
+
+/// Whether the leader has to list etcd's members, which also proves that etcd has a quorum.
+pub fn repair_needs_members(
+    state: &ClusterState,
+    reports: &BTreeMap<u64, (HostReport, u64)>,
+) -> bool {
+    let repair = state.running(OperationKind::Repair);
+    repair.is_some_and(|(_, repair)| repair.part() == Some(Part::Etcd))
+        || reports.values().any(|(report, age_ms)| {
+            let corrupt = report.etcd.iter().any(|etcd| etcd.has_alarm(CORRUPT));
+            *age_ms <= REPORT_FRESH_MS && (corrupt || reported_damage(report).is_some())
+        })
+}
+
+/// What is damaged on a host, with the evidence. The store comes first, because a host without one reports nothing else.
+fn damage(cx: &ClusterCx<'_>, host: &Host) -> Option<(Part, String)> {
+    if let Some(cause) = cx.quarantined.get(&host.id) {
+        return Some((Part::Store, cause.clone()));
+    }
+    let report = cx.report(host.id)?;
+    if host.etcd.stage == EtcdStage::Absent || report.etcd_generation != host.etcd.generation {
+        return None;
+    }
+    let reported = reported_damage(report);
+    let corrupt = || {
+        let corrupt = alarms::corrupt(cx).iter().any(|found| found.id == host.id);
+        corrupt.then(|| "etcd has a CORRUPT alarm, and this member is at fault".to_owned())
+    };
+    let cause = reported.map(|found| found.text.clone()).or_else(corrupt)?;
+    Some((Part::Etcd, cause))
+}
+
+/// Why the other members could not rebuild this one now.
+fn lacks_quorum(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<String> {
+    let group = match part {
+        Part::Store => Group::Raft,
+        Part::Etcd => Group::Etcd,
+    };
+    let others = group.while_down(cx, host.id);
+    (!others.has_majority()).then(|| {
+        let (group, count) = (group.name(), others.in_words());
+        format!("{group} has no quorum without {}: {count}", host.name)
+    })
+}
+
+fn hindrance(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<String> {
+    if let Some((id, other)) = cx.state.running(OperationKind::Repair) {
+        return Some(format!("operation {id} is repairing {}", other.host_name));
+    }
+    if let Some((id, _)) = cx
+        .state
+        .running(OperationKind::Restore)
+        .filter(|_| part == Part::Etcd)
+    {
+        return Some(format!("operation {id} is restoring a backup"));
+    }
+    lacks_quorum(cx, host, part)
+}
+
+/// Why the leader does not begin a repair by itself, with what the operator can do.
+fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String, String)> {
+    let name = &host.name;
+    let by_hand = format!("run `khactl repair {name}`");
+    if cx.state.feature_level == 0 {
+        let advice = format!(
+            "run `khactl upgrade features`; or `khactl remove {name} --force`, then `khactl reset --force` and `khactl join` on {name}"
+        );
+        return Some(("repairs require feature level 1".to_owned(), advice));
+    }
+    // Reports are up to some seconds old.
+    let unconfirmed = part == Part::Etcd && cx.etcd_members.is_none();
+    let unconfirmed = unconfirmed.then(|| "etcd has not confirmed its quorum".to_owned());
+    if let Some(why) = hindrance(cx, host, part).or(unconfirmed) {
+        let advice = "it begins once that has changed; if a majority is lost for good, run `khactl recover` or restore a backup";
+        return Some((why, advice.to_owned()));
+    }
+    if !cx.spec.repair.automatic {
+        return Some(("spec.repair.automatic is false".to_owned(), by_hand));
+    }
+    let hosts = cx.staying();
+    let intact = |host: &&&Host| cx.report(host.id).is_some() && damage(cx, host).is_none();
+    let intact = hosts.iter().filter(intact).count();
+    if intact <= hosts.len() / 2 {
+        let why = format!(
+            "only {intact} of {} hosts are known to be intact",
+            hosts.len()
+        );
+        return Some((why, format!("find the common cause, then {by_hand}")));
+    }
+    let interval_ms = i64::from(cx.spec.repair.min_interval_s) * 1000;
+    let (id, _) = cx.state.operations.iter().rfind(|(_, known)| {
+        known.host_name == *name
+            && known.part() == Some(part)
+            && (0..interval_ms).contains(&(cx.wall_ms - known.started_at_ms))
+    })?;
+    let why = format!("operation {id} repaired it less than spec.repair.minInterval ago");
+    Some((
+        why,
+        format!("check the host's disk, then wait or {by_hand}"),
+    ))
+}
+
+fn begin(host: &Host, part: Part, cause: String) -> Command {
+    let mut params = BTreeMap::from([
+        (PART.to_owned(), part.as_str().to_owned()),
+        (CAUSE.to_owned(), cause),
+    ]);
+    if part == Part::Etcd {
+        params.insert(GENERATION.to_owned(), host.etcd.generation.to_string());
+    }
+    Command::BeginOperation {
+        kind: OperationKind::Repair,
+        host_name: host.name.clone(),
+        params,
+    }
+}
+
+/// The command that begins the repair of a host. With `force`, its etcd member is rebuilt without evidence.
+pub fn begin_repair(
+    cx: &ClusterCx<'_>,
+    host: &Host,
+    force: bool,
+) -> Result<Command, RepairRefusal> {
+    let found = damage(cx, host);
+    let unsafe_now = |why| Err(RepairRefusal::Unsafe(why));
+    if host.removal.is_some() {
+        return unsafe_now(format!("{} is being removed", host.name));
+    }
+    if found.is_none() {
+        if cx.report(host.id).is_none() {
+            return unsafe_now(cx.not_reporting(host));
+        }
+        if !force || host.etcd.stage == EtcdStage::Absent {
+            return Err(RepairRefusal::NoDamage);
+        }
+        if let Some(why) = rolling::other_change(cx, None) {
+            return unsafe_now(why);
+        }
+    }
+    let (part, cause) = found.unwrap_or((Part::Etcd, FORCED.to_owned()));
+    hindrance(cx, host, part).map_or_else(|| Ok(begin(host, part, cause)), unsafe_now)
+}
+
+/// Begins the first repair that is due.
+pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
+    let due = cx.staying().into_iter().find_map(|host| {
+        let (part, cause) = damage(cx, host)?;
+        let what = format!("the {} of {} is repaired", part.noun(), host.name);
+        let begin = Step::Do(Effect::Propose(begin(host, part, cause)), what);
+        not_automatic(cx, host, part).is_none().then_some(begin)
+    });
+    due.unwrap_or(Step::Passed)
+}
+
+/// Whether a quarantined host may discard its store. The leader must have confirmed its leadership before it asks.
+pub fn is_evicted(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    let repair = cx.state.repair_of(&host.name, Part::Store);
+    repair.is_some_and(|repair| repair.finished(EVICT)) && !cx.raft.changing && !is_back(cx, host)
+}
+
+/// Whether an evicted host has taken entries again.
+fn is_back(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    cx.raft.voters.contains(&host.id) || cx.raft.matched.get(&host.id).is_some_and(|at| *at > 0)
+}
+
+struct Repair<'a> {
+    id: u64,
+    record: &'a Operation,
+    host: &'a Host,
+    part: Part,
+}
+
+fn step(cx: &ClusterCx<'_>, run: &Run<'_>, plan: fn(&ClusterCx<'_>, &Repair<'_>) -> Step) -> Step {
+    let host = run.host.filter(|host| host.removal.is_none());
+    let (Some((id, record)), Some(host)) = (run.record, host) else {
+        return Step::Fail("its host is being removed".to_owned());
+    };
+    let Some(part) = record.part() else {
+        return Step::Fail("it names nothing that this khad can repair".to_owned());
+    };
+    let same_data = record.params.get(GENERATION) == Some(&host.etcd.generation.to_string());
+    if part == Part::Etcd && !record.step_began(SET_ASIDE) && !same_data {
+        return Step::Fail("a restore has replaced the data".to_owned());
+    }
+    // The next repair may be the one that helps.
+    let again = match damage(cx, host) {
+        Some((Part::Store, _)) => {
+            part == Part::Etcd || (record.finished(EVICT) && is_back(cx, host))
+        }
+        Some((Part::Etcd, _)) => part == Part::Etcd && record.finished(SET_ASIDE),
+        None => false,
+    };
+    if again {
+        return Step::Fail(format!("{} was damaged again", host.name));
+    }
+    let repair = Repair {
+        id,
+        record,
+        host,
+        part,
+    };
+    unless_stalled(cx, record, plan(cx, &repair))
+}
+
+fn evict(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {
+    let (host, raft) = (repair.host, cx.raft);
+    let effect = match repair.part {
+        Part::Store if raft.changing => {
+            return Step::Wait("Raft is changing its membership".to_owned(), None);
+        }
+        Part::Store => (raft.voters.contains(&host.id) || raft.learners.contains(&host.id))
+            .then_some(Effect::RaftRemove { host_id: host.id }),
+        Part::Etcd => match etcd::listed(cx, host) {
+            Err(why) => return Step::Wait(why, None),
+            Ok(member) => member.map(|member_id| Effect::EtcdRemove {
+                host_name: host.name.clone(),
+                member_id,
+            }),
+        },
+    };
+    // An operator may have put the data back while this step waited.
+    let serves = match repair.part {
+        Part::Store => cx.report(host.id).is_some(),
+        Part::Etcd => cx.etcd_ready(host),
+    };
+    let forced = repair
+        .record
+        .params
+        .get(CAUSE)
+        .is_some_and(|cause| cause == FORCED);
+    match (effect, lacks_quorum(cx, host, repair.part)) {
+        (None, _) => Step::Passed,
+        _ if serves && !forced && damage(cx, host).is_none() => {
+            Step::Fail(format!("{} is intact again", host.name))
+        }
+        (_, Some(why)) => Step::Wait(why, None),
+        (Some(effect), None) => Step::Do(effect, format!("{} is evicted", host.name)),
+    }
+}
+
+fn set_aside(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {
+    let host = repair.host;
+    let what = format!("{} sets its {} aside", host.name, repair.part.noun());
+    if !repair.record.step_began(SET_ASIDE) {
+        return advance((repair.id, repair.record), SET_ASIDE, None, what);
+    }
+    match cx.report(host.id) {
+        Some(report) if report.etcd_generation == host.etcd.generation => Step::Passed,
+        _ => Step::Wait(what, None),
+    }
+}
+
+fn rejoin(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {
+    let host = repair.host;
+    let votes = match repair.part {
+        Part::Store => cx.raft.voters.contains(&host.id),
+        Part::Etcd => host.etcd.stage == EtcdStage::Voter && cx.etcd_ready(host),
+    };
+    if votes {
+        return Step::Passed;
+    }
+    let what = format!(
+        "the new {} of {} is catching up",
+        repair.part.noun(),
+        host.name
+    );
+    Step::Wait(what, None)
+}
+
+/// Quarantined hosts, repairs that are running, and why others do not begin.
+pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    for host in cx.staying() {
+        let mut add = |code: &str, text: String, advice: String| {
+            problems.push(Problem {
+                code: code.to_owned(),
+                host: host.name.clone(),
+                text,
+                advice,
+            });
+        };
+        if let Some(cause) = cx.quarantined.get(&host.id) {
+            let text = format!("the agent does not vote or supervise: {cause}");
+            add(problem::STORE_DAMAGED, text, advice(&host.name));
+        }
+        let running = cx.state.running(OperationKind::Repair);
+        if let Some((id, repair)) = running.filter(|(_, repair)| repair.host_name == host.name) {
+            let cause = repair.params.get(CAUSE).map_or("", String::as_str);
+            let advice =
+                format!("no action is needed; `khactl operation show {id}` shows the progress");
+            add(
+                problem::REPAIRING,
+                format!("the host is being repaired: {cause}"),
+                advice,
+            );
+        } else if let Some((part, _)) = damage(cx, host)
+            && let Some((why, advice)) = not_automatic(cx, host, part)
+        {
+            let text = format!("its {} is not being repaired: {why}", part.noun());
+            add(problem::NOT_REPAIRED, text, advice);
+        }
+    }
+    problems
+}
