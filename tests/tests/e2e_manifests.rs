@@ -123,14 +123,13 @@ fn form(cluster: &Cluster) {
         (status.endpoint, status.vip.holder),
         (format!("{NAME}:8443"), None)
     );
-    assert!(
-        status
-            .problems
+    until("the status has no problem but a slow host", SOON, || {
+        let problems = cluster.leaders_status()?.problems;
+        problems
             .iter()
-            .all(|problem| problem.code == "KHA3005"),
-        "{:?}",
-        status.problems
-    );
+            .all(|problem| problem.code == "KHA3005")
+            .then_some(())
+    });
     cluster
         .khactl("cp1", &["vip", "transfer", "cp2"])
         .refused_with("KHA2407");

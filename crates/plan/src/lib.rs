@@ -41,7 +41,7 @@ pub use cause::{probable_cause, taken_address};
 pub use component::{Component, Plan, Status};
 pub use cx::{Cx, Paths};
 pub use digest::{digest, feed_digest, sha256_hex};
-pub use etcd::damage::{ROLLED_BACK, advice as repair_advice, blames_data};
+pub use etcd::damage::{ROLLED_BACK, blames_data};
 pub use etcd::quota_bytes as etcd_quota_bytes;
 pub use host_plan::{HostPlan, plan_host};
 pub use khavip::{Silence, plan_khavip, vip_feed};

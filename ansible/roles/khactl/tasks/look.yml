@@ -37,6 +37,8 @@
   ansible.builtin.set_fact:
     khactl_is_member: "{{ khactl_seen.cluster | default('') | length > 0 }}"
     khactl_member_of: "{{ khactl_seen.cluster_id | default('') }}"
+    # A damaged member knows no hosts.
+    khactl_knows_hosts: "{{ khactl_seen.hosts | default([]) | length > 0 }}"
     khactl_was_removed: "{{ 'KHA3021' in khactl_seen.problems | default([]) | map(attribute='code') }}"
     khactl_begun: "{{ khactl_seen.operations | default([]) | selectattr('state', 'equalto', 'running') | selectattr('host', 'equalto', khactl_host_name)
       | map(attribute='kind') | list }}"
@@ -65,7 +67,8 @@
   vars:
     khactl_members: "{{ ansible_play_hosts | map('extract', hostvars) | selectattr('khactl_is_member') | list }}"
     # One whose join was interrupted is a member that may lack everything still.
-    khactl_there: "{{ khactl_members | rejectattr('khactl_begun', 'contains', 'join') | map(attribute='inventory_hostname') | list }}"
+    khactl_there: "{{ khactl_members | selectattr('khactl_knows_hosts') | rejectattr('khactl_begun', 'contains', 'join')
+      | map(attribute='inventory_hostname') | list }}"
     khactl_coming: "{{ khactl_members | map(attribute='inventory_hostname') | list }}"
     khactl_able: "{{ khactl_hosts_wanted | selectattr('role', 'equalto', 'control-plane') | map(attribute='inventory_name') | list }}"
   run_once: true

@@ -57,18 +57,28 @@ pub(crate) fn observe(root: &Path, facts: &mut Facts) {
     } else {
         0
     };
-    // Without a write-ahead log etcd would start as a new member.
-    let mut logs = fs::read_dir(member.join("wal"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    facts.etcd_data = logs.any(|log| log.path().extension().is_some_and(|end| end == "wal"));
+    facts.etcd_data = may_have_log(&member);
     facts.etcd_rolled_back = member.join(khactl_plan::ROLLED_BACK).exists();
     facts.etcd_recovery = recovery_of(root);
     facts.etcd_replaced = aside
         .iter()
         .map(|path| path.display().to_string())
         .collect();
+}
+
+/// Without a write-ahead log etcd would start as a new member. An error such as a lack of file descriptors proves no loss.
+fn may_have_log(member: &Path) -> bool {
+    match fs::read_dir(member.join("wal")) {
+        Ok(mut logs) => logs.any(|log| {
+            log.map_or(true, |log| {
+                log.path().extension().is_some_and(|end| end == "wal")
+            })
+        }),
+        Err(error) => !matches!(
+            error.kind(),
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+        ),
+    }
 }
 
 /// How the last recovery prepared the data in `root`.
@@ -149,7 +159,13 @@ fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Res
         create_dir(&next, owner)?;
     }
     mark_generation(&next, generation)?;
-    if let Some(present) = present {
+    // A directory that etcd has never used must not displace the data that is kept.
+    let unused_directory = fs::read_dir(&member).is_ok_and(|mut entries| {
+        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == GENERATION))
+    });
+    if unused_directory {
+        work::remove(&member);
+    } else if let Some(present) = present {
         for older in set_aside(root).iter().filter(|path| **path != next) {
             work::remove(older);
         }
@@ -322,7 +338,7 @@ mod tests {
             let disk = Self(tempfile::tempdir().unwrap());
             for (name, text) in directories {
                 fs::create_dir_all(disk.0.path().join(name).join("wal")).unwrap();
-                fs::write(disk.0.path().join(name).join("wal/0"), text).unwrap();
+                fs::write(disk.0.path().join(name).join("wal/0.wal"), text).unwrap();
             }
             disk
         }
@@ -335,7 +351,8 @@ mod tests {
             };
             switch_in(self.0.path(), generation, 99, owner).unwrap();
             let facts = self.facts();
-            let text = fs::read_to_string(self.0.path().join("member/wal/0")).unwrap_or_default();
+            let text =
+                fs::read_to_string(self.0.path().join("member/wal/0.wal")).unwrap_or_default();
             assert_eq!(
                 (facts.etcd_generation, facts.etcd_data),
                 (generation, !text.is_empty())
@@ -362,6 +379,14 @@ mod tests {
             "a host that joins the restored member"
         );
         assert_eq!(disk.switch(0), ("old".into(), 1));
+    }
+
+    #[test]
+    fn an_unused_directory_does_not_displace_the_data_that_is_kept() {
+        let disk = Disk::with(&[("member", "damaged")]);
+        disk.switch(7);
+        disk.switch(8);
+        assert_eq!(disk.switch(0).0, "damaged");
     }
 
     #[test]

@@ -213,7 +213,11 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
         if !error.is_damage() {
             return raft_refused(doing, &error);
         }
-        let advice = khactl_plan::repair_advice(&member.host_name);
+        let advice = format!(
+                "`khactl status` on another host shows whether it is being repaired; if it cannot be, run `khactl remove {} \
+                 --force` there, then `khactl reset --force` and `khactl join` here",
+                member.host_name
+            );
         Refused::new(STORE_DAMAGED, doing, chain(&error), advice)
     })?;
     // Before anybody is answered: from then on it holds promises.

@@ -4,6 +4,7 @@
 use futures::future::join_all;
 use khactl_plan::problem::STORE_DAMAGED;
 use khactl_proto::v1::{self, peer_client::PeerClient};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +66,13 @@ async fn run(agent: &Arc<Agent>, mut damage: Refused) {
             time::pause(REPORT_EVERY).await;
         }
         match member::start_from_disk(agent).await {
-            Ok(()) => return,
+            Ok(()) => {
+                // A member that rejoins has put another reason in its place.
+                agent
+                    .damage
+                    .send_if_modified(|known| known.take_if(|known| *known == damage).is_some());
+                return;
+            }
             Err(refused) => damage = refused,
         }
         tell(agent, &damage);
@@ -94,13 +101,21 @@ impl Reporter {
 
     /// Reports to every host. If this one was removed meanwhile, it cleans up instead.
     async fn is_evicted(&self, agent: &Agent, cause: &str) -> bool {
-        let calls = self.contacts.iter().map(|contact| async {
+        let report = |address: SocketAddr| async move {
             let cause = cause.to_owned();
             let request = time::within(REPORT_TIMEOUT, v1::QuarantineRequest { cause });
-            let mut peer = PeerClient::new(self.peers.channel(contact.address));
+            let mut peer = PeerClient::new(self.peers.channel(address));
             peer.report_quarantine(request).await
-        });
-        let answers = join_all(calls).await;
+        };
+        let mut answers = join_all(self.contacts.iter().map(|c| report(c.address))).await;
+        // The leader may have joined after this host's state was written.
+        let leaders = answers.iter().flatten();
+        let mut leaders = leaders.filter_map(|answer| answer.get_ref().leader.parse().ok());
+        if let Some(leader) =
+            leaders.find(|leader| self.contacts.iter().all(|c| c.address != *leader))
+        {
+            answers.push(report(leader).await);
+        }
         let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
         if let Some(removed) = errors.filter_map(net::refusal).find(|r| r.code == REMOVED) {
             agent.damage.send_replace(None);

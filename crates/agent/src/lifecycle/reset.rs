@@ -116,7 +116,10 @@ pub(crate) async fn judge_offline(config: &Config, force: bool) -> Result<(), Re
             .map_err(|error| failed(&error))
     };
     let free = force || is_there("state/departed.json").await? || is_there(MARK).await?;
-    if free || !is_there("state/member.json").await? {
+    let member = is_there("state/member.json").await?
+        || is_there(IDENTITY).await?
+        || is_there("raft/CURRENT").await?;
+    if free || !member {
         return Ok(());
     }
     Err(nobody_tells(

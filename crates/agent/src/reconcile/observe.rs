@@ -19,6 +19,7 @@ use crate::pki::issue;
 use crate::reconcile::prober::Prober;
 use crate::state::agent::Agent;
 use crate::state::views::{EtcdView, VipView};
+use crate::time;
 
 /// So many lines of a log are told when its component ended.
 const LAST_LINES: usize = 20;
@@ -92,6 +93,7 @@ impl Observer {
             etcd_damage: self
                 .words
                 .get(&ComponentName::Etcd)
+                .filter(|words| !is_replaced_since(at.paths, words.at_ms))
                 .and_then(|words| words.damage.clone()),
             etcd_stalled: processes
                 .get(&ComponentName::Etcd)
@@ -290,6 +292,14 @@ impl Observer {
         }
         facts
     }
+}
+
+/// Whether etcd's `member` directory was moved or changed after that boot time. An earlier exit says nothing about it.
+fn is_replaced_since(paths: &Paths, exit_ms: u64) -> bool {
+    let exit_wall_ms =
+        time::wall_ms().saturating_sub_unsigned(time::boot_ms().saturating_sub(exit_ms));
+    let member = std::fs::metadata(format!("{}/member", paths.etcd_data()));
+    member.is_ok_and(|found| found.ctime() * 1000 + found.ctime_nsec() / 1_000_000 > exit_wall_ms)
 }
 
 fn read_leaf(place: &LeafPlace, state: &ClusterState) -> Result<LeafFact, &'static str> {

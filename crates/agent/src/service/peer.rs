@@ -188,7 +188,11 @@ impl Peer for PeerService {
         let caller = self.caller(&request)?;
         let cause = &request.get_ref().cause;
         let evicted = maintenance::hear_quarantined(&self.node, &caller, cause).await;
-        Ok(Response::new(v1::QuarantineResponse { evicted }))
+        let leader = self.node.leader_address();
+        let leader = leader
+            .map(|address| address.to_string())
+            .unwrap_or_default();
+        Ok(Response::new(v1::QuarantineResponse { evicted, leader }))
     }
 
     async fn status(

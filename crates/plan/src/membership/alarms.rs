@@ -72,7 +72,9 @@ pub(crate) fn corrupt<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
 /// Disarms an alarm whose cause is gone.
 pub(super) fn disarm(cx: &ClusterCx<'_>) -> Step {
     let members = answering(cx);
-    let all_lead = members.len() == voters(cx).len() && members.iter().all(|(_, h)| h.has_leader);
+    let voters = voters(cx);
+    let has_quorum = members.len() > voters.len() / 2 && members.iter().all(|(_, h)| h.has_leader);
+    let running = voters.iter().filter(|host| cx.etcd_runs(host)).count();
     let repair = cx.state.running(OperationKind::Repair);
     let evicted = repair.is_some_and(|(_, repair)| {
         repair.part() == Some(Part::Etcd) && repair.step_began(SET_ASIDE)
@@ -83,9 +85,9 @@ pub(super) fn disarm(cx: &ClusterCx<'_>) -> Step {
         |(_, health): &Member<'_>| health.db_bytes < health.quota_bytes / 100 * DISARM_PERCENT;
     // During a turn a member may still run with the earlier quota.
     let fits = members.iter().all(has_room) && cx.state.host_in_turn().is_none();
-    let kind = if all_lead && agree && (evicted || unnamed) {
+    let kind = if has_quorum && members.len() == voters.len() && agree && (evicted || unnamed) {
         CORRUPT
-    } else if all_lead && fits && has_alarm(cx, NOSPACE) {
+    } else if has_quorum && members.len() >= running && fits && has_alarm(cx, NOSPACE) {
         NOSPACE
     } else {
         return Step::Passed;

@@ -28,7 +28,7 @@ const SILENT_MAX_MS: u64 = 30_000;
 /// Its entries journal the steps, once for each member.
 pub(super) static TABLE: Table = Table {
     recheck: true,
-    steps: &[StepDef::new(DEFRAGMENT, turns)
+    steps: &[StepDef::new("turns", turns)
         .reversible()
         .journal(Journal::Never)],
 };
@@ -147,7 +147,12 @@ fn next_member(cx: &ClusterCx<'_>, operation: (u64, &Operation)) -> Step {
     let mut left = alarms::voters(cx);
     left.retain(|host| {
         let had_turn = record.steps.iter().any(|step| step.text == host.name);
-        !had_turn && (record.host_name.is_empty() || record.host_name == host.name)
+        let lost = match cx.report(host.id) {
+            Some(_) => !cx.etcd_runs(host),
+            None => cx.silent_ms(host.id) > SILENT_MAX_MS,
+        };
+        let left_out = lost && record.params.contains_key(COMPACT);
+        !had_turn && !left_out && (record.host_name.is_empty() || record.host_name == host.name)
     });
     let answering = left
         .iter()

@@ -108,7 +108,7 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
     let by_hand = format!("run `khactl repair {name}`");
     if cx.state.feature_level == 0 {
         let advice = format!(
-            "run `khactl upgrade features`; or `khactl remove {name} --force`, then `khactl reset --force` and `khactl join` on {name}"
+            "run `khactl remove {name} --force`, then `khactl reset --force` and `khactl join` on {name}"
         );
         return Some(("repairs require feature level 1".to_owned(), advice));
     }
@@ -297,6 +297,19 @@ fn set_aside(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {
 
 fn rejoin(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {
     let host = repair.host;
+    // etcd accepts no new member while a voter is down, so the other repair has to begin first.
+    if host.etcd.stage == EtcdStage::Absent
+        && repair.part == Part::Etcd
+        && let Some(other) = cx
+            .staying()
+            .into_iter()
+            .find(|other| damage(cx, other).is_some())
+    {
+        return Step::Fail(format!(
+            "{} can rejoin only once {} is repaired too",
+            host.name, other.name
+        ));
+    }
     let votes = match repair.part {
         Part::Store => cx.raft.voters.contains(&host.id),
         Part::Etcd => host.etcd.stage == EtcdStage::Voter && cx.etcd_ready(host),

@@ -65,7 +65,7 @@ fn lost_data_starts_nothing_and_says_what_to_do() {
             .text
             .starts_with("etcd data lost: /var/lib/khactl/etcd")
     );
-    assert!(lost[0].advice.contains("khactl remove cp1"));
+    assert!(lost[0].advice.contains("khactl repair cp1"));
 }
 
 #[test]

@@ -111,6 +111,19 @@ fn nospace_is_cleared_when_space_is_reclaimed_or_the_quota_raised() {
 }
 
 #[test]
+fn nospace_is_cleared_while_a_host_is_down() {
+    let mut cluster = cluster(3);
+    size(&mut cluster, 2_048, 100);
+    alarm(&mut cluster, NOSPACE, "cp1");
+    cluster.silent.insert(3);
+    cluster.unheard_ms.insert(3, 60_000);
+    rounds(&mut cluster, 60);
+    assert_eq!(cluster.defragmented, ["cp2", "cp1"]);
+    assert_eq!(told(&cluster, "KHA3131"), "");
+    assert_eq!(cluster.state.running_operations().count(), 0);
+}
+
+#[test]
 fn the_corrupt_member_is_the_one_that_differs_whomever_the_alarm_names() {
     for (hashes, named, replaced) in [
         ([7, 7, 8], "cp3", Some("cp3")),

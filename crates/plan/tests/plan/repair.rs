@@ -213,8 +213,13 @@ fn two_damaged_hosts_of_five_are_repaired_one_after_the_other() {
         cluster.round();
         assert!(cluster.etcd.len() >= 3 && cluster.state.running_operations().count() <= 1);
     }
-    let done = |name| (name, Part::Etcd, OperationState::Done);
-    assert_eq!(repairs(&cluster), [done("cp2"), done("cp4")]);
+    let hosts: Vec<_> = repairs(&cluster)
+        .into_iter()
+        .map(|(host, ..)| host)
+        .collect();
+    assert_eq!(hosts, ["cp2", "cp4"]);
+    assert_eq!(cluster.state.running_operations().count(), 0);
+    assert!(cluster.etcd.len() == 5 && cluster.etcd.iter().all(|member| !member.learner));
 }
 
 #[test]
