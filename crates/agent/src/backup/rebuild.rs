@@ -3,18 +3,19 @@
 //! The changes are not replayed revision by revision. That is slow, the snapshot's leases would expire meanwhile, and later
 //! leases do not exist. Only the last change of each key is written, on top of a revision that no client has ever seen.
 
-use khactl_backup::read_changes;
+use khactl_backup::{check_snapshot, read_changes};
 use khactl_host::etcd::{EtcdClient, KeyChange};
 use khactl_model::spec::ValidSpec;
 use khactl_plan::backup::revision_bump;
 use khactl_plan::encryption::storage_prefix;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use super::private_etcd::DATA;
 pub(crate) use super::private_etcd::EtcdTools;
 use super::private_process::PrivateProcess;
 use super::work::{self, WorkDir, require_room};
-use super::{Note, refused};
+use super::{Note, blocking, io_refused, refused};
 use crate::refused::{Refused, chain};
 use crate::time;
 
@@ -102,12 +103,19 @@ impl Data {
                 revision_bump(self.snapshot_revision, self.highest_revision, now_ms)
             ),
             "--mark-compacted".to_owned(),
+            // etcdutl would hash the file before it does anything else. `check_hash` does that concurrently.
+            "--skip-hash-check".to_owned(),
         ];
-        PrivateProcess::start(work, &tools.etcdutl, &arguments, tools.user, &directory)?
-            .finish()
-            .await?;
-        work::remove(&work.path(SNAPSHOT));
-        let etcd = tools.start(work, ETCD, size, "", &[]).await?;
+        let etcdutl =
+            PrivateProcess::start(work, &tools.etcdutl, &arguments, tools.user, &directory)?;
+        let snapshot = work.path(SNAPSHOT);
+        let (checked, restored) = tokio::join!(check_hash(snapshot.clone()), etcdutl.finish());
+        checked.and(restored)?;
+        let ((), etcd) = tokio::join!(
+            blocking(move || work::remove(&snapshot)),
+            tools.start(work, ETCD, size, "", &[])
+        );
+        let etcd = etcd?;
         if work.path(CHANGES).exists() {
             replay(&etcd.client, &work.path(CHANGES), note).await?;
         }
@@ -143,6 +151,13 @@ impl Data {
         etcd.stop().await;
         Ok(rebuilt)
     }
+}
+
+/// Verifies the snapshot's trailing hash as the file is now.
+async fn check_hash(path: PathBuf) -> Result<(), Refused> {
+    let file = File::open(&path).map_err(|error| io_refused(DOING, &path, &error))?;
+    let checked = blocking(move || check_snapshot(file)).await;
+    checked.map(drop).map_err(|error| refused(DOING, &error))
 }
 
 async fn replay(client: &EtcdClient, changes: &Path, note: &Note) -> Result<(), Refused> {

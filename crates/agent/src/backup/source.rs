@@ -3,7 +3,6 @@
 use khactl_backup::{Catalog, Keys, Manifest, Point, Target, fold, read_archive};
 use khactl_model::component::ComponentName;
 use std::fs::File;
-use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -173,24 +172,13 @@ async fn unpack(
     note: &Note,
 ) -> Result<(Manifest, Contents), Refused> {
     let input = File::open(archive).map_err(|error| io_refused(DOING, archive, &error))?;
-    let snapshot = work.create(SNAPSHOT, work::owner_of(ComponentName::Etcd).await?)?;
+    let mut snapshot = work.create(SNAPSHOT, work::owner_of(ComponentName::Etcd).await?)?;
     // etcd's data directory is made from a copy of the snapshot.
-    let (room, keys, path) = (
-        work::room(&work.path("")) / 2,
-        wanted.keys.clone(),
-        work.path(SNAPSHOT),
-    );
+    let (room, keys) = (work::room(&work.path("")) / 2, wanted.keys.clone());
     note.send_replace("unpacking the archive".to_owned());
-    let opened = blocking(move || {
-        let mut snapshot = BufWriter::with_capacity(1 << 20, snapshot);
-        let opened = read_archive(input, &keys, None, &mut snapshot, room)
-            .map_err(|error| refused(DOING, &error))?;
-        snapshot
-            .flush()
-            .map_err(|error| io_refused(DOING, &path, &error))?;
-        Ok::<_, Refused>(opened)
-    });
-    let opened = opened.await?;
+    let opened = blocking(move || read_archive(input, &keys, None, &mut snapshot, room))
+        .await
+        .map_err(|error| refused(DOING, &error))?;
     let manifest = opened.manifest;
     let description = &manifest.description;
     // Before the signer, which differs too and would explain less.

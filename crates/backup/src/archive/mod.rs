@@ -1,6 +1,7 @@
 //! The archive of a full backup: tar, compressed with zstd, encrypted with age.
 
 mod compress;
+mod extract;
 mod read;
 mod snapshot;
 mod write;

@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 
 use zeroize::Zeroizing;
 
-use super::snapshot::{BUFFER_BYTES, SnapshotHasher};
+use super::extract::extract_snapshot;
 use super::{
     ARCHIVE_VERSION, ENTRIES_BYTES_MAX, ENTRIES_MAX, ENTRY_BYTES_MAX, FORMAT, FORMAT_PREFIX,
     FileDigest, MANIFEST, MANIFEST_BYTES_MAX, Manifest, SIGNATURE, SNAPSHOT, TAR_BLOCK,
@@ -46,7 +46,7 @@ pub fn read_archive(
     input: impl Read,
     keys: &Keys,
     signer: Option<&str>,
-    snapshot: &mut dyn Write,
+    snapshot: &mut (dyn Write + Send),
     room: u64,
 ) -> Result<Opened> {
     let mut tar = Tar(envelope::open(OBJECT, input, keys, AGE_CHUNK)?);
@@ -174,20 +174,8 @@ impl<R: Read> Tar<R> {
         Ok(bytes)
     }
 
-    fn snapshot(&mut self, size: u64, out: &mut dyn Write) -> Result<FileDigest> {
-        let failed = |cause| Error::io("cannot write the etcd snapshot", cause);
-        let mut hasher = SnapshotHasher::new();
-        let mut buffer = vec![0; BUFFER_BYTES];
-        let mut remaining = size;
-        while remaining > 0 {
-            let count = usize::try_from(remaining).map_or(BUFFER_BYTES, |n| n.min(BUFFER_BYTES));
-            let part = &mut buffer[..count];
-            self.read(part)?;
-            hasher.update(part);
-            out.write_all(part).map_err(failed)?;
-            remaining -= count as u64;
-        }
-        out.flush().map_err(failed)?;
+    fn snapshot(&mut self, size: u64, out: &mut (dyn Write + Send)) -> Result<FileDigest> {
+        let hasher = extract_snapshot(size, |buffer| self.read(buffer), out)?;
         self.read(&mut [0; TAR_BLOCK][..padding(size)])?;
         hasher.finish()
     }
