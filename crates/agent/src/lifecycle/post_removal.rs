@@ -24,6 +24,11 @@ use crate::time;
 const GRACE: Duration = Duration::from_secs(5);
 /// `khavip gate remove` sends some netlink requests and starts `nft` at most.
 const GATE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long `khavip gate remove` is retried while another khavip holds the lock. `khavip release` is killed after 2 s.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCK_RETRY: Duration = Duration::from_millis(50);
+/// The lock's file, which khavip's error names.
+const LOCK: &str = "khavip.lock";
 /// Between two tries.
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
@@ -102,7 +107,30 @@ async fn conclude(agent: &Agent, removal: &RemovalRecord) -> Result<(), Refused>
 /// # Errors
 /// Some of it is there still.
 pub(crate) async fn clear_kernel(run_dir: &Path) -> Result<(), Refused> {
-    let khavip = beside_khad("khavip");
+    remove_gate_when_unlocked(&beside_khad("khavip"), run_dir, LOCK_TIMEOUT).await
+}
+
+/// The lock can outlive khavip: `khavip release` takes it when khavip exits, and so does a `khavip gate remove` that a
+/// reset has just interrupted.
+async fn remove_gate_when_unlocked(
+    khavip: &Path,
+    run_dir: &Path,
+    timeout: Duration,
+) -> Result<(), Refused> {
+    let deadline = khactl_sys::clock::boottime() + timeout;
+    loop {
+        match remove_gate(khavip, run_dir).await {
+            Err(error)
+                if error.wrong.contains(LOCK) && khactl_sys::clock::boottime() < deadline =>
+            {
+                time::pause(LOCK_RETRY).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+async fn remove_gate(khavip: &Path, run_dir: &Path) -> Result<(), Refused> {
     let failed = |wrong: String| {
         Refused::new(
             "KHA3022",
@@ -111,7 +139,7 @@ pub(crate) async fn clear_kernel(run_dir: &Path) -> Result<(), Refused> {
             "mend what is named; it is tried again. By hand: `khavip gate remove`",
         )
     };
-    let run = Command::new(&khavip)
+    let run = Command::new(khavip)
         .args(["gate", "remove", "--run-dir"])
         .arg(run_dir)
         .stdin(Stdio::null())
@@ -127,5 +155,36 @@ pub(crate) async fn clear_kernel(run_dir: &Path) -> Result<(), Refused> {
         }
         Ok(Err(error)) => Err(failed(format!("{}: {}", khavip.display(), chain(&error)))),
         Err(_) => Err(failed(format!("{} did not end", khavip.display()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    /// Runs a khavip that fails three times with `error`. Returns the outcome and the number of attempts.
+    async fn attempts(error: &str, timeout: Duration) -> (Result<(), Refused>, usize) {
+        let directory = tempfile::tempdir().unwrap();
+        let (khavip, run_dir) = (directory.path().join("khavip"), directory.path());
+        let script = format!(
+            "#!/bin/sh\necho >>\"$4/attempts\"\n[ $(wc -l <\"$4/attempts\") -gt 3 ] && exit\necho '{error}' >&2\nexit 1\n"
+        );
+        std::fs::write(&khavip, script).unwrap();
+        std::fs::set_permissions(&khavip, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let outcome = remove_gate_when_unlocked(&khavip, run_dir, timeout).await;
+        let attempts = std::fs::read(run_dir.join("attempts")).unwrap().len();
+        (outcome, attempts)
+    }
+
+    #[tokio::test]
+    async fn only_a_held_lock_is_waited_for_and_not_forever() {
+        let held = "another khavip holds /run/khactl/khavip.lock: stop it first";
+        let (outcome, count) = attempts(held, Duration::from_mins(1)).await;
+        assert!(outcome.is_ok() && count == 4, "{outcome:?} after {count}");
+        for (error, timeout) in [(held, Duration::ZERO), ("no netlink", LOCK_TIMEOUT)] {
+            let (outcome, count) = attempts(error, timeout).await;
+            assert_eq!((outcome.unwrap_err().code.as_str(), count), ("KHA3022", 1));
+        }
     }
 }
