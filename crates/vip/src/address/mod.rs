@@ -20,6 +20,7 @@ mod keeper;
 mod leftover;
 mod netlink;
 mod observed;
+mod order;
 mod peers;
 mod port;
 mod target;

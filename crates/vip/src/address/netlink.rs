@@ -83,6 +83,8 @@ pub(crate) struct Neighbour {
 /// What the kernel told without being asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum News {
+    /// Also when its lifetime is renewed.
+    Added(Address),
     Removed(Address),
     Link(Link),
     LinkGone(u32),
@@ -287,6 +289,7 @@ impl Netlink {
                     continue;
                 };
                 news.extend(match message {
+                    RouteNetlinkMessage::NewAddress(new) => address_of(&new).map(News::Added),
                     RouteNetlinkMessage::DelAddress(gone) => address_of(&gone).map(News::Removed),
                     // A port that leaves a bridge is told as gone too, but by the bridge.
                     RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link)

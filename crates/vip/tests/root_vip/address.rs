@@ -143,6 +143,24 @@ fn an_address_that_somebody_removed_comes_back() {
 }
 
 #[test]
+fn the_hosts_own_address_is_the_first_after_a_restart_of_the_network() {
+    let mut network = alone("first");
+    network.host(1).feed(feed_for(1, &[1]));
+    until("the VIP is configured", || network.with_address() == [1]);
+    network.host(1).ip("-4 addr flush dev eth0");
+    until("the VIP is back alone", || network.with_address() == [1]);
+    network.host(1).ip(&format!("addr add {OWN}/24 dev eth0"));
+    until("the VIP follows the host's address", || {
+        let shown = network.host(1).ip("-o -4 addr show dev eth0");
+        let position = |address: &str| shown.find(&format!(" {address}/"));
+        position(OWN).is_some() && position(OWN) < position(VIP)
+    });
+    until("a client is served", || {
+        network.ask_vip().as_deref() == Some("h1")
+    });
+}
+
+#[test]
 fn the_vip_of_a_killed_khavip_goes_by_itself_and_a_new_process_takes_it_anew() {
     let mut network = alone("kill");
     let feed = feed_for(1, &[1]);

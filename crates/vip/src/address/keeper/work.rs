@@ -15,8 +15,9 @@ use crate::address::announcement::Mac;
 use crate::address::conflict::Conflicts;
 use crate::address::hold::Hold;
 use crate::address::inquiry::Verdict;
-use crate::address::netlink::{Link, Netlink, News, Request};
+use crate::address::netlink::{Address, Link, Netlink, News, Request};
 use crate::address::observed::Observed;
+use crate::address::order::precedes_own_address;
 use crate::address::peers::{Acquaintance, Peers};
 use crate::address::port::VALID_S;
 use crate::address::target::Target;
@@ -62,6 +63,8 @@ pub(super) struct Work {
     learned: BTreeMap<(u64, IpAddr), (Mac, Duration)>,
     /// Claims by machines unknown as yet, and when they count.
     suspects: Vec<(IpAddr, Mac, Duration)>,
+    /// VIPs that this thread removed in order to add them again, until the kernel has reported the removal.
+    moved: BTreeSet<IpAddr>,
     next_contradiction: Duration,
     next_renewal: Duration,
 }
@@ -91,6 +94,7 @@ impl Work {
             own: BTreeSet::new(),
             learned: BTreeMap::new(),
             suspects: Vec::new(),
+            moved: BTreeSet::new(),
             next_contradiction: now,
             next_renewal: now,
         };
@@ -207,6 +211,36 @@ impl Work {
         }
     }
 
+    /// Adds the VIP again if it precedes the host's own address. Connections to it survive that.
+    fn move_behind_own_address(&mut self) {
+        if !self.hold.is_wanted() {
+            return;
+        }
+        let addresses = match self.requests.addresses() {
+            Ok(addresses) => addresses,
+            Err(error) => return tracing::warn!(%error, "addresses cannot be listed"),
+        };
+        let is_first = |at: &&Target| precedes_own_address(at.index, at.address, &addresses);
+        let Some(target) = self.targets.iter().find(is_first) else {
+            return;
+        };
+        let remove = Request::remove(target.index, target.address);
+        if self.requests.carry_out(&remove).is_ok() {
+            tracing::info!(vip = %target.address, "moving the VIP behind the host's own address");
+            self.moved.insert(target.address);
+            self.mend();
+        }
+    }
+
+    /// Whether the interface that lost `gone` has no address of its family left.
+    fn is_flushed(&mut self, gone: &Address) -> bool {
+        let is_sibling = |found: &Address| {
+            found.index == gone.index && found.address.is_ipv4() == gone.address.is_ipv4()
+        };
+        let addresses = self.requests.addresses();
+        addresses.is_ok_and(|addresses| !addresses.iter().any(is_sibling))
+    }
+
     fn meet(&mut self, acquaintance: Acquaintance, now: Duration) {
         if self.takes_part != acquaintance.takes_part {
             self.takes_part = acquaintance.takes_part;
@@ -311,7 +345,9 @@ impl Work {
                 if let Err(error) = self.look() {
                     tracing::warn!(%error, "interfaces cannot be listed");
                 }
+                self.moved.clear();
                 self.mend();
+                self.move_behind_own_address();
                 return;
             }
             Err(error) => {
@@ -321,12 +357,21 @@ impl Work {
         };
         for news in news {
             match news {
+                News::Added(new) => {
+                    let beside = |at: &Target| at.index == new.index && at.address != new.address;
+                    if new.address.is_ipv4() && self.targets.iter().any(beside) {
+                        self.move_behind_own_address();
+                    }
+                }
                 News::Removed(gone) => {
                     let mut targets = self.targets.iter();
                     let ours = targets.any(|t| (t.index, t.address) == (gone.index, gone.address));
-                    if ours && self.hold.is_wanted() {
+                    if ours && !self.moved.remove(&gone.address) && self.hold.is_wanted() {
                         tracing::warn!(vip = %gone.address, "somebody removed the VIP; it comes back");
-                        self.mend();
+                        // `ip address flush` fails if the VIP is back at once. The next renewal adds it.
+                        if !self.is_flushed(&gone) {
+                            self.mend();
+                        }
                     }
                 }
                 News::Link(link) => self.note_link(&link),
