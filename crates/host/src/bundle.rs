@@ -10,6 +10,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rustix::fs::{StatVfsMountFlags, statvfs};
+
 use crate::digest;
 use crate::error::HostError;
 use crate::files;
@@ -183,6 +185,16 @@ impl Bundle {
         }
         wrong
     }
+}
+
+/// Whether the file system of `path`, or of its nearest ancestor that exists, is mounted `noexec`.
+pub async fn is_noexec(path: impl Into<PathBuf>) -> bool {
+    let path = path.into();
+    offload(move || {
+        let found = path.ancestors().find_map(|path| statvfs(path).ok());
+        found.is_some_and(|found| found.f_flag.contains(StatVfsMountFlags::NOEXEC))
+    })
+    .await
 }
 
 fn parse(folder: &Path, text: &[u8]) -> Result<Manifest, HostError> {

@@ -1,12 +1,15 @@
 //! The bundle that the spec names: that it is there, the right one, whole, and fits together.
 
 use khactl_host::HostError;
-use khactl_host::bundle::{Bundle, DigestCache, Manifest};
+use khactl_host::bundle::{Bundle, DigestCache, Manifest, is_noexec};
+use khactl_host::probe::{Probe, Readiness};
+use khactl_host::users;
 use khactl_model::preflight::BundleVersions;
 use khactl_model::spec::ValidSpec;
 use khactl_plan::preflight as judge;
 use khactl_proto::v1::{Finding, finding::Level};
 use std::path::Path;
+use std::time::Duration;
 
 use super::{blocking, fine, judged};
 use crate::bundle::{IMPORT_HERE, kept_out, will_come};
@@ -18,6 +21,10 @@ const MISSING: &str = "KHA1106";
 const WILL_COME: &str = "KHA1112";
 /// It is not there, and khad may not put it there.
 const KEPT_OUT: &str = "KHA1114";
+/// Its binaries cannot be executed on this host.
+const NOT_EXECUTABLE: &str = "KHA1170";
+/// For `etcd --version` on a busy host.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Makes of a bundle that is missing what it is on a host that joins, where a member has one for the processor
 /// `member_arch`.
@@ -26,8 +33,12 @@ pub(super) async fn excuse(findings: &mut [Finding], spec: &ValidSpec, member_ar
         && will_come(spec, member_arch).await
     {
         let why = kept_out(Path::new(folder));
+        let noexec = noexec(folder, Path::new(folder)).await;
+        let noexec = noexec.filter(|_| why.is_none());
         for finding in findings.iter_mut().filter(|f| f.code == MISSING) {
-            *finding = on_the_way(folder, why.as_deref());
+            *finding = noexec
+                .clone()
+                .unwrap_or_else(|| on_the_way(folder, why.as_deref()));
         }
     }
 }
@@ -114,6 +125,9 @@ pub(super) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         }
     }
     if findings.is_empty() {
+        findings.extend(not_executable(folder, &bundle).await);
+    }
+    if findings.is_empty() {
         findings.push(fine(
             "bundle",
             format!("Kubernetes {holds}, every program as its digest says"),
@@ -122,6 +136,45 @@ pub(super) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
     let versions = versions(folder, bundle.manifest());
     findings.extend(judge::bundle::judge(&versions).into_iter().map(judged));
     findings
+}
+
+async fn noexec(folder: &str, path: &Path) -> Option<Finding> {
+    is_noexec(path).await.then(|| {
+        blocking(
+            "bundle",
+            NOT_EXECUTABLE,
+            format!(
+                "the bundle {folder} cannot be executed: {} is on a file system that is mounted noexec",
+                path.display()
+            ),
+            "remount it with `exec`, or import the bundle elsewhere with `khactl bundle import --store DIR` and name it in the spec",
+        )
+    })
+}
+
+/// Checks a verified bundle. Running one binary also reveals a security policy or a missing library.
+async fn not_executable(folder: &str, bundle: &Bundle) -> Option<Finding> {
+    for program in bundle.manifest().programs.values() {
+        if let Some(finding) = noexec(folder, &bundle.folder().join(&program.file)).await {
+            return Some(finding);
+        }
+    }
+    let etcd = bundle.verify("etcd").await.ok()?.path;
+    // The components' users may not exist yet.
+    let user = users::lookup("nobody").await.ok()??;
+    let command = vec![etcd.display().to_string(), "--version".to_owned()];
+    match Probe::exec(command, Some(user.name))
+        .run(VERSION_TIMEOUT)
+        .await
+    {
+        Readiness::Ready => None,
+        Readiness::NotReady { reason } => Some(blocking(
+            "bundle",
+            NOT_EXECUTABLE,
+            format!("the bundle {folder} cannot be executed: `etcd --version` failed: {reason}"),
+            "allow its binaries in this host's security policy (SELinux, AppArmor, fapolicyd), or use a bundle that was built for this host",
+        )),
+    }
 }
 
 fn versions(folder: &str, manifest: &Manifest) -> BundleVersions {

@@ -14,6 +14,10 @@ const ETCD_BAD: &str = "KHA1152";
 const MIXED: &str = "KHA1153";
 /// This etcd does not know the arguments that it would get.
 const ETCD_NEW: &str = "KHA1154";
+/// This etcd has known bugs in joins, recovery or defragmentation.
+const ETCD_BUGS: &str = "KHA1171";
+/// API servers cannot request watch progress from this etcd.
+const ETCD_NO_PROGRESS: &str = "KHA1172";
 
 /// Members join as learners, which came with 3.4.
 const ETCD_OLDEST: (u32, u32) = (3, 4);
@@ -21,6 +25,15 @@ const ETCD_OLDEST: (u32, u32) = (3, 4);
 const ETCD_NEWEST: (u32, u32) = (3, 6);
 /// 3.5.0 to 3.5.2 may become inconsistent when they are killed under load; upstream's notice asks for 3.5.3.
 const ETCD_BAD_PATCH_MAX: u32 = 2;
+/// The oldest recommended patch release of each minor version. docs/bundles.md lists the bugs.
+const ETCD_RECOMMENDED: [Release; 2] = [(3, 5, 26), (3, 6, 6)];
+/// The first patch releases whose watch progress notifications an API server trusts.
+const ETCD_WATCH_PROGRESS: [Release; 2] = [(3, 4, 31), (3, 5, 13)];
+const USE_NEWEST_PATCH: &str =
+    "create the bundle with the newest etcd patch release: `khactl bundle create`";
+
+/// Major, minor and patch version.
+pub(crate) type Release = (u32, u32, u32);
 
 /// The programs that must be of one version: an API server beside a scheduler of another release is an upgrade half done.
 const OF_KUBERNETES: [&str; 3] = [
@@ -32,6 +45,7 @@ const OF_KUBERNETES: [&str; 3] = [
 /// What follows from the versions that a manifest tells.
 pub fn judge(bundle: &BundleVersions) -> Vec<Finding> {
     let mut findings: Vec<Finding> = etcd(bundle).into_iter().collect();
+    findings.extend(outdated_patch(bundle));
     findings.extend(mixed(bundle));
     if findings.is_empty() {
         findings.push(Finding::fine(
@@ -80,8 +94,33 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
             format!(
                 "the bundle {folder} holds etcd {etcd}, whose members may come to hold different data when they are killed"
             ),
-            "make the bundle again with etcd 3.5.3 or newer: `khactl bundle create`",
+            USE_NEWEST_PATCH,
         )
+    })
+}
+
+fn outdated_patch(bundle: &BundleVersions) -> impl Iterator<Item = Finding> {
+    let BundleVersions { folder, etcd, .. } = bundle;
+    let rules = [
+        (
+            ETCD_BUGS,
+            ETCD_RECOMMENDED,
+            "has known bugs in joining, recovery or defragmentation",
+        ),
+        (
+            ETCD_NO_PROGRESS,
+            ETCD_WATCH_PROGRESS,
+            "keeps API servers from serving consistent reads from their cache",
+        ),
+    ];
+    rules.into_iter().filter_map(move |(code, fixed, effect)| {
+        let found = numbers(etcd)?;
+        let fixes = |fix: &Release| (fix.0, fix.1) == (found.0, found.1) && found < *fix;
+        let (major, minor, patch) = fixed.into_iter().find(fixes)?;
+        let text = format!(
+            "the bundle {folder} holds etcd {etcd}, which {effect}; {major}.{minor}.{patch} fixes that"
+        );
+        Some(Finding::new(Level::Warning, CHECK, code, text, USE_NEWEST_PATCH))
     })
 }
 
@@ -116,7 +155,7 @@ fn plain(version: &str) -> &str {
     version.strip_prefix('v').unwrap_or(version)
 }
 
-fn numbers(version: &str) -> Option<(u32, u32, u32)> {
+pub(crate) fn numbers(version: &str) -> Option<Release> {
     let mut parts = plain(version).split(|c: char| !c.is_ascii_digit());
     let mut number = || parts.next()?.parse().ok();
     Some((number()?, number()?, number()?))
@@ -146,24 +185,33 @@ mod tests {
 
     #[test]
     fn etcd_is_judged_by_its_release() {
+        let fine = &[(Level::Fine, "")][..];
+        let [bad, bugs, progress] =
+            ["KHA1152", "KHA1171", "KHA1172"].map(|code| (Level::Warning, code));
         for (etcd, expected) in [
-            ("3.5.16", (Level::Fine, "")),
-            ("v3.6.0-rc.1", (Level::Fine, "")),
-            ("3.4.23", (Level::Fine, "")),
-            ("3.5.3", (Level::Fine, "")),
-            ("3.5.2", (Level::Warning, "KHA1152")),
-            ("3.3.27", (Level::Blocking, "KHA1151")),
-            ("3.7.0", (Level::Blocking, "KHA1154")),
-            ("none", (Level::Blocking, "KHA1151")),
+            ("3.5.26", fine),
+            ("v3.6.6", fine),
+            ("3.4.31", fine),
+            ("v3.6.0-rc.1", &[bugs]),
+            ("3.6.5", &[bugs]),
+            ("3.5.25", &[bugs]),
+            ("3.5.13", &[bugs]),
+            ("3.5.12", &[bugs, progress]),
+            ("3.5.3", &[bugs, progress]),
+            ("3.5.2", &[bad, bugs, progress]),
+            ("3.4.30", &[progress]),
+            ("3.3.27", &[(Level::Blocking, "KHA1151")]),
+            ("3.7.0", &[(Level::Blocking, "KHA1154")]),
+            ("none", &[(Level::Blocking, "KHA1151")]),
         ] {
             let found = judge(&bundle(etcd, "1.30.1"));
-            assert_eq!(weighed(&found), [expected], "{etcd}");
+            assert_eq!(weighed(&found), expected, "{etcd}");
         }
     }
 
     #[test]
     fn a_program_of_another_release_is_named_and_the_client_is_free() {
-        let found = judge(&bundle("3.5.16", "v1.29.9"));
+        let found = judge(&bundle("3.5.30", "v1.29.9"));
         assert!(
             found[0]
                 .finding
