@@ -1,5 +1,6 @@
 //! The loops that compare what is with what should be, and execute the effects that `khactl_plan` returns.
 
+mod etcd_peers;
 pub(crate) mod executor;
 pub(crate) mod host_loop;
 pub(crate) mod leader_loop;

@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
+use super::etcd_peers;
 use crate::tasks::Tasks;
 use crate::time;
 
@@ -33,6 +34,8 @@ const PORTS: [(ComponentName, u16); 3] = [
 pub(crate) struct Prober {
     slots: BTreeMap<ComponentName, Slot>,
     changed: Arc<Notify>,
+    /// The kernel probes etcd's peer connections.
+    etcd_peers: watch::Sender<etcd_peers::Process>,
 }
 
 #[derive(Debug)]
@@ -90,7 +93,11 @@ impl Prober {
                 (component, Slot { target, found })
             })
             .collect();
-        Self { slots, changed }
+        Self {
+            slots,
+            changed,
+            etcd_peers: etcd_peers::spawn(tasks),
+        }
     }
 
     /// From now on asks the processes that run.
@@ -101,6 +108,12 @@ impl Prober {
         host: &Host,
         processes: &BTreeMap<ComponentName, ProcessFact>,
     ) {
+        let etcd = processes
+            .get(&ComponentName::Etcd)
+            .filter(|etcd| etcd.running);
+        let etcd = etcd.map(|etcd| (etcd.pid, etcd.start_ticks));
+        self.etcd_peers
+            .send_if_modified(|before| std::mem::replace(before, etcd) != etcd);
         for (&component, slot) in &self.slots {
             let target = processes
                 .get(&component)
@@ -123,6 +136,7 @@ impl Prober {
 
     /// Asks nobody any more.
     pub(crate) fn rest(&self) {
+        self.etcd_peers.send_replace(None);
         for slot in self.slots.values() {
             slot.target.send_replace(None);
         }
