@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-failover bench-load bench-balancer bench-backup soak sim package docs machine-test vagrant-test
+.PHONY: help setup rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-failover bench-load bench-balancer bench-backup chaos soak sim package docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -13,7 +13,7 @@ PLAIN := not binary(/^(root|e2e)_/)
 ROLLOUT := binary(e2e_rollout)
 UPGRADE := binary(e2e_upgrade)
 LONG := test(kubernetes_1_20) or test(a_joiner_that_vanishes) or binary(e2e_watch) or test(taken_down_to_one) or \
-  test(come_back_with_an_old_membership) or (binary(e2e_bad_input) and test(a_full_disk))
+  test(come_back_with_an_old_membership) or (binary(e2e_bad_input) and test(a_full_disk)) or binary(e2e_partition)
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)
@@ -127,6 +127,9 @@ test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases 
 soak: build kube ## the long runs: a thousand crashes, every step killed, every fault of the VIP twenty times
 	@scripts/released
 	@KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 NEXTEST_PROFILE=soak scripts/test 'binary(/^(root|e2e)_/) or test(/^simulation::/)'
+
+chaos: build kube ## random faults and commands under a writer and the VIP oracle (KHACTL_CHAOS_MINUTES, KHACTL_SEED; as root)
+	@$(ENV); "$$CARGO_TARGET_DIR/debug/khactl-chaos" --logs "$$KHACTL_CACHE/chaos"
 
 sim: setup ## the lease's simulation, five million seeds (KHACTL_SIM_SEEDS, KHACTL_SIM_FIRST)
 	@$(ENV); KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-5000000} cargo nextest run --locked --profile soak -p khactl-lease --no-capture -E 'test(/^simulation::no_seed/)'

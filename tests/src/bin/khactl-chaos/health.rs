@@ -1,0 +1,56 @@
+//! Whether the cluster has converged, by every agent's status.
+
+use khactl_model::status::ClusterStatus;
+use khactl_tests::Cluster;
+
+/// Problems that describe the machine and its load: weak fencing, a short lease, and an even number of hosts.
+const OF_THE_MACHINE: [&str; 3] = ["KHA3004", "KHA3005", "KHA3103"];
+
+/// The first reason why it has not.
+pub(crate) fn unconverged(cluster: &Cluster) -> Option<String> {
+    let names = cluster.names();
+    names.iter().find_map(|host| {
+        let reason = match cluster.status(host) {
+            Some(status) => shortfall(&status, names.len())?,
+            None => "no status".to_owned(),
+        };
+        Some(format!("{reason} (asked on {host})"))
+    })
+}
+
+fn shortfall(status: &ClusterStatus, hosts: usize) -> Option<String> {
+    let mut problems = status.problems.iter();
+    if let Some(problem) = problems.find(|found| !OF_THE_MACHINE.contains(&found.code.as_str())) {
+        return Some(format!(
+            "{} on {}: {}",
+            problem.code, problem.host, problem.text
+        ));
+    }
+    if let Some(running) = status
+        .operations
+        .iter()
+        .find(|found| found.state == "running")
+    {
+        return Some(format!(
+            "{} of {} is at {}",
+            running.kind, running.host, running.step
+        ));
+    }
+    if !status.waiting.is_empty() {
+        return Some(format!("waiting: {}", status.waiting));
+    }
+    let lacking = status.hosts.iter().find(|host| {
+        (&*host.state, &*host.etcd, host.lease) != ("ready", "voter", true)
+            || !["voter", "leader"].contains(&&*host.raft)
+    });
+    if let Some(host) = lacking {
+        let (state, raft, etcd) = (&host.state, &host.raft, &host.etcd);
+        return Some(format!(
+            "{} is {state}; Raft: {raft}; etcd: {etcd}",
+            host.name
+        ));
+    }
+    let complete =
+        status.hosts.len() == hosts && status.leader.is_some() && status.vip.holder.is_some();
+    (!complete).then(|| "a host, the leader or the VIP's holder is missing".to_owned())
+}

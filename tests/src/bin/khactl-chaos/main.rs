@@ -1,0 +1,137 @@
+//! `make chaos`: random faults and operator commands on a lab cluster, under a writer, readers and the VIP oracle.
+
+mod commands;
+mod disk;
+mod faults;
+mod health;
+mod reads;
+mod report;
+mod run;
+mod schedule;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Result;
+use clap::{Parser, ValueEnum};
+use khactl_sys::clock::boottime;
+use khactl_tests::{Cluster, Random};
+
+use disk::Disk;
+use report::Report;
+use run::Run;
+use schedule::{Kind, Schedule};
+
+/// Injects random faults into a lab cluster; needs root. KHACTL_SEED repeats a run's faults.
+#[derive(Debug, Parser)]
+struct Arguments {
+    /// Start no round after this many minutes
+    #[arg(
+        long,
+        value_name = "N",
+        env = "KHACTL_CHAOS_MINUTES",
+        default_value_t = 30
+    )]
+    minutes: u32,
+    /// Inject only these kinds of fault
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        value_name = "KIND",
+        env = "KHACTL_CHAOS_ONLY"
+    )]
+    only: Vec<Kind>,
+    /// The number of hosts
+    #[arg(long, value_name = "N", env = "KHACTL_CHAOS_HOSTS", default_value_t = 3, value_parser = clap::value_parser!(u8).range(3..=7))]
+    hosts: u8,
+    /// The time that the cluster may take to converge after a round
+    #[arg(long, value_name = "N", default_value_t = 120)]
+    converge_seconds: u32,
+    /// Skip this many rounds, to reach a seed's failing round sooner
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    skip: usize,
+    /// Copy the hosts' logs into this directory at the end
+    #[arg(long, value_name = "DIR")]
+    logs: Option<PathBuf>,
+}
+
+fn main() -> Result<ExitCode> {
+    let arguments = Arguments::parse();
+    let mut random = Random::seeded();
+    let all = Kind::value_variants();
+    let kinds = if arguments.only.is_empty() {
+        all
+    } else {
+        &arguments.only
+    };
+    let repair = [Kind::Damage, Kind::Rollback, Kind::Maintenance]
+        .iter()
+        .any(|kind| kinds.contains(kind));
+    let mut schedule = Schedule {
+        hosts: arguments.hosts.into(),
+        kinds: kinds.to_vec(),
+        dice: |sides| *random.choose(&(0..sides).collect::<Vec<_>>()),
+    };
+    let cluster = Cluster::boot("chaos", schedule.hosts);
+    for host in cluster.lab().hosts() {
+        Disk(host).create()?;
+    }
+    cluster.form_from(&commands::spec(&cluster, 0, repair));
+
+    let mut report = Report::default();
+    let limit = Duration::from_secs(arguments.converge_seconds.into());
+    let mut run = Run::start(&cluster, &mut report, limit, repair)?;
+    let end = boottime() + Duration::from_mins(arguments.minutes.into());
+    let rounds = (1_u64..).map(|number| (number, schedule.next_round()));
+    let mut rounds = rounds.skip(arguments.skip).take_while(|_| boottime() < end);
+    let played = rounds.try_for_each(|(number, round)| {
+        cluster.step(&format!("round {number}"));
+        let played = run.play(&round);
+        run.check_safety()
+            .and(played)
+            .map_err(|error| error.context(format!("round {number}")))
+    });
+    if played.is_err() {
+        for host in cluster.names() {
+            let status = cluster
+                .host(&host)
+                .exec("khactl")
+                .ok()
+                .and_then(|mut khactl| khactl.arg("status").output().ok());
+            if let Some(status) = status {
+                let text = [status.stdout, status.stderr].concat();
+                eprintln!("-- status on {host}\n{}", String::from_utf8_lossy(&text));
+            }
+        }
+    }
+    // First, because a cluster that is down makes the last check panic.
+    if let Some(directory) = &arguments.logs {
+        save_logs(&cluster, directory)?;
+    }
+    if let Err(error) = &played {
+        eprintln!("{error:#}");
+    }
+    let finished = run.finish();
+    if let Err(error) = played.and(finished) {
+        report.violation(format!("{error:#}"));
+    }
+    print!("{report}");
+    Ok(ExitCode::from(u8::from(!report.violations.is_empty())))
+}
+
+fn save_logs(cluster: &Cluster, directory: &Path) -> Result<()> {
+    for host in cluster.lab().hosts() {
+        let copy = directory.join(host.name());
+        fs::create_dir_all(&copy)?;
+        for entry in fs::read_dir(host.log_dir())? {
+            let entry = entry?;
+            if entry.file_type()?.is_file() {
+                fs::copy(entry.path(), copy.join(entry.file_name()))?;
+            }
+        }
+    }
+    Ok(())
+}

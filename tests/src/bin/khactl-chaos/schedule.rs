@@ -1,0 +1,304 @@
+//! Which faults strike which hosts in a round. Pure: every choice comes from the caller's dice.
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+/// A round's faults last from 1 s up to this, which is longer than every timeout that detects one.
+const HOLD_SECONDS_MAX: usize = 25;
+/// A second fault strikes up to this long after the first has ended, while the host recovers.
+const GAP_SECONDS_MAX: usize = 12;
+const COMPONENTS: [&str; 5] = [
+    "etcd",
+    "kube-apiserver",
+    "kube-controller-manager",
+    "kube-scheduler",
+    "khavip",
+];
+
+/// What `--only` selects.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub(crate) enum Kind {
+    PowerCut,
+    Pause,
+    Partition,
+    FullDisk,
+    Damage,
+    Rollback,
+    /// Operator commands other than those of `maintenance`
+    Command,
+    /// `khactl repair` and `khactl etcd`
+    Maintenance,
+}
+
+/// What a host stores.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Part {
+    Etcd,
+    Raft,
+    Certificates,
+    State,
+}
+
+const PARTS: [Part; 4] = [Part::Etcd, Part::Raft, Part::Certificates, Part::State];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Harm {
+    Missing,
+    Empty,
+    Corrupt,
+    WrongOwner,
+    WrongMode,
+}
+
+/// Which frames between a host and the other hosts are dropped. The client still reaches the host, so it would see stale reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Partition {
+    Both,
+    Inbound,
+    Outbound,
+    /// Both directions, to and from the next host only.
+    OnePeer,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fault {
+    PowerCut,
+    Pause,
+    Partition(Partition),
+    FullDisk,
+    Damage {
+        part: Part,
+        harm: Harm,
+        /// Selects one of the part's files; `None`: all of them.
+        file: Option<usize>,
+    },
+    Rollback {
+        /// `None`: the whole disk.
+        part: Option<Part>,
+        /// To the copy of an earlier round, if there is one.
+        older: bool,
+    },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Command {
+    TransferLeader(usize),
+    TransferVip(usize),
+    Restart(&'static str),
+    ApplyConfig { verbosity: usize },
+    CreateToken,
+    Repair(usize),
+    Etcd(&'static str),
+}
+
+/// Faults that begin and end together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Wave {
+    /// After the end of the previous wave.
+    pub(crate) gap: Duration,
+    /// By the host's index.
+    pub(crate) faults: Vec<(usize, Fault)>,
+    pub(crate) hold: Duration,
+}
+
+/// It starts on a healthy cluster, and ends when the cluster has converged.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Round {
+    /// The only hosts that its faults strike: a minority.
+    pub(crate) victims: Vec<usize>,
+    pub(crate) waves: Vec<Wave>,
+    /// The host that runs it while the first wave lasts, and the command.
+    pub(crate) command: Option<(usize, Command)>,
+}
+
+/// The source of rounds. `dice(n)` returns a number below `n`.
+pub(crate) struct Schedule<D> {
+    pub(crate) hosts: usize,
+    pub(crate) kinds: Vec<Kind>,
+    pub(crate) dice: D,
+}
+
+impl<D: FnMut(usize) -> usize> Schedule<D> {
+    pub(crate) fn next_round(&mut self) -> Round {
+        let mut spared: Vec<usize> = (0..self.hosts).collect();
+        let count = 1 + (self.dice)((self.hosts - 1) / 2);
+        let mut victims: Vec<usize> = (0..count)
+            .map(|_| spared.remove((self.dice)(spared.len())))
+            .collect();
+        let mut waves = Vec::new();
+        let mut faults =
+            self.enabled(&[Kind::PowerCut, Kind::Pause, Kind::Partition, Kind::FullDisk]);
+        let transient = faults.clone();
+        // Damage has the most variations.
+        faults.extend(self.enabled(&[Kind::Damage, Kind::Damage, Kind::Damage, Kind::Rollback]));
+        let first = (!faults.is_empty()).then(|| self.pick(&faults));
+        let rolls_back = first == Some(Kind::Rollback);
+        if let Some(kind) = first {
+            // A host that has forgotten its votes is only safe while all others remember theirs.
+            victims.truncate(if rolls_back { 1 } else { count });
+            waves.push(self.wave(kind, &victims, Duration::ZERO));
+            if !transient.is_empty() && (self.dice)(3) == 0 {
+                let (kind, gap) = (self.pick(&transient), self.seconds(GAP_SECONDS_MAX));
+                waves.push(self.wave(kind, &victims, gap));
+            }
+        }
+        let commands = self.enabled(&[Kind::Command, Kind::Command, Kind::Maintenance]);
+        let runs_command =
+            !commands.is_empty() && !rolls_back && (waves.is_empty() || (self.dice)(2) == 0);
+        let command = runs_command.then(|| {
+            let kind = self.pick(&commands);
+            (self.pick(&spared), self.command(kind, victims[0]))
+        });
+        Round {
+            victims,
+            waves,
+            command,
+        }
+    }
+
+    fn wave(&mut self, kind: Kind, victims: &[usize], gap: Duration) -> Wave {
+        Wave {
+            gap,
+            faults: victims
+                .iter()
+                .filter_map(|host| Some((*host, self.fault(kind)?)))
+                .collect(),
+            hold: self.seconds(HOLD_SECONDS_MAX),
+        }
+    }
+
+    fn fault(&mut self, kind: Kind) -> Option<Fault> {
+        use Harm::{Corrupt, Empty, Missing, WrongMode, WrongOwner};
+        use Partition::{Both, Inbound, OnePeer, Outbound};
+        Some(match kind {
+            Kind::PowerCut => Fault::PowerCut,
+            Kind::Pause => Fault::Pause,
+            Kind::Partition => Fault::Partition(self.pick(&[Both, Inbound, Outbound, OnePeer])),
+            Kind::FullDisk => Fault::FullDisk,
+            Kind::Damage => Fault::Damage {
+                part: self.pick(&PARTS),
+                harm: self.pick(&[Missing, Empty, Corrupt, WrongOwner, WrongMode]),
+                file: ((self.dice)(3) > 0).then(|| (self.dice)(1000)),
+            },
+            Kind::Rollback => Fault::Rollback {
+                part: ((self.dice)(2) == 0).then(|| self.pick(&PARTS)),
+                older: (self.dice)(2) == 0,
+            },
+            Kind::Command | Kind::Maintenance => return None,
+        })
+    }
+
+    /// A repair discards data, so it counts as damage, and names a victim.
+    fn command(&mut self, kind: Kind, victim: usize) -> Command {
+        if kind == Kind::Maintenance {
+            let etcd = Command::Etcd(self.pick(&["defrag", "defrag", "status", "alarms"]));
+            return self.pick(&[Command::Repair(victim), etcd]);
+        }
+        let (host, component) = ((self.dice)(self.hosts), self.pick(&COMPONENTS));
+        let verbosity = (self.dice)(3);
+        self.pick(&[
+            Command::TransferLeader(host),
+            Command::TransferVip(host),
+            Command::Restart(component),
+            Command::ApplyConfig { verbosity },
+            Command::CreateToken,
+        ])
+    }
+
+    fn enabled(&self, among: &[Kind]) -> Vec<Kind> {
+        let enabled = among.iter().filter(|kind| self.kinds.contains(kind));
+        enabled.copied().collect()
+    }
+
+    fn pick<T: Copy>(&mut self, among: &[T]) -> T {
+        among[(self.dice)(among.len())]
+    }
+
+    fn seconds(&mut self, most: usize) -> Duration {
+        Duration::from_secs(1 + (self.dice)(most) as u64)
+    }
+}
+
+/// Its row in the report.
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::PowerCut => f.write_str("power cut"),
+            Self::Pause => f.write_str("pause"),
+            Self::Partition(_) => f.write_str("partition"),
+            Self::FullDisk => f.write_str("full disk"),
+            Self::Damage { part, .. } => write!(f, "damage to {part:?}"),
+            Self::Rollback { .. } => f.write_str("rollback"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    fn rounds(mut seed: u64, hosts: usize, kinds: &[Kind]) -> Vec<Round> {
+        let dice = move |sides: usize| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            usize::try_from(seed >> 40).unwrap() % sides
+        };
+        let kinds = kinds.to_vec();
+        let mut schedule = Schedule { hosts, kinds, dice };
+        (0..3000).map(|_| schedule.next_round()).collect()
+    }
+
+    fn faults(round: &Round) -> impl Iterator<Item = (usize, Fault)> {
+        round.waves.iter().flat_map(|wave| wave.faults.clone())
+    }
+
+    #[test]
+    fn the_dice_alone_decide() {
+        let all = Kind::value_variants();
+        assert!(rounds(1, 3, all) == rounds(1, 3, all));
+        assert!(rounds(1, 3, all) != rounds(2, 3, all));
+    }
+
+    #[test]
+    fn a_round_harms_a_minority_and_rolls_back_only_beside_healthy_hosts() {
+        for hosts in 3..=7 {
+            for round in rounds(7, hosts, Kind::value_variants()) {
+                let mut harmed: BTreeSet<usize> = faults(&round).map(|(host, _)| host).collect();
+                if let Some((runner, command)) = round.command {
+                    assert!(!round.victims.contains(&runner), "{round:?}");
+                    if let Command::Repair(host) = command {
+                        harmed.insert(host);
+                    }
+                }
+                assert!(harmed.iter().all(|host| round.victims.contains(host)));
+                assert!(2 * round.victims.len() < hosts, "{round:?}");
+                if faults(&round).any(|(_, fault)| matches!(fault, Fault::Rollback { .. })) {
+                    assert!(harmed.len() == 1 && round.command.is_none(), "{round:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn every_part_meets_every_harm() {
+        let all = rounds(3, 3, Kind::value_variants());
+        let damage = all.iter().flat_map(faults).filter_map(|found| match found {
+            (_, Fault::Damage { part, harm, .. }) => Some(format!("{part:?} {harm:?}")),
+            _ => None,
+        });
+        assert_eq!(damage.collect::<BTreeSet<_>>().len(), 4 * 5);
+    }
+
+    #[test]
+    fn only_the_selected_kinds_occur_and_no_round_is_empty() {
+        for round in rounds(5, 3, &[Kind::Pause]) {
+            assert!(round.command.is_none() && !round.waves.is_empty());
+            assert!(faults(&round).all(|(_, fault)| fault == Fault::Pause));
+        }
+        for round in rounds(5, 3, &[Kind::Command]) {
+            assert!(round.command.is_some() && round.waves.is_empty());
+        }
+    }
+}
