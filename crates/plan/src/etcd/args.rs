@@ -1,10 +1,11 @@
-//! etcd's arguments, for 3.4 to 3.6. Its timing stays at its defaults; history is compacted by
+//! etcd's arguments, for 3.4 to 3.7. Its timing stays at its defaults; history is compacted by
 //! the apiserver, not by etcd.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::cx::Cx;
 use crate::flags::Flags;
+use crate::preflight::bundle::{Release, numbers};
 
 /// Where etcd tells its health in plain text; on loopback only.
 const METRICS_URL: &str = "http://127.0.0.1:2381";
@@ -14,6 +15,12 @@ const CORRUPT_CHECK_TIME: &str = "4h";
 /// Log entries between two snapshots. etcd's own 100,000 are kept in memory; a tenth is what a
 /// control plane's member can spare.
 const SNAPSHOT_COUNT: &str = "10000";
+/// As kubeadm sets it. With etcd's ten minutes, the API server's caches of quiet resources fall behind compaction.
+const WATCH_PROGRESS_INTERVAL: &str = "5s";
+/// The first release with a flag for that.
+const WATCH_PROGRESS_SINCE: Release = (3, 4, 11);
+/// The first release with feature gates, and with flags that lack the prefix `experimental-`. 3.7 has no others.
+const STABLE_FLAGS_SINCE: Release = (3, 6, 0);
 
 /// The arguments of this host's member.
 pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
@@ -45,11 +52,57 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
         .set("experimental-initial-corrupt-check", "true")
         .set("experimental-corrupt-check-time", CORRUPT_CHECK_TIME)
         .set("snapshot-count", SNAPSHOT_COUNT);
+    // Level 0 keeps the arguments of khactl 0.1.0, so that neither an upgrade nor a downgrade restarts etcd.
+    let release = cx.facts.etcd_version.as_deref().and_then(numbers);
+    let release = release.filter(|_| cx.state.feature_level > 0);
+    if release >= Some(STABLE_FLAGS_SINCE) {
+        flags.unset("experimental-initial-corrupt-check");
+        flags.unset("experimental-corrupt-check-time");
+    }
     if super::data::recovers_in_place(cx) {
         // Its data goes on as that of one member; the leader sees to it that this is taken back before anybody joins.
         flags.set("force-new-cluster", "true");
     }
-    flags.over(&cx.spec.control_plane.etcd.extra_args)
+    let mut args = flags.over(&cx.spec.control_plane.etcd.extra_args);
+    if let Some(release) = release {
+        add_flags_of(release, &mut args);
+    }
+    args
+}
+
+/// Adds the flags whose names depend on the release. etcd exits if it gets both names of a flag, so the operator's is
+/// kept, whichever name it has.
+fn add_flags_of(release: Release, args: &mut Vec<String>) {
+    let stable = release >= STABLE_FLAGS_SINCE;
+    let prefix = if stable { "" } else { "experimental-" };
+    let mut wanted = Vec::new();
+    if stable {
+        wanted.push(("corrupt-check-time", CORRUPT_CHECK_TIME));
+    }
+    if release >= WATCH_PROGRESS_SINCE {
+        wanted.push(("watch-progress-notify-interval", WATCH_PROGRESS_INTERVAL));
+    }
+    for (name, value) in wanted {
+        if !is_given(name, args) {
+            args.push(format!("--{prefix}{name}={value}"));
+        }
+    }
+    let is_gates = |arg: &str| arg.starts_with("--feature-gates=");
+    let gate_given = args
+        .iter()
+        .any(|arg| is_gates(arg) && arg.contains("InitialCorruptCheck"));
+    if stable && !gate_given && !is_given("initial-corrupt-check", args) {
+        match args.iter_mut().find(|arg| is_gates(arg)) {
+            Some(gates) => gates.push_str(",InitialCorruptCheck=true"),
+            None => args.push("--feature-gates=InitialCorruptCheck=true".to_owned()),
+        }
+    }
+}
+
+fn is_given(name: &str, args: &[String]) -> bool {
+    let names = [format!("--{name}="), format!("--experimental-{name}=")];
+    args.iter()
+        .any(|arg| names.iter().any(|name| arg.starts_with(name)))
 }
 
 /// `new` for the first start of the first host alone; everyone else meets a cluster.
@@ -65,4 +118,46 @@ fn initial_state(cx: &Cx<'_>) -> &'static str {
 
 fn cluster_id<'a>(cx: &Cx<'a>) -> &'a str {
     cx.state.cluster.as_ref().map_or("", |cluster| &cluster.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn completed(release: Release, given: &str) -> String {
+        let mut args = given.split_whitespace().map(str::to_owned).collect();
+        add_flags_of(release, &mut args);
+        args.join(" ")
+    }
+
+    #[test]
+    fn each_release_gets_the_names_that_it_knows() {
+        let experimental = "--experimental-watch-progress-notify-interval=5s";
+        let stable = "--corrupt-check-time=4h --watch-progress-notify-interval=5s --feature-gates=InitialCorruptCheck=true";
+        for (release, expected) in [
+            ((3, 4, 10), ""),
+            ((3, 4, 11), experimental),
+            ((3, 5, 30), experimental),
+            ((3, 6, 0), stable),
+            ((3, 7, 1), stable),
+        ] {
+            assert_eq!(completed(release, ""), expected, "{release:?}");
+        }
+    }
+
+    #[test]
+    fn an_operators_flag_wins_under_either_name() {
+        let times = "--experimental-corrupt-check-time=1h --watch-progress-notify-interval=1s";
+        for (given, added) in [
+            ("--experimental-initial-corrupt-check=false", ""),
+            ("--feature-gates=InitialCorruptCheck=false", ""),
+            (
+                "--feature-gates=CompactHashCheck=true",
+                ",InitialCorruptCheck=true",
+            ),
+        ] {
+            let given = format!("{times} {given}");
+            assert_eq!(completed((3, 6, 6), &given), format!("{given}{added}"));
+        }
+    }
 }

@@ -21,8 +21,8 @@ const ETCD_NO_PROGRESS: &str = "KHA1172";
 
 /// Members join as learners, which came with 3.4.
 const ETCD_OLDEST: (u32, u32) = (3, 4);
-/// 3.7 has none of the arguments `experimental-…`, by which members are told to look for corruption.
-const ETCD_NEWEST: (u32, u32) = (3, 6);
+/// The newest minor version whose flags khactl knows.
+const ETCD_NEWEST: (u32, u32) = (3, 7);
 /// 3.5.0 to 3.5.2 may become inconsistent when they are killed under load; upstream's notice asks for 3.5.3.
 const ETCD_BAD_PATCH_MAX: u32 = 2;
 /// The oldest recommended patch release of each minor version. docs/bundles.md lists the bugs.
@@ -201,7 +201,8 @@ mod tests {
             ("3.5.2", &[bad, bugs, progress]),
             ("3.4.30", &[progress]),
             ("3.3.27", &[(Level::Blocking, "KHA1151")]),
-            ("3.7.0", &[(Level::Blocking, "KHA1154")]),
+            ("3.7.0", fine),
+            ("3.8.0", &[(Level::Blocking, "KHA1154")]),
             ("none", &[(Level::Blocking, "KHA1151")]),
         ] {
             let found = judge(&bundle(etcd, "1.30.1"));
