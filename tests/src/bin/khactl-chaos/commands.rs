@@ -40,7 +40,7 @@ pub(crate) fn start(
         Command::CreateToken => ("token create".to_owned(), String::new()),
         Command::Repair(target) => (
             "repair".to_owned(),
-            format!("{} --yes --timeout {TIMEOUT}", names[target]),
+            format!("{} --timeout {TIMEOUT}", names[target]),
         ),
         Command::Etcd("defrag") => ("etcd defrag".to_owned(), format!("--timeout {TIMEOUT}")),
         Command::Etcd(verb) => (format!("etcd {verb}"), String::new()),

@@ -9,7 +9,7 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use khactl_lab::LabHost;
 
-use crate::schedule::{Harm, Part};
+use crate::schedule::{Harm, PARTS, Part};
 
 /// Inside the host. The image is sparse.
 const IMAGE: &str = "/var/log/khactl/disk/image";
@@ -65,8 +65,7 @@ impl Disk<'_> {
     }
 
     pub(crate) fn roll_back(&self, part: Option<Part>) -> Result<()> {
-        let all = [Part::Etcd, Part::Raft, Part::Certificates, Part::State];
-        for part in part.map_or(all.to_vec(), |part| vec![part]) {
+        for part in part.map_or(PARTS.to_vec(), |part| vec![part]) {
             let path = self.data()?.join(directory(part));
             remove(&path)?;
             copy_tree(&self.copy().join(directory(part)), &path)?;
@@ -113,6 +112,7 @@ fn directory(part: Part) -> &'static str {
         Part::Raft => "raft",
         Part::Certificates => "pki",
         Part::State => "state",
+        Part::Identity => "identity",
     }
 }
 
@@ -131,8 +131,11 @@ fn is_in_use(part: Part, path: &Path) -> bool {
             };
             current && (name == "db" || (extension == "wal" && newest()))
         }
-        Part::Raft => name == "CURRENT" || name.starts_with("MANIFEST") || extension == "log",
-        Part::Certificates | Part::State => true,
+        Part::Raft => {
+            let current = path.parent().is_some_and(|above| above.ends_with("raft"));
+            current && (name == "CURRENT" || name.starts_with("MANIFEST") || extension == "log")
+        }
+        Part::Certificates | Part::State | Part::Identity => extension != "damaged",
     }
 }
 

@@ -39,9 +39,17 @@ pub(crate) enum Part {
     Raft,
     Certificates,
     State,
+    /// The second copy of the agent's identity.
+    Identity,
 }
 
-const PARTS: [Part; 4] = [Part::Etcd, Part::Raft, Part::Certificates, Part::State];
+pub(crate) const PARTS: [Part; 5] = [
+    Part::Etcd,
+    Part::Raft,
+    Part::Certificates,
+    Part::State,
+    Part::Identity,
+];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Harm {
@@ -288,7 +296,7 @@ mod tests {
             (_, Fault::Damage { part, harm, .. }) => Some(format!("{part:?} {harm:?}")),
             _ => None,
         });
-        assert_eq!(damage.collect::<BTreeSet<_>>().len(), 4 * 5);
+        assert_eq!(damage.collect::<BTreeSet<_>>().len(), PARTS.len() * 5);
     }
 
     #[test]
