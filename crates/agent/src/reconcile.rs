@@ -2,6 +2,7 @@
 
 mod etcd_access;
 pub(crate) mod etcd_loop;
+mod etcd_peers;
 pub(crate) mod executor;
 pub(crate) mod host_loop;
 pub(crate) mod leader_loop;
