@@ -192,6 +192,16 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
             level
         );
     }
+    cluster.step("etcd restarts with the arguments of level 1");
+    until("every etcd has them", khactl_tests::LONG, || {
+        for host in &cluster.names()[..HOSTS] {
+            let pid = *cluster.component_pids(host).get("etcd")?.first()?;
+            let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+            line.find("watch-progress-notify-interval")?;
+        }
+        cluster.leaders_status()?.waiting.is_empty().then_some(())
+    });
+    cluster.await_ready(HOSTS);
     // An existing spec keeps its meaning: it has no add-ons.
     assert_eq!(
         codes(&cluster.leaders_status().expect("a status")),

@@ -51,6 +51,20 @@ fn every_version_gets_the_arguments_that_it_knows() {
 }
 
 #[test]
+fn raising_the_level_restarts_each_etcd_once_and_nothing_else() {
+    let mut cluster = FakeCluster::of(3);
+    for facts in cluster.facts.values_mut() {
+        facts.etcd_version = Some("3.5.30".to_owned());
+    }
+    cluster.settle(20, |_| 1);
+    assert!(cluster.starts.is_empty());
+    cluster.raise_level(1);
+    cluster.settle(200, |_| 1);
+    let once = ["cp1", "cp2", "cp3"].map(|host| ((host.to_owned(), ComponentName::Etcd), 1));
+    assert_eq!(cluster.starts, once.into());
+}
+
+#[test]
 fn the_insecure_ports_flags_end_with_1_23() {
     for (version, there) in [
         ("v1.20.2", true),
