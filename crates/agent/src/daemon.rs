@@ -39,6 +39,7 @@ pub fn main() -> anyhow::Result<()> {
         &machine,
         khactl_host::network::default_address(),
     )?;
+    let configured = Config::load(&arguments, &machine, None)?.advertise_address;
     // Two threads: one may wait for a disk while the other answers.
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -47,14 +48,14 @@ pub fn main() -> anyhow::Result<()> {
         .context("starting the runtime")?
         .block_on(async move {
             match arguments.once {
-                None => run(config).await,
+                None => run(config, configured).await,
                 Some(Once::Reset { force, logs }) => commands::reset(config, force, logs).await,
                 Some(Once::EndComponents) => commands::end_components(config).await,
             }
         })
 }
 
-async fn run(config: Config) -> anyhow::Result<()> {
+async fn run(config: Config, configured: Option<std::net::IpAddr>) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate()).context("catching SIGTERM")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("catching SIGINT")?;
     let processes = Processes::open(&config.data("state"), &config.log_dir)
@@ -70,7 +71,7 @@ async fn run(config: Config) -> anyhow::Result<()> {
         match commands::begin_anew()? {}
     }
     work::clear(&agent.config);
-    member::resume(&agent).await?;
+    member::resume(&agent, configured).await?;
     member::serve_start_requests(&agent, start_requests);
     member::serve_root(&agent, socket);
     // Without systemd there is nobody to tell.

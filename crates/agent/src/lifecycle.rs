@@ -1,5 +1,6 @@
-//! The ends of a host: removal from the cluster, shutdown and reset.
+//! Changes in the life of a host: a new address, removal from the cluster, shutdown and reset.
 
+pub(crate) mod address;
 pub(crate) mod membership;
 pub(crate) mod post_removal;
 pub(crate) mod reset;

@@ -1,5 +1,6 @@
 //! Issues and renews certificates.
 
 pub(crate) mod api_client;
+pub(crate) mod health_client;
 pub(crate) mod issue;
 pub(crate) mod renewal;

@@ -14,7 +14,9 @@ mod paths;
 mod question;
 pub(crate) mod rollout;
 mod scheduling_delay;
+pub(crate) mod spec_files;
 mod vip;
+pub(crate) mod vip_change;
 mod who_else;
 
 use khactl_host::bundle::host_arch;
@@ -398,8 +400,8 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
     findings
 }
 
-fn on_host(agent: &Agent, spec: &ValidSpec, file: &str) -> Vec<Finding> {
-    let interfaces = network::interfaces()
+fn interface_facts() -> Vec<InterfaceFacts> {
+    network::interfaces()
         .unwrap_or_default()
         .into_iter()
         .map(|interface| InterfaceFacts {
@@ -411,7 +413,11 @@ fn on_host(agent: &Agent, spec: &ValidSpec, file: &str) -> Vec<Finding> {
             name: interface.name,
             up: interface.up,
         })
-        .collect();
+        .collect()
+}
+
+fn on_host(agent: &Agent, spec: &ValidSpec, file: &str) -> Vec<Finding> {
+    let interfaces = interface_facts();
     let problems = check_on_host(
         spec,
         &HostFactsForSpec {

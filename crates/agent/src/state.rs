@@ -1,5 +1,6 @@
 //! What the layers above share: the agent, the running member, and what it stores and remembers.
 
+pub(crate) mod addresses;
 pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod current_spec;

@@ -88,6 +88,18 @@ pub struct HealthConfig {
     pub rise: u32,
     /// Bad answers in a row that make it unhealthy.
     pub fall: u32,
+    /// The client certificate of checks over TLS; `None`: they are anonymous.
+    pub identity: Option<Identity>,
+}
+
+/// A certificate and its private key, in PEM.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Identity(pub Vec<u8>);
+
+impl std::fmt::Debug for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Identity").finish_non_exhaustive()
+    }
 }
 
 impl Default for HealthConfig {
@@ -99,6 +111,7 @@ impl Default for HealthConfig {
             timeout: Duration::from_millis(500),
             rise: 2,
             fall: 2,
+            identity: None,
         }
     }
 }

@@ -35,7 +35,7 @@ mod worker;
 
 pub use backend::BackendStatus;
 pub use balancer::{Balancer, BalancerStatus};
-pub use config::{BackendConfig, BalancerConfig, HealthConfig, Limits, Method, Scheme};
+pub use config::{BackendConfig, BalancerConfig, HealthConfig, Identity, Limits, Method, Scheme};
 pub use error::BalancerError;
 pub use health::Health;
 pub use parting::Parting;

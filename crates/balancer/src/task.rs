@@ -281,7 +281,7 @@ fn tls_of(health: &HealthConfig) -> Result<Option<Arc<ClientConfig>>, BalancerEr
     }
     match &health.scheme {
         Scheme::Http => Ok(None),
-        Scheme::Https { ca_pem } => client_config(ca_pem).map(Some),
+        Scheme::Https { ca_pem } => client_config(ca_pem, health.identity.as_ref()).map(Some),
     }
 }
 

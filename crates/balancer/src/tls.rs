@@ -3,15 +3,19 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
+use crate::config::Identity;
 use crate::error::BalancerError;
 
 /// A client that trusts the given authorities; with none it judges no certificate. That is sound for a health check of a
 /// pass-through balancer: a false backend could at most be offered connections whose TLS it cannot complete.
-pub(crate) fn client_config(ca_pem: &[u8]) -> Result<Arc<ClientConfig>, BalancerError> {
+pub(crate) fn client_config(
+    ca_pem: &[u8],
+    identity: Option<&Identity>,
+) -> Result<Arc<ClientConfig>, BalancerError> {
     let unusable = |cause: rustls::Error| BalancerError::Authorities {
         cause: io::Error::other(cause),
     };
@@ -19,11 +23,23 @@ pub(crate) fn client_config(ca_pem: &[u8]) -> Result<Arc<ClientConfig>, Balancer
         khactl_tls::unjudged().map_err(unusable)?
     } else {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .map_err(unusable)?
-            .with_root_certificates(roots(ca_pem)?)
-            .with_no_client_auth()
+            .with_root_certificates(roots(ca_pem)?);
+        match identity {
+            None => builder.with_no_client_auth(),
+            Some(Identity(pem)) => {
+                let malformed = |cause| BalancerError::Authorities {
+                    cause: io::Error::other(format!("the client certificate: {cause}")),
+                };
+                let certificate = CertificateDer::from_pem_slice(pem).map_err(malformed)?;
+                let key = PrivateKeyDer::from_pem_slice(pem).map_err(malformed)?;
+                builder
+                    .with_client_auth_cert(vec![certificate], key)
+                    .map_err(unusable)?
+            }
+        }
     };
     Ok(Arc::new(config))
 }
@@ -54,13 +70,13 @@ mod tests {
     #[test]
     fn authorities_that_hold_no_certificate_are_refused() {
         assert!(matches!(
-            client_config(b"not a certificate"),
+            client_config(b"not a certificate", None),
             Err(BalancerError::Authorities { .. })
         ));
     }
 
     #[test]
     fn no_authorities_mean_that_certificates_are_not_judged() {
-        assert!(client_config(b"").is_ok());
+        assert!(client_config(b"", None).is_ok());
     }
 }

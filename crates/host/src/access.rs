@@ -46,13 +46,13 @@ pub async fn writable_as(user: &str, path: &str, directory: bool) -> Result<(), 
 async fn run(user: &str, program: &str, arguments: &[&str]) -> Result<Vec<u8>, String> {
     let found = users::lookup(user).await.map_err(|e| e.to_string())?;
     let (uid, gid) = found.map_or(NOBODY, |user| (user.uid, user.gid));
-    let child = Command::new(program)
+    let mut command = Command::new(program);
+    khactl_sys::confine::run_as(command.as_std_mut(), uid, gid, users::groups_of(user));
+    let child = command
         .args(arguments)
         .env_clear()
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
         .current_dir("/")
-        .uid(uid)
-        .gid(gid)
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output();

@@ -169,6 +169,18 @@ impl EtcdClient {
         Ok(())
     }
 
+    /// Replaces the peer URL of a member.
+    pub async fn member_update(&self, id: u64, peer_url: &str) -> Result<(), HostError> {
+        self.call("changing a member's peer URL", |channel| async move {
+            let peer_urls = vec![peer_url.to_owned()];
+            pb::cluster_client::ClusterClient::new(channel)
+                .member_update(pb::MemberUpdateRequest { id, peer_urls })
+                .await
+        })
+        .await?;
+        Ok(())
+    }
+
     /// What the first member that answers says of itself; make a client per endpoint to ask a
     /// certain one.
     pub async fn status(&self) -> Result<EtcdStatus, HostError> {

@@ -72,7 +72,16 @@ impl Probe {
 
     /// As [`Probe::http`], over TLS as `tls` wants it; the certificate must be for the
     /// address. Make `tls` with [`tls::Alpn::HTTP_1`].
+    ///
+    /// This probes API servers, so status 401 also passes: with `anonymous-auth=false` it is the only answer.
     pub fn https(address: SocketAddr, path: &str, tls: Arc<ClientConfig>) -> Self {
+        Self {
+            good: Good::SuccessOrUnauthorized,
+            ..Self::over_tls(address, path, tls)
+        }
+    }
+
+    fn over_tls(address: SocketAddr, path: &str, tls: Arc<ClientConfig>) -> Self {
         let tls = Tls::for_address(tls, address);
         let path = path.to_owned();
         Self::of(address, Kind::Https { path, tls })
@@ -84,13 +93,13 @@ impl Probe {
         if !address.ip().is_loopback() {
             return Err(HostError::UnverifiedProbe { address });
         }
-        Ok(Self::https(address, path, tls::unverified()?))
+        Ok(Self::over_tls(address, path, tls::unverified()?))
     }
 
     /// As [`Probe::https`], with whatever certificate the server shows: for servers that are somebody else's, to
     /// tell whether one is there at all. Nothing that it says is to be believed.
     pub fn https_unjudged(address: SocketAddr, path: &str) -> Result<Self, HostError> {
-        Ok(Self::https(address, path, tls::unverified()?))
+        Ok(Self::over_tls(address, path, tls::unverified()?))
     }
 
     /// Ready if this program exits with 0. It runs as `user` (`None`: as whoever asks), and what it started is killed

@@ -24,6 +24,9 @@ pub const COMPONENT_USERS: [&str; 4] = [
 /// The local accounts.
 const PASSWD: &str = "/etc/passwd";
 
+/// The local groups.
+const GROUP: &str = "/etc/group";
+
 /// Kept by the system for those who change accounts (lckpwdf(3)).
 const LOCK: &str = "/etc/.pwd.lock";
 
@@ -60,6 +63,24 @@ pub async fn lookup(name: &str) -> Result<Option<SystemUser>, HostError> {
         .await?
         .unwrap_or_default();
     Ok(find(&String::from_utf8_lossy(&passwd), name))
+}
+
+/// The supplementary groups that `/etc/group` gives the account `name`; none if that file cannot be read.
+pub(crate) fn groups_of(name: &str) -> Vec<u32> {
+    let text = files::read_now(Path::new(GROUP), PASSWD_BYTES_MAX)
+        .ok()
+        .flatten();
+    memberships(&String::from_utf8_lossy(&text.unwrap_or_default()), name)
+}
+
+fn memberships(groups: &str, name: &str) -> Vec<u32> {
+    let of_line = |line: &str| {
+        let mut fields = line.split(':');
+        let gid = fields.nth(2)?.parse().ok()?;
+        let mut members = fields.next()?.split(',');
+        members.any(|member| member == name).then_some(gid)
+    };
+    groups.lines().filter_map(of_line).collect()
 }
 
 /// The system user `name`, made if it is missing: no login shell, no home, a group of its own.
@@ -139,6 +160,12 @@ pub(crate) fn find(passwd: &str, name: &str) -> Option<SystemUser> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_groups_that_list_the_whole_name_count() {
+        let groups = "root:x:0:\nkms:x:901:a,khactl-etcd\nother:x:902:khactl-etcd2\nbroken\n";
+        assert_eq!(memberships(groups, "khactl-etcd"), [901]);
+    }
 
     #[test]
     fn user_is_found_by_its_whole_name_and_broken_lines_are_passed_over() {

@@ -77,6 +77,15 @@ pub enum Command {
         /// Why it takes the last change of arguments back; empty: it does not.
         why: String,
     },
+    /// Like [`Self::ChangeArguments`], with the sealed content of `spec.files`.
+    ChangeFiles(ChangeFiles),
+    /// A host has a new address.
+    MoveHost {
+        /// The host's id.
+        host_id: u64,
+        /// The new address.
+        address: IpAddr,
+    },
     /// It is a host's turn to take other arguments: no balancer sends its apiserver anything new until that is over.
     DrainHost {
         /// The host's id.
@@ -224,6 +233,19 @@ pub struct CreateCluster {
     pub authorities: Vec<SealedAuthority>,
     /// Other secrets, sealed.
     pub secrets: Vec<SealedSecret>,
+}
+
+/// See [`Command::ChangeFiles`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ChangeFiles {
+    /// The revision that the spec was validated against.
+    pub based_on: u64,
+    /// The spec as validated.
+    pub yaml: String,
+    /// Content that the cluster does not store yet.
+    pub added: Vec<SealedSecret>,
+    /// The names of the stored content to keep. All other content is deleted.
+    pub kept: Vec<String>,
 }
 
 /// See [`Command::Recover`].

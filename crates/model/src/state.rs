@@ -11,6 +11,7 @@ mod host;
 mod journal;
 mod manifests;
 mod operation;
+mod reconfigure;
 mod recovery;
 mod removal;
 mod token;

@@ -1,7 +1,7 @@
 //! The files that components' `extraArgs` name, and what is wrong with them across the hosts.
 
 use khactl_model::component::ComponentName;
-use khactl_model::spec::ValidSpec;
+use khactl_model::spec::{ExtraArgs, ValidSpec};
 use khactl_model::state::Role;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +39,14 @@ const INPUT_ENDINGS: [&str; 10] = [
     "-filepath-hostpath",
     "-filepath-nfs",
 ];
+
+/// khad creates this directory for the API server if `audit-log-path` is in it.
+pub(crate) const AUDIT_DIRECTORY: &str = "/var/log/khactl/audit";
+
+pub(crate) fn is_in_audit_directory(path: &str) -> bool {
+    path.rsplit_once('/')
+        .is_some_and(|(directory, _)| directory == AUDIT_DIRECTORY)
+}
 
 /// What a component does with a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -98,12 +106,8 @@ pub type Inspection = Vec<(FileUse, FileState)>;
 pub fn uses(spec: &ValidSpec) -> BTreeSet<FileUse> {
     let mut uses = BTreeSet::new();
     for component in ComponentName::ALL {
-        for (flag, value) in spec
-            .control_plane
-            .extra_args(component)
-            .into_iter()
-            .flatten()
-        {
+        let arguments = spec.control_plane.extra_args(component);
+        for (flag, value) in arguments.into_iter().flat_map(ExtraArgs::each) {
             // Only for self-signed certificates, which the API server never needs.
             let has_certificate = component == ComponentName::KubeApiserver
                 || spec
@@ -135,6 +139,7 @@ pub fn uses(spec: &ValidSpec) -> BTreeSet<FileUse> {
 fn classify<'a>(flag: &str, value: &'a str) -> Option<(Access, Vec<&'a str>)> {
     let access = match flag {
         "runtime-config" | "add-dir-header" => return None,
+        "audit-log-path" if is_in_audit_directory(value) => return None,
         "tls-sni-cert-key" => {
             let pair = value.split(':').next().unwrap_or_default();
             return Some((Access::Read, pair.split(',').collect()));

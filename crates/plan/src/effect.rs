@@ -30,6 +30,11 @@ pub enum Effect {
         /// What it holds.
         content: Content,
     },
+    /// Delete a file.
+    RemoveFile {
+        /// Absolute.
+        path: String,
+    },
     /// Make a key on this host, have the leader sign its request, write both.
     IssueCertificate {
         /// `khactl_pki::LeafKind`'s name.
@@ -144,6 +149,8 @@ pub enum Content {
     AuthorityKey(&'static str),
     /// A sealed secret, unsealed by the executor.
     Secret(&'static str),
+    /// The sealed content of an entry of `spec.files`, by the name of its secret.
+    SpecFile(String),
     /// The operator's encryption configuration at that path, if any, with the keys of a restored backup added for reading.
     WithReadKeys(Option<String>),
 }
@@ -258,4 +265,7 @@ pub struct Health {
     pub rise: u32,
     /// Failures in a row that make it unhealthy.
     pub fall: u32,
+    /// The checks present a client certificate, which the executor issues once for each day since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub identity_day: Option<i64>,
 }

@@ -5,6 +5,7 @@ mod stored;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +21,12 @@ pub const FLAG: &str = "encryption-provider-config";
 /// Whether two specs differ in how the API server encrypts.
 pub fn differs(one: &ValidSpec, other: &ValidSpec) -> bool {
     let flags = |spec: &ValidSpec| {
-        let mut arguments = spec.control_plane.api_server.extra_args.clone();
+        let mut arguments = BTreeMap::clone(&spec.control_plane.api_server.extra_args);
         arguments.retain(|flag, _| flag.starts_with(FLAG));
         arguments
     };
-    flags(one) != flags(other)
+    let content = |spec| crate::spec_files::digests(spec, ComponentName::KubeApiserver, FLAG);
+    flags(one) != flags(other) || content(one) != content(other)
 }
 
 /// An `EncryptionConfiguration` without its secrets. The default is that of an API server without the flag.

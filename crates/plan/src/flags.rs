@@ -1,7 +1,6 @@
 //! A program's arguments as `--name=value`, over which an operator's own are laid by name.
 
-use khactl_model::spec::{LeaderElection, duration_text};
-use std::collections::BTreeMap;
+use khactl_model::spec::{ExtraArgs, LeaderElection, duration_text};
 
 /// Arguments in the order in which they were set.
 #[derive(Debug, Default)]
@@ -37,13 +36,16 @@ impl Flags {
 
     /// The arguments with the operator's: one of the same name takes the other's place, the
     /// rest come at the end in the order of their names.
-    pub(crate) fn over(self, extra: &BTreeMap<String, String>) -> Vec<String> {
+    pub(crate) fn over(self, extra: &ExtraArgs) -> Vec<String> {
         let mut args: Vec<String> = Vec::with_capacity(self.0.len() + extra.len());
         for (name, value) in &self.0 {
-            let value = extra.get(name).unwrap_or(value);
-            args.push(format!("--{name}={value}"));
+            let values = match extra.all(name) {
+                [] => std::slice::from_ref(value),
+                overridden => overridden,
+            };
+            args.extend(values.iter().map(|value| format!("--{name}={value}")));
         }
-        for (name, value) in extra {
+        for (name, value) in extra.each() {
             if !self.0.iter().any(|(known, _)| known == name) {
                 args.push(format!("--{name}={value}"));
             }
@@ -60,9 +62,12 @@ mod tests {
     fn an_operators_argument_takes_the_place_of_the_one_it_overrides() {
         let mut flags = Flags::default();
         flags.set("a", "1").set("b", "2");
-        let extra = [("b", "3"), ("v", "4")]
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .into();
-        assert_eq!(flags.over(&extra), ["--a=1", "--b=3", "--v=4"]);
+        let mut extra = ExtraArgs::default();
+        extra.set("b", vec!["5".to_owned(), "3".to_owned()]);
+        extra.set("v", vec!["4".to_owned(), "2".to_owned()]);
+        assert_eq!(
+            flags.over(&extra),
+            ["--a=1", "--b=5", "--b=3", "--v=4", "--v=2"]
+        );
     }
 }

@@ -4,6 +4,7 @@
 //! Its effects are carried out by a loop of their own, which waits for nothing else of the host: an end of
 //! khavip is released and made good at once.
 
+mod authenticated;
 mod feed;
 mod silence;
 
@@ -18,6 +19,7 @@ use crate::host_plan::hold;
 use crate::problem;
 use crate::process::{self, Patience};
 
+pub use authenticated::confirm_readiness;
 pub use feed::vip_feed;
 pub use silence::Silence;
 

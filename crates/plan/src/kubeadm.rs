@@ -94,43 +94,44 @@ impl KubeadmPod {
                 "the cluster's Service range is {theirs}, and the spec's is {ours}"
             ));
         }
-        if self
-            .flags
-            .get(ISSUER)
-            .is_some_and(|issuers| issuers.len() > 1)
-        {
-            conflicts.push(format!(
-                "the cluster has several values of --{ISSUER}, and only one can be imported"
-            ));
-        }
         let default_issuer = format!(
             "https://kubernetes.default.svc.{}",
             spec.network.cluster_domain
         );
         for name in CARRIED_OVER {
-            match (self.flag(name), arguments.get(name)) {
-                (Some(theirs), Some(ours)) if theirs != ours => {
+            let Some(all) = self.flags.get(name) else {
+                continue;
+            };
+            // The last prefix counts; issuers and audiences add up.
+            let values = if name == "etcd-prefix" {
+                &all[all.len() - 1..]
+            } else {
+                all
+            };
+            let theirs = values.join(",");
+            match arguments.get(name) {
+                Some(ours) if theirs != *ours => {
                     conflicts.push(format!(
                         "the cluster's --{name} is {theirs}, and the spec's is {ours}"
                     ));
                 }
-                (Some(theirs), None) if name != ISSUER || theirs != default_issuer => {
-                    arguments.insert(name.to_owned(), theirs.to_owned());
+                None if name != ISSUER || theirs != default_issuer => {
+                    arguments.set(name, values.to_vec());
                 }
                 _ => {}
             }
         }
-        if let Some(path) = encryption_file {
-            arguments
-                .entry(encryption::FLAG.to_owned())
-                .or_insert_with(|| path.to_owned());
+        if let Some(path) = encryption_file.filter(|_| !arguments.contains_key(encryption::FLAG)) {
+            arguments.set(encryption::FLAG, vec![path.to_owned()]);
         }
         if !conflicts.is_empty() {
             return Err(conflicts);
         }
         let mut tree = serde_json::to_value(spec).map_err(|error| vec![error.to_string()])?;
-        tree["spec"]["controlPlane"]["apiServer"]["extraArgs"] = arguments.into_iter().collect();
-        ClusterSpec::parse(&tree.to_string()).map_err(|problems| vec![problems.to_string()])
+        tree["spec"]["controlPlane"]["apiServer"]["extraArgs"] = serde_json::json!(arguments);
+        ClusterSpec::parse(&tree.to_string())
+            .map(|adapted| adapted.with_files_of(spec))
+            .map_err(|problems| vec![problems.to_string()])
     }
 }
 
@@ -162,6 +163,19 @@ mod tests {
         assert_eq!(
             arguments.values().collect::<Vec<_>>(),
             ["/e.yaml", "https://id.example"]
+        );
+    }
+
+    #[test]
+    fn an_import_keeps_every_issuer_in_its_order() {
+        let spec = adapt(
+            "v1.34.1",
+            "--service-account-issuer=b, --service-account-issuer=a",
+        )
+        .unwrap();
+        assert_eq!(
+            spec.control_plane.api_server.extra_args.all(ISSUER),
+            ["b", "a"]
         );
     }
 

@@ -6,12 +6,15 @@
 //! to do for all. Both are level-triggered: they compare what is with what should be, so that
 //! an effect which was lost or carried out twice does no harm.
 
+pub mod addresses;
 pub mod argument_files;
 pub mod backup;
 pub mod effect;
 pub mod encryption;
 pub mod features;
 pub mod kubeadm;
+pub mod overrides;
+pub mod spec_files;
 
 mod apiserver;
 mod cause;
@@ -42,7 +45,7 @@ pub use component::{Component, Plan, Status};
 pub use cx::{Cx, Paths};
 pub use digest::{digest, feed_digest, sha256_hex};
 pub use host_plan::{HostPlan, plan_host};
-pub use khavip::{Silence, plan_khavip, vip_feed};
+pub use khavip::{Silence, confirm_readiness, plan_khavip, vip_feed};
 pub use lease_profile::{Delay, LEASE_HEARD_MS, majority_round_trip};
 pub use membership::{
     ClusterCx, LEASE_S_MS, REPORT_FRESH_MS, RaftFacts, Verdict, fence_majority, judge_removal,

@@ -7,7 +7,9 @@
 //! when they are renewed, and nothing secret has to pass through a plan.
 
 mod leaf;
+mod names;
 pub(crate) mod read_keys;
+mod spec_files;
 mod wanted;
 
 use crate::component::{Component, Plan, Status};
@@ -47,6 +49,8 @@ impl Component for Pki {
         let leaves = leaf::plan(cx, &wanted.leaves);
         let leaves_missing = leaves.missing.len();
         effects.extend(leaves.missing);
+        // First, because the copy with read keys may be made from one of them.
+        effects.extend(spec_files::writes(cx));
         effects.extend(files(cx, &wanted));
         let status = match (
             leaves_missing,
@@ -62,6 +66,7 @@ impl Component for Pki {
             )),
         };
         effects.extend(leaves.renewals);
+        effects.extend(spec_files::removals(cx));
         Plan {
             effects,
             status,

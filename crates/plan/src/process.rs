@@ -94,6 +94,13 @@ pub(crate) fn keep_fenced(cx: &Cx<'_>, spec: ProcessSpec) -> Plan {
 /// The same with another patience.
 pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) -> Plan {
     let name = spec.name;
+    for (key, value) in cx.spec.control_plane.extra_env(name).into_iter().flatten() {
+        spec.env.retain(|(known, _)| known != key);
+        spec.env.push((key.clone(), value.clone()));
+    }
+    let files = crate::spec_files::fingerprint(cx.spec, name);
+    spec.env
+        .extend(files.map(|digest| ("KHACTL_FILES".to_owned(), digest)));
     // A restart changes the digest, so it happens exactly once, whenever khad crashes.
     if let Some(operation) = cx.host.restarts.get(&name) {
         spec.env

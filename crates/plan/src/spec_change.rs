@@ -6,6 +6,8 @@ use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::spec_files::fingerprint;
+
 /// One field that differs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SpecChange {
@@ -29,8 +31,10 @@ pub struct ChangeRefusal {
 }
 
 /// Fields that khavip takes over while it runs, with what lies below them. The lease time travels in every propose,
-/// so that two hosts may have different ones for a moment (docs/lease.md, A5, P5).
+/// so that two hosts may have different ones for a moment (docs/lease.md, A5, P5). One lease covers
+/// whichever addresses its holder has, so the same is true of the VIPs.
 const LIVE: &[&str] = &[
+    "spec.vip.addresses",
     "spec.vip.profile",
     "spec.vip.leaseMs",
     "spec.vip.preference",
@@ -49,10 +53,19 @@ const LIVE: &[&str] = &[
 ];
 
 /// Fields from which the hosts renew certificates and the leader renders objects, without a restart.
-const RENDERED: [&str; 2] = ["spec.endpoint", "spec.addons"];
+const RENDERED: [&str; 3] = [
+    "spec.endpoint",
+    "spec.addons",
+    "spec.controlPlane.apiServer.extraSans",
+];
 
 /// What hosts take in their turn: their components are restarted with it.
-const ARGUMENTS: [&str; 6] = [
+const ARGUMENTS: [&str; 11] = [
+    "spec.files",
+    "spec.controlPlane.apiServer.extraEnv",
+    "spec.controlPlane.controllerManager.extraEnv",
+    "spec.controlPlane.scheduler.extraEnv",
+    "spec.controlPlane.etcd.extraEnv",
     "spec.controlPlane.apiServer.extraArgs",
     "spec.controlPlane.controllerManager.extraArgs",
     "spec.controlPlane.controllerManager.leaderElection",
@@ -62,19 +75,12 @@ const ARGUMENTS: [&str; 6] = [
 ];
 
 /// Everything else, the longest path first where one lies below another.
-const FIXED: [(&str, ChangeRefusal); 10] = [
+const FIXED: [(&str, ChangeRefusal); 9] = [
     (
         "metadata.name",
         ChangeRefusal {
             code: "KHA2310",
             reason: "kubeconfigs and the hosts' own records have the cluster's name",
-        },
-    ),
-    (
-        "spec.vip.addresses",
-        ChangeRefusal {
-            code: "KHA2311",
-            reason: "certificates and kubeconfigs have the address",
         },
     ),
     (
@@ -251,19 +257,21 @@ pub fn changes_arguments(changes: &[SpecChange]) -> bool {
 
 /// The components whose arguments differ between two specs.
 pub fn restarted_components(one: &ValidSpec, other: &ValidSpec) -> BTreeSet<ComponentName> {
+    let files = |name| fingerprint(one, name) != fingerprint(other, name);
     let (one, other) = (&one.control_plane, &other.control_plane);
     let mut names = BTreeSet::from(ComponentName::ALL);
     names.retain(|name| {
         one.extra_args(*name) != other.extra_args(*name)
+            || one.extra_env(*name) != other.extra_env(*name)
+            || files(*name)
             || one.leader_election(*name) != other.leader_election(*name)
     });
     names
 }
 
-/// How the flags of kube-apiserver begin that decide what is stored, where, or in which form. An API server with their earlier
+/// How the flags of kube-apiserver begin that, besides encryption, decide what is stored, where, or in which form. An API server with their earlier
 /// values may be unable to read what was written since, or may drop fields of it.
-const STORAGE_FLAGS: [&str; 10] = [
-    crate::encryption::FLAG,
+const STORAGE_FLAGS: [&str; 9] = [
     "emulated-version",
     "emulation-forward-compatible",
     "etcd-prefix",
@@ -277,6 +285,9 @@ const STORAGE_FLAGS: [&str; 10] = [
 
 /// A flag that differs between two specs and may alter stored data.
 pub fn storage_flag_changed<'a>(one: &'a ValidSpec, other: &'a ValidSpec) -> Option<&'a str> {
+    if crate::encryption::differs(one, other) {
+        return Some(crate::encryption::FLAG);
+    }
     let one = &one.control_plane.api_server.extra_args;
     let other = &other.control_plane.api_server.extra_args;
     one.keys()
@@ -286,7 +297,7 @@ pub fn storage_flag_changed<'a>(one: &'a ValidSpec, other: &'a ValidSpec) -> Opt
         .map(String::as_str)
 }
 
-/// This spec with another one's arguments of components; `None` if there are no components, or the two do not go
+/// This spec with another one's arguments, environment and files of components; `None` if there are no components, or the two do not go
 /// together.
 pub fn with_arguments_of(spec: &ValidSpec, other: &ValidSpec) -> Option<ValidSpec> {
     let mut tree = serde_json::to_value(spec).ok()?;
@@ -294,6 +305,7 @@ pub fn with_arguments_of(spec: &ValidSpec, other: &ValidSpec) -> Option<ValidSpe
     if spec.control_plane.mode != Mode::Managed {
         return None;
     }
+    tree["spec"]["files"] = from["spec"]["files"].clone();
     let plane = tree.pointer_mut("/spec/controlPlane")?.as_object_mut()?;
     for name in ["apiServer", "controllerManager", "scheduler", "etcd"] {
         let arguments = from
@@ -308,6 +320,8 @@ pub fn with_arguments_of(spec: &ValidSpec, other: &ValidSpec) -> Option<ValidSpe
             .or_insert_with(|| Value::Object(Map::new()))
             .as_object_mut()?;
         component.insert("extraArgs".to_owned(), arguments);
+        let environment = &from["spec"]["controlPlane"][name]["extraEnv"];
+        component.insert("extraEnv".to_owned(), environment.clone());
         component.remove("leaderElection");
         if let Some(election) = election {
             component.insert("leaderElection".to_owned(), election);
@@ -570,7 +584,6 @@ mod tests {
     fn what_cannot_change_at_run_time_is_refused_with_its_reason() {
         for (from, to, path, code) in [
             ("name: prod", "name: test", "metadata.name", "KHA2310"),
-            ("0.100/24", "0.101/24", "spec.vip.addresses", "KHA2311"),
             (
                 "profile: lan",
                 "interface: eth1",

@@ -3,8 +3,8 @@
 mod manifests;
 
 use khactl_model::command::{
-    AddToken, AdmitHost, Advance, Command, CreateCluster, Entry, OperationKind, Recover,
-    RestoreStep, SealedAuthority, SealedSecret, SetEtcdStage, StepState,
+    AddToken, AdmitHost, Advance, ChangeFiles, Command, CreateCluster, Entry, OperationKind,
+    Recover, RestoreStep, SealedAuthority, SealedSecret, SetEtcdStage, StepState,
 };
 use khactl_model::state::{
     BackupRecord, DrillRecord, DrillResult, EtcdStage, Origin, Refused, Role,
@@ -121,6 +121,16 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
             host_name: a.host_name,
             address: a.address.to_string(),
             key_pin: a.key_pin,
+        }),
+        Command::ChangeFiles(c) => Wire::ChangeFiles(v1::ChangeFiles {
+            based_on: c.based_on,
+            yaml: c.yaml,
+            added: c.added.into_iter().map(secret_to).collect(),
+            kept: c.kept,
+        }),
+        Command::MoveHost { host_id, address } => Wire::MoveHost(v1::MoveHost {
+            host_id,
+            address: address.to_string(),
         }),
         Command::AddToken(t) => Wire::AddToken(token_to(t)),
         Command::SetSecret(secret) => Wire::SetSecret(v1::SetSecret {
@@ -286,6 +296,16 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
             host_name: a.host_name,
             key_pin: a.key_pin,
         }),
+        Wire::ChangeFiles(c) => Command::ChangeFiles(ChangeFiles {
+            based_on: c.based_on,
+            yaml: c.yaml,
+            added: c.added.into_iter().map(secret_from).collect(),
+            kept: c.kept,
+        }),
+        Wire::MoveHost(m) => Command::MoveHost {
+            host_id: m.host_id,
+            address: field("address", &m.address, m.address.parse().ok())?,
+        },
         Wire::AddToken(t) => Command::AddToken(token_from(t)?),
         Wire::SetSecret(s) => Command::SetSecret(field("secret", "", s.secret.map(secret_from))?),
         Wire::RecordBackup(b) => Command::RecordBackup(BackupRecord {
@@ -491,6 +511,20 @@ mod tests {
                 step: "drain".into(),
                 cursor: Some(3),
             }),
+            Command::ChangeFiles(ChangeFiles {
+                based_on: 2,
+                yaml: "kind: Cluster".into(),
+                added: vec![SealedSecret {
+                    name: "file/a".into(),
+                    sealed: vec![3],
+                    public_pem: String::new(),
+                }],
+                kept: vec!["file/b".into()],
+            }),
+            Command::MoveHost {
+                host_id: 2,
+                address: [10, 0, 0, 9].into(),
+            },
             Command::PauseOperation {
                 operation: 4,
                 paused: true,

@@ -47,17 +47,14 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Link {
-        let channel = self.dial.channel(&Peer {
-            id: target,
-            address: node.addr.clone(),
-        });
         Link {
-            client: RaftClient::new(channel)
-                .max_decoding_message_size(MAX_MESSAGE_BYTES)
-                .max_encoding_message_size(MAX_MESSAGE_BYTES),
+            dial: Arc::clone(&self.dial),
+            peer: Peer {
+                id: target,
+                address: node.addr.clone(),
+            },
             cluster: self.cluster.clone(),
             me: self.me,
-            target,
             append_timeout: self.append_timeout,
         }
     }
@@ -65,19 +62,26 @@ impl RaftNetworkFactory<Types> for Network {
 
 /// Sends to one peer.
 pub(crate) struct Link {
-    client: RaftClient<Channel>,
+    dial: Arc<dyn Dial>,
+    peer: Peer,
     cluster: String,
     me: u64,
-    target: u64,
     append_timeout: Duration,
 }
 
 impl Link {
+    /// Asked for at every call, because the peer may have moved to another address.
+    fn client(&self) -> RaftClient<Channel> {
+        RaftClient::new(self.dial.channel(&self.peer))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
     fn route(&self) -> v1::RaftRoute {
         v1::RaftRoute {
             cluster: self.cluster.clone(),
             from: self.me,
-            to: self.target,
+            to: self.peer.id,
         }
     }
 
@@ -94,7 +98,7 @@ impl Link {
             Err(_) => Err(RPCError::Timeout(Timeout {
                 action,
                 id: self.me,
-                target: self.target,
+                target: self.peer.id,
                 timeout: limit,
             })),
         }
@@ -172,7 +176,7 @@ impl RaftNetworkV2<Types> for Link {
                 .map(|e| convert::entry_to_bytes(e).into())
                 .collect(),
         };
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let response = self
             .call(
                 RPCTypes::AppendEntries,
@@ -205,7 +209,7 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let limit = option.hard_ttl();
         let message = vote_request(self.route(), &rpc);
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let response = self
             .call(RPCTypes::Vote, limit, client.vote(timed(message, limit)))
             .await?;
@@ -219,7 +223,7 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let limit = option.hard_ttl();
         let message = vote_request(self.route(), &rpc);
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let response = self
             .call(
                 RPCTypes::Vote,
@@ -242,7 +246,7 @@ impl RaftNetworkV2<Types> for Link {
             to_node: *req.to_node_id(),
             last_log_id: req.last_log_id().map(convert::log_id_to),
         };
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let response = self
             .call(
                 RPCTypes::TransferLeader,
@@ -273,7 +277,7 @@ impl RaftNetworkV2<Types> for Link {
             size: snapshot.snapshot.len() as u64,
             format: u32::from(codec::FORMAT),
         };
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let call = client.install_snapshot(timed(chunks(head, snapshot.snapshot), limit));
         let answered = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),

@@ -11,11 +11,12 @@ use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 const CAPABILITIES_MAX: libc::c_ulong = 64;
 
 /// What a child may be and have.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Confinement {
-    /// The user and group that it becomes, with no other group and without capabilities. `None`: it stays who its parent
-    /// is.
+    /// The user and group that it becomes, without capabilities. `None`: it stays who its parent is.
     pub user: Option<(u32, u32)>,
+    /// The supplementary groups of that user. It gets no others.
+    pub groups: Vec<u32>,
     /// What it may have of its parent's capabilities if it stays root: its bounding set. Neither a file's capabilities nor a
     /// set-user-id bit give it any other again.
     pub capabilities: CapabilitySet,
@@ -57,18 +58,7 @@ pub fn confine(command: &mut Command, confinement: Confinement) {
             let _stays = set_capabilities(None, sets);
         }
         if let Some((user, group)) = confinement.user {
-            // SAFETY: a length of 0 with no list; the child has one thread, so that the C library tells no other.
-            if unsafe { libc::setgroups(0, std::ptr::null()) } == -1 {
-                return Err(io::Error::last_os_error());
-            }
-            // SAFETY: takes numbers only.
-            if unsafe { libc::setgid(group) } == -1 {
-                return Err(io::Error::last_os_error());
-            }
-            // SAFETY: takes a number only. Last: from here on nothing else could be given up.
-            if unsafe { libc::setuid(user) } == -1 {
-                return Err(io::Error::last_os_error());
-            }
+            switch_user(user, group, &confinement.groups)?;
         }
         // SAFETY: takes numbers only. Every kernel since 3.5 has it.
         if unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) } == -1 {
@@ -79,6 +69,34 @@ pub fn confine(command: &mut Command, confinement: Confinement) {
     // SAFETY: the closure makes system calls and, on failure, an `io::Error` from an errno, which does not allocate;
     // all of that is async-signal-safe.
     unsafe { command.pre_exec(act) };
+}
+
+/// The child of `command` runs as that user, with these supplementary groups. Do not set a user on `command` itself. As with the
+/// standard library, a parent that is not root keeps its own groups.
+pub fn run_as(command: &mut Command, user: u32, group: u32, groups: Vec<u32>) {
+    if rustix::process::geteuid().is_root() {
+        // SAFETY: as in `confine`.
+        unsafe { command.pre_exec(move || switch_user(user, group, &groups)) };
+    } else {
+        command.uid(user).gid(group);
+    }
+}
+
+/// Between fork and exec only.
+fn switch_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
+    // SAFETY: the kernel reads that many ids of the slice; the child has one thread, so that the C library tells no other.
+    if unsafe { libc::setgroups(groups.len(), groups.as_ptr()) } == -1 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: takes numbers only.
+    if unsafe { libc::setgid(group) } == -1 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: takes a number only. Last: from here on nothing else could be given up.
+    if unsafe { libc::setuid(user) } == -1 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(())
 }
 
 /// The child of `command` gains no privileges, and is killed when the thread that starts it exits. A user may be set on `command`.
@@ -112,6 +130,7 @@ mod tests {
             &mut command,
             Confinement {
                 user: None,
+                groups: Vec::new(),
                 capabilities: CapabilitySet::empty(),
                 files_max: 100,
             },

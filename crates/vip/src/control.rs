@@ -343,10 +343,9 @@ impl Control {
     }
 
     fn start(&self, purpose: Purpose) -> Result<Instance, VipError> {
-        let addresses = purpose.addresses();
-        if !addresses.is_empty() {
-            self.leftover.remember(&addresses)?;
-        }
+        // The new gate does not cover a previous VIP, which is still assigned if its lease thread did not exit in time.
+        self.leftover.clear()?;
+        self.leftover.remember(&purpose.addresses())?;
         Instance::start(purpose, &self.run_dir, self.boot_id)
     }
 

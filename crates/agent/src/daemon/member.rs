@@ -9,7 +9,7 @@ use khactl_proto::v1::bundle_server::BundleServer;
 use khactl_proto::v1::enrol_server::EnrolServer;
 use khactl_proto::v1::peer_server::PeerServer;
 use khactl_raft::{Dial, Peer, Raft, Replica};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use tonic::transport::Channel;
 use crate::backup::runner;
 use crate::bundle;
 use crate::lifecycle::membership::require_member;
-use crate::lifecycle::{membership, post_removal};
+use crate::lifecycle::{address, membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket, require_admin};
 use crate::pki::renewal;
 use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover, workloads};
@@ -31,6 +31,7 @@ use crate::service::backup_copies::BackupCopiesService;
 use crate::service::bundle::BundleService;
 use crate::service::enrol::EnrolService;
 use crate::service::peer::PeerService;
+use crate::state::addresses::Announced;
 use crate::state::agent::{Agent, StartRequest};
 use crate::state::machine::ClusterMachine;
 use crate::state::member::Member;
@@ -47,14 +48,21 @@ const ENROL_BYTES_MAX: usize = 64 * 1024;
 /// How long a killed agent may have its socket still.
 const PREDECESSOR_ENDS_MS: u64 = 2_000;
 
-struct PeersDial(Arc<Peers>);
+struct PeersDial {
+    peers: Arc<Peers>,
+    machine: Arc<Replica<ClusterMachine>>,
+    announced: Arc<Announced>,
+}
 
 impl Dial for PeersDial {
     fn channel(&self, peer: &Peer) -> Channel {
         // An address that does not parse never gets into the membership: `AdmitHost` holds an
         // `IpAddr`. Nothing listens at the discard port, so that calls fail and are tried again.
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 9));
-        self.0.channel(peer.address.parse().unwrap_or(nowhere))
+        let address = self
+            .machine
+            .read(|machine| self.announced.resolve(machine.state(), peer));
+        self.peers.channel(address.unwrap_or(nowhere))
     }
 }
 
@@ -95,11 +103,11 @@ pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
     });
 }
 
-/// Goes on as the member that this host was before.
+/// Goes on as the member that this host was before. `configured` is `advertiseAddress`, if it is set.
 ///
 /// # Errors
 /// What is on the disk cannot be used.
-pub(super) async fn resume(agent: &Arc<Agent>) -> Result<(), Refused> {
+pub(super) async fn resume(agent: &Arc<Agent>, configured: Option<IpAddr>) -> Result<(), Refused> {
     if let Some(removal) = agent.store.removal().await? {
         agent
             .processes
@@ -119,8 +127,10 @@ pub(super) async fn resume(agent: &Arc<Agent>) -> Result<(), Refused> {
         });
         return Ok(());
     }
-    if let Some(member) = agent.store.member().await? {
-        start_member(agent, member).await?;
+    if let Some(mut member) = agent.store.member().await? {
+        let moved = address::changed(member.address, configured);
+        member.address = moved.unwrap_or(member.address);
+        start_member(agent, member, moved.is_some()).await?;
     }
     Ok(())
 }
@@ -133,7 +143,7 @@ pub(super) fn serve_start_requests(agent: &Arc<Agent>, mut requests: mpsc::Recei
         let serve = async {
             while let Some((member, answer)) = requests.recv().await {
                 // Whoever asked may have gone; the member runs all the same.
-                let _ = answer.send(start_member(&agent, member).await);
+                let _ = answer.send(start_member(&agent, member, false).await);
             }
         };
         tokio::select! {
@@ -147,7 +157,11 @@ pub(super) fn serve_start_requests(agent: &Arc<Agent>, mut requests: mpsc::Recei
 ///
 /// # Errors
 /// The store, the certificate or the port cannot be used.
-async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, Refused> {
+async fn start_member(
+    agent: &Arc<Agent>,
+    member: Member,
+    moved: bool,
+) -> Result<Arc<Node>, Refused> {
     let doing = "start as a member";
     let files = agent.store.tls().await?;
     let net = |error: crate::net::NetError| {
@@ -155,7 +169,7 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
             "KHA3040",
             doing,
             chain(&error),
-            "free the port, or mend what is named",
+            "free the port, or fix the error above; if this host has a new address, set advertiseAddress in /etc/khactl/khad.yaml",
         )
     };
     let live = LiveCertificate::new(&files).map_err(net)?;
@@ -187,7 +201,12 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
         .await
         .map_err(|error| crate::refused::host_refused("find the components that run", &error))?;
     let machine = Arc::new(Replica::new(ClusterMachine::default()));
-    let dial = Arc::new(PeersDial(Arc::clone(&peers)));
+    let announced = Arc::default();
+    let dial = Arc::new(PeersDial {
+        peers: Arc::clone(&peers),
+        machine: Arc::clone(&machine),
+        announced: Arc::clone(&announced),
+    });
     let raft = Raft::start(config, &machine, dial)
         .await
         .map_err(|error| raft_refused(doing, &error))?;
@@ -195,7 +214,7 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
     if is_first {
         agent.store.save_has_store().await?;
     }
-    let node = Arc::new(Node::new(
+    let mut node = Node::new(
         Arc::clone(&agent.config),
         member,
         raft,
@@ -203,8 +222,11 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
         peers,
         agent.store.sealing_key().await?,
         LeafFacts::from_pem(&files.cert_pem).map_or(0, |facts| facts.restored_at_ms()),
-    ));
+    );
+    node.announced = announced;
+    let node = Arc::new(node);
     serve_agents(agent, &node, listener);
+    address::spawn(agent, &node, moved);
     follow_members(agent, &node);
     takeover::spawn(agent, &node);
     host_loop::spawn(agent, &node);

@@ -4,6 +4,7 @@ use khactl_host::bundle::DigestCache;
 use khactl_model::command::Command;
 use khactl_model::spec::{BalanceMethod, ClusterSpec, ValidSpec};
 use khactl_model::state::ClusterState;
+use khactl_plan::addresses::vip_notes;
 use khactl_plan::features::spec_requirement;
 use khactl_plan::{
     SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_strangers, spec_changes,
@@ -11,7 +12,7 @@ use khactl_plan::{
 use khactl_proto::v1;
 use khactl_proto::v1::apply_config_request::Mode;
 
-use crate::preflight::{flags, health_check, rollout, spec_refused};
+use crate::preflight::{flags, health_check, rollout, spec_files, spec_refused, vip_change};
 use crate::refused::Refused;
 use crate::state::current_spec::still_run_with;
 use crate::state::features;
@@ -71,6 +72,7 @@ pub(crate) async fn apply(
     let mode = request.mode();
     let restarts = changes_arguments(&changes);
     let mut notes = notes(&state, &next, restarts);
+    notes.extend(vip_notes(&present, &next));
     notes.extend(workload_notes(&present, &next));
     if mode != Mode::Compare {
         refuse(&changes)?;
@@ -79,6 +81,9 @@ pub(crate) async fn apply(
         for running in still_run_with(&state) {
             refuse(&refuse_two_leaders(&running, &next))?;
         }
+        spec_files::refuse_faults(DOING, &node.config, Some(node), &next)?;
+        spec_files::refuse_overrides(DOING, &node.config, Some((node, &present)), &next)?;
+        vip_change::check(DOING, node, &state, &present, &next).await?;
         flags::refuse_unknown(DOING, &next, &changes, digests).await?;
         health_check::refuse_blind(DOING, &state, &present, &next).await?;
         if restarts {
@@ -87,7 +92,9 @@ pub(crate) async fn apply(
     }
     let revision = if mode == Mode::Apply && !changes.is_empty() {
         let (based_on, yaml) = (revision, next.to_yaml());
-        let command = if restarts {
+        let command = if present.files != next.files {
+            Command::ChangeFiles(spec_files::change(node, &state, based_on, &next)?)
+        } else if restarts {
             Command::ChangeArguments {
                 based_on,
                 yaml,
@@ -164,7 +171,7 @@ fn or_absent(text: &str) -> &str {
 
 /// What is allowed and yet hardly meant.
 fn notes(state: &ClusterState, next: &ValidSpec, restarts: bool) -> Vec<String> {
-    let turns = "components whose arguments change are restarted on one host after the other: \
+    let turns = "components whose arguments, environment or files change are restarted on one host after the other: \
                  `khactl status` shows how far it is";
     next.vip
         .preference
@@ -178,7 +185,10 @@ fn notes(state: &ClusterState, next: &ValidSpec, restarts: bool) -> Vec<String> 
 
 fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item = String> {
     let dropped = khactl_kube::health::node_restriction_dropped(next);
-    let moved = (present.api_endpoint() != next.api_endpoint()).then(|| {
+    // A VIP that goes away has notes of its own.
+    let stays = present.endpoint.is_some()
+        || khactl_plan::addresses::vips_only_in(present, next).is_empty();
+    let moved = (stays && present.api_endpoint() != next.api_endpoint()).then(|| {
         format!(
             "kubeconfigs and joined nodes keep using {}: point them at {} before you retire it",
             present.api_endpoint(),
@@ -205,7 +215,23 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
     let deleted = turned_off.then(|| {
         "an add-on is turned off: the objects that khactl created for it are deleted".to_owned()
     });
-    [dropped, moved, kubelet, deleted].into_iter().flatten()
+    let sans = |spec: &ValidSpec| spec.control_plane.api_server.extra_sans.clone();
+    let mut removed = sans(present);
+    removed.retain(|name| !sans(next).contains(name));
+    let removed = (!removed.is_empty()).then(|| {
+        format!(
+            "clients that reach the API as {} will reject its certificate: point them at {}",
+            removed.join(" or "),
+            next.api_endpoint()
+        )
+    });
+    let anonymous = (next.control_plane.rejects_anonymous() && !present.control_plane.rejects_anonymous()).then(|| {
+        "with anonymous-auth=false, nodes join with `kubeadm join --discovery-file`, and the health checks of an external load balancer \
+         need a client certificate or must use TCP".to_owned()
+    });
+    [dropped, moved, kubelet, deleted, removed, anonymous]
+        .into_iter()
+        .flatten()
 }
 
 fn idle_weights(next: &ValidSpec) -> Option<String> {

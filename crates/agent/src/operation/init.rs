@@ -29,7 +29,7 @@ use crate::lifecycle::post_removal;
 use crate::operation::ProgressSender;
 use crate::operation::bootstrap::Bootstrap;
 use crate::preflight;
-use crate::preflight::{argument_files, external, flags};
+use crate::preflight::{argument_files, external, flags, spec_files};
 use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::member::{Member, RaftTimes};
@@ -71,6 +71,8 @@ pub(crate) async fn run(
     };
     let resumed = node.is_some();
     if node.is_none() {
+        spec_files::refuse_faults(DOING, &agent.config, None, &spec)?;
+        spec_files::refuse_overrides(DOING, &agent.config, None, &spec)?;
         check_host(agent, &spec, &request.file, DOING).await?;
         if import.is_none() {
             argument_files::check_first_host(DOING, &agent.config, &spec).await?;

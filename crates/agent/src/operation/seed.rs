@@ -2,7 +2,7 @@
 
 use khactl_model::command::{AddToken, SealedAuthority, SealedSecret};
 use khactl_model::manifests::ManifestSet;
-use khactl_model::spec::{Mode, ValidSpec};
+use khactl_model::spec::{FILE_SECRET, Mode, ValidSpec};
 use khactl_model::state::Origin;
 use khactl_pki::{Authority, AuthorityName, SealingKey, ServiceAccountKeys};
 use std::collections::BTreeMap;
@@ -93,6 +93,19 @@ impl Seed {
                 self.add_authority(name, made.certificate_pem(), &made.key_pem())?;
             }
         }
+        for (name, file) in &spec.files {
+            if let Some(text) = &file.content {
+                self.add_secret(&file.secret_name(), "", text.as_bytes())?;
+            } else if !self.secrets.contains_key(&file.secret_name()) {
+                let fault =
+                    format!("spec.files.{name}: the backup has no content with this sha256");
+                preflight::spec_files::refuse(DOING, &[fault])?;
+            }
+        }
+        // Earlier revisions do not carry over, so nothing refers to their files.
+        let is_used = |name: &String| spec.files.values().any(|file| file.secret_name() == *name);
+        self.secrets
+            .retain(|name, _| !name.starts_with(FILE_SECRET) || is_used(name));
         self.add_secret(LEASE_KEY, "", &issue::entropy::<32>()?)?;
         if managed && !self.secrets.contains_key(ServiceAccountKeys::NAME) {
             let keys = ServiceAccountKeys::generate().map_err(pki)?;

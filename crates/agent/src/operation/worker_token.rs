@@ -21,6 +21,7 @@ use crate::time;
 /// The role's name in requests and lists.
 pub(crate) const ROLE: &str = "worker";
 const CREATE: &str = "create a worker token";
+const DISCOVERY_FILE: &str = "/etc/kubernetes/discovery.conf";
 /// For the leader to apply kubeadm's objects.
 const APPLY_MS: u64 = 45_000;
 /// For the controller manager to sign `cluster-info`.
@@ -84,10 +85,22 @@ pub(crate) async fn create(
         }
         time::pause(POLL).await;
     }
+    let join_command = if spec.control_plane.rejects_anonymous() {
+        warnings.push(format!(
+            "with anonymous-auth=false a node cannot read cluster-info before it joins; put the output of `kubectl -n kube-public get \
+             configmap cluster-info -o jsonpath='{{.data.kubeconfig}}'` into {DISCOVERY_FILE} on the node first"
+        ));
+        format!(
+            "kubeadm join --discovery-file {DISCOVERY_FILE} --tls-bootstrap-token {}",
+            token.text()
+        )
+    } else {
+        token.join_command(&spec.api_endpoint(), &pin)
+    };
     Ok(v1::CreateTokenResponse {
         id: token.id().to_owned(),
         token: token.text(),
-        join_command: token.join_command(&spec.api_endpoint(), &pin),
+        join_command,
         expires_at_ms,
         warnings,
     })

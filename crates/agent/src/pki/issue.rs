@@ -106,7 +106,7 @@ fn sign_for(
         host_name,
         host_addresses: &[address],
         vip_addresses: &vips,
-        service_address: spec.network.first_service_address(),
+        service_address: spec.kubernetes_service_address(),
         cluster_domain: &spec.network.cluster_domain,
         extra_sans: &extra_sans,
     };

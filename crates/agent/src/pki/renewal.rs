@@ -11,6 +11,7 @@
 //! So a cluster whose hosts were all switched off until their certificates had ended finds itself again. A host whose clock is
 //! wrong until the network sets it, as where the board keeps no time, goes on with what it has.
 
+use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
 use khactl_pki::{LeafFacts, LeafKey, LeafKind, Pin};
 use khactl_plan::renewal_s;
@@ -94,7 +95,14 @@ async fn look(store: &LocalStore, node: &Node, live: &LiveCertificate) -> Result
     let files = store.tls().await?;
     let facts = facts_of(&files.cert_pem)?;
     let host_id = node.member.host_id;
-    let need = Need::of(&facts, host_id, now_s());
+    // The other hosts verify a new address by this certificate before they record it.
+    let address = node.member.address;
+    let has_address = facts.sans.iter().any(|san| san.parse() == Ok(address));
+    let need = if has_address {
+        Need::of(&facts, host_id, now_s())
+    } else {
+        Need::AnotherAtOnce
+    };
     if need == Need::Nothing {
         return Ok(facts.not_after_s);
     }
@@ -110,7 +118,11 @@ async fn look(store: &LocalStore, node: &Node, live: &LiveCertificate) -> Result
     let certificate_pem = match need {
         Need::AnotherAtOnce => {
             require_a_time_of_the_cluster(&facts_of(&files.ca_pem)?, now_s())?;
-            issue::sign(&node.state(), &node.sealing, host_name, leaf, &csr_pem)?
+            let mut state = ClusterState::clone(&node.state());
+            if let Some(host) = state.hosts.get_mut(host_name) {
+                host.address = address;
+            }
+            issue::sign(&state, &node.sealing, host_name, leaf, &csr_pem)?
         }
         _ if node.raft.leader().is_none() => {
             return Err(Refused::new(

@@ -8,7 +8,7 @@ use khactl_plan::argument_files::{
     Access, FileState, FileUse, Inspection, disagreements, faults, states, uses,
 };
 use khactl_plan::encryption::EncryptionConfig;
-use khactl_plan::sha256_hex;
+use khactl_plan::{sha256_hex, spec_files};
 use khactl_proto::v1;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +39,9 @@ impl Survey {
     /// Asks the hosts about those of `files` that their roles use. Where encryption is concerned every host has to answer, also a
     /// witness and one that is leaving: an older agent that comes to lead would roll the change back.
     pub(crate) async fn of(node: &Node, state: &ClusterState, files: &BTreeSet<FileUse>) -> Self {
+        let mut files = files.clone();
+        files.retain(|file| !spec_files::is_managed(file));
+        let files = &files;
         let everyone = files.iter().any(FileUse::is_encryption_config);
         let concerned = |host: &&Host| {
             everyone
@@ -157,7 +160,20 @@ pub(crate) async fn check_first_host(
     config: &Config,
     spec: &ValidSpec,
 ) -> Result<(), Refused> {
-    let wanted = uses(spec);
+    let mut wanted = uses(spec);
+    // A restore or an import has put the keys of its data there, and khad would overwrite them.
+    let replaced = wanted.iter().filter(|file| {
+        let entry = spec_files::at(spec, file.component, &file.path)
+            .filter(|_| file.is_encryption_config());
+        entry.is_some_and(|entry| {
+            std::fs::read(&file.path).is_ok_and(|found| sha256_hex(&found) != entry.sha256)
+        })
+    });
+    let replaced: Vec<_> = replaced
+        .map(|file| format!("{} has the keys of the restored or imported data, and spec.files has other content", file.path))
+        .collect();
+    super::spec_files::refuse(doing, &replaced)?;
+    wanted.retain(|file| !spec_files::is_managed(file));
     let found = inspect_new_host(config, wanted.clone()).await;
     refuse(doing, &faults(&wanted, &config.host_name, &found))
 }
@@ -178,7 +194,7 @@ impl JoinCheck {
         role: Role,
     ) -> Self {
         let mut wanted: BTreeSet<_> = running_specs(state).iter().flat_map(uses).collect();
-        wanted.retain(|file| file.applies_to(role));
+        wanted.retain(|file| file.applies_to(role) && !spec_files::is_managed(file));
         let mut shared = wanted.clone();
         shared.retain(|file| file.access == Access::ReadShared);
         let mut others = state.clone();
@@ -227,7 +243,7 @@ fn refuse(doing: &str, lines: &[String]) -> Result<(), Refused> {
         "KHA2333",
         doing,
         lines.join("\n"),
-        "put each file on the named hosts, owned by the component's user (supplementary groups do not count), then run the \
+        "put each file on the named hosts, accessible to the component's user or one of its groups, or put it into spec.files, then run the \
          command again; nothing was changed",
     ))
 }

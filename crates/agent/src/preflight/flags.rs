@@ -5,9 +5,8 @@ use khactl_host::bundle::{Bundle, DigestCache};
 use khactl_host::probe::{Probe, Readiness};
 use khactl_host::users;
 use khactl_model::component::ComponentName;
-use khactl_model::spec::ValidSpec;
+use khactl_model::spec::{ExtraArgs, ValidSpec};
 use khactl_plan::SpecChange;
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
@@ -54,14 +53,16 @@ pub(crate) async fn refuse_unknown(
             }
         };
         // Together first: one may be taken only beside another, as a feature gate beside `emulated-version`.
-        let Err(together) = ask(&program, arguments).await else {
+        let all: Vec<_> = arguments.each().collect();
+        let Err(together) = ask(&program, all).await else {
             continue;
         };
         // Then one by one: the program names the first that it does not know, and no more.
         let before = refused.len();
         for name in asked {
-            if let Some(argument) = arguments.get_key_value(name)
-                && let Err(reason) = ask(&program, [argument]).await
+            let occurrences: Vec<_> = arguments.each().filter(|(flag, _)| *flag == name).collect();
+            if !occurrences.is_empty()
+                && let Err(reason) = ask(&program, occurrences).await
             {
                 refused.push(format!("{path}.{name}: {reason}"));
             }
@@ -95,7 +96,7 @@ pub(crate) fn all_of(spec: &ValidSpec) -> Vec<SpecChange> {
     all
 }
 
-fn components(spec: &ValidSpec) -> [(ComponentName, &'static str, &BTreeMap<String, String>); 4] {
+fn components(spec: &ValidSpec) -> [(ComponentName, &'static str, &ExtraArgs); 4] {
     let plane = &spec.control_plane;
     [
         (
@@ -122,10 +123,7 @@ fn components(spec: &ValidSpec) -> [(ComponentName, &'static str, &BTreeMap<Stri
 }
 
 /// As the user who owns nothing; a host without one shows it when it takes the arguments.
-async fn ask(
-    program: &Path,
-    arguments: impl IntoIterator<Item = (&String, &String)>,
-) -> Result<(), String> {
+async fn ask(program: &Path, arguments: Vec<(&String, &String)>) -> Result<(), String> {
     let Ok(Some(user)) = users::lookup(NOBODY).await else {
         return Ok(());
     };

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use crate::pki::issue;
 use crate::preflight::argument_files::Survey;
+use crate::preflight::spec_files;
 use crate::refused::{Refused, host_refused};
 use crate::state::current_spec::running_specs;
 use crate::state::etcd_client;
@@ -67,16 +68,16 @@ pub(crate) async fn check(
     }
     let mut before = Vec::new();
     for spec in &running {
-        before.extend(configs(doing, spec, &survey)?);
+        before.extend(configs(doing, node, spec, &survey)?);
     }
     // The hosts agree on it; there is none if no host that runs an API server answered.
-    let Some(after) = configs(doing, next, &survey)?.pop() else {
+    let Some(after) = configs(doing, node, next, &survey)?.pop() else {
         return Ok(warnings);
     };
     let stored = count_stored(node, state).await;
     let read_keys = issue::secret(state, &node.sealing, READ_KEYS).ok();
     let own = encryption_file(next)
-        .and_then(|file| std::fs::read(std::path::Path::new("/").join(file.path)).ok());
+        .and_then(|file| spec_files::read(Some(node), next, file.component, &file.path));
     if let Some((own, restored)) = own.zip(read_keys.as_ref()) {
         let advice =
             "give the key a name that the restored backup does not use; nothing was changed";
@@ -150,12 +151,19 @@ fn encryption_file(spec: &ValidSpec) -> Option<FileUse> {
 /// The encryption configurations that the hosts have for a spec.
 fn configs(
     doing: &str,
+    node: &Node,
     spec: &ValidSpec,
     survey: &Survey,
 ) -> Result<Vec<EncryptionConfig>, Refused> {
     let Some(file) = encryption_file(spec) else {
         return Ok(vec![EncryptionConfig::default()]);
     };
+    if let Some(entry) = khactl_plan::spec_files::at(spec, file.component, &file.path) {
+        let content = spec_files::content(Some(node), entry);
+        let config = content.and_then(|content| EncryptionConfig::parse(&content));
+        let unknown = || unreadable(doing, &[format!("the keys in {} are unknown", file.path)]);
+        return Ok(vec![config.ok_or_else(unknown)?]);
+    }
     let found: Vec<_> = states(&file, &survey.hosts).collect();
     let configs: Vec<_> = found
         .iter()

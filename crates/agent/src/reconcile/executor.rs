@@ -52,6 +52,9 @@ impl EffectExecutor {
                 owner,
                 content,
             } => self.write(path, mode, owner, &content).await,
+            Effect::RemoveFile { path } => files::remove(path)
+                .await
+                .map_err(|error| host_refused("delete a file", &error)),
             Effect::IssueCertificate {
                 leaf,
                 cert,
@@ -130,6 +133,9 @@ impl EffectExecutor {
                     .to_vec()
             }
             Content::Secret(name) => {
+                issue::secret(&self.node.state(), &self.node.sealing, name)?.to_vec()
+            }
+            Content::SpecFile(name) => {
                 issue::secret(&self.node.state(), &self.node.sealing, name)?.to_vec()
             }
             Content::WithReadKeys(path) => {

@@ -177,6 +177,8 @@ impl HostLoop {
 
     /// How the host is and what is to be done; `None` while it does not know what it is to be.
     async fn look(&mut self) -> Option<HostView> {
+        // Before the state is copied: the copy then has the new address if the move is over.
+        let moving = self.node.moving.borrow().clone();
         let state = self.node.state();
         let host = state.host_by_id(self.node.member.host_id).cloned()?;
         let (arguments, spec) = self.spec.on_host(&state, host.id)?;
@@ -193,7 +195,7 @@ impl HostLoop {
                 self.agent.processes.serves(*name, process.pid).await;
             }
         }
-        let plan = plan_host(&Cx {
+        let mut plan = plan_host(&Cx {
             spec: &spec,
             state: &state,
             host: &host,
@@ -204,6 +206,11 @@ impl HostLoop {
             jitter: self.jitter,
         });
         let mut failures = looked.vip.failures.clone();
+        // The plan is for the previous address.
+        if let Some(problem) = moving {
+            plan.effects.clear();
+            failures.push(problem);
+        }
         failures.extend(self.node.bundle_problem.borrow().clone());
         let mut report = report(host.id, arguments, &facts, &plan, &failures);
         report.unready |= self.agent.shutting_down.load(Ordering::Relaxed);

@@ -304,6 +304,7 @@ impl LeaderLoop {
             // These concern one host and come from its own plan alone.
             Effect::EnsureFolder { .. }
             | Effect::WriteFile { .. }
+            | Effect::RemoveFile { .. }
             | Effect::IssueCertificate { .. }
             | Effect::EnsureProcess(_)
             | Effect::StopProcess { .. }

@@ -97,6 +97,7 @@ impl Observer {
             probes: answers,
             ..Facts::default()
         };
+        khactl_plan::confirm_readiness(at.spec, &at.host.name, &mut facts);
         etcd_data::observe(Path::new(&at.paths.etcd_data()), &mut facts);
         facts
     }
@@ -164,7 +165,20 @@ impl Observer {
 
     fn files(&mut self, watched: &Watched) -> BTreeMap<String, FileFact> {
         let mut facts = BTreeMap::new();
-        for path in watched.folders.iter().chain(&watched.files) {
+        let entries = watched
+            .listed
+            .iter()
+            .filter_map(|path| std::fs::read_dir(path).ok())
+            .flatten()
+            .flatten();
+        let found: Vec<String> = entries
+            .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))
+            .filter_map(|entry| entry.path().into_os_string().into_string().ok())
+            .collect();
+        for path in [&watched.folders, &watched.files, &watched.listed, &found]
+            .into_iter()
+            .flatten()
+        {
             let Ok(metadata) = std::fs::symlink_metadata(path) else {
                 self.files.remove(path);
                 continue;

@@ -26,6 +26,7 @@ use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
 use crate::config::beside_khad;
+use crate::pki::health_client::HealthClient;
 use crate::pki::issue;
 use crate::pki::issue::LEASE_KEY;
 use crate::reconcile::executor::EffectExecutor;
@@ -98,6 +99,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, paths: Paths, jitter: 
         spec: CurrentSpec::default(),
         jitter,
         health_ca: HealthCa::default(),
+        health_client: HealthClient::default(),
         last_will: LastWill::new(beside_khad("khavip"), agent.config.run_dir.clone()),
         spare: SpareSockets::default(),
         silence: Silence::default(),
@@ -124,6 +126,7 @@ struct VipLoop {
     spec: CurrentSpec,
     jitter: u64,
     health_ca: HealthCa,
+    health_client: HealthClient,
     /// Made from this host's own copy of the state, so that an agent which has just started can release too.
     last_will: Arc<LastWill>,
     /// Of the khavip that runs.
@@ -324,20 +327,26 @@ impl VipLoop {
 
     async fn feed(&mut self, state: &ClusterState, feed: &VipFeed) -> Result<(), Refused> {
         let key = issue::secret(state, &self.node.sealing, LEASE_KEY)?;
-        self.client.feed(feed, &key).await.map_err(|error| {
-            Refused::new(
-                "KHA3060",
-                "feed khavip",
-                chain(&error),
-                "see `khactl logs khavip`",
-            )
-        })
+        let identity = self
+            .health_client
+            .pem(&self.node, feed.health.identity_day)?;
+        self.client
+            .feed(feed, &key, identity)
+            .await
+            .map_err(|error| {
+                Refused::new(
+                    "KHA3060",
+                    "feed khavip",
+                    chain(&error),
+                    "see `khactl logs khavip`",
+                )
+            })
     }
 
     fn prepare_last_will(&self, state: &ClusterState, feed: &VipFeed) {
         self.last_will.prepare(&feed_digest(feed), || {
             let key = issue::secret(state, &self.node.sealing, LEASE_KEY).ok()?;
-            let request = request(feed, &key).ok()?;
+            let request = request(feed, &key, "").ok()?;
             Some(Zeroizing::new(request.encode_to_vec()))
         });
     }

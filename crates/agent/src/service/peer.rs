@@ -1,6 +1,7 @@
 //! What the other agents ask.
 
 use khactl_model::facts::HostReport;
+use khactl_model::spec::ClusterSpec;
 use khactl_proto::entry;
 use khactl_proto::v1::{self, peer_server::Peer};
 use std::pin::Pin;
@@ -8,12 +9,13 @@ use std::sync::Arc;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
+use crate::lifecycle::address;
 use crate::lifecycle::membership::require_member;
 use crate::net;
 use crate::operation::{remove, restart};
 use crate::pki::issue;
 use crate::preflight;
-use crate::preflight::{argument_files, rollout};
+use crate::preflight::{argument_files, rollout, vip_change};
 use crate::refused::Refused;
 use crate::state::features;
 use crate::state::node::{Node, raft_refused};
@@ -235,6 +237,30 @@ impl Peer for PeerService {
         let json = serde_json::to_string(&argument_files::inspect(files).await)
             .map_err(|error| Status::internal(format!("the files: {error}")))?;
         Ok(Response::new(v1::InspectFilesResponse { json }))
+    }
+
+    async fn check_vips(
+        &self,
+        request: Request<v1::CheckVipsRequest>,
+    ) -> Result<Response<v1::CheckVipsResponse>, Status> {
+        self.caller(&request)?;
+        let faults = match ClusterSpec::parse_in_force(&request.into_inner().spec_yaml) {
+            Ok(next) => vip_change::faults_here(&self.node, &next),
+            Err(_) => vec!["its khad cannot read the spec".to_owned()],
+        };
+        Ok(Response::new(v1::CheckVipsResponse { faults }))
+    }
+
+    async fn announce_address(
+        &self,
+        request: Request<v1::AnnounceAddressRequest>,
+    ) -> Result<Response<v1::AnnounceAddressResponse>, Status> {
+        let caller = self.caller(&request)?;
+        let parsed = request.into_inner().address.parse();
+        let announced =
+            parsed.map_err(|error| Status::invalid_argument(format!("the address: {error}")))?;
+        address::accept(&self.node, &caller, announced).await?;
+        Ok(Response::new(v1::AnnounceAddressResponse {}))
     }
 
     async fn hand_over_vip(

@@ -20,6 +20,7 @@ use tokio::sync::{Notify, watch};
 use crate::config::Config;
 use crate::net::Peers;
 use crate::refused::{Refused, chain};
+use crate::state::addresses::Announced;
 use crate::state::backup::BackupView;
 use crate::state::features;
 use crate::state::fences::Fences;
@@ -72,6 +73,10 @@ pub struct Node {
     pub bundle_problem: watch::Sender<Option<Problem>>,
     /// The steps of this host's own operation that only it can check, each with what it waits for.
     pub own_steps: watch::Sender<BTreeMap<String, Option<String>>>,
+    /// Why this host's new address is not recorded yet; `None` while it is not moving.
+    pub moving: watch::Sender<Option<Problem>>,
+    /// The new addresses of other hosts that are not recorded yet.
+    pub announced: Arc<Announced>,
     /// The agent's own certificate.
     pub leaf: watch::Sender<AgentCertificate>,
     /// Something happened: plan again.
@@ -120,6 +125,8 @@ impl Node {
             vip_view: watch::channel(VipView::default()).0,
             bundle_problem: watch::channel(None).0,
             leaf: watch::channel(AgentCertificate::default()).0,
+            moving: watch::Sender::default(),
+            announced: Arc::default(),
             own_steps: watch::Sender::default(),
             changed: Notify::new(),
             vip_changed: Notify::new(),
@@ -199,7 +206,7 @@ impl Node {
     pub fn leader_address(&self) -> Option<SocketAddr> {
         let leader = self.raft.leader()?;
         (leader.id != self.member.host_id)
-            .then(|| leader.address.parse().ok())
+            .then(|| self.announced.resolve(&self.state(), &leader))
             .flatten()
     }
 

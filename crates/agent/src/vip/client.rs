@@ -170,8 +170,13 @@ impl VipClient {
     ///
     /// # Errors
     /// A field does not convert, or khavip does not take it.
-    pub(crate) async fn feed(&mut self, feed: &VipFeed, lease_key: &[u8]) -> Result<(), FeedError> {
-        let mut request = request(feed, lease_key)?;
+    pub(crate) async fn feed(
+        &mut self,
+        feed: &VipFeed,
+        lease_key: &[u8],
+        identity_pem: &str,
+    ) -> Result<(), FeedError> {
+        let mut request = request(feed, lease_key, identity_pem)?;
         let encoded = request.encode_to_vec();
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &encoded);
         request.digest = digest.as_ref().to_vec().into();
@@ -216,7 +221,11 @@ async fn with_stranger(said: String) -> String {
 ///
 /// # Errors
 /// A field does not convert.
-pub(crate) fn request(feed: &VipFeed, lease_key: &[u8]) -> Result<v1::VipFeedRequest, FeedError> {
+pub(crate) fn request(
+    feed: &VipFeed,
+    lease_key: &[u8],
+    identity_pem: &str,
+) -> Result<v1::VipFeedRequest, FeedError> {
     let cluster_id = hex::decode(&feed.cluster_id).map_err(|_| FeedError::Field("cluster id"))?;
     Ok(v1::VipFeedRequest {
         digest: prost::bytes::Bytes::new(),
@@ -257,6 +266,7 @@ pub(crate) fn request(feed: &VipFeed, lease_key: &[u8]) -> Result<v1::VipFeedReq
                 timeout_ms: feed.health.timeout_ms,
                 rise: feed.health.rise,
                 fall: feed.health.fall,
+                identity_pem: identity_pem.as_bytes().to_vec().into(),
             }),
             backends: feed
                 .backends

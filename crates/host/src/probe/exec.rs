@@ -60,7 +60,8 @@ impl Program {
         if let Some(name) = &self.user {
             let user = users::lookup(name).await.map_err(|error| failed(&error))?;
             let user = user.ok_or_else(|| failed(&format!("there is no user {name}")))?;
-            command.uid(user.uid).gid(user.gid);
+            let groups = users::groups_of(name);
+            khactl_sys::confine::run_as(command.as_std_mut(), user.uid, user.gid, groups);
         }
         let mut child = command.spawn().map_err(|error| failed(&error))?;
         // Nobody has waited for the child, so its number is its group's for as long as this guard is armed.

@@ -35,11 +35,15 @@ pub(super) enum Good {
     Success,
     /// Statuses from 200 to 399: Kubernetes' probes.
     SuccessOrRedirect,
+    /// The same, and 401: an API server that rejects anonymous requests has still answered.
+    SuccessOrUnauthorized,
 }
 
 impl Good {
     fn holds(self, status: StatusCode) -> bool {
-        status.is_success() || (self == Self::SuccessOrRedirect && status.is_redirection())
+        status.is_success()
+            || (self != Self::Success && status.is_redirection())
+            || (self == Self::SuccessOrUnauthorized && status == StatusCode::UNAUTHORIZED)
     }
 }
 

@@ -19,7 +19,7 @@ use rustix::fs::{FlockOperation, flock};
 use crate::error::HostError;
 use crate::files::{self, Attributes};
 use crate::logs;
-use crate::users::SystemUser;
+use crate::users::{self, SystemUser};
 
 use super::ProcessSpec;
 use super::capabilities;
@@ -258,6 +258,9 @@ impl Workshop {
         detach(&mut command, cgroup::prepare(&cgroup, spec.name));
         let confinement = Confinement {
             user: user.map(|user| (user.uid, user.gid)),
+            groups: user
+                .map(|user| users::groups_of(&user.name))
+                .unwrap_or_default(),
             capabilities: capabilities::kept(user.is_some()),
             files_max: FILES_MAX,
         };

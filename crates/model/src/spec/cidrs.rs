@@ -68,6 +68,12 @@ impl ClusterSpec {
             .unwrap_or(self.network.service_cidr)
     }
 
+    /// The address of the `kubernetes` Service that the API servers create.
+    pub fn kubernetes_service_address(&self) -> std::net::IpAddr {
+        let range = self.effective_service_cidr().primary;
+        range.nth(1).unwrap_or_else(|| range.network())
+    }
+
     /// The pod network that the controller managers run with.
     pub fn effective_pod_cidr(&self) -> Cidrs {
         let arguments = &self.control_plane.controller_manager.extra_args;

@@ -7,7 +7,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Serialize, Serializer};
 
-use super::{AddonsSpec, AddressPrefix, BalancerLimits, Cidrs, Endpoint, LeaderElection, Probes};
+use super::{
+    AddonsSpec, AddressPrefix, BalancerLimits, Cidrs, Endpoint, ExtraArgs, FileSpec,
+    LeaderElection, Probes,
+};
 use crate::component::ComponentName;
 
 /// The only `apiVersion` there is.
@@ -38,6 +41,8 @@ pub struct ClusterSpec {
     pub endpoint: Option<Endpoint>,
     /// What khactl installs in the cluster.
     pub addons: AddonsSpec,
+    /// Configuration files for the components, by name.
+    pub files: BTreeMap<String, FileSpec>,
 }
 
 /// `spec.vip`
@@ -292,7 +297,7 @@ pub struct ControlPlaneSpec {
 
 impl ControlPlaneSpec {
     /// The operator's arguments for a component; khavip takes none.
-    pub fn extra_args(&self, component: ComponentName) -> Option<&BTreeMap<String, String>> {
+    pub fn extra_args(&self, component: ComponentName) -> Option<&ExtraArgs> {
         match component {
             ComponentName::Khavip => None,
             ComponentName::Etcd => Some(&self.etcd.extra_args),
@@ -359,9 +364,14 @@ pub struct ApiServerSpec {
     /// Additional DNS names and IP addresses for the serving certificate.
     #[cfg_attr(feature = "schema", schemars(extend("items" = super::schema::strings(&["api.example.org", "192.0.2.10"]))))]
     pub extra_sans: Vec<String>,
-    /// Additional arguments, without the leading dashes. They override the arguments that khactl sets.
-    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["30"]))))]
-    pub extra_args: BTreeMap<String, String>,
+    /// Additional arguments, without the leading dashes. They override the arguments that khactl sets. A list repeats
+    /// the flag.
+    #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, String>", extend("additionalProperties" = super::schema::flag_values())))]
+    pub extra_args: ExtraArgs,
+    /// Additional environment variables. They are stored unencrypted.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["2GiB"]))))]
+    pub extra_env: BTreeMap<String, String>,
     /// The startup, liveness and readiness probes.
     // `None` stands for `Probes::of`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -374,9 +384,14 @@ pub struct ApiServerSpec {
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[cfg_attr(feature = "schema", schemars(default))]
 pub struct ComponentSpec {
-    /// Additional arguments, without the leading dashes. They override the arguments that khactl sets.
-    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["30"]))))]
-    pub extra_args: BTreeMap<String, String>,
+    /// Additional arguments, without the leading dashes. They override the arguments that khactl sets. A list repeats
+    /// the flag.
+    #[cfg_attr(feature = "schema", schemars(with = "BTreeMap<String, String>", extend("additionalProperties" = super::schema::flag_values())))]
+    pub extra_args: ExtraArgs,
+    /// Additional environment variables. They are stored unencrypted.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[cfg_attr(feature = "schema", schemars(extend("additionalProperties" = super::schema::strings(&["2GiB"]))))]
+    pub extra_env: BTreeMap<String, String>,
     /// The startup, liveness and readiness probes.
     // `None` stands for `Probes::of`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -502,7 +517,8 @@ impl Default for ApiServerSpec {
         Self {
             port: API_PORT,
             extra_sans: Vec::new(),
-            extra_args: BTreeMap::new(),
+            extra_args: ExtraArgs::default(),
+            extra_env: BTreeMap::new(),
             probes: None,
         }
     }

@@ -321,7 +321,7 @@ impl Reader {
         values
     }
 
-    fn scalar<T>(
+    pub(super) fn scalar<T>(
         &mut self,
         node: &Node,
         path: &str,
@@ -351,7 +351,7 @@ impl Reader {
         }
     }
 
-    fn refuse(&mut self, path: &str, text: &str, refusal: Refusal) {
+    pub(super) fn refuse(&mut self, path: &str, text: &str, refusal: Refusal) {
         let shown = if text.is_empty() {
             "an empty value"
         } else {

@@ -15,7 +15,9 @@ mod backup;
 mod cidrs;
 mod cluster;
 mod endpoint;
+mod extra_args;
 mod fields;
+mod files;
 mod host_check;
 mod leader_election;
 mod limits;
@@ -49,6 +51,8 @@ pub use cluster::{
     Mode, NetworkSpec, Profile, RaftSpec, VipSpec,
 };
 pub use endpoint::Endpoint;
+pub use extra_args::ExtraArgs;
+pub use files::{FILE_SECRET, FileSpec};
 pub use host_check::{HostFactsForSpec, InterfaceFacts, check_on_host};
 pub use leader_election::{LeaderElection, duration_text};
 pub use limits::BalancerLimits;

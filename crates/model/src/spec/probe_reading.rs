@@ -209,22 +209,6 @@ fn order(r: &mut Reader, section: &Fields<'_>, probes: &Probes) {
     }
 }
 
-/// Nobody would be sent to an apiserver that answers nobody without a certificate: the balancers ask it without one.
-pub(crate) fn check_anonymous(
-    r: &mut Reader,
-    server: &Fields<'_>,
-    anonymous_auth: Option<&String>,
-) {
-    if anonymous_auth.is_some_and(|value| value != "true") {
-        r.problem(
-            &server.path("extraArgs.anonymous-auth"),
-            Code::Exclusive,
-            "anonymous-auth is not true, and balancers and probes ask `/readyz` and `/livez` without a certificate",
-            "Remove it: without a certificate nobody may do more than that, and read the version.",
-        );
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -328,16 +312,6 @@ mod tests {
                 "apiServer: {probes: {liveness: {period: 500}}}",
                 "apiServer.probes.liveness.period",
                 Code::UnknownField,
-            ),
-            (
-                "apiServer: {extraArgs: {anonymous-auth: '0'}}",
-                "apiServer.extraArgs.anonymous-auth",
-                Code::Exclusive,
-            ),
-            (
-                "apiServer: {extraArgs: {anonymous-auth: 'false'}, probes: {readiness: {tcpSocket: {}}}}",
-                "apiServer.extraArgs.anonymous-auth",
-                Code::Exclusive,
             ),
         ] {
             assert_eq!(refused(text), [(path.to_owned(), code)], "{text}");

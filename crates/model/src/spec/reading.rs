@@ -12,7 +12,7 @@ use super::probe_reading;
 use super::problem::Code;
 use super::scalars;
 use super::tree::{Node, Tree};
-use super::{AddressPrefix, addons, cidrs, endpoint};
+use super::{AddressPrefix, addons, cidrs, endpoint, extra_args, files};
 use crate::component::ComponentName;
 use crate::leader_lease;
 
@@ -61,6 +61,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
             "backup",
             "endpoint",
             "addons",
+            "files",
         ],
     );
     let read = ClusterSpec {
@@ -73,8 +74,9 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         backup: super::backup::read(r, &spec),
         endpoint: r.optional(&spec, "endpoint", endpoint::read),
         addons: addons::read(r, &spec),
+        files: files::read(r, &spec),
     };
-    for name in ["endpoint", "addons"] {
+    for name in ["endpoint", "addons", "files"] {
         if read.control_plane.mode == Mode::External && spec.has(name) {
             r.problem(
                 &spec.path(name),
@@ -357,6 +359,7 @@ fn refuse_fields_of_the_other_mode(r: &mut Reader, plane: &Fields<'_>, read: &Co
             "apiServer.extraArgs",
             !read.api_server.extra_args.is_empty(),
         ),
+        ("apiServer.extraEnv", !read.api_server.extra_env.is_empty()),
         ("apiServer.probes", read.api_server.probes.is_some()),
     ] {
         if given {
@@ -374,11 +377,10 @@ fn refuse_fields_of_the_other_mode(r: &mut Reader, plane: &Fields<'_>, read: &Co
 
 fn api_server(r: &mut Reader, plane: &Fields<'_>) -> ApiServerSpec {
     let default = ApiServerSpec::default();
-    let known = ["port", "extraSans", "extraArgs", "probes"];
+    let known = ["port", "extraSans", "extraArgs", "extraEnv", "probes"];
     let server = r.section(plane, "apiServer", &known);
-    let extra_args = r.map(&server, "extraArgs", scalars::argument_name, scalars::text);
+    let extra_args = extra_args::arguments(r, &server);
     let probes = probe_reading::probes(r, &server, ComponentName::KubeApiserver);
-    probe_reading::check_anonymous(r, &server, extra_args.get("anonymous-auth"));
     own_arguments::refuse(r, &server, ComponentName::KubeApiserver, &extra_args);
     ApiServerSpec {
         port: r.value(&server, "port", default.port, scalars::port),
@@ -386,6 +388,7 @@ fn api_server(r: &mut Reader, plane: &Fields<'_>) -> ApiServerSpec {
             .list(&server, "extraSans", scalars::alternative_name)
             .unwrap_or_default(),
         extra_args,
+        extra_env: extra_args::environment(r, &server, ComponentName::KubeApiserver),
         probes,
     }
 }
@@ -398,12 +401,12 @@ fn component(
 ) -> ComponentSpec {
     let elects = leader_lease::ELECTING.contains(&component);
     let known: &[&str] = if elects {
-        &["extraArgs", "probes", "leaderElection"]
+        &["extraArgs", "extraEnv", "probes", "leaderElection"]
     } else {
-        &["extraArgs", "probes"]
+        &["extraArgs", "extraEnv", "probes"]
     };
     let section = r.section(plane, name, known);
-    let extra_args = r.map(&section, "extraArgs", scalars::argument_name, scalars::text);
+    let extra_args = extra_args::arguments(r, &section);
     own_arguments::refuse(r, &section, component, &extra_args);
     let mut election = None;
     if elects {
@@ -412,6 +415,7 @@ fn component(
     }
     ComponentSpec {
         extra_args,
+        extra_env: extra_args::environment(r, &section, component),
         probes: probe_reading::probes(r, &section, component),
         leader_election: election,
     }

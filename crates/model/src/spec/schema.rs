@@ -61,6 +61,11 @@ pub(super) fn strings(examples: &[&str]) -> Value {
     json!({"type": "string", "examples": examples})
 }
 
+/// The value of a flag, or the values of a repeated one.
+pub(super) fn flag_values() -> Value {
+    json!({"type": ["string", "array"], "items": {"type": "string"}, "minItems": 1, "examples": ["30"]})
+}
+
 /// One range or two, as a string or a list.
 pub(super) fn cidrs(_: &mut SchemaGenerator) -> Schema {
     schemars::json_schema!({"type": ["string", "array"], "items": {"type": "string"}, "maxItems": 2})

@@ -1,5 +1,6 @@
 //! A spec that has passed validation.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 
 use serde::{Serialize, Serializer};
@@ -10,7 +11,7 @@ use super::cluster::{
 };
 use super::position::Positions;
 use super::problem::{Code, SpecProblems};
-use super::{AddonsSpec, Endpoint, reading, validation};
+use super::{AddonsSpec, Endpoint, FileSpec, reading, validation};
 
 /// A cluster's spec without a mistake that can be seen in the file alone. Made by [`ClusterSpec::parse`], and by
 /// [`ClusterSpec::parse_in_force`] of what was one.
@@ -51,6 +52,13 @@ fn without_problems(read: reading::Reading) -> Result<ValidSpec, SpecProblems> {
 }
 
 impl ValidSpec {
+    /// Takes the files from the spec that this one was derived from, because the canonical text lacks their content.
+    #[must_use]
+    pub fn with_files_of(mut self, original: &Self) -> Self {
+        self.spec.files.clone_from(&original.files);
+        self
+    }
+
     /// The canonical text: every field in its order with its default written out. Parsing it gives the same spec.
     pub fn to_yaml(&self) -> String {
         serde_saphyr::to_string(self).expect("a spec has only text keys and finite numbers")
@@ -86,6 +94,7 @@ impl Serialize for ValidSpec {
             backup,
             endpoint,
             addons,
+            files,
         } = &self.spec;
         Document {
             api_version: API_VERSION,
@@ -100,6 +109,7 @@ impl Serialize for ValidSpec {
                 backup: backup.as_ref(),
                 endpoint: endpoint.as_ref(),
                 addons: (!addons.is_unset()).then_some(addons),
+                files: (!files.is_empty()).then_some(files),
             },
         }
         .serialize(serializer)
@@ -160,4 +170,8 @@ struct Body<'a> {
     /// CoreDNS, kube-proxy and the kubelet configuration. Only in `managed` mode.
     #[serde(skip_serializing_if = "Option::is_none")]
     addons: Option<&'a AddonsSpec>,
+    /// Files by name, which khad writes to `/var/lib/khactl/pki/COMPONENT/files/NAME` on every host. Only in `managed` mode.
+    /// Requires feature level 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    files: Option<&'a BTreeMap<String, FileSpec>>,
 }

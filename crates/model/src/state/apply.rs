@@ -100,6 +100,8 @@ impl ClusterState {
                 yaml,
                 why,
             } => self.change_arguments(entry, *based_on, yaml, why),
+            Command::ChangeFiles(change) => self.change_files(entry, change),
+            Command::MoveHost { host_id, address } => self.move_host(*host_id, *address),
             Command::DrainHost { host_id, revision } => {
                 self.drain_host(*host_id, *revision, entry.at_ms)
             }
@@ -550,6 +552,8 @@ fn audit_text(command: &Command) -> Option<String> {
             format!("change the spec of revision {based_on}, arguments too")
         }
         Command::ChangeArguments { why, .. } => format!("take the arguments back: {why}"),
+        Command::ChangeFiles(c) => format!("change the spec of revision {}, files too", c.based_on),
+        Command::MoveHost { host_id, address } => format!("move host id {host_id} to {address}"),
         Command::DrainHost { host_id, revision } => {
             format!("host id {host_id} is drained for the arguments of revision {revision}")
         }

@@ -132,9 +132,14 @@ impl ClusterState {
     }
 
     pub(super) fn set_secret(&mut self, secret: &SealedSecret) -> Result<u64, Refused> {
+        // The spec limits the number of files.
+        let names = self.secrets.keys();
+        let count = names
+            .filter(|name| !name.starts_with(crate::spec::FILE_SECRET))
+            .count();
         if secret.sealed.is_empty() {
             self.secrets.remove(&secret.name);
-        } else if self.secrets.len() >= SECRETS_MAX && !self.secrets.contains_key(&secret.name) {
+        } else if count >= SECRETS_MAX && !self.secrets.contains_key(&secret.name) {
             return Err(Refused::new(
                 "KHA2526",
                 format!("the cluster state holds {SECRETS_MAX} secrets, which is the limit"),

@@ -101,7 +101,7 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
     }
     let mut extra_args = api.extra_args.clone();
     if let Some(path) = crate::pki::read_keys::path(spec, cx.state, cx.paths) {
-        extra_args.insert(crate::encryption::FLAG.to_owned(), path);
+        extra_args.set(crate::encryption::FLAG, vec![path]);
     }
     flags.over(&extra_args)
 }

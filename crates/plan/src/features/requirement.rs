@@ -121,6 +121,8 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
             ..
         } => level_1(&format!("the operation `{}`", kind.as_str())),
         Command::Manifests(_) => level_1("storing manifests"),
+        Command::ChangeFiles(_) => level_1("spec.files"),
+        Command::MoveHost { .. } => level_1("changing a host's address"),
         Command::AdvanceOperation(_) => level_1("advancing an operation"),
         Command::PauseOperation { .. } => level_1("pausing an operation"),
         Command::SetSecret(_) => level_1("storing credentials"),
@@ -153,10 +155,19 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
 /// What a spec's stored text requires. It looks at the text, because a newer agent may forward fields that this one lacks.
 pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
     let feature = match serde_saphyr::from_str::<Value>(yaml) {
-        Ok(tree) => newer_field("", &tree).or_else(|| dual_stack(&tree))?,
+        Ok(tree) => newer_field("", &tree)
+            .or_else(|| dual_stack(&tree))
+            .or_else(|| anonymous_auth(&tree))?,
         Err(_) => "a spec that is not YAML".to_owned(),
     };
     Some(Requirement { level: 1, feature })
+}
+
+/// At level 0 the health checks are anonymous.
+fn anonymous_auth(tree: &Value) -> Option<String> {
+    let value = &tree["spec"]["controlPlane"]["apiServer"]["extraArgs"]["anonymous-auth"];
+    (!value.is_null() && value != "true" && value != true)
+        .then(|| "anonymous-auth=false".to_owned())
 }
 
 /// Level 0 reads one range in each network.

@@ -150,5 +150,6 @@ fn health(cx: &Cx<'_>) -> Health {
         timeout_ms: health.timeout_ms,
         rise: u32::from(health.rise),
         fall: u32::from(health.fall),
+        identity_day: super::authenticated::identity_day(cx),
     }
 }

@@ -1,12 +1,10 @@
-//! The leaves: issued when missing, again at two thirds of their life, and when the apiserver's
-//! lacks a name that this host is entitled to.
+//! The leaves: issued when missing, again at two thirds of their life, and when the names in one are outdated.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::LeafFact;
 use khactl_model::status::Problem;
-use std::net::IpAddr;
 
-use super::stands;
+use super::{names, stands};
 use crate::cx::{Cx, Paths};
 use crate::effect::Effect;
 use crate::problem;
@@ -107,7 +105,10 @@ pub(super) fn plan(cx: &Cx<'_>, places: &[LeafPlace]) -> Leaves {
             cluster.created_at_ms / 1000 - AUTHORITIES_BEFORE_S
         });
         let early = (begun_s..fact.not_before_s).contains(&cx.wall_s);
-        if early || cx.wall_s >= due_s || (place.leaf == "apiserver" && lacks_a_name(cx, fact)) {
+        if early
+            || cx.wall_s >= due_s
+            || (place.leaf == "apiserver" && names::are_outdated(cx, fact))
+        {
             leaves.renewals.push(issue);
         } else {
             let left_ms = u64::try_from(due_s - cx.wall_s).unwrap_or(0) * 1000;
@@ -118,11 +119,14 @@ pub(super) fn plan(cx: &Cx<'_>, places: &[LeafPlace]) -> Leaves {
     leaves
 }
 
-/// The leaf as it is. One whose key others could read is as good as none: it gets a new key.
+/// The leaf as it is. One whose key others could read is as good as none: it gets a new key. So does one for a previous address.
 fn present<'a>(cx: &Cx<'a>, place: &LeafPlace) -> Option<&'a LeafFact> {
     let sound =
         stands(cx, &place.key, 0o600, place.owner) && stands(cx, &place.cert, 0o644, place.owner);
-    cx.facts.leaves.get(place.leaf).filter(|_| sound)
+    cx.facts
+        .leaves
+        .get(place.leaf)
+        .filter(|fact| sound && !names::lacks_host_address(cx, place.leaf, fact))
 }
 
 /// When a leaf of that host is to be renewed, as its ends in seconds since the Unix epoch: at two thirds of its life, and later
@@ -131,39 +135,6 @@ pub fn renewal_s(not_before_s: i64, not_after_s: i64, host_id: u64) -> i64 {
     let life_s = not_after_s.saturating_sub(not_before_s).max(0);
     let place = i64::try_from(host_id % STAGGER_HOSTS.unsigned_abs()).unwrap_or(0);
     not_before_s + life_s / 3 * 2 + life_s / STAGGER_PARTS * place
-}
-
-/// Whether the apiserver's leaf lacks something that clients may call it by. What never changes
-/// for a host, such as `kubernetes.default`, is not looked for.
-fn lacks_a_name(cx: &Cx<'_>, fact: &LeafFact) -> bool {
-    let has = |wanted: &str| fact.sans.iter().any(|san| same_name(san, wanted));
-    let vips = cx
-        .spec
-        .vip
-        .addresses
-        .iter()
-        .map(|vip| vip.address().to_string());
-    let service = cx.spec.network.first_service_address();
-    let extra = cx.spec.control_plane.api_server.extra_sans.iter().cloned();
-    let endpoint = cx
-        .spec
-        .endpoint
-        .iter()
-        .map(|endpoint| endpoint.host.clone());
-    let mut wanted = vips.chain(extra).chain(endpoint).chain([
-        cx.host.name.clone(),
-        cx.host.address.to_string(),
-        service.to_string(),
-    ]);
-    wanted.any(|name| !has(&name))
-}
-
-/// Addresses have many spellings, and the case of a name says nothing.
-fn same_name(one: &str, other: &str) -> bool {
-    match (one.parse::<IpAddr>(), other.parse::<IpAddr>()) {
-        (Ok(one), Ok(other)) => one == other,
-        _ => one.eq_ignore_ascii_case(other),
-    }
 }
 
 fn ended(cx: &Cx<'_>, place: &LeafPlace) -> Problem {

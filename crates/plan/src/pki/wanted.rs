@@ -6,12 +6,13 @@ use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Role};
 
 use super::leaf::{self, LeafPlace};
+use crate::argument_files::{AUDIT_DIRECTORY, is_in_audit_directory};
 use crate::cx::Paths;
 use crate::effect::Content;
 
 /// Users pass through it to their own folders; only root lists it.
 const PASSAGE: u32 = 0o711;
-const PRIVATE_FOLDER: u32 = 0o700;
+pub(super) const PRIVATE_FOLDER: u32 = 0o700;
 pub(super) const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
@@ -22,6 +23,8 @@ pub struct Watched {
     pub folders: Vec<String>,
     /// Files, those of the leaves included.
     pub files: Vec<String>,
+    /// Directories, each with every file in it.
+    pub listed: Vec<String>,
     /// Leaves.
     pub leaves: Vec<LeafPlace>,
 }
@@ -50,6 +53,7 @@ pub fn watched(spec: &ValidSpec, state: &ClusterState, host: &Host, paths: &Path
             .chain(leaves.flat_map(|leaf| [leaf.cert.clone(), leaf.key.clone()]))
             .chain(super::read_keys::watched(spec, state, paths))
             .collect(),
+        listed: super::spec_files::listed(host, paths),
         leaves: wanted.leaves,
     }
 }
@@ -117,6 +121,15 @@ impl Wanted {
                 None,
             );
             wanted.of_apiserver(state, paths);
+            let audit_log = spec
+                .control_plane
+                .api_server
+                .extra_args
+                .get("audit-log-path");
+            if audit_log.is_some_and(|path| is_in_audit_directory(path)) {
+                let owner = ComponentName::KubeApiserver.user();
+                wanted.folder(AUDIT_DIRECTORY.to_owned(), PRIVATE_FOLDER, owner);
+            }
             wanted.of_controller_manager(spec, state, paths);
             wanted.of_scheduler(spec, state, paths);
         }
@@ -238,7 +251,8 @@ impl Wanted {
         leaf: &'static str,
     ) {
         let pki = paths.pki(name.as_str());
-        let cluster = &spec.name;
+        // Quoted, because YAML reads a name such as 2025 as a number.
+        let cluster = format!("\"{}\"", spec.name);
         let port = spec.balancer.port;
         let text = format!(
             "apiVersion: v1\n\

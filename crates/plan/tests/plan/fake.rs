@@ -470,6 +470,7 @@ impl FakeCluster {
             } => {
                 let sha256 = match content {
                     Content::Text(text) => sha256_hex(text.as_bytes()),
+                    Content::SpecFile(name) => name.trim_start_matches("file/").to_owned(),
                     sealed => sha256_hex(format!("{sealed:?}").as_bytes()),
                 };
                 facts
@@ -545,6 +546,7 @@ impl FakeCluster {
                     process.last_exit.clone_from(&process.exit);
                 }
             }
+            Effect::RemoveFile { path } => drop(facts.files.remove(path)),
             Effect::SwitchEtcdData { generation } => self.switch_etcd_data(name, *generation),
             Effect::RecoverEtcdData { operation } => {
                 facts.etcd_recovery = Some(RecoveryFact {

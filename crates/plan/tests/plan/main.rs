@@ -15,6 +15,7 @@ mod membership;
 mod needs;
 mod operations;
 mod placing;
+mod reconfiguring;
 mod recovering;
 mod removal;
 mod rolling;

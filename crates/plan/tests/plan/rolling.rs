@@ -86,7 +86,7 @@ fn lead(cluster: &mut FakeCluster) {
 
 fn arguments_of(cluster: &FakeCluster, host: &str) -> BTreeMap<String, String> {
     let spec = cluster.cx(host).spec;
-    spec.control_plane.api_server.extra_args.clone()
+    BTreeMap::clone(&spec.control_plane.api_server.extra_args)
 }
 
 #[test]

@@ -3,7 +3,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use khactl_balancer::{BackendConfig, BalancerConfig, HealthConfig, Limits, Method, Scheme};
+use khactl_balancer::{
+    BackendConfig, BalancerConfig, HealthConfig, Identity, Limits, Method, Scheme,
+};
 use khactl_proto::v1;
 
 use super::{host, refused, socket};
@@ -150,5 +152,6 @@ fn health_config(fed: &v1::VipHealth) -> Result<HealthConfig, VipError> {
         timeout: millis("balancer.health.timeout_ms", fed.timeout_ms)?,
         rise: fed.rise,
         fall: fed.fall,
+        identity: (!fed.identity_pem.is_empty()).then(|| Identity(fed.identity_pem.to_vec())),
     })
 }

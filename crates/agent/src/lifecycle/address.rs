@@ -1,0 +1,235 @@
+//! Moves this host to a new address. khad starts on it, and then:
+//!
+//! ```text
+//! stop the components ─ announce until the leader records it ─ start the components ─ update etcd's peer URL ─ save member.json
+//! ```
+//!
+//! Every step can be repeated, and `member.json` is saved last, so a khad that crashes starts over.
+
+use futures::future::join_all;
+use khactl_host::network;
+use khactl_model::AGENT_PORT;
+use khactl_model::command::Command;
+use khactl_model::component::ComponentName;
+use khactl_model::spec::AddressPrefix;
+use khactl_model::state::{EtcdStage, Host};
+use khactl_plan::addresses::{move_fault, next_address};
+use khactl_plan::features::requirement;
+use khactl_proto::v1;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::pki::issue::no_authority;
+use crate::refused::{Refused, host_refused, problem};
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+use crate::state::{etcd_client, features};
+use crate::time;
+
+const DOING: &str = "change a host's address";
+const RETRY: Duration = Duration::from_millis(500);
+/// For a call that only shows whether an agent is there.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// For two such calls and a log entry.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The components are bound to an address that is gone, so they have no requests to finish.
+const STOP_GRACE: Duration = Duration::from_secs(2);
+
+/// The new address of this host, if it has one. `configured` is `advertiseAddress`.
+pub(crate) fn changed(recorded: IpAddr, configured: Option<IpAddr>) -> Option<IpAddr> {
+    let interfaces = network::interfaces().unwrap_or_default();
+    let addresses = interfaces.iter().flat_map(|interface| &interface.addresses);
+    let assigned: Vec<AddressPrefix> = addresses
+        .filter_map(|(address, prefix)| AddressPrefix::new(*address, *prefix).ok())
+        .collect();
+    let next = next_address(recorded, configured, network::default_address(), &assigned);
+    if let Some(ignored) = configured.filter(|address| *address != recorded && next.is_none()) {
+        tracing::warn!(%recorded, configured = %ignored, "this host moves only when it has the configured address and no longer the recorded one");
+    }
+    next
+}
+
+/// Completes a move if khad started on a new address, or if an interrupted move has left another address in the cluster state.
+pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, started_on_new: bool) {
+    let is_recorded_elsewhere = node
+        .host()
+        .is_some_and(|host| host.address != node.member.address);
+    if !started_on_new && !is_recorded_elsewhere {
+        return;
+    }
+    let waiting = Refused::new("KHA3270", DOING, "the components are stopping", "wait");
+    report(node, Some(&waiting));
+    let stopping = agent.tasks.stopping();
+    let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
+    tasks.spawn("change the address", async move {
+        tokio::select! {
+            () = complete(&agent, &node) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+async fn complete(agent: &Agent, node: &Node) {
+    tracing::info!(address = %node.member.address, "this host is moving to a new address");
+    while let Err(refused) = record(agent, node).await {
+        if node.membership.removed().is_some() {
+            return;
+        }
+        report(node, Some(&refused));
+        time::pause(RETRY).await;
+    }
+    report(node, None);
+    let mut logged = None;
+    while let Err(refused) = finish(agent, node).await {
+        if node.membership.removed().is_some() {
+            return;
+        }
+        if logged.replace(refused.wrong.clone()).as_ref() != Some(&refused.wrong) {
+            tracing::info!(%refused, "the move is waiting for etcd");
+        }
+        time::pause(RETRY).await;
+    }
+    tracing::info!(address = %node.member.address, "this host has moved");
+}
+
+/// The host's loop starts nothing while there is such a problem.
+fn report(node: &Node, refused: Option<&Refused>) {
+    let told = refused.map(|refused| {
+        let mut told = problem(&node.member.host_name, refused);
+        told.text = format!(
+            "the new address {} is not recorded yet: {}",
+            node.member.address, refused.wrong
+        );
+        told
+    });
+    if node.moving.send_replace(told.clone()) != told
+        && let Some(told) = told
+    {
+        tracing::warn!(code = told.code, advice = told.advice, "{}", told.text);
+    }
+    node.changed.notify_one();
+}
+
+async fn record(agent: &Agent, node: &Node) -> Result<(), Refused> {
+    // The API server first, because it is slow to exit without etcd.
+    for name in [ComponentName::KubeApiserver, ComponentName::Etcd] {
+        let stopped = agent.processes.stop(name, STOP_GRACE).await;
+        stopped.map_err(|error| host_refused(DOING, &error))?;
+    }
+    let address = node.member.address;
+    let is_recorded = || node.host().is_some_and(|host| host.address == address);
+    if is_recorded() {
+        return Ok(());
+    }
+    if node.raft.is_leader() {
+        return accept(node, &node.member.host_name, address).await;
+    }
+    // The leader cannot reach this host yet, so this host does not know who leads.
+    let state = node.state();
+    let others = state
+        .hosts
+        .values()
+        .filter(|host| host.id != node.member.host_id);
+    let answers = join_all(others.map(async |host| {
+        let address = address.to_string();
+        let request = time::within(ANNOUNCE_TIMEOUT, v1::AnnounceAddressRequest { address });
+        let answer = node
+            .peer(host.agent_address())
+            .announce_address(request)
+            .await;
+        answer.err().as_ref().and_then(crate::net::refusal)
+    }));
+    let refusal = answers.await.into_iter().flatten().next();
+    match refusal {
+        _ if is_recorded() => Ok(()),
+        Some(r) => Err(Refused::new(&r.code, r.doing, r.wrong, r.advice)),
+        None => Err(Refused::new(
+            "KHA3270",
+            DOING,
+            "no leader has confirmed it",
+            "check that a majority of the hosts runs khad 0.2.0 or later; if the others are lost for good, run `khactl recover` here",
+        )),
+    }
+}
+
+async fn finish(agent: &Agent, node: &Node) -> Result<(), Refused> {
+    if let Some(host) = node
+        .host()
+        .filter(|host| host.etcd.stage != EtcdStage::Absent)
+    {
+        update_peer_url(node, &host).await?;
+    }
+    agent.store.save_member(&node.member).await
+}
+
+async fn update_peer_url(node: &Node, host: &Host) -> Result<(), Refused> {
+    // This host's own member, because a recovery may still be replacing the data that the others had.
+    let etcd = etcd_client::connect(&node.config, &[host.etcd_client_url()], DOING)?;
+    let failed = |error| host_refused(DOING, &error);
+    let members = etcd.member_list(true).await.map_err(failed)?;
+    let url = host.etcd_peer_url();
+    match members.iter().find(|member| member.name == host.name) {
+        Some(member) if !member.peer_urls.contains(&url) => {
+            etcd.member_update(member.id, &url).await.map_err(failed)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Validates a host's announcement. The leader records it; any other host only starts to use the address for Raft.
+///
+/// # Errors
+/// The address is unusable, the host cannot be reached there, or it still answers at its previous address.
+pub(crate) async fn accept(node: &Node, host_name: &str, address: IpAddr) -> Result<(), Refused> {
+    let state = node.state();
+    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let host = state
+        .hosts
+        .get(host_name)
+        .ok_or_else(|| no_authority("host"))?;
+    if host.address == address {
+        return Ok(());
+    }
+    let command = Command::MoveHost {
+        host_id: host.id,
+        address,
+    };
+    features::require(node, DOING, requirement(&command)).await?;
+    let refused = |wrong: String, advice: &str| Err(Refused::new("KHA2365", DOING, wrong, advice));
+    if let Some(fault) = move_fault(&state, &spec, host, address) {
+        return refused(
+            fault,
+            "give the host another address, set advertiseAddress in /etc/khactl/khad.yaml, and restart khad",
+        );
+    }
+    if host.id != node.member.host_id {
+        let (old, new) = (host.agent_address(), SocketAddr::new(address, AGENT_PORT));
+        let answers = async |at| {
+            let request = time::within(PROBE_TIMEOUT, v1::VipViewRequest {});
+            node.peer(at).vip_view(request).await.is_ok()
+        };
+        match tokio::join!(answers(old), answers(new)) {
+            (true, _) => {
+                let wrong = format!("{host_name} still answers at {old}");
+                return refused(
+                    wrong,
+                    "if this machine is a copy of that host, run `khactl reset --force` on the copy",
+                );
+            }
+            (_, false) => {
+                let wrong = format!(
+                    "{} cannot reach {host_name} at {new}",
+                    node.member.host_name
+                );
+                return refused(wrong, "check the routes and firewalls for the new address");
+            }
+            _ => node.announced.insert(host.id, new),
+        }
+    }
+    if node.raft.is_leader() {
+        node.propose_here(&format!("host:{host_name}"), command)
+            .await?;
+    }
+    Ok(())
+}

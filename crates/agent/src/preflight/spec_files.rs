@@ -1,0 +1,160 @@
+//! Validates `spec.files` and the arguments that override khactl's own, before any component starts with them.
+
+use khactl_model::command::ChangeFiles;
+use khactl_model::component::ComponentName;
+use khactl_model::spec::{FileSpec, ValidSpec};
+use khactl_model::state::ClusterState;
+use khactl_pki::{AuthorityName, ServiceAccountKeys};
+use khactl_plan::overrides::{self, Anchor};
+use khactl_plan::spec_files;
+use std::collections::BTreeMap;
+use std::path::Path;
+use zeroize::Zeroizing;
+
+use crate::config::Config;
+use crate::pki::issue;
+use crate::refused::Refused;
+use crate::state::node::Node;
+
+/// The content of a spec's files, by digest.
+type Contents = BTreeMap<String, Zeroizing<Vec<u8>>>;
+
+/// The content of a file: from the spec, or else from the cluster's secrets.
+pub(crate) fn content(node: Option<&Node>, file: &FileSpec) -> Option<Zeroizing<Vec<u8>>> {
+    match (&file.content, node) {
+        (Some(text), _) => Some(Zeroizing::new(text.clone().into_bytes())),
+        (None, Some(node)) => issue::secret(&node.state(), &node.sealing, &file.secret_name()).ok(),
+        (None, None) => None,
+    }
+}
+
+/// What a component will find at a path: an entry of `spec.files`, or else this host's file.
+pub(crate) fn read(
+    node: Option<&Node>,
+    spec: &ValidSpec,
+    component: ComponentName,
+    path: &str,
+) -> Option<Zeroizing<Vec<u8>>> {
+    if let Some(file) = spec_files::at(spec, component, path) {
+        return content(node, file);
+    }
+    // Reading anything else, such as a pipe, could block.
+    let path = Some(Path::new("/").join(path)).filter(|path| path.is_file())?;
+    std::fs::read(path).ok().map(Zeroizing::new)
+}
+
+/// Refuses files that are unknown or malformed, and arguments that name a file which the spec lacks. `node` is `None` at `init`.
+///
+/// # Errors
+/// Every such file and argument.
+pub(crate) fn refuse_faults(
+    doing: &str,
+    config: &Config,
+    node: Option<&Node>,
+    spec: &ValidSpec,
+) -> Result<(), Refused> {
+    let files = spec.files.values();
+    let contents: Contents = files
+        .filter_map(|file| Some((file.sha256.clone(), content(node, file)?)))
+        .collect();
+    let data_dir = config.data_dir.to_string_lossy();
+    refuse(
+        doing,
+        &spec_files::faults(spec, data_dir.trim_end_matches('/'), &contents),
+    )
+}
+
+/// Refuses with those faults, if there are any.
+///
+/// # Errors
+/// All of them.
+pub(crate) fn refuse(doing: &str, lines: &[String]) -> Result<(), Refused> {
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let advice =
+        "correct spec.files or the argument, and give each file its `content`; nothing was changed";
+    Err(Refused::new("KHA2361", doing, lines.join("\n"), advice))
+}
+
+/// Refuses changed arguments that would break khactl. `running` is the member and its active spec, and `None` at `init`.
+///
+/// # Errors
+/// Every such argument, by name.
+pub(crate) fn refuse_overrides(
+    doing: &str,
+    config: &Config,
+    running: Option<(&Node, &ValidSpec)>,
+    next: &ValidSpec,
+) -> Result<(), Refused> {
+    let (node, present) = running.unzip();
+    let includes = |component: ComponentName, path: &str, anchor| {
+        let own = match anchor {
+            Anchor::KubernetesCa => "kubernetes-ca.crt",
+            Anchor::ServiceAccountKey => "service-account.pub",
+        };
+        let compact = |text: &str| text.split_whitespace().collect::<String>();
+        let wanted = node.and_then(|node| public_pem(&node.state(), anchor));
+        Path::new(path) == config.data(&format!("pki/{component}/{own}"))
+            || wanted
+                .zip(read(node, next, component, path))
+                .is_some_and(|(wanted, found)| {
+                    compact(&String::from_utf8_lossy(&found)).contains(&compact(&wanted))
+                })
+    };
+    let lines = overrides::refusals(present, next, includes);
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let advice = "correct these entries of extraArgs, or remove them; nothing was changed";
+    Err(Refused::new("KHA2360", doing, lines.join("\n"), advice))
+}
+
+fn public_pem(state: &ClusterState, anchor: Anchor) -> Option<String> {
+    Some(match anchor {
+        Anchor::KubernetesCa => state
+            .authorities
+            .get(AuthorityName::Kubernetes.as_str())?
+            .certificate_pem
+            .clone(),
+        Anchor::ServiceAccountKey => state
+            .secrets
+            .get(ServiceAccountKeys::NAME)?
+            .public_pem
+            .clone(),
+    })
+}
+
+/// The log entry that activates `next` with the content of its files.
+///
+/// # Errors
+/// Sealing failed.
+pub(crate) fn change(
+    node: &Node,
+    state: &ClusterState,
+    based_on: u64,
+    next: &ValidSpec,
+) -> Result<ChangeFiles, Refused> {
+    let mut added = Vec::new();
+    for file in next.files.values() {
+        let name = file.secret_name();
+        if let Some(text) = file
+            .content
+            .as_ref()
+            .filter(|_| !state.secrets.contains_key(&name))
+        {
+            added.push(issue::seal(
+                &node.sealing,
+                &node.member.cluster_id,
+                &name,
+                text.as_bytes(),
+            )?);
+        }
+    }
+    Ok(ChangeFiles {
+        based_on,
+        yaml: next.to_yaml(),
+        added,
+        kept: spec_files::kept(state, next),
+    })
+}

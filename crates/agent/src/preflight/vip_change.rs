@@ -1,0 +1,84 @@
+//! Asks every host whether it could hold new VIPs, before any host gives up the present ones.
+
+use futures::future::join_all;
+use khactl_model::spec::{HostFactsForSpec, ValidSpec};
+use khactl_model::state::{ClusterState, Host, Role};
+use khactl_plan::addresses::{vip_faults, vips_only_in};
+use khactl_proto::v1;
+use std::time::Duration;
+
+use super::{interface_facts, who_else};
+use crate::refused::Refused;
+use crate::state::node::Node;
+use crate::time;
+
+const HOST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Refuses VIPs that are in use, or that a host cannot hold.
+///
+/// Every host that can hold the VIP has to answer. A khavip without its khad would keep the lease for the previous address.
+///
+/// # Errors
+/// Every such host and address.
+pub(crate) async fn check(
+    doing: &str,
+    node: &Node,
+    state: &ClusterState,
+    present: &ValidSpec,
+    next: &ValidSpec,
+) -> Result<(), Refused> {
+    if present.vip.addresses == next.vip.addresses {
+        return Ok(());
+    }
+    let holders = state
+        .hosts
+        .values()
+        .filter(|host| host.role == Role::ControlPlane);
+    let answers = join_all(holders.map(async |host| {
+        let faults = ask(node, host, next).await.into_iter();
+        faults
+            .map(|fault| format!("{}: {fault}", host.name))
+            .collect::<Vec<_>>()
+    }));
+    let mut lines = answers.await.concat();
+    for vip in vips_only_in(next, present) {
+        if let Some(host) = state.hosts.values().find(|host| host.address == vip) {
+            lines.push(format!("{vip} is the address of host {}", host.name));
+        } else if let Some(others) = who_else::has(vip).await.filter(|others| !others.is_empty()) {
+            lines.push(format!("{vip} is in use by {}", others.join(", ")));
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let advice = "choose a free address in the hosts' network, and start, upgrade or remove hosts that do not answer; nothing was changed";
+    Err(Refused::new("KHA2311", doing, lines.join("\n"), advice))
+}
+
+async fn ask(node: &Node, host: &Host, next: &ValidSpec) -> Vec<String> {
+    if host.id == node.member.host_id {
+        return faults_here(node, next);
+    }
+    let spec_yaml = next.to_yaml();
+    let request = time::within(HOST_TIMEOUT, v1::CheckVipsRequest { spec_yaml });
+    match node.peer(host.agent_address()).check_vips(request).await {
+        Ok(answer) => answer.into_inner().faults,
+        Err(status) if status.code() == tonic::Code::Unimplemented => {
+            vec!["its khad is older than 0.2.0".to_owned()]
+        }
+        Err(_) => vec!["its khad does not answer".to_owned()],
+    }
+}
+
+/// Why this host could not hold the VIPs of `next`.
+pub(crate) fn faults_here(node: &Node, next: &ValidSpec) -> Vec<String> {
+    let Some(active) = node.state().readable_spec() else {
+        return vec!["it has not received the cluster state yet".to_owned()];
+    };
+    let facts = HostFactsForSpec {
+        interfaces: interface_facts(),
+        own_address: Some(node.member.address),
+        listeners: Vec::new(),
+    };
+    vip_faults(&active, next, facts)
+}

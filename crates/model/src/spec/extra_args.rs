@@ -1,0 +1,239 @@
+//! `extraArgs` and `extraEnv`: the operator's flags and environment variables for a component.
+
+use std::collections::BTreeMap;
+use std::ops::Deref;
+
+use serde::{Serialize, Serializer};
+
+use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::problem::Code;
+use super::{ControlPlaneSpec, scalars};
+use crate::component::ComponentName;
+
+/// Prefixes of the flags that take one value and that khactl reads. The component would silently use the last value.
+const SINGLE: [&str; 15] = [
+    "anonymous-auth",
+    "audit-log-path",
+    "audit-policy-file",
+    "authentication-config",
+    "authorization-config",
+    "client-ca-file",
+    "cluster-cidr",
+    "enable-aggregator-routing",
+    "enable-bootstrap-token-auth",
+    "encryption-provider-config",
+    "etcd-prefix",
+    "leader-elect",
+    "max-request-bytes",
+    "quota-backend-bytes",
+    "service-cluster-ip-range",
+];
+
+/// Flags by name, each with one or more values.
+///
+/// It dereferences to a map in which the values of a repeated flag are joined by commas. That is how the components read a
+/// repeated list such as `feature-gates`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExtraArgs {
+    values: BTreeMap<String, Vec<String>>,
+    joined: BTreeMap<String, String>,
+}
+
+impl ExtraArgs {
+    /// Sets the values of a flag.
+    pub fn set(&mut self, name: &str, values: Vec<String>) {
+        self.joined.insert(name.to_owned(), values.join(","));
+        self.values.insert(name.to_owned(), values);
+    }
+
+    /// The values of a flag in their order; empty if it is not set.
+    pub fn all(&self, name: &str) -> &[String] {
+        self.values.get(name).map_or(&[], Vec::as_slice)
+    }
+
+    /// Every occurrence of a flag, as name and value.
+    pub fn each(&self) -> impl Iterator<Item = (&String, &String)> {
+        let flags = self.values.iter();
+        flags.flat_map(|(name, values)| values.iter().map(move |value| (name, value)))
+    }
+
+    /// Whether a boolean flag is set to anything that Go does not read as true.
+    pub fn is_false(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|value| {
+            !matches!(value.as_str(), "1" | "t" | "T" | "true" | "True" | "TRUE")
+        })
+    }
+}
+
+impl Deref for ExtraArgs {
+    type Target = BTreeMap<String, String>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.joined
+    }
+}
+
+/// A single value is written as a scalar, which feature level 0 reads.
+impl Serialize for ExtraArgs {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        #[serde(untagged)]
+        enum Written<'a> {
+            One(&'a String),
+            Many(&'a [String]),
+        }
+        serializer.collect_map(self.values.iter().map(|(name, values)| {
+            let written = match values.as_slice() {
+                [one] => Written::One(one),
+                many => Written::Many(many),
+            };
+            (name, written)
+        }))
+    }
+}
+
+impl ControlPlaneSpec {
+    /// The operator's environment variables for a component; khavip takes none.
+    pub fn extra_env(&self, component: ComponentName) -> Option<&BTreeMap<String, String>> {
+        match component {
+            ComponentName::Khavip => None,
+            ComponentName::Etcd => Some(&self.etcd.extra_env),
+            ComponentName::KubeApiserver => Some(&self.api_server.extra_env),
+            ComponentName::KubeControllerManager => Some(&self.controller_manager.extra_env),
+            ComponentName::KubeScheduler => Some(&self.scheduler.extra_env),
+        }
+    }
+
+    /// Whether the API servers run with `anonymous-auth=false`.
+    pub fn rejects_anonymous(&self) -> bool {
+        self.api_server.extra_args.is_false("anonymous-auth")
+    }
+
+    /// Whether the API servers' health endpoints may require a client certificate.
+    pub fn may_reject_anonymous(&self) -> bool {
+        let arguments = &self.api_server.extra_args;
+        self.rejects_anonymous() || arguments.contains_key("authentication-config")
+    }
+}
+
+/// Reads a component's `extraArgs`.
+pub(super) fn arguments(r: &mut Reader, section: &Fields<'_>) -> ExtraArgs {
+    let flags = r.entries(section.node("extraArgs"), section.path("extraArgs"), None);
+    let mut read = ExtraArgs::default();
+    for (text, node) in &flags.entries {
+        let path = flags.path(text);
+        let values = if flags.is_list(text) {
+            r.list(&flags, text, scalars::text).unwrap_or_default()
+        } else {
+            Vec::from_iter(r.scalar(node, &path, scalars::text))
+        };
+        if let Err(refusal) = scalars::argument_name(Scalar { text, plain: true }) {
+            r.refuse(&path, text, refusal);
+        } else if values.len() > 1 && SINGLE.iter().any(|single| text.starts_with(single)) {
+            let message = format!("{text} cannot be repeated");
+            r.problem(&path, Code::Malformed, message, "Write one value.");
+        } else if !values.is_empty() {
+            read.set(text, values);
+        } else if !r.is_broken(&path) {
+            let cure = "Write one value for each occurrence of the flag, or remove it.";
+            r.problem(&path, Code::Malformed, "the list is empty", cure);
+        }
+    }
+    read
+}
+
+/// Reads a component's `extraEnv`.
+pub(super) fn environment(
+    r: &mut Reader,
+    section: &Fields<'_>,
+    component: ComponentName,
+) -> BTreeMap<String, String> {
+    let name = |scalar: Scalar<'_>| {
+        let name = scalar.text;
+        let valid = name.starts_with(|c: char| !c.is_ascii_digit())
+            && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+        let (message, cure) = if !valid {
+            (
+                "is not the name of an environment variable",
+                "Use letters, digits and underscores, for example HTTPS_PROXY.",
+            )
+        } else if name.starts_with("KHACTL_") {
+            (
+                "is reserved: khad identifies its processes by the KHACTL_ variables",
+                "Remove it.",
+            )
+        } else if component == ComponentName::Etcd && name.starts_with("ETCD_") {
+            (
+                "sets a flag of etcd without the checks of extraArgs",
+                "Write the flag in extraArgs.",
+            )
+        } else {
+            return Ok(name.to_owned());
+        };
+        Err(Refusal::malformed(message, cure))
+    };
+    r.map(section, "extraEnv", name, scalars::text)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::spec::{ClusterSpec, SpecProblems, ValidSpec};
+
+    fn parse(line: &str) -> Result<ValidSpec, SpecProblems> {
+        ClusterSpec::parse(&format!(
+            "apiVersion: khactl.io/v1alpha1\nkind: Cluster\nmetadata: {{name: a}}\nspec:\n  vip: {{addresses: [10.77.0.100/24]}}\n  \
+             controlPlane:\n    kubernetesVersion: v1.34.3\n    bundle: /b\n    {line}\n"
+        ))
+    }
+
+    #[test]
+    fn a_list_repeats_a_flag_in_its_order_and_survives_storage() {
+        let spec = parse("apiServer: {extraArgs: {service-account-issuer: [b, a], v: ['2']}, extraEnv: {A_1: x}}").unwrap();
+        let arguments = &spec.control_plane.api_server.extra_args;
+        assert_eq!(arguments.all("service-account-issuer"), ["b", "a"]);
+        assert_eq!(arguments["service-account-issuer"], "b,a");
+        assert_eq!(serde_json::to_value(arguments).unwrap()["v"], "2");
+        assert_eq!(ClusterSpec::parse(&spec.to_yaml()).unwrap(), spec);
+    }
+
+    #[test]
+    fn an_unusable_flag_or_variable_is_refused_at_its_path() {
+        for (line, path) in [
+            ("apiServer: {extraArgs: {v: []}}", "extraArgs.v"),
+            ("apiServer: {extraArgs: {v: [[a]]}}", "extraArgs.v[0]"),
+            (
+                "apiServer: {extraArgs: {etcd-prefix: [a, b]}}",
+                "extraArgs.etcd-prefix",
+            ),
+            (
+                "etcd: {extraArgs: {data-dir: [a, b]}}",
+                "extraArgs.data-dir",
+            ),
+            ("scheduler: {extraEnv: {A=B: c}}", "extraEnv.A=B"),
+            (
+                "scheduler: {extraEnv: {KHACTL_CLUSTER: c}}",
+                "extraEnv.KHACTL_CLUSTER",
+            ),
+            (
+                "etcd: {extraEnv: {ETCD_DATA_DIR: /d}}",
+                "extraEnv.ETCD_DATA_DIR",
+            ),
+        ] {
+            let problems = parse(line).unwrap_err().problems;
+            assert!(
+                matches!(&problems[..], [only] if only.path.ends_with(path)),
+                "{line}: {problems:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn anonymous_requests_are_rejected_by_every_spelling_of_false() {
+        for (value, rejects) in [("false", true), ("0", true), ("True", false)] {
+            let spec = parse(&format!(
+                "apiServer: {{extraArgs: {{anonymous-auth: '{value}'}}}}"
+            ));
+            assert_eq!(spec.unwrap().control_plane.rejects_anonymous(), rejects);
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! The entries that change the files of the spec, and a host's address.
+
+use std::net::IpAddr;
+
+use super::{ClusterState, Refused};
+use crate::command::{ChangeFiles, Entry};
+use crate::spec::FILE_SECRET;
+
+impl ClusterState {
+    /// The spec and the content of its files change in one entry, so no host sees a digest without its content.
+    pub(super) fn change_files(
+        &mut self,
+        entry: &Entry,
+        change: &ChangeFiles,
+    ) -> Result<u64, Refused> {
+        let revision = self.change_arguments(entry, change.based_on, &change.yaml, "")?;
+        self.secrets
+            .retain(|name, _| !name.starts_with(FILE_SECRET) || change.kept.contains(name));
+        let added = change.added.iter();
+        for secret in added.filter(|secret| secret.name.starts_with(FILE_SECRET)) {
+            self.secrets.insert(secret.name.clone(), secret.clone());
+        }
+        Ok(revision)
+    }
+
+    pub(super) fn move_host(&mut self, host_id: u64, address: IpAddr) -> Result<u64, Refused> {
+        let refused = |wrong, advice| Err(Refused::new("KHA2365", wrong, advice));
+        let mut others = self.hosts.values().filter(|host| host.id != host_id);
+        if let Some(other) = others.find(|host| host.address == address) {
+            let wrong = format!("{address} is the address of host {}", other.name);
+            return refused(wrong, "use another address, or remove that host first");
+        }
+        let runs_etcd = self.runs_etcd();
+        let mut hosts = self.hosts.values_mut();
+        let joined = |host: &&mut super::Host| host.etcd.started || !runs_etcd;
+        let Some(host) = hosts.find(|host| host.id == host_id).filter(joined) else {
+            return refused(
+                format!("host id {host_id} has not finished joining"),
+                "restore its previous address, or remove the host, reset it and join it again",
+            );
+        };
+        let before = host.etcd_peer_url();
+        host.address = address;
+        host.etcd.initial_cluster = host
+            .etcd
+            .initial_cluster
+            .replace(&before, &host.etcd_peer_url());
+        Ok(host_id)
+    }
+}
