@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use khactl_tests::{Cluster, LONG, SOON, until};
+use khactl_tests::{Cluster, LONG, SOON, SPEC, until};
 use serde_json::{Value, json};
 
 use crate::Spec;
@@ -177,8 +177,13 @@ pub(crate) fn one_rollout_configures_the_api_servers(cluster: &Cluster, spec: &m
     let api_servers = status
         .components
         .iter()
-        .filter(|found| found.name.to_string() == "kube-apiserver");
+        .filter(|found| found.name == "kube-apiserver");
     assert_eq!(api_servers.map(|found| found.mishaps.ends).sum::<u32>(), 0);
+    let blind = spec.yaml(cluster) + "  balancer: {health: {path: /nothing}}\n";
+    cluster.write("cp1", SPEC, &blind);
+    cluster
+        .khactl("cp1", &["config", "apply", "-f", SPEC])
+        .refused_with("KHA2332");
     let stored = cluster.run("cp3", "grep", &["-rlF", SECRET, "/var/lib/khactl/raft"]);
     assert!(
         !stored.is_ok() && !cluster.active_spec("cp3").1.contains(SECRET),

@@ -85,7 +85,7 @@ pub(crate) async fn apply(
         spec_files::refuse_overrides(DOING, &node.config, Some((node, &present)), &next)?;
         vip_change::check(DOING, node, &state, &present, &next).await?;
         flags::refuse_unknown(DOING, &next, &changes, digests).await?;
-        health_check::refuse_blind(DOING, &state, &present, &next).await?;
+        health_check::refuse_blind(DOING, node, &state, &present, &next).await?;
         if restarts {
             notes.extend(rollout::check(DOING, node, &state, &next).await?);
         }

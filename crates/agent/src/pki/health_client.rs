@@ -30,7 +30,11 @@ impl HealthClient {
     }
 }
 
-fn issue(node: &Node) -> Result<Zeroizing<String>, Refused> {
+/// A new certificate and its key, in PEM.
+///
+/// # Errors
+/// The cluster state has no Kubernetes CA.
+pub(crate) fn issue(node: &Node) -> Result<Zeroizing<String>, Refused> {
     let refused =
         |error: PkiError| pki_refused("issue the certificate of the health checks", &error);
     let ca = authority(&node.state(), &node.sealing, AuthorityName::Kubernetes)?;

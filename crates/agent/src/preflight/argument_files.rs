@@ -161,10 +161,11 @@ pub(crate) async fn check_first_host(
     spec: &ValidSpec,
 ) -> Result<(), Refused> {
     let mut wanted = uses(spec);
-    // A restore or an import has put the keys of its data there, and khad would overwrite them.
+    // A restore or an import has put the keys of its data there, and khad would overwrite them. An entry without content
+    // comes from the backup itself, which may have been taken during a rollout.
     let replaced = wanted.iter().filter(|file| {
         let entry = spec_files::at(spec, file.component, &file.path)
-            .filter(|_| file.is_encryption_config());
+            .filter(|entry| entry.content.is_some() && file.is_encryption_config());
         entry.is_some_and(|entry| {
             std::fs::read(&file.path).is_ok_and(|found| sha256_hex(&found) != entry.sha256)
         })

@@ -1,12 +1,20 @@
 //! Asks the API servers by another health check before any balancer goes by it: one that none of them passes would take
 //! all of them out, on every host at once.
 
-use khactl_model::spec::{Mode, ValidSpec};
+use khactl_host::probe::{Probe, Readiness};
+use khactl_host::tls::{Alpn, TlsMaterial};
+use khactl_model::spec::{HealthSpec, Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Role};
 use std::net::SocketAddr;
+use std::time::Duration;
 
+use crate::pki::health_client;
 use crate::preflight::external;
-use crate::refused::Refused;
+use crate::refused::{Refused, chain};
+use crate::state::node::Node;
+use crate::vip::health_ca;
+
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Refuses another check that no API server passes, where one passes the present check.
 ///
@@ -14,6 +22,7 @@ use crate::refused::Refused;
 /// What each API server answered.
 pub(crate) async fn refuse_blind(
     doing: &str,
+    node: &Node,
     state: &ClusterState,
     present: &ValidSpec,
     next: &ValidSpec,
@@ -24,13 +33,13 @@ pub(crate) async fn refuse_blind(
     let servers = api_servers(state, next);
     let mut wrong = Vec::new();
     for address in &servers {
-        match external::asked(&next.balancer.health, *address).await {
+        match asked(node, present, &next.balancer.health, *address).await {
             Ok(()) => return Ok(()),
             Err(reason) => wrong.push(format!("{address}: {reason}")),
         }
     }
     for address in servers {
-        if external::asked(&present.balancer.health, address)
+        if asked(node, present, &present.balancer.health, address)
             .await
             .is_ok()
         {
@@ -46,6 +55,37 @@ pub(crate) async fn refuse_blind(
         }
     }
     Ok(())
+}
+
+/// Asks as the balancers would: with their client certificate if the API servers of `present` need it.
+async fn asked(
+    node: &Node,
+    present: &ValidSpec,
+    health: &HealthSpec,
+    address: SocketAddr,
+) -> Result<(), String> {
+    let state = node.state();
+    let ca = state.authorities.get("kubernetes");
+    let Some(ca) = ca.filter(|_| present.control_plane.may_reject_anonymous()) else {
+        return external::asked(health, address).await;
+    };
+    let ca_pem = match health.ca_file.as_str() {
+        "" => ca.certificate_pem.clone(),
+        path => health_ca::read(path)?,
+    };
+    let identity = health_client::issue(node).map_err(|refused| refused.wrong)?;
+    let material = TlsMaterial {
+        ca_pem: ca_pem.into_bytes(),
+        identity: Some((identity.as_bytes().to_vec(), identity.as_bytes().to_vec())),
+    };
+    let tls = material
+        .client_config("asking an API server", Alpn::HTTP_1)
+        .map_err(|error| chain(&error))?;
+    let probe = Probe::https(address, &health.path, tls).without_redirects();
+    match probe.run(TIMEOUT).await {
+        Readiness::Ready => Ok(()),
+        Readiness::NotReady { reason } => Err(reason),
+    }
 }
 
 fn api_servers(state: &ClusterState, spec: &ValidSpec) -> Vec<SocketAddr> {

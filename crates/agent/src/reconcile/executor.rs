@@ -6,6 +6,7 @@ use khactl_host::process::Processes;
 use khactl_host::users;
 use khactl_model::status::Problem;
 use khactl_pki::{LeafFacts, LeafKey};
+use khactl_plan::LeafPlace;
 use khactl_plan::effect::{Content, Effect, ProcessSpec};
 use std::sync::Arc;
 use std::time::Duration;
@@ -176,8 +177,8 @@ impl EffectExecutor {
         )?;
         // Both are there, whole, before anything of the old pair goes: on a full disk the old one serves on.
         let pair = [
-            (cert, certificate.into_bytes(), 0o644),
             (key_path, key.pem().as_bytes().to_vec(), 0o600),
+            (cert, certificate.into_bytes(), 0o644),
         ];
         for (path, bytes, mode) in &pair {
             let attributes = self.attributes(*mode, owner).await?;
@@ -185,13 +186,8 @@ impl EffectExecutor {
                 .await
                 .map_err(|error| host_refused(&doing, &error))?;
         }
-        // The old certificate goes first, and the new one comes last: one that stands beside a key that is not its own
-        // would be taken for whole after a crash.
-        let [(cert, ..), (key, ..)] = &pair;
-        files::remove(cert)
-            .await
-            .map_err(|error| host_refused(&doing, &error))?;
-        for path in [key, cert] {
+        // Neither path is ever missing: an API server that finds one gone stops watching both for a minute.
+        for (path, ..) in &pair {
             files::rename(fresh(path), path)
                 .await
                 .map_err(|error| host_refused(&doing, &error))?;
@@ -239,6 +235,12 @@ async fn ensure(
         .await
         .map(drop)
         .map_err(|error| host_refused(&doing, &error))
+}
+
+/// Whether a crash came between the two renames, so that the certificate is not the key's.
+pub(super) fn is_half_replaced(place: &LeafPlace) -> bool {
+    let exists = |path| std::path::Path::new(&fresh(path)).exists();
+    exists(&place.cert) && !exists(&place.key)
 }
 
 /// What a file is called until what belongs to it is there too.

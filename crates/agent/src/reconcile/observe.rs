@@ -13,6 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use crate::backup::etcd_data;
+use crate::reconcile::executor::is_half_replaced;
 use crate::reconcile::prober::Prober;
 use crate::state::agent::Agent;
 use crate::state::views::VipView;
@@ -215,7 +216,7 @@ impl Observer {
             let Ok(metadata) = std::fs::metadata(&place.cert) else {
                 continue;
             };
-            if !Path::new(&place.key).exists() {
+            if !Path::new(&place.key).exists() || is_half_replaced(place) {
                 continue;
             }
             let stamp = stamp(&metadata);
