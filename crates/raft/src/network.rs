@@ -50,17 +50,14 @@ impl RaftNetworkFactory<Types> for Network {
     type Network = Link;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Link {
-        let channel = self.dial.channel(&Peer {
-            id: target,
-            address: node.addr.clone(),
-        });
         Link {
-            client: RaftClient::new(channel)
-                .max_decoding_message_size(MAX_MESSAGE_BYTES)
-                .max_encoding_message_size(MAX_MESSAGE_BYTES),
+            dial: Arc::clone(&self.dial),
+            peer: Peer {
+                id: target,
+                address: node.addr.clone(),
+            },
             cluster: self.cluster.clone(),
             me: self.me,
-            target,
             append_timeout: self.append_timeout,
             acknowledged: self.acknowledged.clone(),
         }
@@ -69,20 +66,27 @@ impl RaftNetworkFactory<Types> for Network {
 
 /// Sends to one peer.
 pub(crate) struct Link {
-    client: RaftClient<Channel>,
+    dial: Arc<dyn Dial>,
+    peer: Peer,
     cluster: String,
     me: u64,
-    target: u64,
     append_timeout: Duration,
     acknowledged: Acknowledged,
 }
 
 impl Link {
+    /// Asked for at every call, because the peer may have moved to another address.
+    fn client(&self) -> RaftClient<Channel> {
+        RaftClient::new(self.dial.channel(&self.peer))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
     fn route(&self) -> v1::RaftRoute {
         v1::RaftRoute {
             cluster: self.cluster.clone(),
             from: self.me,
-            to: self.target,
+            to: self.peer.id,
         }
     }
 
@@ -94,7 +98,7 @@ impl Link {
             rolled_back: true,
             ..Default::default()
         };
-        let (mut client, limit) = (self.client.clone(), self.append_timeout);
+        let (mut client, limit) = (self.client(), self.append_timeout);
         let call = client.append_entries(timed(message, limit));
         // The next heartbeat repeats it.
         let _ = self.call(RPCTypes::AppendEntries, limit, call).await;
@@ -102,7 +106,7 @@ impl Link {
     }
 
     fn acknowledge(&self, vote: &Vote, index: Option<u64>) {
-        self.acknowledged.update(self.target, vote, |follower| {
+        self.acknowledged.update(self.peer.id, vote, |follower| {
             follower.index = follower.index.max(index);
         });
     }
@@ -120,7 +124,7 @@ impl Link {
             Err(_) => Err(RPCError::Timeout(Timeout {
                 action,
                 id: self.me,
-                target: self.target,
+                target: self.peer.id,
                 timeout: limit,
             })),
         }
@@ -179,7 +183,7 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         use v1::raft_append_response::Outcome;
-        let before = self.acknowledged.of(self.target, &rpc.vote);
+        let before = self.acknowledged.of(self.peer.id, &rpc.vote);
         if before.rolled_back {
             return Err(self.accuse(&rpc.vote).await);
         }
@@ -204,7 +208,7 @@ impl RaftNetworkV2<Types> for Link {
                 .collect(),
             rolled_back: false,
         };
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let response = self
             .call(
                 RPCTypes::AppendEntries,
@@ -223,11 +227,11 @@ impl RaftNetworkV2<Types> for Link {
             }
             Outcome::Conflict(_) if previous.is_some_and(|index| before.has_lost(index)) => {
                 tracing::error!(
-                    id = self.target,
+                    id = self.peer.id,
                     "a follower has lost entries that it acknowledged"
                 );
                 self.acknowledged
-                    .update(self.target, &rpc.vote, |follower| {
+                    .update(self.peer.id, &rpc.vote, |follower| {
                         follower.rolled_back = true;
                     });
                 Err(self.accuse(&rpc.vote).await)
@@ -252,7 +256,7 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let limit = option.hard_ttl();
         let message = vote_request(self.route(), &rpc);
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let response = self
             .call(RPCTypes::Vote, limit, client.vote(timed(message, limit)))
             .await?;
@@ -266,7 +270,7 @@ impl RaftNetworkV2<Types> for Link {
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let limit = option.hard_ttl();
         let message = vote_request(self.route(), &rpc);
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let response = self
             .call(
                 RPCTypes::Vote,
@@ -289,7 +293,7 @@ impl RaftNetworkV2<Types> for Link {
             to_node: *req.to_node_id(),
             last_log_id: req.last_log_id().map(convert::log_id_to),
         };
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let response = self
             .call(
                 RPCTypes::TransferLeader,
@@ -321,7 +325,7 @@ impl RaftNetworkV2<Types> for Link {
             size: snapshot.snapshot.len() as u64,
             format: u32::from(codec::FORMAT),
         };
-        let mut client = self.client.clone();
+        let mut client = self.client();
         let call = client.install_snapshot(timed(chunks(head, snapshot.snapshot), limit));
         let answered = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),

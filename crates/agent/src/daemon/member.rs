@@ -11,7 +11,7 @@ use khactl_proto::v1::enrol_server::EnrolServer;
 use khactl_proto::v1::maintenance_server::MaintenanceServer;
 use khactl_proto::v1::peer_server::PeerServer;
 use khactl_raft::{Dial, Peer, Raft, Replica};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use super::quarantine;
 use crate::backup::runner;
 use crate::bundle;
 use crate::lifecycle::membership::require_member;
-use crate::lifecycle::{membership, post_removal};
+use crate::lifecycle::{address, membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket, require_admin};
 use crate::pki::renewal;
 use crate::reconcile::{etcd_loop, own_files};
@@ -35,6 +35,7 @@ use crate::service::backup_copies::BackupCopiesService;
 use crate::service::bundle::BundleService;
 use crate::service::enrol::EnrolService;
 use crate::service::peer::PeerService;
+use crate::state::addresses::Announced;
 use crate::state::agent::{Agent, StartRequest};
 use crate::state::local_store::identity_lost;
 use crate::state::machine::ClusterMachine;
@@ -52,14 +53,21 @@ const ENROL_BYTES_MAX: usize = 64 * 1024;
 /// How long a killed agent may have its socket still.
 const PREDECESSOR_ENDS_MS: u64 = 2_000;
 
-struct PeersDial(Arc<Peers>);
+struct PeersDial {
+    peers: Arc<Peers>,
+    machine: Arc<Replica<ClusterMachine>>,
+    announced: Arc<Announced>,
+}
 
 impl Dial for PeersDial {
     fn channel(&self, peer: &Peer) -> Channel {
         // An address that does not parse never gets into the membership: `AdmitHost` holds an
         // `IpAddr`. Nothing listens at the discard port, so that calls fail and are tried again.
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 9));
-        self.0.channel(peer.address.parse().unwrap_or(nowhere))
+        let address = self
+            .machine
+            .read(|machine| self.announced.resolve(machine.state(), peer));
+        self.peers.channel(address.unwrap_or(nowhere))
     }
 }
 
@@ -105,14 +113,14 @@ pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
 ///
 /// # Errors
 /// The port is taken, the disk fails, or a newer agent wrote the state.
-pub(super) async fn resume(agent: &Arc<Agent>) -> Result<(), Refused> {
-    match start_from_disk(agent).await {
+pub(super) async fn resume(agent: &Arc<Agent>, configured: Option<IpAddr>) -> Result<(), Refused> {
+    match start_from_disk(agent, configured).await {
         Err(damage) if quarantine::is_damage(&damage) => {
             // They have to be known for a shutdown or a reset.
             if let Ok(Some(member)) = agent.store.member().await {
                 adopt(agent, &member.cluster_id).await?;
             }
-            quarantine::spawn(agent, damage);
+            quarantine::spawn(agent, configured, damage);
             Ok(())
         }
         outcome => outcome,
@@ -126,11 +134,11 @@ async fn adopt(agent: &Agent, cluster_id: &str) -> Result<(), Refused> {
         .map_err(|error| crate::refused::host_refused("find the components that run", &error))
 }
 
-/// Starts as whatever the disk says that this host is.
+/// Starts as whatever the disk says that this host is. `configured` is `advertiseAddress`, if it is set.
 ///
 /// # Errors
 /// What is on the disk cannot be used.
-pub(super) async fn start_from_disk(agent: &Arc<Agent>) -> Result<(), Refused> {
+pub(super) async fn start_from_disk(agent: &Arc<Agent>, configured: Option<IpAddr>) -> Result<(), Refused> {
     if let Some(removal) = agent.store.removal().await? {
         adopt(agent, removal.cluster_id()).await?;
         agent.post_removal.set(removal.clone());
@@ -145,8 +153,10 @@ pub(super) async fn start_from_disk(agent: &Arc<Agent>) -> Result<(), Refused> {
         return Ok(());
     }
     agent.store.restore_identity().await?;
-    if let Some(member) = agent.store.member().await? {
-        start_member(agent, member).await?;
+    if let Some(mut member) = agent.store.member().await? {
+        let moved = address::changed(member.address, configured);
+        member.address = moved.unwrap_or(member.address);
+        start_member(agent, member, moved.is_some()).await?;
     }
     Ok(())
 }
@@ -159,7 +169,7 @@ pub(super) fn serve_start_requests(agent: &Arc<Agent>, mut requests: mpsc::Recei
         let serve = async {
             while let Some((member, answer)) = requests.recv().await {
                 // Whoever asked may have gone; the member runs all the same.
-                let _ = answer.send(start_member(&agent, member).await);
+                let _ = answer.send(start_member(&agent, member, false).await);
             }
         };
         tokio::select! {
@@ -173,11 +183,20 @@ pub(super) fn serve_start_requests(agent: &Arc<Agent>, mut requests: mpsc::Recei
 ///
 /// # Errors
 /// The store, the certificate or the port cannot be used.
-async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, Refused> {
+async fn start_member(
+    agent: &Arc<Agent>,
+    member: Member,
+    moved: bool,
+) -> Result<Arc<Node>, Refused> {
     let doing = "start as a member";
     let files = agent.store.tls().await?;
     let net = |error: crate::net::NetError| {
-        Refused::new("KHA3040", doing, chain(&error), "free the port")
+        Refused::new(
+            "KHA3040",
+            doing,
+            chain(&error),
+            "free the port, or fix the error above; if this host has a new address, set advertiseAddress in /etc/khactl/khad.yaml",
+        )
     };
     let live = LiveCertificate::new(&files).map_err(|error| {
         let directory = agent.config.data("pki/khad");
@@ -208,23 +227,28 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
     let is_first = !config.has_store;
     adopt(agent, &member.cluster_id).await?;
     let machine = Arc::new(Replica::new(ClusterMachine::default()));
-    let dial = Arc::new(PeersDial(Arc::clone(&peers)));
+    let announced = Arc::default();
+    let dial = Arc::new(PeersDial {
+        peers: Arc::clone(&peers),
+        machine: Arc::clone(&machine),
+        announced: Arc::clone(&announced),
+    });
     let raft = Raft::start(config, &machine, dial).await.map_err(|error| {
         if !error.is_damage() {
             return raft_refused(doing, &error);
         }
+        let name = &member.host_name;
         let advice = format!(
-                "`khactl status` on another host shows whether it is being repaired; if it cannot be, run `khactl remove {} \
-                 --force` there, then `khactl reset --force` and `khactl join` here",
-                member.host_name
-            );
+            "`khactl status` on another host shows whether it is being repaired; if it cannot be, run \
+             `khactl remove {name} --force` there, then `khactl reset --force` and `khactl join` here"
+        );
         Refused::new(STORE_DAMAGED, doing, chain(&error), advice)
     })?;
     // Before anybody is answered: from then on it holds promises.
     if is_first {
         agent.store.save_has_store().await?;
     }
-    let node = Arc::new(Node::new(
+    let mut node = Node::new(
         Arc::clone(&agent.config),
         member,
         raft,
@@ -232,7 +256,9 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
         peers,
         sealing,
         LeafFacts::from_pem(&files.cert_pem).map_or(0, |facts| facts.restored_at_ms()),
-    ));
+    );
+    node.announced = announced;
+    let node = Arc::new(node);
     serve_agents(agent, &node, listener);
     follow_members(agent, &node);
     membership::spawn(agent, &node);
@@ -240,6 +266,7 @@ async fn start_member(agent: &Arc<Agent>, member: Member) -> Result<Arc<Node>, R
     if node.raft.is_rejoining() {
         start_loops_when_caught_up(agent, &node, live);
     } else {
+        address::spawn(agent, &node, moved);
         start_loops(agent, &node, live);
     }
     Ok(node)

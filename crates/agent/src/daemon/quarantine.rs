@@ -4,7 +4,7 @@
 use futures::future::join_all;
 use khactl_plan::problem::STORE_DAMAGED;
 use khactl_proto::v1::{self, peer_client::PeerClient};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,13 +29,13 @@ pub(super) fn is_damage(refused: &Refused) -> bool {
 }
 
 /// Keeps trying to start as a member.
-pub(super) fn spawn(agent: &Arc<Agent>, damage: Refused) {
+pub(super) fn spawn(agent: &Arc<Agent>, configured: Option<IpAddr>, damage: Refused) {
     tell(agent, &damage);
     let stopping = agent.tasks.stopping();
     let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
     tasks.spawn("quarantine", async move {
         tokio::select! {
-            () = run(&agent, damage) => {}
+            () = run(&agent, configured, damage) => {}
             () = stopping => {}
         }
     });
@@ -47,7 +47,7 @@ fn tell(agent: &Agent, damage: &Refused) {
     }
 }
 
-async fn run(agent: &Arc<Agent>, mut damage: Refused) {
+async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: Refused) {
     loop {
         let reporter = Reporter::new(agent).await;
         for _ in 0..REPORTS_PER_START {
@@ -65,7 +65,7 @@ async fn run(agent: &Arc<Agent>, mut damage: Refused) {
             }
             time::pause(REPORT_EVERY).await;
         }
-        match member::start_from_disk(agent).await {
+        match member::start_from_disk(agent, configured).await {
             Ok(()) => {
                 // A member that rejoins has put another reason in its place.
                 agent

@@ -53,6 +53,9 @@ impl EffectExecutor {
                 owner,
                 content,
             } => self.write(path, mode, owner, &content).await,
+            Effect::RemoveFile { path } => files::remove(path)
+                .await
+                .map_err(|error| host_refused("delete a file", &error)),
             Effect::IssueCertificate {
                 leaf,
                 cert,
@@ -138,6 +141,9 @@ impl EffectExecutor {
             Content::Secret(name) => {
                 issue::secret(&self.node.state(), &self.node.sealing, name)?.to_vec()
             }
+            Content::SpecFile(name) => {
+                issue::secret(&self.node.state(), &self.node.sealing, name)?.to_vec()
+            }
             Content::WithReadKeys(path) => {
                 let operator = contents::read_encryption(
                     "add the encryption keys of a backup",
@@ -176,8 +182,8 @@ impl EffectExecutor {
         )?;
         // Both are there, whole, before anything of the old pair goes: on a full disk the old one serves on.
         let pair = [
-            (cert, certificate.into_bytes(), 0o644),
             (key_path, key.pem().as_bytes().to_vec(), 0o600),
+            (cert, certificate.into_bytes(), 0o644),
         ];
         for (path, bytes, mode) in &pair {
             let attributes = self.attributes(*mode, owner).await?;
@@ -185,13 +191,8 @@ impl EffectExecutor {
                 .await
                 .map_err(|error| host_refused(&doing, &error))?;
         }
-        // The old certificate goes first, and the new one comes last: one that stands beside a key that is not its own
-        // would be taken for whole after a crash.
-        let [(cert, ..), (key, ..)] = &pair;
-        files::remove(cert)
-            .await
-            .map_err(|error| host_refused(&doing, &error))?;
-        for path in [key, cert] {
+        // Neither path is ever missing: an API server that finds one gone stops watching both for a minute.
+        for (path, ..) in &pair {
             files::rename(fresh(path), path)
                 .await
                 .map_err(|error| host_refused(&doing, &error))?;
