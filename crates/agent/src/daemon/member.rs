@@ -138,7 +138,10 @@ async fn adopt(agent: &Agent, cluster_id: &str) -> Result<(), Refused> {
 ///
 /// # Errors
 /// What is on the disk cannot be used.
-pub(super) async fn start_from_disk(agent: &Arc<Agent>, configured: Option<IpAddr>) -> Result<(), Refused> {
+pub(super) async fn start_from_disk(
+    agent: &Arc<Agent>,
+    configured: Option<IpAddr>,
+) -> Result<(), Refused> {
     if let Some(removal) = agent.store.removal().await? {
         adopt(agent, removal.cluster_id()).await?;
         agent.post_removal.set(removal.clone());

@@ -94,7 +94,7 @@ fn damaged(cx: &Cx<'_>, cause: &str) -> Problem {
 }
 
 /// What to do about a damaged host.
-pub fn advice(host_name: &str) -> String {
+pub(crate) fn advice(host_name: &str) -> String {
     format!(
         "the leader rebuilds it while a majority is healthy, or run `khactl repair {host_name}` on a healthy host"
     )
