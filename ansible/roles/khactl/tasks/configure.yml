@@ -4,6 +4,7 @@
   ansible.builtin.command:
     argv: [khactl, -o, json, config, diff, -f, "{{ khactl_spec_seen }}"]
     stdin: "{{ khactl_spec_text }}"
+  no_log: "{{ khactl_spec_is_secret | bool }}"
   register: khactl_difference
   changed_when: false
   failed_when: false

@@ -22,7 +22,8 @@
     dest: /etc/khactl/cluster.yaml
     owner: root
     group: root
-    mode: "0644"
+    mode: "{{ '0600' if khactl_spec_is_secret | bool else '0644' }}"
+  no_log: "{{ khactl_spec_is_secret | bool }}"
   when:
     - khactl_has.spec != khactl_spec_text | hash('sha256')
     - khactl_has.folder or not ansible_check_mode

@@ -30,6 +30,8 @@ khactl_spec_whole: >-
   | combine(khactl_spec_managed if khactl_kubernetes_version | length > 0 else {}, recursive=true)
   | combine({'spec': khactl_spec}, recursive=true) }}
 khactl_spec_text: "{{ khactl_spec_whole | to_nice_yaml(indent=2, sort_keys=false) }}"
+# spec.files can hold keys.
+khactl_spec_is_secret: "{{ 'files' in khactl_spec }}"
 # Where to read it for who only looks: in check mode the hosts have no such file, or an older one.
 khactl_spec_seen: "{{ '/dev/stdin' if ansible_check_mode else '/etc/khactl/cluster.yaml' }}"
 # Every host of the play as it is to be.

@@ -267,7 +267,7 @@ async fn start_member(
     membership::spawn(agent, &node);
     watch_consensus(agent, &node);
     if node.raft.is_rejoining() {
-        start_loops_when_caught_up(agent, &node, live);
+        start_loops_when_caught_up(agent, &node, live, moved);
     } else {
         address::spawn(agent, &node, moved);
         start_loops(agent, &node, live);
@@ -276,11 +276,18 @@ async fn start_member(
 }
 
 /// A new store passes through the cluster's whole history, and an earlier state would have the loops undo what is right.
-fn start_loops_when_caught_up(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>) {
-    let (wrong, advice) = (
-        "this host is copying the Raft log after a repair",
-        "wait a moment",
-    );
+fn start_loops_when_caught_up(
+    agent: &Arc<Agent>,
+    node: &Arc<Node>,
+    live: Arc<LiveCertificate>,
+    moved: bool,
+) {
+    let wrong = "this host is copying the Raft log after a repair";
+    let advice = if moved {
+        "the leader knows only its previous address: restore that address, or remove the host, reset it and join it again"
+    } else {
+        "wait a moment"
+    };
     let rejoining = Refused::new(REPAIRING, "start as a member", wrong, advice);
     agent.damage.send_replace(Some(rejoining));
     let stopping = agent.tasks.stopping();
@@ -290,6 +297,7 @@ fn start_loops_when_caught_up(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<Li
             while node.barrier().await.is_err() || node.raft.caught_up_again().is_err() {
                 pause(Duration::from_millis(100)).await;
             }
+            address::spawn(&agent, &node, moved);
             start_loops(&agent, &node, live);
         };
         tokio::select! {

@@ -222,16 +222,15 @@ fn initial_cluster(hosts: &[&Host], members: &[EtcdMemberFact]) -> String {
     entries.join(",")
 }
 
+/// A host that has moved keeps its member's id before etcd knows its new URL.
+fn is_of(member: &EtcdMemberFact, host: &Host) -> bool {
+    member.id == host.etcd.member_id || member.peer_urls.contains(&host.etcd_peer_url())
+}
+
 fn member_of<'a>(host: &Host, members: &'a [EtcdMemberFact]) -> Option<&'a EtcdMemberFact> {
-    let url = host.etcd_peer_url();
-    members
-        .iter()
-        .find(|member| member.peer_urls.contains(&url))
+    members.iter().find(|member| is_of(member, host))
 }
 
 fn host_of<'a>(member: &EtcdMemberFact, hosts: &[&'a Host]) -> Option<&'a Host> {
-    hosts
-        .iter()
-        .find(|host| member.peer_urls.contains(&host.etcd_peer_url()))
-        .copied()
+    hosts.iter().find(|host| is_of(member, host)).copied()
 }

@@ -205,6 +205,20 @@ fn a_member_whose_data_is_put_back_in_time_is_not_evicted() {
 }
 
 #[test]
+fn a_member_whose_host_has_moved_is_evicted_by_its_id() {
+    let mut cluster = cluster(3);
+    let member_id = cluster.host("cp2").etcd.member_id;
+    cluster.state.hosts.get_mut("cp2").unwrap().address = [10, 77, 0, 22].into();
+    lose_etcd_data(&mut cluster, "cp2");
+    rounds(&mut cluster, 2);
+    let effects = cluster.plan_cluster().effects;
+    assert!(
+        matches!(effects[..], [Effect::EtcdRemove { member_id: id, .. }] if id == member_id),
+        "{effects:?}"
+    );
+}
+
+#[test]
 fn two_damaged_hosts_of_five_are_repaired_one_after_the_other() {
     let mut cluster = cluster(5);
     lose_etcd_data(&mut cluster, "cp2");
