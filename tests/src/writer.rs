@@ -31,11 +31,18 @@ impl Writer {
     /// Starts it. Call it from a thread that lives as long as the writer.
     #[track_caller]
     pub fn start(cluster: &Cluster) -> Self {
+        Self::start_with(cluster, &[])
+    }
+
+    /// The same with further options of `khactl lab write`.
+    #[track_caller]
+    pub fn start_with(cluster: &Cluster, options: &[&str]) -> Self {
         let mut command = match cluster.host("client").exec("khactl") {
             Ok(command) => command,
             Err(error) => panic!("{error}"),
         };
         command.args(["lab", "write", "--kubeconfig", KUBECONFIG]);
+        command.args(options);
         match Measurement::start(command) {
             Ok(measurement) => Self { measurement },
             Err(error) => panic!("{error}"),

@@ -44,7 +44,8 @@ impl<'a> Run<'a> {
     ) -> Result<Self> {
         Ok(Self {
             oracle: Oracle::start(cluster.lab(), &[VIP.into()])?,
-            writer: Writer::start(cluster),
+            // Every write adds an object, and an API server loads them all when it starts.
+            writer: Writer::start_with(cluster, &["--every-ms", "100"]),
             reads: Reads::start(cluster)?,
             cluster,
             report,
