@@ -3,10 +3,11 @@
 use khactl_tests::Cluster;
 use serde_json::Value;
 
-use crate::{condition, web};
+use crate::{condition, list, web};
 
 /// Both hosts go at once, to share the node controller's grace period. Returns their names.
 pub(crate) fn holder_and_worker_lose_power(cluster: &Cluster) -> [String; 2] {
+    keep_one_dns_server(cluster);
     let lost = [cluster.holder(), "w2".to_owned()];
     let mut survivors = cluster.names();
     survivors.retain(|host| *host != lost[0]);
@@ -58,6 +59,28 @@ pub(crate) fn holder_and_worker_lose_power(cluster: &Cluster) -> [String; 2] {
     );
     cluster.step("no other Node was ever NotReady");
     lost
+}
+
+/// The scheduler may have put CoreDNS on exactly the two hosts that are to fail, and its Pods are evicted only after five minutes.
+fn keep_one_dns_server(cluster: &Cluster) {
+    let pods = cluster.object(&[
+        "--namespace=kube-system",
+        "pods",
+        "--selector=k8s-app=kube-dns",
+    ]);
+    let nodes: Vec<_> = list(&pods["items"])
+        .iter()
+        .filter_map(|pod| pod["spec"]["nodeName"].as_str())
+        .collect();
+    let holder = cluster.holder();
+    if nodes.iter().all(|node| *node == holder || *node == "w2") {
+        let other = cluster
+            .names()
+            .into_iter()
+            .find(|host| *host != holder)
+            .expect("three hosts");
+        cluster.khactl(&holder, &["vip", "transfer", &other]).ok();
+    }
 }
 
 pub(crate) fn nodes_return(cluster: &Cluster, lost: &[String]) {

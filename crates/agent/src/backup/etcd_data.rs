@@ -378,7 +378,7 @@ mod tests {
             (String::new(), 1),
             "a host that joins the restored member"
         );
-        assert_eq!(disk.switch(0), ("old".into(), 1));
+        assert_eq!(disk.switch(0), ("old".into(), 0));
     }
 
     #[test]

@@ -8,7 +8,10 @@ use khactl_proto::v1::{self, begin_maintenance_request::Work};
 
 use super::follow::Follower;
 use super::progress::Progress;
-use super::{LOG_TIMEOUT, ProgressSender, applied, heard_from_hosts, no_host, on_leader};
+use super::{
+    LEADER_TIMEOUT, LOG_TIMEOUT, ProgressSender, applied, caught_up, heard_from_hosts, no_host,
+    on_leader,
+};
 use crate::reconcile::leader_loop;
 use crate::refused::{Refused, host_refused};
 use crate::state::node::Node;
@@ -39,7 +42,8 @@ pub(crate) async fn run(
 ) -> Result<(), Refused> {
     let progress = Progress::new(sender);
     let (doing, kind, host) = describe(work);
-    node.barrier().await.map_err(|r| r.while_doing(doing))?;
+    // The damaged host may have been the leader.
+    caught_up(node, doing, LEADER_TIMEOUT).await?;
     // Here too, because an older leader does not know the call.
     let feature = format!("the operation `{}`", kind.as_str());
     features::require(node, doing, Some(Requirement { level: 1, feature })).await?;
