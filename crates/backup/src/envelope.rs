@@ -13,6 +13,7 @@ use age::stream::StreamWriter;
 use crate::{Error, Keys, Recipients, Result};
 
 const AGE_MAGIC: &[u8] = b"age-encryption.org/";
+const AGE_VERSION: &[u8] = b"v1\n";
 const ZSTD_MAGIC: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 const SKIPPABLE_MAGIC: [u8; 4] = [0x50, 0x2a, 0x4d, 0x18];
 /// The plaintext bytes in one age chunk.
@@ -74,10 +75,16 @@ pub(crate) fn open<'a>(
     let mut input = BufReader::with_capacity(256 * 1024, input);
     let mut magic = Vec::new();
     (&mut input)
-        .take(AGE_MAGIC.len() as u64)
+        .take((AGE_MAGIC.len() + AGE_VERSION.len()) as u64)
         .read_to_end(&mut magic)
         .map_err(|cause| Error::io(format!("cannot read {object}"), cause))?;
-    let encrypted = magic == AGE_MAGIC;
+    let encrypted = magic.starts_with(AGE_MAGIC);
+    if encrypted && !AGE_VERSION.starts_with(&magic[AGE_MAGIC.len()..]) {
+        return Err(Error::Newer {
+            object: object.to_owned(),
+            version: "an age version other than v1".to_owned(),
+        });
+    }
     if !encrypted && !magic.starts_with(ZSTD_MAGIC) {
         if AGE_MAGIC.starts_with(&magic) || ZSTD_MAGIC.starts_with(&magic) {
             return Err(Error::truncated(object));
@@ -124,10 +131,7 @@ fn decrypt<'a, R: Read>(source: Source<'a, R>, keys: &Keys, block: u64) -> Resul
             wrong_key("it is encrypted and no key was given")
         }
         DecryptError::NoMatchingKeys => wrong_key("the key is not one of its recipients"),
-        DecryptError::UnknownFormat => Error::Newer {
-            object: object.to_owned(),
-            version: "an age version other than v1".to_owned(),
-        },
+        // This includes `UnknownFormat`, which age also reports for a damaged header of version 1.
         _ => Error::altered(object, "the age header is invalid"),
     };
     position.in_header.set(true);

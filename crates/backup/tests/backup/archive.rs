@@ -177,6 +177,23 @@ fn names_flipped_and_appended_bytes() {
 }
 
 #[test]
+fn a_damaged_header_is_not_taken_for_a_newer_format() {
+    let operator = Operator::new();
+    let bytes = archive(Some(&operator.recipients()), 512);
+    let version_line = b"age-encryption.org/v1\n".len();
+    let mac_line = bytes.windows(5).position(|at| at == b"\n--- ").unwrap();
+    // The MAC takes 43 characters of base64.
+    for at in version_line..mac_line + 5 + 43 {
+        let mut bytes = bytes.clone();
+        bytes[at] = 1;
+        assert_eq!(code(read(&bytes, &operator.keys())), "KHA2503", "at {at}");
+    }
+    let mut newer = bytes.clone();
+    newer[version_line - 2] = b'2';
+    assert_eq!(code(read(&newer, &operator.keys())), "KHA2504");
+}
+
+#[test]
 fn refuses_an_archive_signed_by_a_stranger() {
     let operator = Operator::new();
     let stranger = Signer::derive(&[8; 32]);
