@@ -5,13 +5,8 @@
   hosts: ~^khactl_(hosts|workers)$
   gather_facts: false
   tasks:
-    - name: Group the hosts that become nodes
-      ansible.builtin.group_by:
-        key: khactl_nodes
-      changed_when: false
-      when: >-
-        'khactl_workers' in group_names
-        or khactl_control_plane_nodes | default(false) | bool and khactl_role | default('') != 'witness'
+    - name: Select the nodes
+      ansible.builtin.import_tasks: tasks/select_nodes.yml
 
 - name: Join the Kubernetes nodes
   hosts: "{{ 'khactl_nodes' if 'khactl_nodes' in groups else '!all' }}"

@@ -73,6 +73,22 @@ fn playbooks_join_workers_and_control_plane_nodes() {
     assert!(changed_nothing(&again), "{again}");
     let checked = hosts.playbook("nodes", &inventory, &["--check"]).ok();
     assert!(changed_nothing(&checked), "{checked}");
+
+    // Both nodes already run the cluster's version.
+    let skipped = hosts.playbook("upgrade_nodes", &inventory, &[]).ok();
+    assert!(changed_nothing(&skipped), "{skipped}");
+    assert!(skipped.contains("w1 already runs"), "{skipped}");
+    let newer = ["-e", "khactl_kubernetes_version=v1.99.0"];
+    for (playbook, advice) in [
+        ("upgrade_nodes", "upgrade the control plane first"),
+        ("site", "update the inventory"),
+    ] {
+        let refused = hosts.playbook(playbook, &inventory, &newer);
+        assert!(
+            !refused.is_ok() && refused.stdout.contains(advice),
+            "{refused}"
+        );
+    }
 }
 
 /// cp1 is the control plane. The second host is the worker, under a Node name that differs from its host name.

@@ -15,6 +15,7 @@ khactl_package_name: ""
 khactl_address: "{{ ansible_host | default(inventory_hostname) }}"
 khactl_host_name: "{{ inventory_hostname_short }}"
 khactl_role: control-plane
+khactl_security: {}
 khactl_spec: {}
 khactl_apply_config: true
 khactl_found: true

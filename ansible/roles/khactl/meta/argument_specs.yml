@@ -81,6 +81,10 @@ argument_specs:
           - control-plane
           - witness
         description: What the host becomes. A witness votes and runs no API server; the first host cannot be one.
+      khactl_security:
+        type: dict
+        default: {}
+        description: The spec's security section, such as encryptSecrets and audit. If empty, the spec has no such section.
       khactl_spec:
         type: dict
         default: {}

@@ -38,6 +38,12 @@
 - name: Check who is a member, and with which khactl
   ansible.builtin.include_tasks: members.yml
 
+- name: Compare the inventory with the cluster's Kubernetes version and bundle
+  ansible.builtin.include_tasks: upgraded.yml
+  when:
+    - khactl_apply_config | bool
+    - (khactl_has.status or {}).kubernetes_version is defined
+
 - name: Refuse an address that is not the host's
   ansible.builtin.assert:
     that: (' ' ~ khactl_address ~ '/') in khactl_has.addresses

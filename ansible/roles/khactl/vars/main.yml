@@ -28,6 +28,7 @@ khactl_spec_managed:
 khactl_spec_whole: >-
   {{ khactl_spec_base
   | combine(khactl_spec_managed if khactl_kubernetes_version | length > 0 else {}, recursive=true)
+  | combine({'spec': {'security': khactl_security}} if khactl_security | length > 0 else {}, recursive=true)
   | combine({'spec': khactl_spec}, recursive=true) }}
 khactl_spec_text: "{{ khactl_spec_whole | to_nice_yaml(indent=2, sort_keys=false) }}"
 # spec.files can hold keys.

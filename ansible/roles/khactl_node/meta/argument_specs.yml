@@ -5,11 +5,11 @@ argument_specs:
     description:
       - Installs containerd, the kubelet and kubeadm, and runs kubeadm join with a worker token that is revoked afterwards.
         Hosts of the group khactl_hosts get the control-plane taint and label. A repeated run changes nothing.
-    options:
+    options: &options
       khactl_kubernetes_version:
         type: str
         default: ""
-        description: The version of the kubelet and kubeadm. A node that has joined keeps its binaries.
+        description: The version of the kubelet and kubeadm. A node that has joined keeps its binaries until the playbook upgrade_nodes runs.
       khactl_address:
         type: str
         description: The node's IP address. Defaults to ansible_host.
@@ -23,7 +23,7 @@ argument_specs:
       khactl_timeout_seconds:
         type: int
         default: 300
-        description: The time limit for kubeadm join.
+        description: The time limit for kubeadm join, and for each step of a node upgrade, such as the drain.
       khactl_node_source:
         type: str
         default: ""
@@ -60,3 +60,16 @@ argument_specs:
         elements: str
         default: []
         description: The kubeadm preflight checks whose failure is only a warning.
+      khactl_node_drain:
+        type: bool
+        default: true
+        description: Whether the playbook upgrade_nodes cordons and drains each node. Kubernetes requires a drain for a new minor version.
+      khactl_node_drain_args:
+        type: list
+        elements: str
+        default: []
+        description: Flags for kubectl drain in addition to --ignore-daemonsets, such as --delete-emptydir-data.
+
+  upgrade_check:
+    short_description: Refuses a node upgrade that the cluster or a node is not ready for
+    options: *options

@@ -1,36 +1,10 @@
 ---
-# Replacing the kubelet of a running node needs a drain, so a node that has joined keeps its binaries.
+# Replacing the kubelet of a running node needs a drain, so a node that has joined keeps its binaries until upgrade.yml runs.
 - name: Install the kubelet and kubeadm
+  ansible.builtin.include_tasks: binaries.yml
+  vars:
+    khactl_node_destination: /usr/local/bin
   when: not khactl_node_facts.joined
-  block:
-    - name: Copy the binaries from the control node
-      ansible.builtin.copy:
-        src: "{{ khactl_node_source }}/{{ item }}"
-        dest: "/usr/local/bin/{{ item }}"
-        owner: root
-        group: root
-        mode: "0755"
-      loop: "{{ khactl_node_binaries }}"
-      when: khactl_node_source | length > 0
-
-    - name: Download the binaries
-      ansible.builtin.get_url:
-        url: "{{ khactl_node_url }}/{{ item }}"
-        checksum: "sha256:{{ khactl_node_url }}/{{ item }}.sha256"
-        dest: "/usr/local/bin/{{ item }}"
-        owner: root
-        group: root
-        mode: "0755"
-      loop: "{{ khactl_node_binaries }}"
-      when: khactl_node_source | length == 0
-
-    - name: Verify the kubelet's version
-      khactl.cluster.sh:
-        cmd: |
-          found=$(kubelet --version)
-          [ "$found" = "Kubernetes {{ khactl_kubernetes_version }}" ] ||
-            { echo "the kubelet is '$found', and khactl_kubernetes_version is {{ khactl_kubernetes_version }}"; exit 1; }
-      changed_when: false
 
 - name: Write the kubelet's unit
   ansible.builtin.template:

@@ -13,3 +13,25 @@ khactl_node_flags: >-
   + khactl_node_kubelet_args }}
 # The hosts of this run that have not joined yet.
 khactl_node_joining: "{{ ansible_play_hosts | map('extract', hostvars, 'khactl_node_facts') | rejectattr('joined') | list }}"
+# On the file system of /usr/local/bin, so that a rename replaces each binary.
+khactl_node_staging: /usr/local/bin/.khactl-upgrade
+# Marks a Node whose upgrade is unfinished. The value is `cordoned` if the playbook cordoned the Node, and otherwise `started`.
+khactl_node_annotation: khactl.io/node-upgrade
+# The start of a script that runs kubectl on khactl_node_api_host. The administrator's credentials stay on that host, on a tmpfs.
+khactl_node_kubectl: |
+  set -e
+  PATH="$PATH":{{ khactl_node_cluster_bundle | quote }}
+  KUBECONFIG="$(mktemp /run/khactl-kubectl.XXXXXX)"
+  export KUBECONFIG
+  trap 'rm -f "$KUBECONFIG"' EXIT
+  khactl kubeconfig >"$KUBECONFIG"
+  kubectl() { command kubectl --cache-dir= --request-timeout=30s "$@"; }
+  node={{ khactl_host_name | quote }}
+khactl_node_query_fields:
+  - node
+  - "{.status.nodeInfo.kubeletVersion}"
+  - '{.status.conditions[?(@.type=="Ready")].status}'
+  - "{.spec.unschedulable}"
+  - '{.metadata.annotations.khactl\.io/node-upgrade}'
+# Prints those fields on one line, separated by `|`.
+khactl_node_query: kubectl get node "$node" -o jsonpath={{ khactl_node_query_fields | join('|') | quote }}

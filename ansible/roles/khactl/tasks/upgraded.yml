@@ -1,0 +1,29 @@
+---
+# `khactl upgrade` changes two fields of the spec. With an outdated inventory, the run would install the old bundle and then fail with KHA2317.
+- name: Read the active spec
+  khactl.cluster.sh:
+    cmd: khactl config show 2>/dev/null
+  register: khactl_active_spec
+  changed_when: false
+  # A member that cannot answer does not stop the run: `khactl config apply` validates the spec again.
+  failed_when: false
+  check_mode: false
+  # spec.files can hold keys.
+  no_log: true
+
+- name: Refuse another Kubernetes version or bundle than the cluster has
+  ansible.builtin.assert:
+    that:
+      - khactl_wanted.kubernetesVersion | default('') == khactl_active.kubernetesVersion
+      - khactl_wanted.bundle | default('') | regex_replace('/+$', '') == khactl_active.bundle | regex_replace('/+$', '')
+    fail_msg: >-
+      the cluster's spec has Kubernetes {{ khactl_active.kubernetesVersion }} from {{ khactl_active.bundle }}, and the inventory has
+      {{ khactl_wanted.kubernetesVersion | default('no version') }} from {{ khactl_wanted.bundle | default('no bundle') }}. Only `khactl upgrade`
+      changes them, when the upgrade is finalized. To match the cluster, update the inventory: set khactl_kubernetes_version to
+      {{ khactl_active.kubernetesVersion }} and khactl_bundle to {{ khactl_active.bundle }}. If khactl_bundle_source, khactl_bundle_digest or
+      khactl_etcd_version is set, it must describe that bundle. Nothing was changed.
+    quiet: true
+  vars:
+    khactl_active: "{{ (khactl_active_spec.stdout | from_yaml).spec.controlPlane }}"
+    khactl_wanted: "{{ khactl_spec_whole.spec.controlPlane | default({}) }}"
+  when: khactl_active_spec.rc | default(1) == 0
