@@ -14,7 +14,8 @@ ROLLOUT := binary(e2e_rollout)
 UPGRADE := binary(e2e_upgrade)
 LONG := test(kubernetes_1_20) or test(a_joiner_that_vanishes) or binary(e2e_watch) or test(taken_down_to_one) or \
   test(come_back_with_an_old_membership) or (binary(e2e_bad_input) and test(a_full_disk)) or binary(e2e_partition) or \
-  binary(e2e_etcd) or test(other_damage_is_repaired) or test(three_hosts_change_their_names)
+  binary(e2e_etcd) or test(other_damage_is_repaired) or test(three_hosts_change_their_names) or \
+  (binary(e2e_lifecycle) and test(under_traffic))
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)

@@ -22,13 +22,19 @@ impl BundleCopy {
     /// Copies the bundle.
     #[track_caller]
     pub fn make() -> Self {
+        Self::of(&programs::bundle())
+    }
+
+    /// Copies another bundle.
+    #[track_caller]
+    pub fn of(bundle: &Path) -> Self {
         let folder = made(tempfile::tempdir());
         // Components run as users of their own.
         made(fs::set_permissions(
             folder.path(),
             PermissionsExt::from_mode(0o755),
         ));
-        for entry in made(fs::read_dir(programs::bundle())).flatten() {
+        for entry in made(fs::read_dir(bundle)).flatten() {
             let copy = folder.path().join(entry.file_name());
             // Another file system cannot share.
             if fs::hard_link(entry.path(), &copy).is_err() {
@@ -59,12 +65,20 @@ impl BundleCopy {
         made(fs::set_permissions(&file, PermissionsExt::from_mode(0o755)));
         let printed = made(Command::new("sha256sum").arg(&file).output()).stdout;
         let printed = String::from_utf8_lossy(&printed);
-        let path = folder.join(MANIFEST);
+        self.edit_manifest(|manifest| {
+            let entry = &mut manifest["programs"][program];
+            entry["sha256"] = json!(printed.split(' ').next());
+            entry["size"] = json!(made(fs::metadata(&file)).len());
+        });
+    }
+
+    /// Changes what its manifest says.
+    #[track_caller]
+    pub fn edit_manifest(&self, edit: impl FnOnce(&mut Value)) {
+        let path = self.folder.path().join(MANIFEST);
         let text = made(fs::read_to_string(&path));
         let mut manifest: Value = made(serde_json::from_str(&text).map_err(Into::into));
-        let entry = &mut manifest["programs"][program];
-        entry["sha256"] = json!(printed.split(' ').next());
-        entry["size"] = json!(made(fs::metadata(&file)).len());
+        edit(&mut manifest);
         made(fs::remove_file(&path));
         made(fs::write(&path, manifest.to_string()));
     }

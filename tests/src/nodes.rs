@@ -1,6 +1,6 @@
 //! Kubernetes nodes on lab hosts.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use khactl_lab::measure::now_us;
@@ -13,7 +13,12 @@ use crate::{SOON, programs, until};
 /// The binaries and images of nodes for the bundle under test, fetched if the cache lacks them.
 #[track_caller]
 pub fn node_programs() -> PathBuf {
-    let (kubernetes, _) = programs::bundle_versions();
+    node_programs_for(&programs::bundle())
+}
+
+#[track_caller]
+fn node_programs_for(bundle: &Path) -> PathBuf {
+    let (kubernetes, _) = programs::versions_in(bundle);
     match NodePrograms::new(&programs::cache(), &kubernetes).and_then(NodePrograms::fetch) {
         Ok(dir) => dir,
         Err(error) => panic!("{error}"),
@@ -24,14 +29,20 @@ impl Cluster {
     /// Boots idle control-plane hosts and workers. All of them can join as nodes.
     #[track_caller]
     pub fn boot_with_workers(name: &str, hosts: usize, workers: usize) -> Self {
+        Self::boot_nodes_of(name, hosts, workers, &programs::bundle())
+    }
+
+    /// The same with another bundle, and nodes of its version.
+    #[track_caller]
+    pub fn boot_nodes_of(name: &str, hosts: usize, workers: usize, bundle: &Path) -> Self {
         let options = LabOptions {
             hosts,
             workers,
-            node_programs: Some(node_programs()),
+            node_programs: Some(node_programs_for(bundle)),
             programs_dir: Some(programs::programs_dir()),
             ..LabOptions::default()
         };
-        Self::boot_lab(name, &programs::bundle(), options)
+        Self::boot_lab(name, bundle, options)
     }
 
     /// Creates a worker token and returns its `kubeadm join` command.

@@ -53,7 +53,7 @@ pub(crate) fn io_refused(doing: &str, path: &Path, error: &std::io::Error) -> Re
 /// # Errors
 /// Something else runs it, or this host has no spec yet.
 pub(crate) fn managed_spec(doing: &str, state: &ClusterState) -> Result<ValidSpec, Refused> {
-    state.readable_spec().filter(|_| state.runs_etcd()).ok_or_else(|| {
+    state.spec_of_data().filter(|_| state.runs_etcd()).ok_or_else(|| {
         Refused::new(
             "KHA2532",
             doing,

@@ -1,4 +1,4 @@
-//! The bundle that the spec names: where this host lacks it, it comes from the hosts that have it, so that one
+//! The bundle that the spec names, and that of an upgrade: where this host lacks it, it comes from the hosts that have it, so that one
 //! import is enough for a cluster.
 //!
 //! ```text
@@ -8,12 +8,14 @@
 //! ```
 
 pub(crate) mod fetched;
+pub(crate) mod former;
 mod pull;
 
 use khactl_host::bundle::{MANIFEST, MANIFEST_BYTES_MAX, Manifest};
 use khactl_host::files;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::ClusterState;
+use khactl_proto::v1::CheckBundleRequest;
 use rustix::fs::{Access, access};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,6 +23,9 @@ use std::path::{Path, PathBuf};
 use crate::state::node::Node;
 
 pub(crate) use pull::spawn;
+
+/// What a fetched bundle must leave free: etcd may share the disk.
+const RESERVE_BYTES: u64 = 256 << 20;
 
 /// What helps where khad is [`kept_out`].
 pub(crate) const IMPORT_HERE: &str = "import it on this host too: `khactl bundle import --store` may write where khad only reads; or have the spec name a \
@@ -45,6 +50,23 @@ impl Wanted {
     /// Of the spec in force; none before the first, and where something else runs the control plane.
     pub(crate) fn of_state(state: &ClusterState) -> Option<Self> {
         Self::of(&state.readable_spec()?)
+    }
+
+    /// Of the upgrade in progress.
+    fn of_upgrade(state: &ClusterState) -> Option<Self> {
+        let to = &state.upgrades.current.as_ref()?.to;
+        Some(Self {
+            folder: PathBuf::from(&to.bundle),
+            kubernetes: to.kubernetes.clone(),
+        })
+    }
+
+    /// Both.
+    pub(crate) fn all(state: &ClusterState) -> Vec<Self> {
+        Self::of_state(state)
+            .into_iter()
+            .chain(Self::of_upgrade(state))
+            .collect()
     }
 
     /// The manifest's bytes, if the bundle is there.
@@ -96,6 +118,39 @@ pub(crate) async fn missing(node: &Node) -> Option<String> {
         || "it comes from the other hosts".to_owned(),
         |problem| problem.text.clone(),
     ))
+}
+
+/// Why this host neither has the bundle of a planned upgrade nor could fetch it.
+pub(crate) async fn obstacle(asked: &CheckBundleRequest) -> Option<String> {
+    let (directory, path) = (&asked.bundle, Path::new(&asked.bundle));
+    if let Ok(Some(text)) = files::read(path.join(MANIFEST), MANIFEST_BYTES_MAX).await {
+        return match Manifest::parse(&text) {
+            Ok(own) if own.kubernetes == asked.kubernetes && own.etcd == asked.etcd => None,
+            Ok(own) => Some(format!(
+                "{directory} holds Kubernetes {} and etcd {}",
+                own.kubernetes, own.etcd
+            )),
+            Err(why) => Some(format!("{directory}: {why}")),
+        };
+    }
+    let above = path.ancestors().find(|above| above.exists())?;
+    let free = khactl_host::network::disk_space(above).map_or(0, |space| space.free);
+    let why = if asked.arch != khactl_host::bundle::host_arch() {
+        format!("the other host's is for {}", asked.arch)
+    } else if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
+        "the directory holds other files".to_owned()
+    } else if free < asked.bytes.saturating_add(RESERVE_BYTES) {
+        format!(
+            "it needs {} MiB, and {} MiB are free",
+            asked.bytes.saturating_add(RESERVE_BYTES) >> 20,
+            free >> 20
+        )
+    } else if khactl_host::bundle::is_noexec(path).await {
+        "its file system is mounted noexec".to_owned()
+    } else {
+        kept_out(path)?
+    };
+    Some(format!("it lacks {directory} and cannot fetch it: {why}"))
 }
 
 #[cfg(test)]

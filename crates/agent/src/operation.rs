@@ -16,7 +16,9 @@ pub(crate) mod recover;
 pub(crate) mod remove;
 pub(crate) mod restart;
 pub(crate) mod restore;
+pub(crate) mod rotate;
 mod seed;
+pub(crate) mod upgrade;
 pub(crate) mod worker_token;
 
 use khactl_model::command::{Command, OperationKind};

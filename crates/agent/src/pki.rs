@@ -3,4 +3,7 @@
 pub(crate) mod api_client;
 pub(crate) mod health_client;
 pub(crate) mod issue;
+pub(crate) mod kubeconfig;
+pub(crate) mod new_keys;
 pub(crate) mod renewal;
+mod trust;

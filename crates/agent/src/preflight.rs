@@ -4,7 +4,7 @@
 //! seconds, and are made when somebody asks for all.
 
 pub(crate) mod argument_files;
-mod bundle;
+pub(crate) mod bundle;
 pub(crate) mod external;
 pub(crate) mod flags;
 mod gate;

@@ -6,6 +6,8 @@ mod backup;
 pub(crate) mod backup_copies;
 pub(crate) mod bundle;
 pub(crate) mod enrol;
+mod keys;
 mod maintenance;
 pub(crate) mod peer;
+mod upgrade;
 mod write_check;

@@ -17,6 +17,7 @@ pub(crate) mod member;
 pub(crate) mod node;
 pub(crate) mod removal;
 pub(crate) mod reports;
+pub(crate) mod sealing;
 pub(crate) mod unready;
 pub(crate) mod views;
 pub(crate) mod workloads;

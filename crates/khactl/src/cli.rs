@@ -4,10 +4,12 @@ mod backup;
 mod bundle;
 mod cluster;
 mod host;
+mod keys;
 mod lab;
 mod maintenance;
 mod manifests;
 mod token;
+mod upgrade;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -22,9 +24,10 @@ pub use backup::{
 pub use bundle::{BundleCommand, BundleCreateArgs, BundleImportArgs};
 pub use cluster::{
     ConfigCommand, KubeconfigArgs, LeaderCommand, LogsArgs, OperationCommand, RestartArgs,
-    StatusArgs, TransferArgs, UpgradeCommand, VipCommand,
+    StatusArgs, TransferArgs, VipCommand,
 };
 pub use host::{InitArgs, JoinArgs, LeaveArgs, PreflightArgs, RecoverArgs, RemoveArgs, ResetArgs};
+pub use keys::{CertsCommand, EncryptionCommand, RotateArgs, RotationWait};
 pub use lab::{
     LabCommand, LabCutArgs, LabDemoArgs, LabExecArgs, LabHostArgs, LabName, LabProbeArgs,
     LabUpArgs, LabVerifyArgs, LabWriteArgs,
@@ -32,6 +35,7 @@ pub use lab::{
 pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsOptions};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
+pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
 
 /// Where khad listens when nothing else is said.
 pub const SOCKET: &str = "/run/khactl/khad.sock";
@@ -146,9 +150,15 @@ pub enum Command {
     /// The cluster's spec while it runs
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Complete an upgrade of khactl
+    /// Upgrade Kubernetes and etcd, or complete an upgrade of khactl
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
+    /// List, renew and rotate certificates and keys
+    #[command(subcommand)]
+    Certs(CertsCommand),
+    /// Encryption of Secrets at rest
+    #[command(subcommand)]
+    Encryption(EncryptionCommand),
     /// Bundles: the programs of a control plane in one file
     #[command(subcommand)]
     Bundle(BundleCommand),

@@ -9,7 +9,9 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use khactl_proto::v1::admin_client::AdminClient;
 use khactl_proto::v1::backups_client::BackupsClient;
+use khactl_proto::v1::keys_client::KeysClient;
 use khactl_proto::v1::maintenance_client::MaintenanceClient;
+use khactl_proto::v1::upgrades_client::UpgradesClient;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::net::{TcpStream, UnixStream};
@@ -68,6 +70,14 @@ impl Agent {
 
     pub(crate) async fn maintenance(&self) -> Result<MaintenanceClient<Channel>, Failure> {
         Ok(MaintenanceClient::new(self.channel().await?))
+    }
+
+    pub(crate) async fn upgrades(&self) -> Result<UpgradesClient<Channel>, Failure> {
+        Ok(UpgradesClient::new(self.channel().await?))
+    }
+
+    pub(crate) async fn keys(&self) -> Result<KeysClient<Channel>, Failure> {
+        Ok(KeysClient::new(self.channel().await?))
     }
 
     async fn channel(&self) -> Result<Channel, Failure> {

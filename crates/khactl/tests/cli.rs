@@ -203,6 +203,8 @@ impl Admin for Fake {
             params: std::collections::BTreeMap::new(),
             cursor: None,
             paused: false,
+            note: String::new(),
+            components: Vec::new(),
             kind: OperationKind::Leave,
             host_name: "cp2".into(),
             actor: "root@cp2".into(),
@@ -294,6 +296,7 @@ impl Admin for Fake {
         _: Request<KubeconfigRequest>,
     ) -> Result<Response<KubeconfigResponse>, Status> {
         Ok(Response::new(KubeconfigResponse {
+            expires_at_ms: 0,
             yaml: "apiVersion: v1\nkind: Config\n".into(),
         }))
     }

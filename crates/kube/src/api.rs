@@ -96,6 +96,12 @@ impl Api {
         self.read(path, JSON).await
     }
 
+    /// Reads a path that is not JSON, such as `/metrics`.
+    pub async fn text(&self, path: &str) -> Result<String, ApiError> {
+        self.send(Method::GET, path, ["text/plain", JSON], Vec::new())
+            .await
+    }
+
     /// The object at a path; `None` if there is none.
     pub(crate) async fn find<T: DeserializeOwned>(
         &self,

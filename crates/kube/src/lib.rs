@@ -12,6 +12,7 @@ pub mod health;
 pub mod manifest;
 pub mod node;
 pub mod reconcile;
+pub mod rotation;
 pub mod serving;
 pub mod token;
 

@@ -31,10 +31,17 @@ struct Taint {
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct Status {
+    node_info: NodeInfo,
     addresses: Vec<Address>,
     conditions: Vec<Condition>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct NodeInfo {
+    kubelet_version: String,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -54,6 +61,11 @@ impl Node {
     /// Its name.
     pub fn name(&self) -> &str {
         &self.metadata.name
+    }
+
+    /// As its kubelet reports it, such as `v1.34.3`.
+    pub fn kubelet_version(&self) -> &str {
+        &self.status.node_info.kubelet_version
     }
 
     /// Its name and the addresses that its kubelet reports.

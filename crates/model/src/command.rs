@@ -4,7 +4,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::state::{BackupRecord, DrillRecord, EtcdStage, Origin, Role};
+use crate::component::ComponentName;
+use crate::state::{BackupRecord, DrillRecord, EtcdStage, Origin, Release, Role};
 
 /// A command with who asked and when.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -168,6 +169,83 @@ pub enum Command {
         /// False: it resumes.
         paused: bool,
     },
+    /// The leader pauses an operation that cannot continue without an operator, and ends its host's turn.
+    HaltOperation {
+        /// Its id.
+        operation: u64,
+        /// The step that begins with the pause; empty: none does.
+        step: String,
+        /// What the operator has to know.
+        why: String,
+    },
+    /// A step of an upgrade. Gives the operation's id.
+    Upgrade(UpgradeCommand),
+    /// A step of a rotation. Gives the operation's id.
+    Keys(KeyCommand),
+}
+
+/// See [`Command::Upgrade`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum UpgradeCommand {
+    /// Begins an upgrade, or resumes the same one.
+    Begin {
+        /// What the spec names.
+        from: Release,
+        /// The target.
+        to: Release,
+        /// The new binaries emulate the old minor version until the upgrade is finalized.
+        emulate: bool,
+    },
+    /// The components return to the old binaries.
+    RollBack {
+        /// What failed; empty if an operator asks for it.
+        why: String,
+    },
+    /// The components stop emulating.
+    Finalize,
+    /// Every component has reached the goal.
+    Conclude {
+        /// The revision of the spec that `yaml` follows.
+        based_on: u64,
+        /// The spec with the new bundle; empty after a rollback.
+        yaml: String,
+    },
+}
+
+/// See [`Command::Keys`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum KeyCommand {
+    /// New keys are trusted beside the active ones.
+    Begin {
+        /// Each under the name of the key that it replaces.
+        next: Vec<SealedSecret>,
+    },
+    /// Opens an operation for keys whose rotation has lost its own.
+    Resume,
+    /// The new keys become active.
+    Switch {
+        /// The rotation's id.
+        operation: u64,
+    },
+    /// The old keys are deleted.
+    Drop {
+        /// The rotation's id.
+        operation: u64,
+    },
+    /// Before the switch: the new keys are deleted.
+    Discard {
+        /// The rotation's id.
+        operation: u64,
+    },
+    /// Every host renews its certificates.
+    Renew,
+    /// A secret or a CA's key is encrypted with the active sealing key.
+    Reseal {
+        /// Its name and its new sealed value.
+        secret: SealedSecret,
+        /// The nonce of the old value.
+        replaces: Vec<u8>,
+    },
 }
 
 /// See [`Command::StepRestore`].
@@ -209,6 +287,8 @@ pub struct Advance {
     pub step: String,
     /// The host whose turn it is from now on.
     pub cursor: Option<u64>,
+    /// The components that restart in that turn, unless the operation's parameters name them.
+    pub components: Vec<ComponentName>,
 }
 
 /// The parameter of a restart that names its component.
@@ -352,11 +432,15 @@ pub enum OperationKind {
     Repair,
     /// Defragments etcd, member by member.
     Defrag,
+    /// Moves etcd and the control plane to another bundle, or back.
+    Upgrade,
+    /// Replaces keys, or renews certificates.
+    Rotate,
 }
 
 impl OperationKind {
     /// Every kind.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::Init,
         Self::Join,
         Self::Remove,
@@ -367,6 +451,8 @@ impl OperationKind {
         Self::Restore,
         Self::Repair,
         Self::Defrag,
+        Self::Upgrade,
+        Self::Rotate,
     ];
 
     /// Its name in the log and on the command line.
@@ -382,6 +468,8 @@ impl OperationKind {
             Self::Restore => "restore",
             Self::Repair => "repair",
             Self::Defrag => "defrag",
+            Self::Upgrade => "upgrade",
+            Self::Rotate => "rotate",
         }
     }
 

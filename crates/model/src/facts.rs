@@ -105,7 +105,7 @@ pub struct LeafFact {
     pub not_after_s: i64,
     /// Names and addresses it holds, sorted.
     pub sans: Vec<String>,
-    /// SHA-256 of the issuing authority's certificate, in hexadecimal.
+    /// SHA-256 of the issuing CA's certificate in PEM, in hexadecimal.
     pub authority: String,
 }
 
@@ -359,6 +359,12 @@ pub struct HostReport {
     /// While its own init, join or recovery runs: the steps that only the host can check, each with what it waits for, if anything.
     #[serde(default)]
     pub steps: BTreeMap<String, Option<String>>,
+    /// The [`crate::state::Keys::revision`] that its files, certificates, khad and khavip all follow; 0 while they do not.
+    #[serde(default)]
+    pub keys_revision: u64,
+    /// The directory of the bundle of the upgrade in progress, once this host has verified it.
+    #[serde(default)]
+    pub next_bundle: String,
 }
 
 /// How a component of a host is.

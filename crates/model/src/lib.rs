@@ -11,6 +11,7 @@ pub mod preflight;
 pub mod spec;
 pub mod state;
 pub mod status;
+pub mod upgrade_plan;
 
 /// Where agents listen (TCP) and leases are kept (UDP).
 pub const AGENT_PORT: u16 = 9443;

@@ -201,6 +201,8 @@ pub struct Activate {
     pub retired: Vec<ObjectRef>,
     /// See [`ManifestSet::prune_protected`].
     pub prune_protected: bool,
+    /// Refused unless the set has this revision; 0: any.
+    pub based_on: u64,
 }
 
 /// What became of an object.

@@ -9,6 +9,7 @@ mod backup;
 mod features;
 mod host;
 mod journal;
+mod keys;
 mod manifests;
 mod operation;
 mod reconfigure;
@@ -16,6 +17,7 @@ mod recovery;
 mod removal;
 mod repair;
 mod token;
+mod upgrade;
 
 #[cfg(test)]
 mod tests;
@@ -35,10 +37,12 @@ pub use backup::{
 };
 pub use host::{EtcdMember, EtcdStage, Host, Role};
 pub use journal::{DRAIN, RESTART};
+pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};
 pub use operation::{Operation, OperationState, Step};
 pub use removal::{ABORTED, IRREVOCABLE, Removal, RemovedHost};
 pub use repair::{CAUSE, COMPACT, DEFRAGMENT, EVICT, PART, Part, SET_ASIDE};
 pub use token::{Token, TokenFault};
+pub use upgrade::{Release, Stage, Upgrade, Upgrades, minor_of};
 
 /// Everything the cluster has agreed on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,6 +73,12 @@ pub struct ClusterState {
     /// Backups, drills and restores.
     #[serde(default, skip_serializing_if = "Backups::is_empty")]
     pub backups: Backups,
+    /// Upgrades of Kubernetes and etcd.
+    #[serde(default, skip_serializing_if = "Upgrades::is_empty")]
+    pub upgrades: Upgrades,
+    /// Rotations of keys and renewals of certificates.
+    #[serde(default, skip_serializing_if = "Keys::is_empty")]
+    pub keys: Keys,
     /// The journal, by operation id.
     pub operations: BTreeMap<u64, Operation>,
     /// The newest audit entries, oldest first, at most [`AUDIT_MAX`].

@@ -49,6 +49,42 @@ pub struct ClusterStatus {
     /// What is worth doing and is no fault.
     #[serde(default)]
     pub advisories: Vec<Problem>,
+    /// The spec's Kubernetes version, which nodes may run; absent in external mode.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub kubernetes_version: String,
+    /// The upgrade in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<UpgradeStatus>,
+    /// The CAs and other keys.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keys: Vec<KeyStatus>,
+}
+
+/// An upgrade that is neither finalized nor rolled back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpgradeStatus {
+    /// What the spec names.
+    pub from: crate::state::Release,
+    /// The target.
+    pub to: crate::state::Release,
+    /// `running`, `rolling-back`, `paused`, `interrupted` or `awaiting-finalize`.
+    pub state: String,
+    /// Whether `khactl upgrade rollback` is possible.
+    pub reversible: bool,
+}
+
+/// A CA or another key of the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyStatus {
+    /// As `khactl certs rotate-ca` takes it.
+    pub name: String,
+    /// `active`; during a rotation also `next` or `previous`.
+    pub state: String,
+    /// Tells two keys of one name apart; empty if it has no public part.
+    pub id: String,
+    /// When a CA's certificate expires, in seconds since the Unix epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_after_s: Option<i64>,
 }
 
 /// Backups and drills. Times are milliseconds since the Unix epoch.
@@ -175,7 +211,7 @@ pub struct CertificateStatus {
 pub struct OperationStatus {
     /// Its id.
     pub id: u64,
-    /// `init`, `join`, `remove`, `leave`, `recover`, `rollout`, `restart`, `restore`, `repair` or `defrag`.
+    /// `init`, `join`, `remove`, `leave`, `recover`, `rollout`, `restart`, `restore`, `repair`, `defrag`, `upgrade` or `rotate`.
     pub kind: String,
     /// The host it is about.
     pub host: String,

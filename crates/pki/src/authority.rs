@@ -16,7 +16,7 @@ use crate::leaf_facts::der_of;
 use crate::sealing::NONCE_BYTES;
 use crate::{CheckedRequest, LeafFacts, LeafProfile, Pin, PkiError, San, SealingKey};
 
-/// How long an authority lives: 50 years. Nothing replaces one, and all leaves end with it.
+/// How long an authority lives: 50 years, unless it is rotated. All leaves end with it.
 pub const AUTHORITY_LIFE: Duration = Duration::from_hours(50 * 365 * 24);
 /// How long a leaf lives: 1 year, and never past its authority.
 pub const LEAF_LIFE: Duration = Duration::from_hours(365 * 24);
@@ -128,6 +128,11 @@ impl Authority {
         params
             .distinguished_name
             .push(DnType::CommonName, name.as_str());
+        // OpenSSL selects a trusted certificate by its subject, so the two CAs of a rotation need different ones.
+        let unit = hex::encode(&serial.0[..4]);
+        params
+            .distinguished_name
+            .push(DnType::OrganizationalUnitName, unit);
         // It signs leaves only: an authority below it would be a mistake or a theft.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![
@@ -234,6 +239,18 @@ impl Authority {
         now_s: i64,
         serial: Serial,
     ) -> Result<String, PkiError> {
+        self.sign_for(LEAF_LIFE, request, profile, now_s, serial)
+    }
+
+    /// The same for another lifetime.
+    pub fn sign_for(
+        &self,
+        life: Duration,
+        request: &CheckedRequest,
+        profile: &LeafProfile,
+        now_s: i64,
+        serial: Serial,
+    ) -> Result<String, PkiError> {
         let what = profile.common_name.as_str();
         let refused = |source: rcgen::Error| PkiError::MakeCertificate {
             what: what.to_owned(),
@@ -248,10 +265,10 @@ impl Authority {
         }
         let mut params = CertificateParams::default();
         params.not_before = instant(now_s - seconds(BACKDATE), what)?;
-        params.not_after = instant((now_s + seconds(LEAF_LIFE)).min(self.not_after_s), what)?;
+        params.not_after = instant((now_s + seconds(life)).min(self.not_after_s), what)?;
         params.serial_number = Some(serial.number());
         params.distinguished_name = DistinguishedName::new();
-        if let Some(organization) = profile.organization {
+        if let Some(organization) = profile.organization.as_deref() {
             params
                 .distinguished_name
                 .push(DnType::OrganizationName, organization);

@@ -30,7 +30,7 @@ pub struct LeafProfile {
     /// CN
     pub common_name: String,
     /// O, by which Kubernetes and the agents know groups.
-    pub organization: Option<&'static str>,
+    pub organization: Option<String>,
     /// Names and addresses, each once.
     pub sans: Vec<San>,
     /// Extended key usage: TLS server.
@@ -87,7 +87,7 @@ pub fn profile(kind: LeafKind, subject: &Subject<'_>) -> LeafProfile {
     LeafProfile {
         issuer: kind.issuer(),
         common_name,
-        organization,
+        organization: organization.map(str::to_owned),
         sans,
         server,
         client,

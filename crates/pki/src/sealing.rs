@@ -1,6 +1,7 @@
 //! The cluster's sealing key: secrets lie in the replicated state encrypted with it (AES-256-GCM).
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::digest::{SHA256, digest};
 use zeroize::Zeroizing;
 
 use crate::PkiError;
@@ -8,27 +9,82 @@ use crate::PkiError;
 /// Length of the nonce that `seal` takes: fresh random bytes for every secret.
 pub const NONCE_BYTES: usize = NONCE_LEN;
 
-/// 32 secret bytes, the same on every control-plane host.
+/// The sealing keys that a host has, 32 bytes each. The active one seals. The others open what has not been sealed again yet,
+/// and older backups.
 #[derive(Clone)]
-pub struct SealingKey(Zeroizing<[u8; 32]>);
+pub struct SealingKey {
+    /// Oldest first; never empty.
+    keys: Zeroizing<Vec<[u8; 32]>>,
+    /// `None` if this host lacks the cluster's active key.
+    active: Option<usize>,
+}
 
 impl SealingKey {
-    /// The key from random bytes.
+    /// One key, from random bytes.
     pub fn new(bytes: [u8; 32]) -> Self {
-        Self(Zeroizing::new(bytes))
+        Self {
+            keys: Zeroizing::new(vec![bytes]),
+            active: Some(0),
+        }
     }
 
-    /// The key as a file or a message holds it: 32 raw bytes.
+    /// The keys as a file or a message holds them. The first one is active.
     pub fn from_slice(bytes: &[u8]) -> Result<Self, PkiError> {
-        let key = bytes
-            .try_into()
-            .map_err(|_| PkiError::SealingKeyLength { bytes: bytes.len() })?;
-        Ok(Self::new(key))
+        match bytes.as_chunks() {
+            (keys @ [_, ..], []) => Ok(Self {
+                keys: Zeroizing::new(keys.to_vec()),
+                active: Some(0),
+            }),
+            _ => Err(PkiError::SealingKeyLength { bytes: bytes.len() }),
+        }
     }
 
-    /// The raw key, for the file (0600) and for a host that joins over mutual TLS.
+    /// All keys, for the file (0600) and for a host that joins over mutual TLS.
+    pub fn all(&self) -> &[[u8; 32]] {
+        &self.keys
+    }
+
+    /// The keys up to the active one. A backup opens with the active key, so it must not hold its successor.
+    pub fn until_active(&self) -> &[[u8; 32]] {
+        self.active
+            .map_or(&self.keys, |active| &self.keys[..=active])
+    }
+
+    /// The active key, or else the newest.
     pub fn bytes(&self) -> &[u8; 32] {
-        &self.0
+        &self.keys[self.active.unwrap_or(self.keys.len() - 1)]
+    }
+
+    /// Names a key without revealing it.
+    pub fn fingerprint(key: &[u8; 32]) -> String {
+        let text = Zeroizing::new([b"khactl sealing key v1\0".as_slice(), key].concat());
+        hex::encode(digest(&SHA256, &text))
+    }
+
+    /// The key with that fingerprint.
+    pub fn find(&self, fingerprint: &str) -> Option<&[u8; 32]> {
+        self.keys
+            .iter()
+            .find(|key| Self::fingerprint(key) == fingerprint)
+    }
+
+    /// The same keys, of which the one with that fingerprint is active; without one, the first.
+    #[must_use]
+    pub fn activate(&self, fingerprint: Option<&str>) -> Self {
+        let is_active = |key| fingerprint.is_none_or(|wanted| Self::fingerprint(key) == wanted);
+        Self {
+            keys: self.keys.clone(),
+            active: self.keys.iter().position(is_active),
+        }
+    }
+
+    /// The same keys and one more.
+    #[must_use]
+    pub fn with(&self, key: &[u8; 32]) -> Self {
+        Self {
+            keys: Zeroizing::new([&self.keys[..], &[*key]].concat()),
+            active: self.active,
+        }
     }
 
     /// Encrypts a secret. It opens only under the same cluster id and name, so that nobody who can write to the
@@ -45,7 +101,8 @@ impl SealingKey {
         };
         let mut text = Zeroizing::new(secret.to_vec());
         let tag = self
-            .cipher()
+            .active
+            .and_then(|active| cipher(&self.keys[active]))
             .and_then(|cipher| {
                 let aad = Aad::from(associated(cluster_id, name));
                 cipher
@@ -69,23 +126,27 @@ impl SealingKey {
         let (nonce, text) = sealed
             .split_first_chunk::<NONCE_BYTES>()
             .ok_or_else(refused)?;
-        let mut text = Zeroizing::new(text.to_vec());
-        let aad = Aad::from(associated(cluster_id, name));
-        let length = self
-            .cipher()
-            .ok_or_else(refused)?
-            .open_in_place(Nonce::assume_unique_for_key(*nonce), aad, &mut text)
-            .map_err(|_| refused())?
-            .len();
-        text.truncate(length);
-        Ok(text)
+        let open = |key| {
+            let mut text = Zeroizing::new(text.to_vec());
+            let (nonce, aad) = (
+                Nonce::assume_unique_for_key(*nonce),
+                Aad::from(associated(cluster_id, name)),
+            );
+            let length = cipher(key)?
+                .open_in_place(nonce, aad, &mut text)
+                .ok()?
+                .len();
+            text.truncate(length);
+            Some(text)
+        };
+        self.keys.iter().rev().find_map(open).ok_or_else(refused)
     }
+}
 
-    fn cipher(&self) -> Option<LessSafeKey> {
-        UnboundKey::new(&AES_256_GCM, self.0.as_slice())
-            .ok()
-            .map(LessSafeKey::new)
-    }
+fn cipher(key: &[u8; 32]) -> Option<LessSafeKey> {
+    UnboundKey::new(&AES_256_GCM, key)
+        .ok()
+        .map(LessSafeKey::new)
 }
 
 /// The length before the first part keeps ("ab", "c") and ("a", "bc") apart.
@@ -127,6 +188,21 @@ mod tests {
             let error = other.unseal(cluster, name, &sealed).unwrap_err();
             assert!(matches!(error, PkiError::Unseal { .. }), "{error}");
         }
+    }
+
+    #[test]
+    fn only_the_active_key_seals_and_a_backup_lacks_its_successor() {
+        let (old, new) = (SealingKey::new([1; 32]), [2; 32]);
+        let (both, fingerprint) = (old.with(&new), SealingKey::fingerprint(&new));
+        assert_eq!(both.activate(None).until_active(), [[1; 32]]);
+        let switched = both.activate(Some(&fingerprint));
+        let seal = |key: &SealingKey| key.seal("c", "n", [0; NONCE_BYTES], b"secret");
+        assert!(old.unseal("c", "n", &seal(&switched).unwrap()).is_err());
+        assert_eq!(
+            **switched.unseal("c", "n", &seal(&old).unwrap()).unwrap(),
+            *b"secret"
+        );
+        assert!(seal(&old.activate(Some(&fingerprint))).is_err());
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The key pair that signs service-account tokens.
 //!
-//! ECDSA on P-256, as PKCS#8 `PRIVATE KEY` and PKIX `PUBLIC KEY`: kube-apiserver (signing key, verification key)
-//! and kube-controller-manager (signing key) read both forms since long before 1.20 and then sign with ES256.
+//! ECDSA on P-256 or RSA, as PKCS#8 `PRIVATE KEY` and PKIX `PUBLIC KEY`: kube-apiserver (signing key, verification key)
+//! and kube-controller-manager (signing key) read both forms since long before 1.20 and then sign with ES256 or RS256.
 
-use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PublicKeyData};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256, PublicKeyData, SignatureAlgorithm};
 use rustls_pki_types::SubjectPublicKeyInfoDer;
 use rustls_pki_types::pem::PemObject;
 use zeroize::{Zeroize, Zeroizing};
@@ -22,14 +22,28 @@ impl ServiceAccountKeys {
     /// The name under which the private half is sealed.
     pub const NAME: &'static str = "service-account";
 
-    /// A new pair.
+    /// A new ECDSA pair.
     pub fn generate() -> Result<Self, PkiError> {
-        let mut pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(|source| {
-            PkiError::GenerateKey {
+        Self::generate_for(&PKCS_ECDSA_P256_SHA256)
+    }
+
+    /// A new RSA pair of 2048 bits.
+    pub fn generate_rsa() -> Result<Self, PkiError> {
+        Self::generate_for(&PKCS_RSA_SHA256)
+    }
+
+    /// Whether the first key of a public text is an RSA key.
+    pub fn is_rsa(public_pem: &str) -> bool {
+        let first = rcgen::SubjectPublicKeyInfo::from_pem(public_pem);
+        first.is_ok_and(|key| *key.algorithm() == PKCS_RSA_SHA256)
+    }
+
+    fn generate_for(algorithm: &'static SignatureAlgorithm) -> Result<Self, PkiError> {
+        let mut pair =
+            KeyPair::generate_for(algorithm).map_err(|source| PkiError::GenerateKey {
                 what: Self::NAME.to_owned(),
                 source: source.into(),
-            }
-        })?;
+            })?;
         let keys = Self {
             private_pem: Zeroizing::new(pair.serialize_pem()),
             public_pem: pair.public_key_pem(),

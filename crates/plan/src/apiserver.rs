@@ -53,6 +53,6 @@ fn spec(cx: &Cx<'_>) -> ProcessSpec {
         args: args::render(cx),
         env: Vec::new(),
         user: ComponentName::KubeApiserver.user().map(str::to_owned),
-        bundle: cx.spec.control_plane.bundle.clone(),
+        bundle: cx.bundle(ComponentName::KubeApiserver),
     }
 }

@@ -47,6 +47,6 @@ fn spec(cx: &Cx<'_>) -> ProcessSpec {
         user: ComponentName::KubeControllerManager
             .user()
             .map(str::to_owned),
-        bundle: cx.spec.control_plane.bundle.clone(),
+        bundle: cx.bundle(ComponentName::KubeControllerManager),
     }
 }

@@ -41,17 +41,25 @@ impl<'a> Cx<'a> {
         self.spec.control_plane.mode == Mode::Managed
     }
 
-    /// The version of Kubernetes, which decides the arguments.
-    pub fn kubernetes(&self) -> KubernetesVersion {
+    /// The version of Kubernetes that a component runs, which decides its arguments.
+    pub fn kubernetes(&self, component: ComponentName) -> KubernetesVersion {
+        let upgraded = self.state.upgraded(self.host.id, component);
+        let new =
+            upgraded.and_then(|(upgrade, _)| KubernetesVersion::parse(&upgrade.to.kubernetes));
         // Validation gives every managed cluster a version; an external one renders nothing.
-        self.spec
-            .control_plane
-            .kubernetes_version
+        new.or(self.spec.control_plane.kubernetes_version)
             .unwrap_or(KubernetesVersion {
                 major: 1,
                 minor: 30,
                 patch: 0,
             })
+    }
+
+    /// The directory of the bundle that a component runs from.
+    pub fn bundle(&self, component: ComponentName) -> Option<String> {
+        self.state
+            .bundle_of(self.spec, self.host.id, component)
+            .cloned()
     }
 
     /// What is known of a component's process.

@@ -163,7 +163,7 @@ pub enum Content {
     Secret(&'static str),
     /// The sealed content of an entry of `spec.files`, by the name of its secret.
     SpecFile(String),
-    /// The operator's encryption configuration at that path, if any, with the keys of a restored backup added for reading.
+    /// khactl's encryption configuration or else the operator's at that path, with the keys of a restored backup added for reading.
     WithReadKeys(Option<String>),
 }
 
@@ -219,6 +219,8 @@ pub struct VipFeed {
     pub limits: Limits,
     /// Processes of this host that must not outlive its contact with a majority.
     pub fenced: Vec<FencedComponent>,
+    /// [`khactl_model::state::Keys::revision`]: the executor adds the lease's keys, so a change has to show here.
+    pub keys_revision: u64,
 }
 
 /// A host that takes part in the lease.

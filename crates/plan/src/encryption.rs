@@ -1,5 +1,6 @@
 //! Whether API servers with another encryption configuration could still read what is stored in etcd.
 
+mod managed;
 mod read_keys;
 mod stored;
 
@@ -12,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::digest::sha256_hex;
 
-pub use read_keys::{NO_ENCRYPTION, with_read_keys};
+pub use managed::{configuration, key_of};
+pub use read_keys::{NO_ENCRYPTION, is_for_secrets_alone, with_read_keys};
 pub use stored::{Stored, storage_prefix};
 
 /// kube-apiserver's flag that names the configuration.

@@ -63,6 +63,7 @@ impl Component for Etcd {
             plan.problems.push(data_lost(cx));
             return plan;
         }
+        stop_api_server_first(cx, &mut plan);
         if plan.status == Status::Ready && !member.started {
             plan.effects.push(Effect::Propose(in_service(cx)));
         }
@@ -77,6 +78,24 @@ impl Component for Etcd {
     }
 }
 
+/// An API server that restarts in the same turn stops first. Its clients then move to other hosts instead of waiting for etcd.
+fn stop_api_server_first(cx: &Cx<'_>, plan: &mut Plan) {
+    let (etcd, server) = (ComponentName::Etcd, ComponentName::KubeApiserver);
+    let together = [etcd, server]
+        .into_iter()
+        .all(|name| cx.runs(name) && cx.state.is_restarting(cx.host.id, name));
+    if together && matches!(plan.effects.first(), Some(Effect::EnsureProcess(_))) {
+        let grace_ms = process::GRACE_MS;
+        plan.effects.insert(
+            0,
+            Effect::StopProcess {
+                name: server,
+                grace_ms,
+            },
+        );
+    }
+}
+
 fn spec(cx: &Cx<'_>) -> ProcessSpec {
     ProcessSpec {
         name: ComponentName::Etcd,
@@ -84,7 +103,7 @@ fn spec(cx: &Cx<'_>) -> ProcessSpec {
         args: args::render(cx),
         env: Vec::new(),
         user: ComponentName::Etcd.user().map(str::to_owned),
-        bundle: cx.spec.control_plane.bundle.clone(),
+        bundle: cx.bundle(ComponentName::Etcd),
     }
 }
 

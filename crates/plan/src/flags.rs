@@ -1,6 +1,10 @@
 //! A program's arguments as `--name=value`, over which an operator's own are laid by name.
 
+use khactl_model::component::ComponentName;
 use khactl_model::spec::{ExtraArgs, LeaderElection, duration_text};
+use khactl_model::state::{Stage, minor_of};
+
+use crate::cx::Cx;
 
 /// Arguments in the order in which they were set.
 #[derive(Debug, Default)]
@@ -32,6 +36,21 @@ impl Flags {
             "leader-elect-retry-period",
             duration_text(times.retry_period_ms),
         )
+    }
+
+    /// Adds what all Kubernetes components get from an upgrade and from `spec.security`.
+    pub(crate) fn kubernetes(&mut self, cx: &Cx<'_>, component: ComponentName) {
+        if let Some((upgrade, Stage::Emulated)) = cx.state.upgraded(cx.host.id, component) {
+            self.set("emulated-version", minor_of(&upgrade.from.kubernetes));
+        }
+        if !cx.spec.security.profiling {
+            self.set("profiling", "false");
+        }
+        if cx.spec.security.controller_certificates && component != ComponentName::KubeApiserver {
+            let pki = cx.paths.pki(component.as_str());
+            self.set("tls-cert-file", format!("{pki}/serving.crt"))
+                .set("tls-private-key-file", format!("{pki}/serving.key"));
+        }
     }
 
     /// The arguments with the operator's: one of the same name takes the other's place, the

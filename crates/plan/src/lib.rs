@@ -12,11 +12,14 @@ pub mod backup;
 pub mod effect;
 pub mod encryption;
 pub mod features;
+pub mod keys;
 pub mod kubeadm;
 pub mod overrides;
 pub mod spec_files;
+pub mod upgrade;
 
 mod apiserver;
+mod audit;
 mod cause;
 mod component;
 mod controller_manager;

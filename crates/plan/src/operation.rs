@@ -13,8 +13,13 @@ mod restart;
 mod restore;
 mod rolling;
 mod rollout;
+mod rotate;
+mod turns;
+mod upgrade;
 
-use khactl_model::command::{Advance, Command, OperationKind, StepState};
+use khactl_model::command::{
+    Advance, Command, KeyCommand, OperationKind, StepState, UpgradeCommand,
+};
 use khactl_model::state::{ABORTED, ClusterState, Host, Operation, OperationState, Role};
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
@@ -27,6 +32,10 @@ pub use defrag::{SKIP, begin_defrag, judge_defrag};
 pub use join::{BUNDLE, VANISHED_MS};
 pub use repair::{RepairRefusal, begin_repair, is_evicted, repair_needs_members};
 pub use restart::{RestartVerdict, begin_restart, judge_restart};
+pub use rotate::{CONFIRM_DROP, CONFIRM_SWITCH, RotationTask, instructions, restarted_for};
+pub use upgrade::DISTRIBUTE;
+
+const WITH_TURNS: [OperationKind; 2] = [OperationKind::Upgrade, OperationKind::Rotate];
 
 /// A repair or a defragmentation gives up a step that has waited for so long, so that the next one can begin.
 const STALLED_MS: i64 = 600_000;
@@ -146,6 +155,8 @@ pub fn table(kind: OperationKind) -> &'static Table {
         OperationKind::Restore => &restore::TABLE,
         OperationKind::Repair => &repair::TABLE,
         OperationKind::Defrag => &defrag::TABLE,
+        OperationKind::Upgrade => &upgrade::TABLE,
+        OperationKind::Rotate => &rotate::TABLE,
     }
 }
 
@@ -176,6 +187,14 @@ pub fn journaled_steps(
 
 /// The command that aborts an operation, or that the state refuses with the reason.
 pub fn abort(state: &ClusterState, operation: u64, actor: &str) -> Command {
+    let running = state.running_operations().find(|(id, _)| *id == operation);
+    match running.map(|(_, known)| known.kind) {
+        Some(OperationKind::Upgrade) => {
+            return Command::Upgrade(UpgradeCommand::RollBack { why: String::new() });
+        }
+        Some(OperationKind::Rotate) => return Command::Keys(KeyCommand::Discard { operation }),
+        _ => {}
+    }
     let reversible = state.operations.get(&operation).is_some_and(|known| {
         known.state == OperationState::Running
             && table(known.kind).steps.iter().all(|step| step.reversible)
@@ -244,14 +263,16 @@ pub(crate) fn defrag(cx: &ClusterCx<'_>) -> Step {
 /// The next steps of what restarts components, and what begins such an operation.
 pub(crate) fn restarts(cx: &ClusterCx<'_>) -> Vec<Step> {
     let rollout = match next(cx, &rollout::run(cx)) {
-        Step::Passed => rollout::renew(cx),
+        // They change arguments too, and give every host its turn themselves.
+        Step::Passed if recorded(cx, &WITH_TURNS).next().is_none() => rollout::renew(cx),
         step => step,
     };
     let restart = match recorded(cx, &[OperationKind::Restart]).next() {
         Some(run) => next(cx, &run),
         None => restart::before_loopback_expiry(cx),
     };
-    vec![rollout, restart]
+    let others = recorded(cx, &WITH_TURNS).map(|run| next(cx, &run));
+    [rollout, restart].into_iter().chain(others).collect()
 }
 
 pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
@@ -296,7 +317,7 @@ fn next(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
             .unwrap_or(Step::Passed);
     };
     let kind = run.kind.as_str();
-    if known.paused {
+    if known.paused && !known.finishes_turn() {
         let why = format!("operation {id} ({kind}) is paused until `khactl operation resume {id}`");
         return Step::Wait(why, None);
     }
@@ -332,8 +353,26 @@ fn advance((id, record): (u64, &Operation), step: &str, host: Option<&Host>, wha
         from: record.steps.len() as u64,
         step: step.to_owned(),
         cursor: host.map(|host| host.id),
+        components: Vec::new(),
     };
     Step::Do(Effect::Propose(Command::AdvanceOperation(advance)), what)
+}
+
+/// Ends the last step of an operation that takes turns, and then the operation.
+fn finish(id: u64, record: &Operation) -> Step {
+    match record
+        .steps
+        .last()
+        .filter(|step| step.state == StepState::Started)
+    {
+        Some(step) => advance(
+            (id, record),
+            "",
+            None,
+            format!("operation {id}: {} finished", step.name),
+        ),
+        None => Step::Passed,
+    }
 }
 
 fn unless_stalled(cx: &ClusterCx<'_>, record: &Operation, step: Step) -> Step {

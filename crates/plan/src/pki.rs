@@ -19,6 +19,7 @@ use crate::effect::{Content, Effect};
 use wanted::{File, Wanted};
 
 pub use leaf::{LeafPlace, renewal_s};
+pub(crate) use wanted::trusted_cas;
 pub use wanted::{Watched, watched};
 
 /// What the other components read.

@@ -78,3 +78,17 @@ pub const ETCD_CORRUPT: &str = "KHA3296";
 pub const NO_WRITES: &str = "KHA3297";
 /// A member needs a defragmentation and has no room for it.
 pub const NO_ROOM_TO_DEFRAGMENT: &str = "KHA3298";
+/// The leader has paused an upgrade or a rotation because something failed.
+pub const OPERATION_HALTED: &str = "KHA3300";
+/// An advisory: an upgrade awaits finalizing.
+pub const AWAITS_FINALIZE: &str = "KHA3301";
+/// An upgrade is half done, and no operation drives it.
+pub const UPGRADE_INTERRUPTED: &str = "KHA3302";
+/// An advisory: the leader has rolled the last upgrade back.
+pub const UPGRADE_ROLLED_BACK: &str = "KHA3303";
+/// An advisory: a rotation waits for the operator.
+pub const ROTATION_WAITS: &str = "KHA3304";
+/// An advisory: the spec lacks recommended security settings.
+pub const NOT_HARDENED: &str = "KHA3305";
+/// An advisory: a host keeps an unused bundle or a safety backup.
+pub const UPGRADE_LEFTOVERS: &str = "KHA3306";

@@ -14,6 +14,7 @@
 //! scheduler after the first SIGKILLs in a row, which khavip's fence gives them whenever the host is cut off. An API server that hangs while
 //! no other one serves is ended later: all of them may be short of the same thing.
 
+use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{CrashFact, FENCED, Facts, ProbeFact, ProcessFact, STABLE_MS};
 use khactl_model::state::{Host, Role};
@@ -138,7 +139,8 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) 
                     let old = cx.now_ms.saturating_sub(process.started_at_ms) >= STABLE_MS;
                     let idle = old && probe.failing && !probe.ready;
                     let idle = idle.then(|| does_not_serve(cx, name, &probe.detail));
-                    let other = other.then(|| has_others_arguments(cx, name));
+                    let rotating = cx.state.running(OperationKind::Rotate).is_some();
+                    let other = (other && !rotating).then(|| has_others_arguments(cx, name));
                     Plan {
                         problems: doubted.into_iter().chain(idle).chain(other).collect(),
                         ..Plan::only(status)
@@ -192,7 +194,8 @@ fn awaits_turn(cx: &Cx<'_>, process: &ProcessFact, name: ComponentName) -> bool 
     let mut hosts = cx.state.hosts.values();
     let others = hosts.any(|other| other.etcd.started && other.id != host);
     let known = !process.digest.is_empty() && name != ComponentName::Khavip;
-    known && others && !in_turn && !cx.state.is_restarting(host, name)
+    let rotating = cx.state.running(OperationKind::Rotate).is_some();
+    known && (others || rotating) && !in_turn && !cx.state.is_restarting(host, name)
 }
 
 /// How long a process is left alone from the moment at which it passes for hung.

@@ -44,6 +44,6 @@ fn spec(cx: &Cx<'_>) -> ProcessSpec {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into(),
         user: ComponentName::KubeScheduler.user().map(str::to_owned),
-        bundle: cx.spec.control_plane.bundle.clone(),
+        bundle: cx.bundle(ComponentName::KubeScheduler),
     }
 }

@@ -2,7 +2,7 @@
 //! applies a change asks here first.
 
 use khactl_model::component::ComponentName;
-use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
+use khactl_model::spec::{ClusterSpec, Mode, SecuritySpec, ValidSpec};
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +51,8 @@ const LIVE: &[&str] = &[
     "spec.controlPlane.etcd.probes",
     "spec.backup",
     "spec.repair",
+    "spec.security.encryptSecrets",
+    "spec.security.serviceAccountKey",
 ];
 
 /// Fields from which the hosts renew certificates and the leader renders objects, without a restart.
@@ -61,7 +63,10 @@ const RENDERED: [&str; 3] = [
 ];
 
 /// What hosts take in their turn: their components are restarted with it.
-const ARGUMENTS: [&str; 11] = [
+const ARGUMENTS: [&str; 14] = [
+    "spec.security.audit",
+    "spec.security.profiling",
+    "spec.security.controllerCertificates",
     "spec.files",
     "spec.controlPlane.apiServer.extraEnv",
     "spec.controlPlane.controllerManager.extraEnv",
@@ -116,14 +121,14 @@ const FIXED: [(&str, ChangeRefusal); 9] = [
         "spec.controlPlane.kubernetesVersion",
         ChangeRefusal {
             code: "KHA2317",
-            reason: "another version is an upgrade, host after host, which is still to come",
+            reason: "only `khactl upgrade apply` changes the version",
         },
     ),
     (
         "spec.controlPlane.bundle",
         ChangeRefusal {
             code: "KHA2317",
-            reason: "another bundle is an upgrade, host after host, which is still to come",
+            reason: "only `khactl upgrade apply` changes the bundle",
         },
     ),
     (
@@ -259,12 +264,14 @@ pub fn changes_arguments(changes: &[SpecChange]) -> bool {
 /// The components whose arguments differ between two specs.
 pub fn restarted_components(one: &ValidSpec, other: &ValidSpec) -> BTreeSet<ComponentName> {
     let files = |name| fingerprint(one, name) != fingerprint(other, name);
+    let security = |name| one.security.restarts(other.security, name);
     let (one, other) = (&one.control_plane, &other.control_plane);
     let mut names = BTreeSet::from(ComponentName::ALL);
     names.retain(|name| {
         one.extra_args(*name) != other.extra_args(*name)
             || one.extra_env(*name) != other.extra_env(*name)
             || files(*name)
+            || security(*name)
             || one.leader_election(*name) != other.leader_election(*name)
     });
     names
@@ -328,7 +335,16 @@ pub fn with_arguments_of(spec: &ValidSpec, other: &ValidSpec) -> Option<ValidSpe
             component.insert("leaderElection".to_owned(), election);
         }
     }
-    ClusterSpec::parse_in_force(&tree.to_string()).ok()
+    let security = SecuritySpec {
+        encrypt_secrets: spec.security.encrypt_secrets,
+        service_account_key: spec.security.service_account_key,
+        ..other.security
+    };
+    Some(
+        ClusterSpec::parse_in_force(&tree.to_string())
+            .ok()?
+            .with_security(security),
+    )
 }
 
 /// Where hosts have their weights, by name.
@@ -352,7 +368,10 @@ pub fn refuse_weights_of_strangers(changes: &mut [SpecChange], is_host: impl Fn(
 /// Every value by its path; a list is one value, as its order counts.
 fn fields(spec: &ValidSpec) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
-    let tree = serde_json::to_value(spec).expect("a spec has only text keys and finite numbers");
+    let mut tree =
+        serde_json::to_value(spec).expect("a spec has only text keys and finite numbers");
+    // The stored text omits the section while it has its defaults, which would make all of its fields differ.
+    tree["spec"]["security"] = serde_json::json!(spec.security);
     collect("", &tree, &mut found);
     found
 }

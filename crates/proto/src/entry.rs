@@ -1,11 +1,13 @@
 //! Log entries: versioned protobuf on the wire and on the disk, `khactl_model` in memory.
 
 mod manifests;
+mod upgrades;
 
 use khactl_model::command::{
     AddToken, AdmitHost, Advance, ChangeFiles, Command, CreateCluster, Entry, OperationKind,
     Recover, RestoreStep, SealedAuthority, SealedSecret, SetEtcdStage, StepState,
 };
+use khactl_model::component::ComponentName;
 use khactl_model::state::{
     BackupRecord, DrillRecord, DrillResult, EtcdStage, Origin, Refused, Role,
 };
@@ -240,7 +242,19 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
             from: a.from,
             step: a.step,
             cursor: a.cursor,
+            components: a.components.iter().map(ToString::to_string).collect(),
         }),
+        Command::HaltOperation {
+            operation,
+            step,
+            why,
+        } => Wire::HaltOperation(v1::HaltOperation {
+            operation,
+            step,
+            why,
+        }),
+        Command::Upgrade(command) => Wire::ChangeUpgrade(upgrades::upgrade_to(command)),
+        Command::Keys(command) => Wire::ChangeKeys(upgrades::keys_to(command)),
         Command::PauseOperation { operation, paused } => {
             Wire::PauseOperation(v1::PauseOperation { operation, paused })
         }
@@ -403,7 +417,19 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
             from: a.from,
             step: a.step,
             cursor: a.cursor,
+            components: a
+                .components
+                .iter()
+                .map(|name| field("components", name, ComponentName::parse(name)))
+                .collect::<Result<_, _>>()?,
         }),
+        Wire::HaltOperation(h) => Command::HaltOperation {
+            operation: h.operation,
+            step: h.step,
+            why: h.why,
+        },
+        Wire::ChangeUpgrade(change) => Command::Upgrade(upgrades::upgrade_from(change)?),
+        Wire::ChangeKeys(change) => Command::Keys(upgrades::keys_from(change)?),
         Wire::PauseOperation(p) => Command::PauseOperation {
             operation: p.operation,
             paused: p.paused,
@@ -510,7 +536,18 @@ mod tests {
                 from: 2,
                 step: "drain".into(),
                 cursor: Some(3),
+                components: vec![khactl_model::component::ComponentName::Etcd],
             }),
+            Command::HaltOperation {
+                operation: 4,
+                step: "confirm-drop".into(),
+                why: "tokens".into(),
+            },
+            Command::Upgrade(khactl_model::command::UpgradeCommand::Conclude {
+                based_on: 3,
+                yaml: "kind: Cluster".into(),
+            }),
+            Command::Keys(khactl_model::command::KeyCommand::Switch { operation: 4 }),
             Command::ChangeFiles(ChangeFiles {
                 based_on: 2,
                 yaml: "kind: Cluster".into(),

@@ -205,6 +205,7 @@ fn manifests() -> impl Strategy<Value = Command> {
                 |(name, upload, chunks, last, objects, retired, prune_protected)| {
                     let last_chunk = last.as_str().into();
                     ManifestCommand::Activate(Activate {
+                        based_on: u64::from(chunks),
                         name,
                         upload,
                         chunks,

@@ -136,6 +136,11 @@ fn lease(fed: &v1::VipFeedRequest) -> Result<WantedLease, VipError> {
                 .as_ref()
                 .try_into()
                 .map_err(|_| bytes("lease_key", &fed.lease_key, 32))?,
+            second_key: Some(fed.second_lease_key.as_ref())
+                .filter(|key| !key.is_empty())
+                .map(TryInto::try_into)
+                .transpose()
+                .map_err(|_| bytes("second_lease_key", &fed.second_lease_key, 32))?,
             members,
             lease_ms: fed.lease_ms,
         },
@@ -250,6 +255,7 @@ mod tests {
             host_id: 1,
             bind: "10.77.0.11:9443".to_owned(),
             lease_key: vec![2; 32].into(),
+            second_lease_key: Vec::new().into(),
             epoch: 3,
             confirmed: true,
             members: vec![v1::VipMember {

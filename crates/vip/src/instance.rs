@@ -128,7 +128,8 @@ impl Instance {
             bind: wanted.bind,
             members: others.map(|m| (m.id, m.address.ip())).collect(),
             takes_part: members.iter().any(|m| m.id == wanted.host_id),
-            judge: Judge::new(&wanted.feed.key, wanted.cluster, wanted.host_id),
+            judge: Judge::new(&wanted.feed.key, wanted.cluster, wanted.host_id)
+                .also_accepting(wanted.feed.second_key.as_ref()),
         });
     }
 

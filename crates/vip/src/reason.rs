@@ -110,6 +110,7 @@ mod tests {
                 epoch: 1,
                 confirmed: true,
                 key: [2; 32],
+                second_key: None,
                 members: members.collect(),
                 lease_ms: 250,
             },

@@ -85,6 +85,7 @@ fn holding_following_and_handing_over_allocate_nothing() {
             epoch: 1,
             confirmed: true,
             key: [7; 32],
+            second_key: None,
             members: members.clone(),
             lease_ms: 100,
         });

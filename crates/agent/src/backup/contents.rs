@@ -4,10 +4,10 @@ use khactl_host::access;
 use khactl_host::files::{self, Attributes};
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{ClusterState, READ_KEYS};
+use khactl_model::state::{ClusterState, IDENTITY_KEY, Key, READ_KEYS};
 use khactl_pki::SealingKey;
 use khactl_plan::argument_files::{Access, FileUse, uses};
-use khactl_plan::encryption::{NO_ENCRYPTION, with_read_keys};
+use khactl_plan::encryption::{FLAG, NO_ENCRYPTION, configuration, with_read_keys};
 use khactl_plan::sha256_hex;
 use khactl_raft::Machine;
 use std::collections::BTreeMap;
@@ -79,7 +79,8 @@ impl Contents {
             }
             warnings.push(text);
         }
-        let (state, sealing) = (node.state(), node.sealing.clone());
+        let state = node.state();
+        let sealing = node.sealing_keys.of(&state);
         Ok((
             Self {
                 state,
@@ -96,7 +97,10 @@ impl Contents {
         let index = serde_json::to_vec(&index).expect("it has text keys alone");
         let mut entries = BTreeMap::from([
             (STATE.to_owned(), snapshot_of(&self.state).into()),
-            (SEALING_KEY.to_owned(), self.sealing.bytes().to_vec().into()),
+            (
+                SEALING_KEY.to_owned(),
+                self.sealing.until_active().concat().into(),
+            ),
             (FILES.to_owned(), index.into()),
         ]);
         for (number, (_, content)) in self.files.iter().enumerate() {
@@ -139,7 +143,8 @@ impl Contents {
             ));
         }
         let sealing = SealingKey::from_slice(&take(SEALING_KEY)?)
-            .map_err(|why| unreadable(SEALING_KEY, &why))?;
+            .map_err(|why| unreadable(SEALING_KEY, &why))?
+            .activate(state.sealing_fingerprint());
         let index: Vec<FileUse> =
             serde_json::from_slice(&take(FILES)?).map_err(|why| unreadable(FILES, &why))?;
         let mut files = Vec::new();
@@ -154,7 +159,7 @@ impl Contents {
     }
 
     /// A digest of the keys, files, manifests, spec and tokens. It includes sealed data, so it reveals nothing about a weak secret in a file.
-    pub(crate) fn inputs(&self, spec: &ValidSpec) -> String {
+    pub(crate) fn inputs(&self) -> String {
         let files: Vec<_> = self
             .files
             .iter()
@@ -171,7 +176,7 @@ impl Contents {
             keys,
             manifests,
             files,
-            spec.to_yaml(),
+            self.state.spec_of_data().map(|spec| spec.to_yaml()),
             // A restore must not bring back a token that was used or revoked.
             &self.state.tokens,
         );
@@ -196,7 +201,7 @@ impl Contents {
     }
 }
 
-/// `operator`'s configuration with the cluster's read keys, if it has any.
+/// The configuration of khactl's keys, or else `operator`'s, with the cluster's read keys if it has any.
 ///
 /// # Errors
 /// Those keys cannot be opened or added.
@@ -205,11 +210,64 @@ pub(crate) fn effective_encryption(
     sealing: &SealingKey,
     operator: &[u8],
 ) -> Result<Secret, Refused> {
+    let managed = managed_encryption(state, sealing)?;
+    let operator = managed.as_ref().map_or(operator, |managed| managed);
     if !state.secrets.contains_key(READ_KEYS) {
         return Ok(operator.to_vec().into());
     }
     let (merged, _) = add_read_keys(operator, &issue::secret(state, sealing, READ_KEYS)?)?;
     Ok(merged.into_bytes().into())
+}
+
+/// The configuration of the keys that khactl manages, if there are any. Until the first one is active, nothing is encrypted.
+///
+/// # Errors
+/// They cannot be opened.
+pub(crate) fn managed_encryption(
+    state: &ClusterState,
+    sealing: &SealingKey,
+) -> Result<Option<Secret>, Refused> {
+    if !state.manages_encryption() {
+        return Ok(None);
+    }
+    let active = state.secrets.get(Key::Encryption.name());
+    let mut keys = Vec::new();
+    for key in [active]
+        .into_iter()
+        .chain(state.second_key(Key::Encryption).map(Some))
+    {
+        keys.push(match key.filter(|key| key.public_pem != IDENTITY_KEY) {
+            Some(key) => (
+                key.public_pem.as_str(),
+                issue::unseal(state, sealing, &key.name, &key.sealed)?,
+            ),
+            None => (IDENTITY_KEY, Secret::default()),
+        });
+    }
+    let keys: Vec<_> = keys
+        .iter()
+        .map(|(name, secret)| (*name, secret.as_slice()))
+        .collect();
+    Ok(Some(configuration(&keys).into_bytes().into()))
+}
+
+/// Refuses a spec with an encryption configuration of its own in a cluster whose keys khactl manages.
+///
+/// # Errors
+/// That refusal.
+pub(crate) fn refuse_second_encryption(doing: &str, spec: &ValidSpec) -> Result<(), Refused> {
+    if !spec.control_plane.api_server.extra_args.contains_key(FLAG) {
+        return Ok(());
+    }
+    let wrong = format!(
+        "khactl manages the encryption of this cluster's Secrets, and extraArgs sets {FLAG}"
+    );
+    Err(Refused::new(
+        "KHA2714",
+        doing,
+        wrong,
+        "remove that argument; nothing was changed",
+    ))
 }
 
 /// See [`with_read_keys`].
@@ -318,7 +376,7 @@ pub(crate) fn read_encryption(doing: &str, path: Option<&str>) -> Result<Secret,
 pub(crate) fn encryption_file(path: &str, content: Secret) -> ArgumentFile {
     let file = FileUse {
         component: ComponentName::KubeApiserver,
-        flag: khactl_plan::encryption::FLAG.to_owned(),
+        flag: FLAG.to_owned(),
         path: path.to_owned(),
         access: Access::ReadShared,
     };

@@ -1,10 +1,10 @@
 //! Takes a full backup. The snapshot goes from etcd through compression and encryption without touching a disk.
 
-use khactl_backup::{Description, Manifest, Recipients, Signer, write_archive};
+use khactl_backup::{Description, Keys, Manifest, Recipients, Signer, write_archive};
 use khactl_host::bundle::{MANIFEST, Manifest as BundleManifest};
 use khactl_host::etcd::EtcdClient;
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{ClusterState, Role};
+use khactl_model::state::{ClusterState, Key, Role};
 use khactl_plan::sha256_hex;
 use std::io::{self, Cursor, Read, Write};
 use std::path::Path;
@@ -42,19 +42,34 @@ pub(crate) fn etcd(doing: &str, node: &Node) -> Result<EtcdClient, Refused> {
 }
 
 /// Names one history of revisions. A restore changes etcd's cluster ID. A recovery in place does not, though it may serve the
-/// same revisions again; but every recovery changes the lease key.
+/// same revisions again; but every recovery changes the lease key. Another sealing or encryption key begins a new one too: a
+/// chain has one signer, and its full backup must hold every key that its segments need.
 pub(super) fn timeline(state: &ClusterState, etcd_cluster_id: u64) -> u64 {
-    let digest = sha256_hex(state.secrets.get(LEASE_KEY).map_or(&[], |key| &key.sealed));
+    let lease_key = state
+        .secrets
+        .get(LEASE_KEY)
+        .map_or(&[][..], |key| &key.sealed);
+    let names = [Key::Sealing, Key::Encryption].map(|key| {
+        state
+            .active_key(key)
+            .map(|key| key.public_pem)
+            .unwrap_or_default()
+    });
+    let digest = sha256_hex(&[lease_key, names.concat().as_bytes()].concat());
     etcd_cluster_id ^ u64::from_str_radix(&digest[..16], 16).unwrap_or(0)
 }
 
-/// The operator's recipients, and the cluster's own, which drills and restores on the running cluster use.
+/// The operator's recipients. Whatever encrypts adds the cluster's own, which drills and restores on the running cluster use.
 ///
 /// # Errors
 /// One is no age public key.
-pub(crate) fn recipients(node: &Node, keys: &[String]) -> Result<Recipients, Refused> {
-    let parsed = Recipients::parse(keys).map_err(|error| refused(DOING, &error))?;
-    Ok(parsed.with_cluster(node.sealing.bytes()))
+pub(crate) fn recipients(keys: &[String]) -> Result<Recipients, Refused> {
+    Recipients::parse(keys).map_err(|error| refused(DOING, &error))
+}
+
+/// Adds the cluster's own identities. Those of former sealing keys open older backups.
+pub(crate) fn with_cluster_keys(node: &Node, keys: Keys) -> Keys {
+    node.sealing().all().iter().fold(keys, Keys::with_cluster)
 }
 
 /// The digest of the spec's bundle and its version of etcd; empty if this host lacks it.
@@ -119,10 +134,12 @@ pub(crate) async fn take<W: Write + Send + 'static>(
         bundle_digest,
         khactl: env!("CARGO_PKG_VERSION").to_owned(),
     };
-    let (size, inputs) = (snapshot.size, contents.inputs(&spec));
+    let (size, inputs) = (snapshot.size, contents.inputs());
     let (sender, chunks) = mpsc::channel(CHUNKS_QUEUED);
     let write = blocking(move || {
         let signer = Signer::derive(contents.sealing.bytes());
+        let recipients =
+            recipients.map(|recipients| recipients.with_cluster(contents.sealing.bytes()));
         let reader = Chunks {
             chunks,
             current: Cursor::default(),

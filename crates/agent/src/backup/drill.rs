@@ -106,12 +106,11 @@ async fn restore(
 ) -> Result<String, Refused> {
     require_memory(available_memory(), 0)?;
     let spec = managed_spec(DOING, &node.state())?;
-    let sealing = node.sealing.bytes();
     let wanted = Wanted {
         cluster_id: Some(node.member.cluster_id.clone()),
         point: None,
-        keys: Keys::default().with_cluster(sealing),
-        signer: Some(Signer::derive(sealing).fingerprint()),
+        keys: super::create::with_cluster_keys(node, Keys::default()),
+        signer: Some(Signer::derive(node.sealing().bytes()).fingerprint()),
     };
     let source = Source::Target(place.target.clone()?);
     let Verified {

@@ -45,7 +45,7 @@ pub(crate) async fn store(
         .await
         .map_or(0, |status| status.db_size);
     require_room(DOING, &work.path(""), size)?;
-    let recipients = create::recipients(node, &spec.recipients)?;
+    let recipients = create::recipients(&spec.recipients)?;
     let taken = create::take(
         node,
         Some(recipients),

@@ -70,7 +70,7 @@ pub(super) async fn run(
             // Files that cannot be read make a backup due, whose failure then says why.
             let gathered = Contents::gather(DOING, node, spec).await;
             inputs = gathered
-                .map(|(contents, _)| contents.inputs(spec))
+                .map(|(contents, _)| contents.inputs())
                 .unwrap_or_default();
         }
         if !is_due(&inputs) {

@@ -60,7 +60,7 @@ pub(super) async fn run(
     started: &watch::Sender<u64>,
 ) {
     let ready = require_version(&create::bundle_facts(spec).1)
-        .and_then(|()| create::recipients(node, &backup.recipients));
+        .and_then(|()| create::recipients(&backup.recipients));
     let recipients = match ready {
         Ok(recipients) if backup.continuous => recipients,
         ready => {
@@ -271,8 +271,12 @@ impl Shipper<'_> {
         else {
             return Ok(());
         };
-        let (name, recipients) = (segment.name(), self.recipients.clone());
-        let signer = Signer::derive(self.node.sealing.bytes());
+        let sealing = self.node.sealing_keys.of(&self.state);
+        let (name, recipients) = (
+            segment.name(),
+            self.recipients.clone().with_cluster(sealing.bytes()),
+        );
+        let signer = Signer::derive(sealing.bytes());
         let sealed = blocking(move || segment.seal(&recipients, &signer)).await;
         let spooled = match sealed {
             Ok(bytes) => {

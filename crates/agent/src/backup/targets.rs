@@ -152,7 +152,7 @@ pub(crate) fn credentials(
             advice,
         ));
     }
-    let text = issue::secret(&state, &node.sealing, &secret)?;
+    let text = issue::secret(&state, &node.sealing(), &secret)?;
     parse_credentials(&String::from_utf8_lossy(&text))
 }
 

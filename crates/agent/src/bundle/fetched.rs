@@ -46,13 +46,7 @@ pub(crate) fn folders(config: &Config) -> BTreeSet<PathBuf> {
 /// The file system's.
 pub(crate) async fn remove(config: &Config) -> Result<(), HostError> {
     for bundle in folders(config) {
-        // The mark last, so that what is interrupted is found again.
-        for entry in fs::read_dir(&bundle).into_iter().flatten().flatten() {
-            if entry.file_name() != FETCHED {
-                files::remove_tree(entry.path()).await?;
-            }
-        }
-        files::remove_tree(bundle).await?;
+        remove_one(&bundle).await?;
     }
     for store in stores(config) {
         if store.starts_with(&config.data_dir) {
@@ -61,6 +55,16 @@ pub(crate) async fn remove(config: &Config) -> Result<(), HostError> {
         }
     }
     Ok(())
+}
+
+/// The mark goes last, so that an interrupted removal is found again.
+pub(super) async fn remove_one(bundle: &Path) -> Result<(), HostError> {
+    for entry in fs::read_dir(bundle).into_iter().flatten().flatten() {
+        if entry.file_name() != FETCHED {
+            files::remove_tree(entry.path()).await?;
+        }
+    }
+    files::remove_tree(bundle).await
 }
 
 fn stores(config: &Config) -> BTreeSet<PathBuf> {

@@ -4,17 +4,20 @@
 //! nothing else.
 
 use khactl_bundle::{FETCHED, Staging, Store};
-use khactl_host::bundle::Manifest;
+use khactl_host::bundle::{Bundle, DigestCache, Manifest};
+use khactl_model::component::ComponentName;
+use khactl_model::state::{ClusterState, Stage};
 use khactl_model::status::Problem;
 use khactl_proto::v1::{self, bundle_client::BundleClient};
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::transport::Channel;
 
-use super::{IMPORT_HERE, Wanted, fetched, kept_out};
+use super::{IMPORT_HERE, Wanted, fetched, former, kept_out};
 use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
@@ -33,37 +36,84 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 /// Starts the loop.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let stopping = agent.tasks.stopping();
-    let node = Arc::clone(node);
+    let (node, digests) = (Arc::clone(node), agent.digests.clone());
     agent.tasks.spawn("fetch the bundle", async move {
         tokio::select! {
-            () = keep(&node) => {}
+            () = keep(&node, &digests) => {}
             () = stopping => {}
         }
     });
 }
 
-async fn keep(node: &Node) {
+async fn keep(node: &Node, digests: &DigestCache) {
     let mut applied = node.raft.applied();
     loop {
         applied.borrow_and_update();
-        let missing = match Wanted::of_state(&node.state()) {
-            Some(wanted) if wanted.manifest().await.is_none() => Some(wanted),
-            _ => None,
-        };
-        let problem = match missing {
-            None => None,
-            Some(wanted) => match fetch(node, &wanted).await {
-                Ok(()) => {
-                    tracing::info!(folder = %wanted.folder.display(), "the bundle is there");
-                    node.changed.notify_one();
-                    None
-                }
-                Err(refused) => Some(crate::refused::problem(&node.member.host_name, &refused)),
-            },
-        };
+        let state = node.state();
+        let outcome = provide(node, &state, digests).await;
+        let verified = outcome
+            .as_ref()
+            .map_or_else(|_| String::new(), Clone::clone);
+        if node.next_bundle.send_replace(verified.clone()) != verified {
+            node.changed.notify_one();
+        }
+        if node.confirmed.load(Ordering::Acquire) {
+            former::prune(&node.config, &node.state()).await;
+        }
+        let problem = outcome
+            .err()
+            .map(|refused| crate::refused::problem(&node.member.host_name, &refused));
         let pause = if problem.is_some() { AGAIN } else { LOOK_EVERY };
         tell(node, problem);
         let _ = tokio::time::timeout(pause, applied.changed()).await;
+    }
+}
+
+/// Fetches what is missing. Gives the directory of the upgrade's bundle, which it has verified; empty without one.
+async fn provide(
+    node: &Node,
+    state: &ClusterState,
+    digests: &DigestCache,
+) -> Result<String, Refused> {
+    let upgrade = state.upgrades.current.as_ref().filter(|upgrade| {
+        let runs_it = |component| state.upgraded(node.member.host_id, component).is_some();
+        upgrade.goal != Stage::Old || ComponentName::ALL.into_iter().any(runs_it)
+    });
+    for wanted in Wanted::of_state(state)
+        .into_iter()
+        .chain(upgrade.and(Wanted::of_upgrade(state)))
+    {
+        if wanted.manifest().await.is_none() {
+            fetch(node, &wanted).await?;
+            tracing::info!(folder = %wanted.folder.display(), "the bundle is there");
+            node.changed.notify_one();
+        }
+    }
+    let Some(to) = upgrade.map(|upgrade| &upgrade.to) else {
+        return Ok(String::new());
+    };
+    let refused = |why: String| {
+        let advice = format!(
+            "delete {} on this host, which then fetches it again; or run `khactl upgrade rollback`",
+            to.bundle
+        );
+        Refused::new("KHA3071", "verify the bundle of the upgrade", why, advice)
+    };
+    let bundle = Bundle::open(&to.bundle, digests)
+        .await
+        .map_err(|error| refused(chain(&error)))?;
+    let Manifest {
+        kubernetes, etcd, ..
+    } = bundle.manifest();
+    if *kubernetes != to.kubernetes || *etcd != to.etcd {
+        return Err(refused(format!(
+            "{} holds Kubernetes {kubernetes} and etcd {etcd}",
+            to.bundle
+        )));
+    }
+    match bundle.verify_all().await.first() {
+        Some(fault) => Err(refused(chain(fault))),
+        None => Ok(to.bundle.clone()),
     }
 }
 
@@ -144,7 +194,12 @@ async fn fetch_from(node: &Node, wanted: &Wanted, address: SocketAddr) -> Result
     let channel = node.peers.channel_apart(address);
     let mut client = BundleClient::new(channel);
     let text = client
-        .describe(time::within(ANSWER_TIMEOUT, v1::DescribeBundleRequest {}))
+        .describe(time::within(
+            ANSWER_TIMEOUT,
+            v1::DescribeBundleRequest {
+                directory: wanted.folder.display().to_string(),
+            },
+        ))
         .await
         .map_err(|status| Refused::of_call(DOING, &status).wrong)?
         .into_inner()

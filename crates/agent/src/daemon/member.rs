@@ -8,8 +8,10 @@ use khactl_proto::v1::backup_copies_server::BackupCopiesServer;
 use khactl_proto::v1::backups_server::BackupsServer;
 use khactl_proto::v1::bundle_server::BundleServer;
 use khactl_proto::v1::enrol_server::EnrolServer;
+use khactl_proto::v1::keys_server::KeysServer;
 use khactl_proto::v1::maintenance_server::MaintenanceServer;
 use khactl_proto::v1::peer_server::PeerServer;
+use khactl_proto::v1::upgrades_server::UpgradesServer;
 use khactl_raft::{Dial, Peer, Raft, Replica};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{address, membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket, require_admin};
 use crate::pki::renewal;
-use crate::reconcile::{etcd_loop, own_files};
+use crate::reconcile::{etcd_loop, own_files, rotation};
 use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover, workloads};
 use crate::refused::{Refused, chain};
 use crate::service::admin::AdminService;
@@ -100,7 +102,9 @@ fn admin_server(agent: &Arc<Agent>) -> AdminServer<AdminService> {
 pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
     let routes = Routes::new(admin_server(agent))
         .add_service(BackupsServer::new(AdminService::new(Arc::clone(agent))))
-        .add_service(MaintenanceServer::new(AdminService::new(Arc::clone(agent))));
+        .add_service(MaintenanceServer::new(AdminService::new(Arc::clone(agent))))
+        .add_service(UpgradesServer::new(AdminService::new(Arc::clone(agent))))
+        .add_service(KeysServer::new(AdminService::new(Arc::clone(agent))));
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve root", async move {
         if let Err(error) = socket.serve(routes, stopping).await {
@@ -317,6 +321,7 @@ fn start_loops(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>)
     own_steps::spawn(agent, node);
     placement_loop::spawn(agent, node);
     workloads::spawn(agent, node);
+    rotation::spawn(agent, node);
     bundle::spawn(agent, node);
     runner::spawn(agent, node);
     renewal::spawn(agent, node, live);
@@ -368,6 +373,14 @@ fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
     ))
     .add_service(InterceptedService::new(
         MaintenanceServer::new(AdminService::new(Arc::clone(agent))),
+        for_admins,
+    ))
+    .add_service(InterceptedService::new(
+        UpgradesServer::new(AdminService::new(Arc::clone(agent))),
+        for_admins,
+    ))
+    .add_service(InterceptedService::new(
+        KeysServer::new(AdminService::new(Arc::clone(agent))),
         for_admins,
     ))
     .add_service(InterceptedService::new(admin_server(agent), for_admins));

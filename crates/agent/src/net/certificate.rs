@@ -1,6 +1,7 @@
 //! The host's own certificate, replaceable while connections are served.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use rustls::client::ResolvesClientCert;
@@ -16,7 +17,7 @@ use super::tls::{ALPN, clock, provider};
 
 /// PEM texts of a TLS identity.
 pub struct TlsFiles {
-    /// The agents' authority (khactl-ca).
+    /// The agents' CA (khactl-ca); during its rotation, both.
     pub ca_pem: String,
     /// The host's leaf; more of its chain may follow.
     pub cert_pem: String,
@@ -27,6 +28,16 @@ pub struct TlsFiles {
 impl TlsFiles {
     fn authority(&self) -> Result<Vec<CertificateDer<'static>>, NetError> {
         certificates(&self.ca_pem, "authority")
+    }
+
+    fn trusted(&self) -> Result<Arc<RootCertStore>, NetError> {
+        let mut trusted = RootCertStore::empty();
+        for certificate in self.authority()? {
+            trusted
+                .add(certificate)
+                .map_err(|e| NetError::identity("authority")(e.into()))?;
+        }
+        Ok(Arc::new(trusted))
     }
 
     /// The leaf and, for joiners that know only the authority's pin, the authority itself.
@@ -60,7 +71,9 @@ fn certificates(pem: &str, what: &'static str) -> Result<Vec<CertificateDer<'sta
 #[derive(Debug)]
 pub struct LiveCertificate {
     current: ArcSwap<CertifiedKey>,
-    authority: Arc<RootCertStore>,
+    authority: ArcSwap<RootCertStore>,
+    /// How often a CA has lost its trust.
+    revocations: AtomicU64,
 }
 
 impl LiveCertificate {
@@ -69,29 +82,35 @@ impl LiveCertificate {
     /// # Errors
     /// A text that does not parse, or a key that is not the certificate's.
     pub fn new(files: &TlsFiles) -> Result<Arc<Self>, NetError> {
-        let mut authority = RootCertStore::empty();
-        for certificate in files.authority()? {
-            authority
-                .add(certificate)
-                .map_err(|e| NetError::identity("authority")(e.into()))?;
-        }
         Ok(Arc::new(Self {
             current: ArcSwap::new(files.certified_key()?),
-            authority: Arc::new(authority),
+            authority: ArcSwap::new(files.trusted()?),
+            revocations: AtomicU64::new(0),
         }))
     }
 
-    /// Shows another leaf from the next handshake on. Whom this host trusts does not change.
+    /// Shows that leaf and trusts those CAs from the next handshake on. If a CA is no longer among them, accepted connections end.
     ///
     /// # Errors
     /// As for [`Self::new`]; then the old one stays.
     pub fn replace(&self, files: &TlsFiles) -> Result<(), NetError> {
+        let trusted = files.trusted()?;
         self.current.store(files.certified_key()?);
+        let before = self.authority.swap(Arc::clone(&trusted));
+        if before.roots.iter().any(|ca| !trusted.roots.contains(ca)) {
+            self.revocations.fetch_add(1, Ordering::SeqCst);
+        }
         Ok(())
     }
 
+    /// Tells from now on whether a CA has lost its trust since this call.
+    pub(super) fn revoked_since(self: &Arc<Self>) -> impl Fn() -> bool + Send + Sync + use<> {
+        let (live, before) = (Arc::clone(self), self.revocations.load(Ordering::SeqCst));
+        move || live.revocations.load(Ordering::SeqCst) != before
+    }
+
     pub(super) fn authority(&self) -> Arc<RootCertStore> {
-        Arc::clone(&self.authority)
+        self.authority.load_full()
     }
 
     /// A server that shows this certificate and judges a client's, if the client shows one.

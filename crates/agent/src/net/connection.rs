@@ -15,6 +15,8 @@ pub(super) struct Connection<S> {
     stream: S,
     caller: Caller,
     _place: OwnedSemaphorePermit,
+    /// Whether the CA that vouched for the caller may have lost its trust.
+    revoked: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl<S> Connection<S> {
@@ -23,6 +25,15 @@ impl<S> Connection<S> {
             stream,
             caller,
             _place: place,
+            revoked: Box::new(|| false),
+        }
+    }
+
+    /// Nothing more is read once `revoked` holds.
+    pub(super) fn until(self, revoked: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self {
+            revoked: Box::new(revoked),
+            ..self
         }
     }
 }
@@ -41,6 +52,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
+        if (self.revoked)() {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
+        }
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }
 }

@@ -40,7 +40,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 pub struct TlsListener {
     listener: TcpListener,
     address: SocketAddr,
-    acceptor: TlsAcceptor,
+    live: Arc<LiveCertificate>,
 }
 
 impl TlsListener {
@@ -49,7 +49,7 @@ impl TlsListener {
     /// # Errors
     /// [`NetError::PortTaken`], [`NetError::Listen`], [`NetError::Identity`].
     pub async fn bind(address: SocketAddr, live: &Arc<LiveCertificate>) -> Result<Self, NetError> {
-        let acceptor = TlsAcceptor::from(live.server()?);
+        live.server()?;
         let listener = bind(address).await?;
         let address = listener
             .local_addr()
@@ -57,7 +57,7 @@ impl TlsListener {
         Ok(Self {
             listener,
             address,
-            acceptor,
+            live: Arc::clone(live),
         })
     }
 
@@ -77,7 +77,7 @@ impl TlsListener {
         shutdown: impl Future<Output = ()>,
     ) -> Result<(), NetError> {
         let (sender, ready) = mpsc::channel(READY_MAX);
-        let accepting = accept(self.listener, self.acceptor, sender);
+        let accepting = accept(self.listener, self.live, sender);
         serve(self.address.to_string(), ready, accepting, routes, shutdown).await
     }
 }
@@ -110,7 +110,7 @@ impl Places {
 
 async fn accept(
     listener: TcpListener,
-    acceptor: TlsAcceptor,
+    live: Arc<LiveCertificate>,
     ready: mpsc::Sender<Connection<TlsStream<TcpStream>>>,
 ) -> Infallible {
     let places = Arc::new(Places {
@@ -131,7 +131,7 @@ async fn accept(
                         oldest.abort();
                     }
                     let task = welcome(
-                        stream, peer, acceptor.clone(), Arc::clone(&places), ready.clone(),
+                        stream, peer, Arc::clone(&live), Arc::clone(&places), ready.clone(),
                     );
                     oldest_first.push_back(handshakes.spawn(task));
                 }
@@ -148,13 +148,17 @@ async fn accept(
 async fn welcome(
     stream: TcpStream,
     peer: SocketAddr,
-    acceptor: TlsAcceptor,
+    live: Arc<LiveCertificate>,
     places: Arc<Places>,
     ready: mpsc::Sender<Connection<TlsStream<TcpStream>>>,
 ) {
     // Raft's messages are small and must not wait for more to send. A socket that refuses
     // the option is already dead, as the handshake will show.
     let _ = stream.set_nodelay(true);
+    let revoked = live.revoked_since();
+    let Ok(acceptor) = live.server().map(TlsAcceptor::from) else {
+        return;
+    };
     let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
@@ -191,5 +195,7 @@ async fn welcome(
         address: Some(peer),
     };
     // The receiver is gone only at the shutdown; then so is this connection.
-    let _ = ready.send(Connection::new(stream, caller, place)).await;
+    let _ = ready
+        .send(Connection::new(stream, caller, place).until(revoked))
+        .await;
 }

@@ -71,7 +71,7 @@ pub(crate) async fn create(
         .or(of_spec);
     let recipients = match keys {
         _ if request.unencrypted => None,
-        Some(keys) => Some(create::recipients(node, keys)?),
+        Some(keys) => Some(create::recipients(keys)?),
         None => {
             let advice = "name an age public key with `--recipient`, or ask for a local plain file with `--unencrypted`";
             return Err(Refused::new(
@@ -252,7 +252,7 @@ pub(crate) async fn set_credentials(
         targets::parse_credentials(text)?;
     }
     let mut secret = issue::seal(
-        &node.sealing,
+        &node.sealing(),
         &node.member.cluster_id,
         &targets::credentials_name(name),
         text.as_bytes(),

@@ -2,7 +2,7 @@
 
 use khactl_host::bundle::DigestCache;
 use khactl_model::command::Command;
-use khactl_model::spec::{BalanceMethod, ClusterSpec, ValidSpec};
+use khactl_model::spec::{BalanceMethod, ClusterSpec, SecuritySpec, ValidSpec};
 use khactl_model::state::ClusterState;
 use khactl_plan::addresses::vip_notes;
 use khactl_plan::features::spec_requirement;
@@ -12,6 +12,7 @@ use khactl_plan::{
 use khactl_proto::v1;
 use khactl_proto::v1::apply_config_request::Mode;
 
+use crate::backup::contents;
 use crate::preflight::{flags, health_check, rollout, spec_files, spec_refused, vip_change};
 use crate::refused::Refused;
 use crate::state::current_spec::still_run_with;
@@ -51,7 +52,7 @@ pub(crate) async fn apply(
     request: &v1::ApplyConfigRequest,
     digests: &DigestCache,
 ) -> Result<v1::ApplyConfigResponse, Refused> {
-    let next = ClusterSpec::parse(&request.spec_yaml)
+    let mut next = ClusterSpec::parse(&request.spec_yaml)
         .map_err(|problems| spec_refused(&problems, &request.file, DOING))?;
     node.barrier().await?;
     let state = node.state();
@@ -67,12 +68,29 @@ pub(crate) async fn apply(
             "look at what has changed: `khactl config history`, `khactl config diff -f`",
         ));
     }
+    let encrypts = state.manages_encryption();
+    let kept_on = encrypts && !next.security.encrypt_secrets;
+    if encrypts {
+        contents::refuse_second_encryption(DOING, &next)?;
+        let security = SecuritySpec {
+            encrypt_secrets: true,
+            ..next.security
+        };
+        next = next.with_security(security);
+    }
     let mut changes = spec_changes(&present, &next);
     refuse_weights_of_strangers(&mut changes, |host| state.hosts.contains_key(host));
     let mode = request.mode();
     let restarts = changes_arguments(&changes);
     let mut notes = notes(&state, &next, restarts);
     notes.extend(vip_notes(&present, &next));
+    notes.extend((!encrypts && next.security.encrypt_secrets).then(|| {
+"turning encryption on restarts each API server three times, which interrupts the API if there is only one; \
+`khactl encryption status` shows how far it is".to_owned()
+}));
+    notes.extend(kept_on.then(|| {
+        "spec.security.encryptSecrets stays true: encryption cannot be turned off".to_owned()
+    }));
     notes.extend(workload_notes(&present, &next));
     if mode != Mode::Compare {
         refuse(&changes)?;
@@ -85,6 +103,9 @@ pub(crate) async fn apply(
         spec_files::refuse_overrides(DOING, &node.config, Some((node, &present)), &next)?;
         vip_change::check(DOING, node, &state, &present, &next).await?;
         flags::refuse_unknown(DOING, &next, &changes, digests).await?;
+        if let Some(upgraded) = state.upgraded_spec(&next) {
+            flags::refuse_unknown(DOING, &upgraded, &changes, digests).await?;
+        }
         health_check::refuse_blind(DOING, node, &state, &present, &next).await?;
         if restarts {
             notes.extend(rollout::check(DOING, node, &state, &next).await?);

@@ -1,6 +1,6 @@
 //! Follows an operation in the journal for whoever asked for it. The leader drives it, with or without a follower.
 
-use khactl_model::command::{OperationKind, StepState};
+use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::state::{ABORTED, Operation, OperationState};
 use khactl_model::status::ClusterStatus;
 use khactl_plan::operation::{API_AT_VIP, Journal, StepDef, journaled_steps};
@@ -15,6 +15,8 @@ use crate::status::cluster_status;
 /// A host hears of its own removal without an entry.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const DOING: &str = "follow the operation";
+/// The leader has paused the operation for an operator.
+pub(super) const HALTED: &str = "KHA2705";
 
 /// Follows one operation, whose entry this host has applied.
 pub(super) struct Follower<'a> {
@@ -103,7 +105,9 @@ impl<'a> Follower<'a> {
             else {
                 break;
             };
-            let name = format!("{}/{}", step.name, step.text);
+            let name = format!("{}/{}", step.name, step.text)
+                .trim_end_matches('/')
+                .to_owned();
             let finished = |record: &Operation| {
                 record
                     .steps
@@ -140,6 +144,18 @@ impl<'a> Follower<'a> {
             }
             if so(&record) {
                 return Ok(Some(record));
+            }
+            if record.paused && !record.note.is_empty() {
+                let advice = format!(
+                    "fix the cause, then run `khactl operation resume {}`",
+                    self.id
+                );
+                return Err(Refused::new(
+                    HALTED,
+                    DOING,
+                    format!("it is paused: {}", record.note),
+                    advice,
+                ));
             }
             // In a migration the VIP is somebody else's until an operator takes it away there.
             if record.paused || (step == API_AT_VIP && !self.node.state().runs_etcd()) {
@@ -210,4 +226,26 @@ fn aborted(record: &Operation) -> Refused {
         format!("it was aborted {}", step.map_or("", |step| &step.text)),
         "`khactl operation list` shows it; run the command again to start anew",
     )
+}
+
+/// Proposes a command that begins or changes an operation with turns, and follows that to its end.
+///
+/// # Errors
+/// The state's refusal, or as [`Follower::turns`].
+pub(super) async fn propose_and_follow(
+    node: &Node,
+    doing: &str,
+    actor: &str,
+    command: Command,
+    progress: &Progress<'_>,
+) -> Result<(), Refused> {
+    let before = node.state();
+    let id = node
+        .propose(actor, command)
+        .await
+        .map_err(|r| r.while_doing(doing))?;
+    // The entry may have resumed the operation, so its mere presence is not enough.
+    super::caught_up(node, doing, super::LOG_TIMEOUT).await?;
+    let follower = Follower::new(node, progress, id, before.operations.contains_key(&id));
+    follower.turns().await.map_err(|r| r.while_doing(doing))
 }

@@ -253,5 +253,5 @@ pub(super) async fn answers(host: &Host, runs_etcd: bool) -> Option<String> {
 /// A new one: what the others have left on the wire, or send when they come back, is none of this lease's.
 fn lease_key(node: &Node) -> Result<SealedSecret, Refused> {
     let secret = issue::entropy::<32>()?;
-    issue::seal(&node.sealing, &node.member.cluster_id, LEASE_KEY, &secret)
+    issue::seal(&node.sealing(), &node.member.cluster_id, LEASE_KEY, &secret)
 }

@@ -88,11 +88,10 @@ async fn verify(
         signer: given(&request.signer),
     };
     if let Some(node) = running {
-        let sealing = node.sealing.bytes();
-        wanted.keys = wanted.keys.with_cluster(sealing);
-        wanted
-            .signer
-            .get_or_insert_with(|| khactl_backup::Signer::derive(sealing).fingerprint());
+        wanted.keys = crate::backup::create::with_cluster_keys(node, wanted.keys);
+        wanted.signer.get_or_insert_with(|| {
+            khactl_backup::Signer::derive(node.sealing().bytes()).fingerprint()
+        });
         if let Some(other) = wanted
             .cluster_id
             .replace(node.member.cluster_id.clone())
@@ -195,7 +194,7 @@ fn bucket(
 
 /// Refuses data that the API servers of `spec` could not serve.
 fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Refused> {
-    let Some(then) = verified.contents.state.readable_spec() else {
+    let Some(then) = verified.contents.state.spec_of_data() else {
         return Ok(());
     };
     if let Some((theirs, ours)) = then

@@ -3,14 +3,14 @@
 use khactl_model::command::{AddToken, SealedAuthority, SealedSecret};
 use khactl_model::manifests::ManifestSet;
 use khactl_model::spec::{FILE_SECRET, Mode, ValidSpec};
-use khactl_model::state::Origin;
-use khactl_pki::{Authority, AuthorityName, SealingKey, ServiceAccountKeys};
+use khactl_model::state::{Key, Origin};
+use khactl_pki::{Authority, AuthorityName, SealingKey};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::progress::Progress;
 use crate::backup::rebuild::{Data, EtcdTools, Rebuilt};
-use crate::pki::issue::{self, LEASE_KEY};
+use crate::pki::{issue, new_keys};
 use crate::preflight;
 use crate::refused::Refused;
 use crate::state::agent::Agent;
@@ -106,14 +106,25 @@ impl Seed {
         let is_used = |name: &String| spec.files.values().any(|file| file.secret_name() == *name);
         self.secrets
             .retain(|name, _| !name.starts_with(FILE_SECRET) || is_used(name));
-        self.add_secret(LEASE_KEY, "", &issue::entropy::<32>()?)?;
-        if managed && !self.secrets.contains_key(ServiceAccountKeys::NAME) {
-            let keys = ServiceAccountKeys::generate().map_err(pki)?;
-            self.add_secret(
-                ServiceAccountKeys::NAME,
-                &keys.public_pem,
-                keys.private_pem.as_bytes(),
-            )?;
+        // An archive lacks a sealing key that was not active yet.
+        let ([lease_next, lease_previous], [sealing_next, _]) =
+            (Key::Lease.slots(), Key::Sealing.slots());
+        for name in [lease_next, lease_previous, sealing_next] {
+            self.secrets.remove(&name);
+        }
+        // Data that is taken over is not encrypted yet: the leader turns that on as in a running cluster.
+        let encrypts = spec.security.encrypt_secrets && self.source.is_empty();
+        let keys = [
+            (Key::Lease, true),
+            (
+                Key::ServiceAccount,
+                managed && !self.secrets.contains_key(Key::ServiceAccount.name()),
+            ),
+            (Key::Encryption, managed && encrypts),
+        ];
+        for (key, _) in keys.into_iter().filter(|(_, wanted)| *wanted) {
+            let made = new_keys::generate(key, spec, &self.sealing, &self.cluster_id)?;
+            self.secrets.insert(made.name.clone(), made);
         }
         let agents = &self.authorities[issue::AGENT_AUTHORITY];
         Authority::unseal(

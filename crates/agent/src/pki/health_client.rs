@@ -13,14 +13,15 @@ const USER: &str = "khactl:health-check";
 
 /// The last certificate. The balancer restarts its checks when it gets another one.
 #[derive(Default)]
-pub(crate) struct HealthClient(Option<(i64, Zeroizing<String>)>);
+pub(crate) struct HealthClient(Option<((i64, u64), Zeroizing<String>)>);
 
 impl HealthClient {
-    /// The certificate and key for that day, in PEM; empty without a day.
+    /// The certificate and key for that day and the present CA, in PEM; empty without a day.
     ///
     /// # Errors
     /// The cluster state has no Kubernetes CA.
     pub(crate) fn pem(&mut self, node: &Node, day: Option<i64>) -> Result<&str, Refused> {
+        let day = day.map(|day| (day, node.state().keys.revision));
         if self.0.as_ref().map(|(issued, _)| *issued) != day {
             self.0 = day
                 .map(|day| issue(node).map(|pem| (day, pem)))
@@ -37,7 +38,7 @@ impl HealthClient {
 pub(crate) fn issue(node: &Node) -> Result<Zeroizing<String>, Refused> {
     let refused =
         |error: PkiError| pki_refused("issue the certificate of the health checks", &error);
-    let ca = authority(&node.state(), &node.sealing, AuthorityName::Kubernetes)?;
+    let ca = authority(&node.state(), &node.sealing(), AuthorityName::Kubernetes)?;
     let profile = LeafProfile {
         issuer: AuthorityName::Kubernetes,
         common_name: USER.to_owned(),

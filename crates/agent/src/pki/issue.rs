@@ -1,11 +1,11 @@
 //! Certificates: what a host is entitled to, signed by the authority that the cluster state
 //! holds sealed. Only the leader signs for other hosts.
 
-use khactl_model::spec::{Mode, ValidSpec};
-use khactl_model::state::{ClusterState, Role, SealedSecret};
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::{ClusterState, Key, Role, SealedSecret};
 use khactl_pki::{
-    Authority, AuthorityName, CheckedRequest, Kubeconfig, LeafFacts, LeafKind, Pin, PkiError,
-    SealingKey, Serial, Subject, profile, restored_name,
+    Authority, AuthorityName, CheckedRequest, LeafFacts, LeafKind, Pin, PkiError, SealingKey,
+    Serial, Subject, profile, restored_name,
 };
 use khactl_proto::v1;
 use std::collections::BTreeSet;
@@ -200,7 +200,7 @@ pub(crate) fn sign(
 pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<String, Refused> {
     let Some(leader) = node.leader_address() else {
         let host_name = &node.member.host_name;
-        return sign(&node.state(), &node.sealing, host_name, leaf, &csr_pem);
+        return sign(&node.state(), &node.sealing(), host_name, leaf, &csr_pem);
     };
     let request = v1::SignRequest {
         leaf: leaf.to_owned(),
@@ -261,6 +261,16 @@ pub fn secret(
     unseal(state, sealing, name, &known.sealed)
 }
 
+/// The digest of the trusted CA that has signed a certificate.
+pub(crate) fn issuer_of(state: &ClusterState, pem: &str) -> Option<String> {
+    let cas = Key::ALL.into_iter().filter(|key| key.is_ca());
+    let mut trusted = cas
+        .flat_map(|key| [state.active_key(key), state.second_key(key).cloned()])
+        .flatten();
+    let issuer = trusted.find(|ca| khactl_pki::is_signed_by(pem, &ca.public_pem))?;
+    Some(khactl_plan::sha256_hex(issuer.public_pem.as_bytes()))
+}
+
 /// Seals a secret that has no public part.
 ///
 /// # Errors
@@ -279,7 +289,7 @@ pub(crate) fn seal(
     })
 }
 
-fn unseal(
+pub(crate) fn unseal(
     state: &ClusterState,
     sealing: &SealingKey,
     name: &str,
@@ -289,53 +299,6 @@ fn unseal(
     sealing
         .unseal(&cluster.id, name, sealed)
         .map_err(|error| pki_refused(&format!("open the sealed secret {name}"), &error))
-}
-
-/// The administrator's kubeconfig: the API at the endpoint or the VIP. The leaf is the one that this host keeps
-/// for root.
-///
-/// # Errors
-/// This host has no such leaf.
-pub(crate) fn admin_kubeconfig(node: &Node) -> Result<String, Refused> {
-    let doing = "make a kubeconfig";
-    let state = node.state();
-    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
-    let server = format!("https://{}", spec.api_endpoint());
-    if spec.control_plane.mode == Mode::External {
-        return Err(Refused::new(
-            "KHA2051",
-            doing,
-            "something else runs the API servers of this cluster: khactl has neither their authority nor a user there",
-            format!(
-                "take the kubeconfig of what runs them (kubeadm: /etc/kubernetes/admin.conf) and write \"server: {server}\" in it"
-            ),
-        ));
-    }
-    let read = |file: &str| {
-        let path = node.config.data(&format!("pki/khad/{file}"));
-        std::fs::read_to_string(&path).map_err(|error| {
-            Refused::new(
-                "KHA3047",
-                doing,
-                format!("{}: {error}", path.display()),
-                "ask a control-plane host; a witness keeps no administrator's certificate",
-            )
-        })
-    };
-    let authority = state
-        .authorities
-        .get("kubernetes")
-        .ok_or_else(|| no_authority("kubernetes"))?;
-    Ok(Kubeconfig {
-        cluster: &spec.name,
-        server: &server,
-        user: "kubernetes-admin",
-        authority_pem: &authority.certificate_pem,
-        certificate_pem: &read("admin.crt")?,
-        key_pem: &read("admin.key")?,
-    }
-    .render()
-    .to_string())
 }
 
 /// What the cryptography says, as a refusal.

@@ -14,12 +14,14 @@
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
 use khactl_pki::{LeafFacts, LeafKey, LeafKind, Pin};
+use khactl_plan::keys::is_superseded;
 use khactl_plan::renewal_s;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::net::{LiveCertificate, TlsFiles};
-use crate::pki::issue;
+use crate::pki::{issue, trust};
 use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 use crate::state::local_store::LocalStore;
@@ -35,6 +37,8 @@ const LOOK_EVERY: Duration = Duration::from_mins(1);
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 /// What they part by in a minute where nobody sets the wall clock is far less. In milliseconds.
 const STEP_MS: u64 = 2_000;
+/// The revision of the keys is compared so often.
+const KEYS_EVERY: Duration = Duration::from_millis(250);
 /// After a renewal that failed.
 const AGAIN: Duration = Duration::from_secs(5);
 
@@ -73,11 +77,44 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertific
 /// Ends when this host is none of the cluster's any more: then its keys go.
 async fn keep(store: &LocalStore, node: &Node, live: &LiveCertificate) {
     while node.membership.removed().is_none() {
-        let outcome = look(store, node, live).await;
+        let revision = keys_revision(node);
+        let outcome = follow(store, node, live, revision.is_some()).await;
         let pause = if outcome.is_ok() { LOOK_EVERY } else { AGAIN };
-        tell(node, outcome);
-        rest(pause).await;
+        tell(node, outcome, revision);
+        let rotated = async {
+            while keys_revision(node) == revision {
+                time::pause(KEYS_EVERY).await;
+            }
+        };
+        tokio::select! {
+        () = rest(pause) => {}
+        () = rotated => {}
+        }
     }
+}
+
+/// `None` until a quorum has confirmed the state: an outdated one would bring back a CA that has been dropped.
+fn keys_revision(node: &Node) -> Option<u64> {
+    let confirmed = node.confirmed.load(Ordering::Acquire);
+    confirmed.then(|| node.state().keys.revision)
+}
+
+async fn follow(
+    store: &LocalStore,
+    node: &Node,
+    live: &LiveCertificate,
+    confirmed: bool,
+) -> Result<i64, Refused> {
+    let state = node.state();
+    let rotated = confirmed && state.keys.revision > 0;
+    if rotated {
+        trust::follow_cas(store, live, &state).await?;
+    }
+    let not_after_s = look(store, node, live, rotated).await?;
+    if rotated {
+        trust::fetch_sealing_keys(store, node, &state).await?;
+    }
+    Ok(not_after_s)
 }
 
 /// Lets time pass, or less of it if the wall clock steps: a certificate that was good may be none by another clock.
@@ -91,17 +128,27 @@ async fn rest(pause: Duration) {
 }
 
 /// Looks once, and renews what needs it. Gives when the one ends that is shown then.
-async fn look(store: &LocalStore, node: &Node, live: &LiveCertificate) -> Result<i64, Refused> {
+async fn look(
+    store: &LocalStore,
+    node: &Node,
+    live: &LiveCertificate,
+    rotated: bool,
+) -> Result<i64, Refused> {
     let files = store.tls().await?;
     let facts = facts_of(&files.cert_pem)?;
     let host_id = node.member.host_id;
     // The other hosts verify a new address by this certificate before they record it.
     let address = node.member.address;
     let has_address = facts.sans.iter().any(|san| san.parse() == Ok(address));
-    let need = if has_address {
-        Need::of(&facts, host_id, now_s())
-    } else {
-        Need::AnotherAtOnce
+    let superseded = || {
+        let state = node.state();
+        let issuer = issue::issuer_of(&state, &files.cert_pem);
+        issuer.is_none_or(|ca| is_superseded(&state, &ca, facts.not_before_s, now_s()))
+    };
+    let need = match Need::of(&facts, host_id, now_s()) {
+        _ if !has_address => Need::AnotherAtOnce,
+        Need::Nothing if rotated && superseded() => Need::Renewal,
+        need => need,
     };
     if need == Need::Nothing {
         return Ok(facts.not_after_s);
@@ -122,7 +169,7 @@ async fn look(store: &LocalStore, node: &Node, live: &LiveCertificate) -> Result
             if let Some(host) = state.hosts.get_mut(host_name) {
                 host.address = address;
             }
-            issue::sign(&state, &node.sealing, host_name, leaf, &csr_pem)?
+            issue::sign(&state, &node.sealing(), host_name, leaf, &csr_pem)?
         }
         _ if node.raft.leader().is_none() => {
             return Err(Refused::new(
@@ -235,16 +282,18 @@ fn require_a_time_of_the_cluster(authority: &LeafFacts, now_s: i64) -> Result<()
 }
 
 /// Logs a problem once, and lets whoever reports see it.
-fn tell(node: &Node, outcome: Result<i64, Refused>) {
+fn tell(node: &Node, outcome: Result<i64, Refused>, revision: Option<u64>) {
     node.leaf.send_if_modified(|known| {
         let told = match outcome {
             Ok(not_after_s) => AgentCertificate {
                 not_after_s: Some(not_after_s),
                 problem: None,
+                keys_revision: revision.unwrap_or(0),
             },
             Err(refused) => AgentCertificate {
                 not_after_s: known.not_after_s,
                 problem: Some(problem(&node.member.host_name, &refused)),
+                keys_revision: 0,
             },
         };
         if *known == told {
@@ -254,11 +303,15 @@ fn tell(node: &Node, outcome: Result<i64, Refused>) {
             tracing::warn!(code = problem.code, "{}", problem.text);
         }
         *known = told;
+        node.changed.notify_one();
         true
     });
 }
 
 fn problem(host: &str, refused: &Refused) -> Problem {
+    if refused.code == trust::NO_SEALING_KEY {
+        return crate::refused::problem(host, refused);
+    }
     Problem {
         code: "KHA3063".to_owned(),
         host: host.to_owned(),
@@ -290,7 +343,7 @@ mod tests {
         let profile = LeafProfile {
             issuer: AuthorityName::Agents,
             common_name: "khactl:host:cp1".to_owned(),
-            organization: Some("khactl:hosts"),
+            organization: Some("khactl:hosts".into()),
             sans: Vec::new(),
             server: true,
             client: true,

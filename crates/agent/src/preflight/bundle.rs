@@ -59,7 +59,7 @@ fn on_the_way(folder: &str, kept_out: Option<&str>) -> Finding {
     }
 }
 
-pub(super) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Finding> {
+pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Finding> {
     let Some(folder) = &spec.control_plane.bundle else {
         return Vec::new();
     };

@@ -4,7 +4,7 @@
 use khactl_host::probe::{Probe, Readiness};
 use khactl_host::tls::{Alpn, TlsMaterial};
 use khactl_model::spec::{HealthSpec, Mode, ValidSpec};
-use khactl_model::state::{ClusterState, Role};
+use khactl_model::state::{ClusterState, Key, Role};
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -65,12 +65,12 @@ async fn asked(
     address: SocketAddr,
 ) -> Result<(), String> {
     let state = node.state();
-    let ca = state.authorities.get("kubernetes");
+    let ca = state.trusted_pem(Key::Kubernetes);
     let Some(ca) = ca.filter(|_| present.control_plane.may_reject_anonymous()) else {
         return external::asked(health, address).await;
     };
     let ca_pem = match health.ca_file.as_str() {
-        "" => ca.certificate_pem.clone(),
+        "" => ca,
         path => health_ca::read(path)?,
     };
     let identity = health_client::issue(node).map_err(|refused| refused.wrong)?;

@@ -75,7 +75,7 @@ pub(crate) async fn check(
         return Ok(warnings);
     };
     let stored = count_stored(node, state).await;
-    let read_keys = issue::secret(state, &node.sealing, READ_KEYS).ok();
+    let read_keys = issue::secret(state, &node.sealing(), READ_KEYS).ok();
     let own = encryption_file(next)
         .and_then(|file| spec_files::read(Some(node), next, file.component, &file.path));
     if let Some((own, restored)) = own.zip(read_keys.as_ref()) {

@@ -23,7 +23,9 @@ type Contents = BTreeMap<String, Zeroizing<Vec<u8>>>;
 pub(crate) fn content(node: Option<&Node>, file: &FileSpec) -> Option<Zeroizing<Vec<u8>>> {
     match (&file.content, node) {
         (Some(text), _) => Some(Zeroizing::new(text.clone().into_bytes())),
-        (None, Some(node)) => issue::secret(&node.state(), &node.sealing, &file.secret_name()).ok(),
+        (None, Some(node)) => {
+            issue::secret(&node.state(), &node.sealing(), &file.secret_name()).ok()
+        }
         (None, None) => None,
     }
 }
@@ -144,7 +146,7 @@ pub(crate) fn change(
             .filter(|_| !state.secrets.contains_key(&name))
         {
             added.push(issue::seal(
-                &node.sealing,
+                &node.sealing(),
                 &node.member.cluster_id,
                 &name,
                 text.as_bytes(),

@@ -134,22 +134,22 @@ impl EffectExecutor {
         let bytes = match content {
             Content::Text(text) => text.clone().into_bytes(),
             Content::AuthorityKey(name) => {
-                issue::authority_key(&self.node.state(), &self.node.sealing, name)?
+                issue::authority_key(&self.node.state(), &self.node.sealing(), name)?
                     .as_bytes()
                     .to_vec()
             }
             Content::Secret(name) => {
-                issue::secret(&self.node.state(), &self.node.sealing, name)?.to_vec()
+                issue::secret(&self.node.state(), &self.node.sealing(), name)?.to_vec()
             }
             Content::SpecFile(name) => {
-                issue::secret(&self.node.state(), &self.node.sealing, name)?.to_vec()
+                issue::secret(&self.node.state(), &self.node.sealing(), name)?.to_vec()
             }
             Content::WithReadKeys(path) => {
                 let operator = contents::read_encryption(
                     "add the encryption keys of a backup",
                     path.as_deref(),
                 )?;
-                contents::effective_encryption(&self.node.state(), &self.node.sealing, &operator)?
+                contents::effective_encryption(&self.node.state(), &self.node.sealing(), &operator)?
                     .to_vec()
             }
         };

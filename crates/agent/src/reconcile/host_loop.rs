@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::bundle;
 use crate::reconcile::executor::EffectExecutor;
 use crate::reconcile::observe::{Looked, Observer};
 use crate::reconcile::prober::Prober;
@@ -182,6 +183,7 @@ impl HostLoop {
         let state = self.node.state();
         let host = state.host_by_id(self.node.member.host_id).cloned()?;
         let (arguments, spec) = self.spec.on_host(&state, host.id)?;
+        let sealing = self.node.sealing_keys.of(&state);
         let looked = Looked {
             spec: &spec,
             state: &state,
@@ -189,7 +191,7 @@ impl HostLoop {
             paths: &self.paths,
             vip: self.node.vip_view.borrow().clone(),
             etcd: self.node.etcd_view.borrow().clone(),
-            sealing: &self.node.sealing,
+            sealing: &sealing,
         };
         let facts = self.observer.look(&self.agent, &self.prober, &looked).await;
         for (name, process) in &facts.processes {
@@ -207,6 +209,12 @@ impl HostLoop {
             wall_s: time::wall_ms() / 1000,
             jitter: self.jitter,
         });
+        let acknowledged = [
+            looked.vip.keys_revision,
+            self.node.leaf.borrow().keys_revision,
+        ];
+        let follows_keys =
+            acknowledged == [state.keys.revision; 2] && !plan.effects.iter().any(writes_keys);
         let mut failures = looked.vip.failures.clone();
         // The plan is for the previous address.
         if let Some(problem) = moving {
@@ -227,6 +235,15 @@ impl HostLoop {
         report
             .advisories
             .extend(kept.map(|path| kept_store(&host.name, &path)));
+        report.advisories.extend(bundle::former::advisory(
+            &self.agent.config,
+            &state,
+            &host.name,
+        ));
+        report.keys_revision = if follows_keys { state.keys.revision } else { 0 };
+        report
+            .next_bundle
+            .clone_from(&self.node.next_bundle.borrow());
         report.etcd.clone_from(&looked.etcd.health);
         report.defragmented.clone_from(&facts.defragmented);
         report.restarts.clone_from(&host.restarts);
@@ -351,6 +368,13 @@ impl HostLoop {
             tracing::warn!(error = %crate::refused::chain(&error), "logs were not rotated");
         }
     }
+}
+
+fn writes_keys(effect: &Effect) -> bool {
+    matches!(
+        effect,
+        Effect::WriteFile { .. } | Effect::IssueCertificate { .. }
+    )
 }
 
 /// The starts of those that have ended, but for those at whom something is at work: an etcd does not wait until an API server has

@@ -77,8 +77,8 @@ struct LeaderLoop {
     node: Arc<Node>,
     /// The spec in force, parsed once per revision.
     spec: CurrentSpec,
-    /// With the members it asks.
-    etcd: Option<(Vec<String>, EtcdClient)>,
+    /// With the members it asks, and the revision of the keys.
+    etcd: Option<((Vec<String>, u64), EtcdClient)>,
     /// Until then this host keeps the lead, full or not, by the boot clock in milliseconds.
     leads_until_ms: u64,
 }
@@ -340,14 +340,14 @@ impl LeaderLoop {
 
     /// The client of this host's own member.
     fn etcd(&mut self, doing: &str) -> Result<&EtcdClient, Refused> {
-        let endpoints = etcd_client::voters(&self.node.state(), self.node.member.host_id);
-        if self
-            .etcd
-            .as_ref()
-            .is_none_or(|(known, _)| *known != endpoints)
-        {
-            let client = etcd_client::connect(&self.node.config, &endpoints, doing)?;
-            self.etcd = Some((endpoints, client));
+        let state = self.node.state();
+        let wanted = (
+            etcd_client::voters(&state, self.node.member.host_id),
+            state.keys.revision,
+        );
+        if self.etcd.as_ref().is_none_or(|(known, _)| *known != wanted) {
+            let client = etcd_client::connect(&self.node.config, &wanted.0, doing)?;
+            self.etcd = Some((wanted, client));
         }
         self.etcd
             .as_ref()

@@ -7,7 +7,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, FileFact, LeafFact, ProcessFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
-use khactl_pki::{LeafFacts, LeafKey, SealingKey, is_signed_by};
+use khactl_pki::{LeafFacts, LeafKey, SealingKey};
 use khactl_plan::effect::Content;
 use khactl_plan::{LeafPlace, Paths, Watched, taken_address, watched};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -100,7 +100,7 @@ impl Observer {
                 .is_some_and(|etcd| at.etcd.stalled == Some(etcd.pid)),
             defragmented: at.etcd.defragmented.clone(),
             etcd_members: None,
-            etcd_version: self.etcd_version(agent, at.spec).await,
+            etcd_version: self.etcd_version(agent, at).await,
             vip: at
                 .vip
                 .fact
@@ -131,8 +131,10 @@ impl Observer {
     }
 
     /// Read once, so that etcd's arguments do not change while the bundle is unreadable.
-    async fn etcd_version(&mut self, agent: &Agent, spec: &ValidSpec) -> Option<String> {
-        let directory = spec.control_plane.bundle.as_ref()?;
+    async fn etcd_version(&mut self, agent: &Agent, at: &Looked<'_>) -> Option<String> {
+        let directory = at
+            .state
+            .bundle_of(at.spec, at.host.id, ComponentName::Etcd)?;
         if !self.etcd_versions.contains_key(directory) {
             let bundle = Bundle::open(directory, &agent.digests).await.ok()?;
             let version = bundle.manifest().etcd.clone();
@@ -325,15 +327,12 @@ fn read_leaf(place: &LeafPlace, state: &ClusterState) -> Result<LeafFact, &'stat
     if key.pin() != leaf.pin {
         return Err("its key belongs to another certificate");
     }
-    let mut authorities = state.authorities.values();
-    if !authorities.any(|authority| is_signed_by(&pem, &authority.certificate_pem)) {
-        return Err("no CA of this cluster has signed it");
-    }
+    let authority = issue::issuer_of(state, &pem).ok_or("no CA of this cluster has signed it")?;
     Ok(LeafFact {
         not_before_s: leaf.not_before_s,
         not_after_s: leaf.not_after_s,
         sans: leaf.sans,
-        authority: String::new(),
+        authority,
     })
 }
 

@@ -83,7 +83,7 @@ async fn look(agent: &Agent, node: &Node) -> Result<(), Refused> {
         if LiveCertificate::new(&tls).is_err() {
             return Ok(());
         }
-        store.save_identity(&tls, &node.sealing).await?;
+        store.save_identity(&tls, &node.sealing()).await?;
         store.save_has_store().await?;
         if !matches!(store.member().await, Ok(Some(_))) {
             store.save_member(&node.member).await?;

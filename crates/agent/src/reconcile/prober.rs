@@ -9,7 +9,7 @@ use khactl_host::tls::{Alpn, TlsMaterial};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ProbeFact, ProcessFact};
 use khactl_model::spec::{HealthScheme, ProbeAction, Probes, ValidSpec};
-use khactl_model::state::{ClusterState, Host};
+use khactl_model::state::{ClusterState, Host, Key};
 use khactl_plan::{ProbeKind, Probing};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -123,7 +123,7 @@ impl Prober {
                     pid: process.pid,
                     started_at_ms: process.started_at_ms,
                     address: address(component, spec, host),
-                    probes: spec.control_plane.probes(component),
+                    probes: khactl_plan::upgrade::probes(spec, state, component),
                     ca_pem: authority(component, state),
                 });
             slot.target.send_if_modified(|before| {
@@ -173,11 +173,10 @@ fn address(component: ComponentName, spec: &ValidSpec, host: &Host) -> SocketAdd
 }
 
 fn authority(component: ComponentName, state: &ClusterState) -> String {
-    let known = state.authorities.get("kubernetes");
-    match known.filter(|_| component == ComponentName::KubeApiserver) {
-        Some(authority) => authority.certificate_pem.clone(),
-        None => String::new(),
-    }
+    let trusted = state.trusted_pem(Key::Kubernetes);
+    trusted
+        .filter(|_| component == ComponentName::KubeApiserver)
+        .unwrap_or_default()
 }
 
 /// One kind of question to one process, or why it cannot be asked. A process has questions of its own, so that none is

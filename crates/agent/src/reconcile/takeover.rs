@@ -12,6 +12,7 @@ use khactl_host::leader_lease::LeaseClient;
 use khactl_host::tls::TlsMaterial;
 use khactl_model::component::ComponentName;
 use khactl_model::leader_lease::ELECTING;
+use khactl_model::state::Key;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +58,11 @@ async fn client(
             .map(Option::unwrap_or_default)
     };
     let material = TlsMaterial {
-        ca_pem: read("kubernetes-ca.crt".to_owned()).await?,
+        ca_pem: node
+            .state()
+            .trusted_pem(Key::Kubernetes)
+            .unwrap_or_default()
+            .into(),
         identity: Some((
             read(format!("{leaf}.crt")).await?,
             read(format!("{leaf}.key")).await?,

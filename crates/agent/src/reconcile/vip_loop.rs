@@ -13,7 +13,7 @@
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, ProcessFact, VipFact, VipMeasured};
-use khactl_model::state::ClusterState;
+use khactl_model::state::{ClusterState, Key};
 use khactl_plan::effect::{Effect, VipFeed};
 use khactl_plan::{Cx, Paths, Silence, feed_digest, plan_khavip, vip_feed};
 use prost::Message;
@@ -36,7 +36,7 @@ use crate::state::current_spec::CurrentSpec;
 use crate::state::node::Node;
 use crate::state::views::VipView;
 use crate::time;
-use crate::vip::client::{VipClient, request};
+use crate::vip::client::{LeaseKeys, VipClient, request};
 use crate::vip::health_ca::HealthCa;
 use crate::vip::release::{LastWill, Outcome};
 use crate::vip::spare_sockets::SpareSockets;
@@ -294,7 +294,11 @@ impl VipLoop {
             .arming
             .goes_on(armed < feed.fenced.len(), time::boot_ms());
         let settled = !arming && fact.as_ref().is_some_and(|fact| !fact.fed.is_empty());
+        let fed = fact
+            .as_ref()
+            .is_some_and(|fact| fact.fed == feed_digest(&feed));
         self.publish(VipView {
+            keys_revision: if fed { feed.keys_revision } else { 0 },
             fact,
             health_ca: facts.health_ca.clone(),
             failures,
@@ -326,12 +330,12 @@ impl VipLoop {
     }
 
     async fn feed(&mut self, state: &ClusterState, feed: &VipFeed) -> Result<(), Refused> {
-        let key = issue::secret(state, &self.node.sealing, LEASE_KEY)?;
+        let keys = self.lease_keys(state)?;
         let identity = self
             .health_client
             .pem(&self.node, feed.health.identity_day)?;
         self.client
-            .feed(feed, &key, identity)
+            .feed(feed, &keys, identity)
             .await
             .map_err(|error| {
                 Refused::new(
@@ -343,10 +347,20 @@ impl VipLoop {
             })
     }
 
+    fn lease_keys(&self, state: &ClusterState) -> Result<LeaseKeys, Refused> {
+        let sealing = self.node.sealing_keys.of(state);
+        let second = state.second_key(Key::Lease);
+        let second = second.map(|key| issue::unseal(state, &sealing, LEASE_KEY, &key.sealed));
+        Ok(LeaseKeys {
+            active: issue::secret(state, &sealing, LEASE_KEY)?,
+            second: second.transpose()?.unwrap_or_default(),
+        })
+    }
+
     fn prepare_last_will(&self, state: &ClusterState, feed: &VipFeed) {
         self.last_will.prepare(&feed_digest(feed), || {
-            let key = issue::secret(state, &self.node.sealing, LEASE_KEY).ok()?;
-            let request = request(feed, &key, "").ok()?;
+            let keys = self.lease_keys(state).ok()?;
+            let request = request(feed, &keys, "").ok()?;
             Some(Zeroizing::new(request.encode_to_vec()))
         });
     }
@@ -379,6 +393,7 @@ impl VipLoop {
         self.node.vip_view.send_modify(|known| {
             news = lasting(known.fact.as_ref()) != lasting(view.fact.as_ref())
                 || known.health_ca != view.health_ca
+                || known.keys_revision != view.keys_revision
                 || known.failures != view.failures;
             *known = view;
         });

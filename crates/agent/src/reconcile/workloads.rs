@@ -55,17 +55,18 @@ async fn follow_leadership(node: &Node) {
     }
 }
 
-/// The revisions of the spec and of the manifests.
-fn revisions(node: &Node) -> (u64, u64) {
+/// The revisions of the spec, the manifests and the keys.
+fn revisions(node: &Node) -> (u64, u64, u64) {
     let state = node.state();
     (
         state.specs.last().map_or(0, |spec| spec.revision),
         state.manifests.revision,
+        state.keys.revision,
     )
 }
 
 /// Ends when [`revisions`] are no longer these.
-async fn changed(node: &Node, seen: (u64, u64)) {
+async fn changed(node: &Node, seen: (u64, u64, u64)) {
     let mut applied = node.raft.applied();
     while revisions(node) == seen {
         if applied.changed().await.is_err() {

@@ -14,8 +14,8 @@ use tonic::{Request, Response, Status};
 use crate::lifecycle::{reset, shutdown};
 use crate::net::{require_admin, require_local};
 use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove, restart};
-use crate::operation::{manifests, worker_token};
-use crate::pki::issue;
+use crate::operation::{manifests, upgrade, worker_token};
+use crate::pki::{issue, kubeconfig};
 use crate::preflight;
 use crate::refused::Refused;
 use crate::state::agent::Agent;
@@ -248,6 +248,9 @@ impl Admin for AdminService {
         let node = self.node(doing)?;
         node.barrier().await.map_err(|r| r.while_doing(doing))?;
         let abort = khactl_plan::operation::abort(&node.state(), operation, &actor);
+        if matches!(abort, Command::Upgrade(_)) {
+            upgrade::refuse_newer_kubelets(&node, doing).await?;
+        }
         node.propose(&actor, abort)
             .await
             .map_err(|r| r.while_doing(doing))?;
@@ -458,21 +461,13 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::KubeconfigRequest>,
     ) -> Result<Response<v1::KubeconfigResponse>, Status> {
-        let doing = "make a kubeconfig";
-        require_admin(&request)?;
-        let node = self.node(doing)?;
-        let user = request.into_inner().user;
-        if !user.is_empty() && user != "kubernetes-admin" {
-            return Err(Refused::new(
-                "KHA2050",
-                doing,
-                format!("there is no user `{user}`"),
-                "leave --user out: kubernetes-admin is the one there is",
-            )
-            .into());
-        }
-        let yaml = issue::admin_kubeconfig(&node)?;
-        Ok(Response::new(v1::KubeconfigResponse { yaml }))
+        let actor = self.actor(&request)?;
+        let node = self.node(kubeconfig::DOING)?;
+        Ok(Response::new(kubeconfig::for_person(
+            &node,
+            &actor,
+            request.get_ref(),
+        )?))
     }
 
     type LogsStream = logs::LogStream;

@@ -1,4 +1,4 @@
-//! Gives this host's bundle to the others: the one that the spec names and no other file.
+//! Gives this host's bundle to the others: that of the spec or of the upgrade in progress, and no other file.
 
 use khactl_host::bundle::Manifest;
 use khactl_host::digest;
@@ -33,8 +33,15 @@ impl BundleService {
         Self { node }
     }
 
-    fn wanted(&self) -> Option<Wanted> {
-        Wanted::of_state(&self.node.state())
+    /// The first bundle that fits, with its manifest.
+    async fn find(&self, fits: impl Fn(&Wanted, &[u8]) -> bool) -> Option<(Wanted, Vec<u8>)> {
+        for wanted in Wanted::all(&self.node.state()) {
+            let text = wanted.manifest().await.unwrap_or_default();
+            if fits(&wanted, &text) {
+                return Some((wanted, text));
+            }
+        }
+        None
     }
 }
 
@@ -45,12 +52,13 @@ impl Bundle for BundleService {
         request: Request<v1::DescribeBundleRequest>,
     ) -> Result<Response<v1::DescribeBundleResponse>, Status> {
         require_member(&self.node, &request)?;
-        let manifest = match self.wanted() {
-            Some(wanted) => wanted.manifest().await.unwrap_or_default(),
-            None => Vec::new(),
-        };
+        let directory = request.into_inner().directory;
+        let found = self
+            .find(|wanted, _| directory.is_empty() || wanted.folder == Path::new(&directory))
+            .await;
+        let (_, manifest) = found.unzip();
         Ok(Response::new(v1::DescribeBundleResponse {
-            manifest: manifest.into(),
+            manifest: manifest.unwrap_or_default().into(),
         }))
     }
 
@@ -62,11 +70,11 @@ impl Bundle for BundleService {
     ) -> Result<Response<Self::PullStream>, Status> {
         let caller = require_member(&self.node, &request)?;
         let request = request.into_inner();
-        let wanted = self.wanted().ok_or_else(|| gone("no bundle is wanted"))?;
-        let text = wanted.manifest().await.unwrap_or_default();
-        if digest::of_bytes(&text) != request.digest {
-            return Err(gone("this host has another bundle now, or none").into());
-        }
+        let found = self
+            .find(|_, text| digest::of_bytes(text) == request.digest)
+            .await;
+        let (wanted, text) =
+            found.ok_or_else(|| gone("this host has another bundle now, or none"))?;
         let manifest = Manifest::parse(&text).map_err(gone)?;
         let entry = manifest
             .programs

@@ -1,6 +1,7 @@
 //! Admits hosts. On the leader it decides; elsewhere it passes the request on.
 
 use khactl_model::command::{AdmitHost, Command, OperationKind};
+use khactl_model::state::Key;
 use khactl_pki::JoinToken;
 use khactl_proto::v1::{self, enrol_client::EnrolClient, enrol_server::Enrol};
 use std::net::{IpAddr, SocketAddr};
@@ -156,7 +157,7 @@ impl EnrolService {
         }
         let certificate_pem = issue::sign(
             &state,
-            &self.node.sealing,
+            &self.node.sealing(),
             &request.host_name,
             khactl_pki::LeafKind::Agent.name(),
             &request.csr_pem,
@@ -171,12 +172,8 @@ impl EnrolService {
             cluster_name: cluster.name,
             host_id,
             certificate_pem,
-            authority_pem: state
-                .authorities
-                .get(issue::AGENT_AUTHORITY)
-                .map(|a| a.certificate_pem.clone())
-                .unwrap_or_default(),
-            sealing_key: self.node.sealing.bytes().to_vec().into(),
+            authority_pem: state.trusted_pem(Key::Agents).unwrap_or_default(),
+            sealing_key: self.node.sealing().all().concat().into(),
             members: state
                 .hosts
                 .values()

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
+use crate::bundle;
 use crate::lifecycle::address;
 use crate::lifecycle::membership::require_member;
 use crate::net;
@@ -42,9 +43,9 @@ impl PeerService {
         // The name alone may be that of a host which was removed and joined anew.
         let known = self.node.machine.read(|machine| {
             let host = machine.state().hosts.get(&name);
-            host.is_some_and(|host| Some(&host.key_pin) == key_pin.as_ref())
+            host.map(|host| Some(&host.key_pin) == key_pin.as_ref())
         });
-        if known || name == self.node.member.host_name {
+        if known.unwrap_or(name == self.node.member.host_name) {
             Ok(name)
         } else {
             Err(Refused::new(
@@ -136,7 +137,7 @@ impl Peer for PeerService {
         let state = self.node.state();
         let certificate_pem = issue::sign(
             &state,
-            &self.node.sealing,
+            &self.node.sealing(),
             &caller,
             &request.leaf,
             &request.csr_pem,
@@ -274,6 +275,38 @@ impl Peer for PeerService {
             Err(_) => vec!["its khad cannot read the spec".to_owned()],
         };
         Ok(Response::new(v1::CheckVipsResponse { faults }))
+    }
+
+    async fn check_bundle(
+        &self,
+        request: Request<v1::CheckBundleRequest>,
+    ) -> Result<Response<v1::CheckBundleResponse>, Status> {
+        self.caller(&request)?;
+        let fault = bundle::obstacle(request.get_ref())
+            .await
+            .unwrap_or_default();
+        Ok(Response::new(v1::CheckBundleResponse { fault }))
+    }
+
+    async fn sealing_keys(
+        &self,
+        request: Request<v1::SealingKeysRequest>,
+    ) -> Result<Response<v1::SealingKeysResponse>, Status> {
+        let name = self.caller(&request)?;
+        // Whoever has stolen the agents' CA can claim any name, but has no remaining host's own key.
+        let key_pin = net::caller(&request).key_pin;
+        let state = self.node.state();
+        if state
+            .hosts
+            .get(&name)
+            .is_none_or(|host| Some(&host.key_pin) != key_pin.as_ref())
+        {
+            return Err(Status::permission_denied(
+                "only a member's own key obtains the sealing keys",
+            ));
+        }
+        let keys = self.node.sealing().all().concat().into();
+        Ok(Response::new(v1::SealingKeysResponse { keys }))
     }
 
     async fn announce_address(

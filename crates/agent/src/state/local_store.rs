@@ -6,7 +6,7 @@
 //! state/departed.json     this host is none of its cluster's any more
 //! pki/khad/ca.crt         khactl-ca
 //! pki/khad/tls.crt .key   this host's leaf
-//! pki/khad/sealing.key    32 bytes
+//! pki/khad/sealing.key    32 bytes for each sealing key that the cluster has had
 //! identity/copy           from feature level 1 on: a second copy of all these but departed.json
 //! ```
 
@@ -29,6 +29,8 @@ use khactl_pki::SealingKey;
 pub(crate) const IDENTITY_LOST: [&str; 2] = ["KHA3041", "KHA3043"];
 /// The directory of the identity's copy.
 pub(crate) const IDENTITY: &str = "identity";
+/// The directory of the unencrypted backup that an upgrade takes if the spec has no backup targets.
+pub(crate) const SAFETY_BACKUP: &str = "safety-backup";
 const COPY: &str = "identity/copy";
 const REJOIN: &str = "put the file back; or run `khactl remove HOST --force` for this host on another one, then `khactl reset --force` \
                       and `khactl join` here; without another host, restore a backup";
@@ -187,7 +189,7 @@ impl LocalStore {
     /// The file system's.
     pub async fn forget_keys(&self) -> Result<(), Refused> {
         let _writing = self.writing.lock().await;
-        for below in [IDENTITY, "pki"] {
+        for below in [IDENTITY, "pki", SAFETY_BACKUP] {
             let removed = files::remove_tree(self.at(below)).await;
             let doing = "remove the keys of a cluster that this host has left";
             removed.map_err(|error| kept(doing, &error))?;
@@ -266,12 +268,20 @@ impl LocalStore {
     /// # Errors
     /// The file system's.
     pub async fn save_identity(&self, tls: &TlsFiles, sealing: &SealingKey) -> Result<(), Refused> {
-        self.write("pki/khad/sealing.key", sealing.bytes().to_vec(), 0o600)
-            .await?;
-        self.write("pki/khad/ca.crt", tls.ca_pem.clone().into_bytes(), 0o644)
-            .await?;
+        self.save_sealing_keys(sealing).await?;
+        self.save_trusted(&tls.ca_pem).await?;
         self.save_key(&tls.key_pem).await?;
         self.save_certificate(&tls.cert_pem).await
+    }
+
+    pub(crate) async fn save_sealing_keys(&self, sealing: &SealingKey) -> Result<(), Refused> {
+        self.write("pki/khad/sealing.key", sealing.all().concat(), 0o600)
+            .await
+    }
+
+    /// Writes the agents' CAs.
+    pub(crate) async fn save_trusted(&self, ca_pem: &str) -> Result<(), Refused> {
+        self.write("pki/khad/ca.crt", ca_pem.into(), 0o644).await
     }
 
     /// Writes the agent's leaf alone, with its chain: a renewed one belongs to the same key.
@@ -322,8 +332,7 @@ impl LocalStore {
     pub async fn sealing_key(&self) -> Result<SealingKey, Refused> {
         let bytes = self.read("pki/khad/sealing.key").await?;
         bytes
-            .and_then(|bytes| <[u8; 32]>::try_from(bytes).ok())
-            .map(SealingKey::new)
+            .and_then(|bytes| SealingKey::from_slice(&bytes).ok())
             .ok_or_else(|| missing(&self.at("pki/khad/sealing.key")))
     }
 

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use khactl_kube::manifest::Package;
 use khactl_model::command::Command;
 use khactl_model::manifests::{Activate, CHUNK_BYTES, ManifestCommand, ManifestSet};
-use khactl_pki::NONCE_BYTES;
+use khactl_pki::{NONCE_BYTES, SealingKey};
 use khactl_proto::v1::ChangeManifestsResponse;
 
 use crate::refused::{Refused, chain};
@@ -41,17 +41,8 @@ pub(crate) async fn store(
             changed: false,
         });
     }
-    let sealed = node
-        .sealing
-        .seal(
-            &node.member.cluster_id,
-            &sealed_name(name),
-            nonce,
-            &package.bytes,
-        )
-        .map_err(|error| Refused::new("KHA3044", DOING, chain(&error), "report this as a bug"))?;
     let set = ManifestSet {
-        payload: STANDARD.encode(sealed).as_str().into(),
+        payload: seal(node, name, nonce, &package.bytes)?.as_str().into(),
         objects: package.objects,
         prune_protected,
         ..ManifestSet::default()
@@ -72,6 +63,55 @@ pub(crate) async fn store_sealed(
     actor: &str,
     name: &str,
     set: &ManifestSet,
+) -> Result<u64, Refused> {
+    activate(node, actor, name, set, 0).await
+}
+
+/// Seals a set with the active sealing key, unless that has sealed it. Gives whether it had not. `nonce` is random.
+///
+/// # Errors
+/// The set has changed meanwhile, or there is no quorum.
+pub(crate) async fn reseal(
+    node: &Node,
+    actor: &str,
+    name: &str,
+    set: &ManifestSet,
+    nonce: [u8; NONCE_BYTES],
+) -> Result<bool, Refused> {
+    let active = SealingKey::new(*node.sealing().bytes());
+    if open_with(&active, node, name, set).is_ok() {
+        return Ok(false);
+    }
+    let bytes = open(node, name, set)
+        .map_err(|why| Refused::new("KHA3044", DOING, why, "apply the set again"))?;
+    let resealed = ManifestSet {
+        payload: seal(node, name, nonce, &bytes)?.as_str().into(),
+        ..set.clone()
+    };
+    activate(node, actor, name, &resealed, set.revision).await?;
+    Ok(true)
+}
+
+fn seal(
+    node: &Node,
+    name: &str,
+    nonce: [u8; NONCE_BYTES],
+    bytes: &[u8],
+) -> Result<String, Refused> {
+    let sealed = node
+        .sealing()
+        .seal(&node.member.cluster_id, &sealed_name(name), nonce, bytes);
+    let sealed = sealed
+        .map_err(|error| Refused::new("KHA3044", DOING, chain(&error), "report this as a bug"))?;
+    Ok(STANDARD.encode(sealed))
+}
+
+async fn activate(
+    node: &Node,
+    actor: &str,
+    name: &str,
+    set: &ManifestSet,
+    based_on: u64,
 ) -> Result<u64, Refused> {
     let propose = async |command| {
         let proposed = node.propose(actor, Command::Manifests(command)).await;
@@ -100,6 +140,7 @@ pub(crate) async fn store_sealed(
         objects: set.objects.clone(),
         retired: set.retired.clone(),
         prune_protected: set.prune_protected,
+        based_on,
     }))
     .await
 }
@@ -109,12 +150,19 @@ pub(crate) async fn store_sealed(
 /// # Errors
 /// Why the payload cannot be unsealed.
 pub(crate) fn open(node: &Node, name: &str, set: &ManifestSet) -> Result<Vec<u8>, String> {
+    open_with(&node.sealing(), node, name, set)
+}
+
+fn open_with(
+    sealing: &SealingKey,
+    node: &Node,
+    name: &str,
+    set: &ManifestSet,
+) -> Result<Vec<u8>, String> {
     let sealed = STANDARD
         .decode(set.payload.as_str())
         .map_err(|error| error.to_string())?;
-    let opened = node
-        .sealing
-        .unseal(&node.member.cluster_id, &sealed_name(name), &sealed);
+    let opened = sealing.unseal(&node.member.cluster_id, &sealed_name(name), &sealed);
     Ok(std::mem::take(&mut *opened.map_err(|error| chain(&error))?))
 }
 

@@ -29,6 +29,7 @@ use crate::state::machine::ClusterMachine;
 use crate::state::member::Member;
 use crate::state::removal::MembershipStatus;
 use crate::state::reports::Reports;
+use crate::state::sealing::SealingKeys;
 use crate::state::unready::Unready;
 use crate::state::views::{AgentCertificate, EtcdView, HostView, LeaderView, RaftView, VipView};
 use crate::state::workloads::Workloads;
@@ -52,7 +53,7 @@ pub struct Node {
     /// The other agents.
     pub peers: Arc<Peers>,
     /// Opens the authorities' keys.
-    pub sealing: SealingKey,
+    pub sealing_keys: SealingKeys,
     /// What the hosts told this leader.
     reports: Mutex<Reports>,
     /// What the hosts told of their fences.
@@ -73,6 +74,10 @@ pub struct Node {
     pub vip_view: watch::Sender<VipView>,
     /// Why the bundle that the spec names is not on this host yet; none while it is there.
     pub bundle_problem: watch::Sender<Option<Problem>>,
+    /// The directory of the bundle of the upgrade in progress, once this host has verified it.
+    pub next_bundle: watch::Sender<String>,
+    /// How far the leader's task in a rotation is; empty without one.
+    pub rotation_task: watch::Sender<String>,
     /// The steps of this host's own operation that only it can check, each with what it waits for.
     pub own_steps: watch::Sender<BTreeMap<String, Option<String>>>,
     /// Why this host's new address is not recorded yet; `None` while it is not moving.
@@ -116,7 +121,7 @@ impl Node {
             raft,
             machine,
             peers,
-            sealing,
+            sealing_keys: SealingKeys::new(sealing),
             reports: Mutex::default(),
             fences: Fences::default(),
             unready: Unready::default(),
@@ -127,6 +132,8 @@ impl Node {
             etcd_view: watch::Sender::default(),
             vip_view: watch::channel(VipView::default()).0,
             bundle_problem: watch::channel(None).0,
+            next_bundle: watch::Sender::default(),
+            rotation_task: watch::Sender::default(),
             leaf: watch::channel(AgentCertificate::default()).0,
             moving: watch::Sender::default(),
             announced: Arc::default(),
@@ -145,6 +152,11 @@ impl Node {
     /// The state as of the last entry that this host applied.
     pub fn state(&self) -> Arc<ClusterState> {
         self.machine.read(|machine| Arc::clone(machine.state()))
+    }
+
+    /// The sealing keys, with the cluster's present one active.
+    pub fn sealing(&self) -> SealingKey {
+        self.sealing_keys.of(&self.state())
     }
 
     /// This host's record, once its admission has been applied here.

@@ -49,6 +49,8 @@ pub struct VipView {
     pub fact: Option<VipFact>,
     /// The authorities that backends are judged by, where the spec names a file of them.
     pub health_ca: Option<HealthCaFact>,
+    /// The revision of the keys that khavip works with; 0 while it has not taken its feed.
+    pub keys_revision: u64,
     /// What went wrong in carrying effects out.
     pub failures: Vec<Problem>,
 }
@@ -71,6 +73,8 @@ pub struct AgentCertificate {
     pub not_after_s: Option<i64>,
     /// Why it was not renewed, although it should be.
     pub problem: Option<Problem>,
+    /// The revision of the keys that the certificate, the trusted CAs and the sealing keys follow.
+    pub keys_revision: u64,
 }
 
 /// Raft as one host sees it.

@@ -9,8 +9,8 @@ use tokio::sync::{Mutex, watch};
 /// A part of the running member.
 #[derive(Debug, Default)]
 pub struct Workloads {
-    /// With the time at which its certificate was signed, in seconds since the Unix epoch.
-    pub client: Mutex<Option<(i64, Api)>>,
+    /// With the time at which its certificate was signed, in seconds since the Unix epoch, and the revision of the keys.
+    pub client: Mutex<Option<(i64, u64, Api)>>,
     /// Empty unless this host leads.
     pub leader: watch::Sender<WorkloadView>,
     /// The Services that this host's API server cannot reach.

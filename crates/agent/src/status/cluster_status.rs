@@ -1,14 +1,17 @@
 //! Gathers the cluster's status: from the leader where one answers, and otherwise from this host.
 
 use khactl_backup::Signer;
+use khactl_model::command::OperationKind;
+use khactl_model::state::Key;
 use khactl_model::status::{BackupStatus, ClusterStatus};
+use khactl_pki::ServiceAccountKeys;
 
 use crate::refused::{Refused, problem};
 use crate::state::agent::Agent;
 use crate::state::leader_status;
 use crate::state::node::Node;
 use crate::status::overview::{View, overview};
-use crate::status::workloads;
+use crate::status::{keys, workloads};
 use crate::time;
 
 /// The status as this host sees it; on the leader that is the cluster's.
@@ -31,7 +34,14 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
             ((addresses, spec.balancer.port), spec.vip.lease_ms())
         })
         .unwrap_or_default();
-    let leader_view = node.leader_view.borrow().clone();
+    let mut leader_view = node.leader_view.borrow().clone();
+    let task = node.rotation_task.borrow().clone();
+    if let Some((id, _)) = state
+        .running(OperationKind::Rotate)
+        .filter(|_| !task.is_empty())
+    {
+        leader_view.operations.insert(id, task);
+    }
     let mut status = overview(&View {
         state: &state,
         raft: &raft,
@@ -46,6 +56,19 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
     });
     if let Some(spec) = &spec {
         workloads::complete(&mut status, node, spec);
+        let version = spec
+            .control_plane
+            .kubernetes_version
+            .filter(|_| state.runs_etcd());
+        status.kubernetes_version = version
+            .map(|version| version.to_string())
+            .unwrap_or_default();
+        status.keys = keys::list(&state);
+        let has_rsa = state
+            .active_key(Key::ServiceAccount)
+            .is_some_and(|key| ServiceAccountKeys::is_rsa(&key.public_pem));
+        khactl_plan::keys::describe(&mut status, spec, &state, has_rsa);
+        khactl_plan::upgrade::describe(&mut status, &state);
     }
     let advisories = reports
         .values()
@@ -56,7 +79,7 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
             .choose_backup_host(now_ms)
             .and_then(|id| state.host_by_id(id));
         let backup = BackupStatus {
-            signer: Signer::derive(node.sealing.bytes()).fingerprint(),
+            signer: Signer::derive(node.sealing().bytes()).fingerprint(),
             host: host.map(|host| host.name.clone()),
             shipped_until_ms: reports
                 .values()

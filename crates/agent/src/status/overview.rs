@@ -170,6 +170,9 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         seen_by: view.seen_by.to_owned(),
         feature_level: state.feature_level,
         advisories: Vec::new(),
+        kubernetes_version: String::new(),
+        upgrade: None,
+        keys: Vec::new(),
     };
     status.advisories = khactl_plan::features::advisories(&status);
     status

@@ -15,6 +15,8 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use zeroize::Zeroizing;
+
 use crate::time;
 
 /// khavip answers from memory; one that takes longer is as good as away.
@@ -29,6 +31,13 @@ pub(crate) struct VipClient {
     channel: Channel,
     /// Digest that khavip gives for the last feed, and the plan's digest of the same.
     fed: Option<(Vec<u8>, String)>,
+}
+
+/// What authenticates the lease's datagrams.
+pub(crate) struct LeaseKeys {
+    pub active: Zeroizing<Vec<u8>>,
+    /// Accepted too during a rotation; otherwise empty.
+    pub second: Zeroizing<Vec<u8>>,
 }
 
 /// Why khavip was not fed.
@@ -173,10 +182,10 @@ impl VipClient {
     pub(crate) async fn feed(
         &mut self,
         feed: &VipFeed,
-        lease_key: &[u8],
+        keys: &LeaseKeys,
         identity_pem: &str,
     ) -> Result<(), FeedError> {
-        let mut request = request(feed, lease_key, identity_pem)?;
+        let mut request = request(feed, keys, identity_pem)?;
         let encoded = request.encode_to_vec();
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &encoded);
         request.digest = digest.as_ref().to_vec().into();
@@ -223,7 +232,7 @@ async fn with_stranger(said: String) -> String {
 /// A field does not convert.
 pub(crate) fn request(
     feed: &VipFeed,
-    lease_key: &[u8],
+    keys: &LeaseKeys,
     identity_pem: &str,
 ) -> Result<v1::VipFeedRequest, FeedError> {
     let cluster_id = hex::decode(&feed.cluster_id).map_err(|_| FeedError::Field("cluster id"))?;
@@ -232,7 +241,8 @@ pub(crate) fn request(
         cluster_id: cluster_id.into(),
         host_id: feed.host_id,
         bind: std::net::SocketAddr::new(feed.address, khactl_model::AGENT_PORT).to_string(),
-        lease_key: lease_key.to_vec().into(),
+        lease_key: keys.active.to_vec().into(),
+        second_lease_key: keys.second.to_vec().into(),
         epoch: feed.epoch,
         confirmed: feed.confirmed,
         members: feed

@@ -105,9 +105,15 @@ pub enum ConfigCommand {
 /// `khactl kubeconfig`
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
-    /// The user it is for [default: kubernetes-admin]
+    /// The user it is for; any other needs --group or --ttl [default: kubernetes-admin]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
+    /// Issue a new certificate with this group; RBAC bindings decide its rights
+    #[arg(long, value_name = "NAME")]
+    pub group: Option<String>,
+    /// Issue a new certificate with this lifetime [default with --group: 12h]
+    #[arg(long, value_name = "TIME", value_parser = timespan::parse)]
+    pub ttl: Option<Duration>,
 }
 
 /// `khactl logs`
@@ -127,20 +133,6 @@ pub struct LogsArgs {
     /// On which host [default: the one asked]
     #[arg(long, value_name = "NAME")]
     pub host: Option<String>,
-}
-
-/// `khactl upgrade …`
-#[derive(Debug, Subcommand)]
-pub enum UpgradeCommand {
-    /// Raise the cluster's feature level once every host runs the new khad; khad cannot be downgraded afterwards
-    Features {
-        /// Check that every host supports the level, and change nothing
-        #[arg(long)]
-        dry_run: bool,
-        /// Do not ask for confirmation on a terminal
-        #[arg(long)]
-        yes: bool,
-    },
 }
 
 /// `khactl restart`

@@ -149,7 +149,7 @@ async fn history(agent: &Agent, output: Output) -> Result<(), Failure> {
 
 async fn rollback(agent: &Agent, revision: u64, output: Output) -> Result<(), Failure> {
     let known = revisions(agent, CHANGE).await?;
-    let present = known.last().map_or(0, |spec| spec.revision);
+    let present = known.last().cloned().unwrap_or_default();
     let Some(spec) = known.into_iter().find(|spec| spec.revision == revision) else {
         return Err(Failure::new(
             "KHA2303",
@@ -160,11 +160,26 @@ async fn rollback(agent: &Agent, revision: u64, output: Output) -> Result<(), Fa
     };
     let request = ApplyConfigRequest {
         mode: Mode::Apply.into(),
-        spec_yaml: spec.yaml,
+        spec_yaml: with_present_bundle(&spec.yaml, &present.yaml).unwrap_or(spec.yaml),
         file: format!("revision {revision}"),
-        based_on: present,
+        based_on: present.revision,
     };
     send(agent, request, output).await
+}
+
+/// `None` unless an upgrade has changed the bundle since. Only an upgrade changes it back.
+fn with_present_bundle(earlier: &str, present: &str) -> Option<String> {
+    let [earlier, present] =
+        [earlier, present].map(|yaml| khactl_model::spec::ClusterSpec::parse_in_force(yaml).ok());
+    let (earlier, plane) = (earlier?, present?.control_plane.clone());
+    let bundle = plane
+        .bundle
+        .filter(|bundle| Some(bundle) != earlier.control_plane.bundle.as_ref())?;
+    Some(
+        earlier
+            .with_bundle(&bundle, plane.kubernetes_version?)
+            .to_yaml(),
+    )
 }
 
 async fn send(agent: &Agent, request: ApplyConfigRequest, output: Output) -> Result<(), Failure> {
@@ -202,7 +217,12 @@ fn change(change: ConfigChange) -> Change {
 fn render(mode: Mode, outcome: &Outcome) -> String {
     let revision = outcome.revision;
     if outcome.changes.is_empty() {
-        return format!("no change: revision {revision} is in force");
+        let notes: String = outcome
+            .notes
+            .iter()
+            .flat_map(|note| ["note: ", note, "\n"])
+            .collect();
+        return format!("{notes}no change: revision {revision} is in force");
     }
     let or_unset = |text: &str| if text.is_empty() { "unset" } else { text }.to_owned();
     let mut lines: Vec<_> = outcome

@@ -22,15 +22,33 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let request = KubeconfigRequest {
         user: args.user.clone().unwrap_or_default(),
+        group: args.group.clone().unwrap_or_default(),
+        ttl_ms: args.ttl.map_or(0, |ttl| {
+            u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1)
+        }),
     };
-    let kubeconfig = agent
+    if args.group.as_deref() == Some("") {
+        return Err(Failure::usage("--group needs a name"));
+    }
+    let answer = agent
         .connect()
         .await?
         .kubeconfig(request)
         .await
         .map_err(|status| failure(agent, "make a kubeconfig", &status))?
-        .into_inner()
-        .yaml;
+        .into_inner();
+    // An older agent ignores the new fields, and answers with the administrator's certificate.
+    if answer.expires_at_ms == 0 && (args.group.is_some() || args.ttl.is_some()) {
+        let wrong =
+            "the khad that was asked is older than 0.2.0, and cannot issue such a certificate";
+        return Err(Failure::new(
+            "KHA2052",
+            "make a kubeconfig",
+            wrong,
+            "upgrade khad on that host",
+        ));
+    }
+    let kubeconfig = answer.yaml;
     match output.format {
         Format::Table | Format::Yaml => bytes(kubeconfig.as_bytes()),
         Format::Json => output.show(&Kubeconfig { kubeconfig }, String::new),

@@ -6,10 +6,12 @@ mod bundle;
 mod completion;
 mod config;
 mod confirmation;
+mod features;
 mod init;
 mod input;
 mod join;
 mod journal;
+mod keys;
 mod kubeconfig;
 mod lab;
 mod leave;
@@ -63,6 +65,8 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Leader(command) => wait_for(transfer::leader(&agent()?, command, output)),
         Command::Config(command) => wait_for(config::run(&agent()?, command, output)),
         Command::Upgrade(command) => wait_for(upgrade::run(&agent()?, command, output)),
+        Command::Certs(command) => wait_for(keys::certs(&agent()?, command, output)),
+        Command::Encryption(command) => wait_for(keys::encryption(&agent()?, command, output)),
         Command::Bundle(command) => bundle::run(command, output),
         Command::Kubeconfig(args) => wait_for(kubeconfig::run(&agent()?, args, output)),
         Command::Logs(args) => wait_for(logs::run(&agent()?, args)),

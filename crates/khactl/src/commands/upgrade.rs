@@ -1,70 +1,157 @@
 //! `khactl upgrade`.
 
+use std::fmt::Write;
 use std::io::{self, IsTerminal};
 
-use khactl_proto::v1::{UpgradeFeaturesRequest, UpgradeFeaturesResponse};
-use serde::Serialize;
+use khactl_model::upgrade_plan::UpgradePlan;
+use khactl_proto::v1::{FinalizeUpgradeRequest, RollBackUpgradeRequest, UpgradeRequest};
 
-use crate::cli::UpgradeCommand;
+use crate::cli::{Format, UpgradeCommand, UpgradeTarget};
 use crate::commands::confirmation::confirm;
+use crate::commands::{features, operation, status};
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, line, table};
 use crate::refusal::failure;
 
-const DOING: &str = "raise the cluster's feature level";
-
-#[derive(Serialize)]
-struct Outcome {
-    previous_level: u32,
-    level: u32,
-    applied: bool,
-}
+const DOING: &str = "upgrade the cluster";
 
 pub(super) async fn run(
     agent: &Agent,
     command: &UpgradeCommand,
     output: Output,
 ) -> Result<(), Failure> {
-    let &UpgradeCommand::Features { dry_run, yes } = command;
-    if !dry_run && !yes && io::stdin().is_terminal() {
-        let planned = ask(agent, true).await?;
-        if planned.level > planned.previous_level {
-            let what = format!(
-                "At feature level {}, khad cannot be downgraded on any host",
-                planned.level
-            );
-            confirm(DOING, &what, "upgrade")?;
+    match command {
+        UpgradeCommand::Features { dry_run, yes } => {
+            features::run(agent, *dry_run, *yes, output).await
+        }
+        UpgradeCommand::Plan(target) => {
+            let plan = plan(agent, target).await?;
+            output.show(&plan, || page(&plan))?;
+            refuse_blocked(&plan)
+        }
+        UpgradeCommand::Apply { target, args } => {
+            if !args.yes && status::read(agent).await?.upgrade.is_none() {
+                let plan = plan(agent, target).await?;
+                if output.format == Format::Table && io::stdin().is_terminal() {
+                    line(&page(&plan))?;
+                }
+                refuse_blocked(&plan)?;
+                if !plan.steps.is_empty() {
+                    confirm(
+                        DOING,
+                        "Every component restarts, one host at a time",
+                        "upgrade",
+                    )?;
+                }
+            }
+            let mut client = agent.upgrades().await?;
+            operation::follow(
+                "upgrade",
+                agent,
+                client.apply(request(target)),
+                args.timeout,
+                output,
+            )
+            .await
+        }
+        UpgradeCommand::Rollback(args) => {
+            if !args.yes {
+                confirm(
+                    "roll the upgrade back",
+                    "The components restart with the previous binaries",
+                    "rollback",
+                )?;
+            }
+            let mut client = agent.upgrades().await?;
+            operation::follow(
+                "rollback",
+                agent,
+                client.roll_back(RollBackUpgradeRequest {}),
+                args.timeout,
+                output,
+            )
+            .await
+        }
+        UpgradeCommand::Finalize(args) => {
+            if !args.yes {
+                confirm(
+                    "finalize the upgrade",
+                    "After this, only a restore leads back to the previous version",
+                    "finalize",
+                )?;
+            }
+            let mut client = agent.upgrades().await?;
+            operation::follow(
+                "finalize",
+                agent,
+                client.finalize(FinalizeUpgradeRequest {}),
+                args.timeout,
+                output,
+            )
+            .await
         }
     }
-    let UpgradeFeaturesResponse {
-        previous_level,
-        level,
-    } = ask(agent, dry_run).await?;
-    let raises = level > previous_level;
-    let outcome = Outcome {
-        previous_level,
-        level,
-        applied: raises && !dry_run,
-    };
-    output.show(&outcome, || match (raises, dry_run) {
-        (false, _) => format!("the cluster is already at feature level {level}"),
-        (true, true) => format!("every host supports feature level {level}; nothing was changed"),
-        (true, false) => format!("raised the feature level from {previous_level} to {level}"),
+}
+
+fn request(target: &UpgradeTarget) -> UpgradeRequest {
+    let bundle = std::path::absolute(&target.bundle).unwrap_or_else(|_| target.bundle.clone());
+    UpgradeRequest {
+        bundle: bundle.display().to_string(),
+        no_emulation: target.no_emulation,
+        allow_removed_apis: target.allow_removed_apis,
+    }
+}
+
+async fn plan(agent: &Agent, target: &UpgradeTarget) -> Result<UpgradePlan, Failure> {
+    let answer = agent.upgrades().await?.plan(request(target)).await;
+    let json = answer
+        .map_err(|status| failure(agent, DOING, &status))?
+        .into_inner()
+        .json;
+    serde_json::from_str(&json).map_err(|error| {
+        Failure::new(
+            "KHA3011",
+            DOING,
+            error.to_string(),
+            "use the khactl of the agent's version",
+        )
     })
 }
 
-async fn ask(agent: &Agent, dry_run: bool) -> Result<UpgradeFeaturesResponse, Failure> {
-    let mut admin = agent.connect().await?;
-    let answer = admin.upgrade_features(UpgradeFeaturesRequest { dry_run });
-    match answer.await {
-        Ok(answer) => Ok(answer.into_inner()),
-        Err(status) if status.code() == tonic::Code::Unimplemented => Err(Failure::new(
-            "KHA2341",
-            DOING,
-            "the khad that was asked is older than 0.2.0",
-            "upgrade khad on every host, then run `khactl upgrade features`",
-        )),
-        Err(status) => Err(failure(agent, DOING, &status)),
+fn refuse_blocked(plan: &UpgradePlan) -> Result<(), Failure> {
+    if plan.blockers.is_empty() {
+        return Ok(());
     }
+    Err(Failure::new(
+        "KHA2704",
+        DOING,
+        plan.blockers.join("\n"),
+        "fix that first; nothing was changed",
+    ))
+}
+
+fn page(plan: &UpgradePlan) -> String {
+    let (from, to) = (&plan.from, &plan.to);
+    let mut page = format!(
+        "Kubernetes {} to {}, etcd {} to {}",
+        from.kubernetes, to.kubernetes, from.etcd, to.etcd
+    );
+    let rows = plan.steps.iter().map(|step| {
+        let rollback = if step.reversible { "possible" } else { "no" };
+        [&step.name, rollback, &step.text]
+            .map(str::to_owned)
+            .to_vec()
+    });
+    if !plan.steps.is_empty() {
+        let _ = write!(
+            page,
+            "\n\n{}",
+            table(&["STEP", "ROLLBACK AFTER IT", "ACTION"], rows)
+        );
+    }
+    for warning in &plan.warnings {
+        let _ = write!(page, "\nwarning: {warning}");
+    }
+    page
 }

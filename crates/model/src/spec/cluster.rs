@@ -45,6 +45,8 @@ pub struct ClusterSpec {
     pub addons: AddonsSpec,
     /// Configuration files for the components, by name.
     pub files: BTreeMap<String, FileSpec>,
+    /// Hardening.
+    pub security: super::SecuritySpec,
 }
 
 /// `spec.vip`

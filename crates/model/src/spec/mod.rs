@@ -33,6 +33,7 @@ mod scalars;
 mod schedule;
 #[cfg(feature = "schema")]
 mod schema;
+mod security;
 mod tree;
 mod valid;
 mod validation;
@@ -64,4 +65,5 @@ pub use repair::RepairSpec;
 pub use schedule::Schedule;
 #[cfg(feature = "schema")]
 pub use schema::json_schema;
+pub use security::{KeyType, RECOMMENDED_SECURITY, SecuritySpec};
 pub use valid::ValidSpec;

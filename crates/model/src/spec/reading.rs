@@ -63,6 +63,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
             "endpoint",
             "addons",
             "files",
+            "security",
         ],
     );
     let read = ClusterSpec {
@@ -77,8 +78,9 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         endpoint: r.optional(&spec, "endpoint", endpoint::read),
         addons: addons::read(r, &spec),
         files: files::read(r, &spec),
+        security: super::security::read(r, &spec),
     };
-    for name in ["endpoint", "addons", "files"] {
+    for name in ["endpoint", "addons", "files", "security"] {
         if read.control_plane.mode == Mode::External && spec.has(name) {
             r.problem(
                 &spec.path(name),

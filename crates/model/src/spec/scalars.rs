@@ -281,7 +281,7 @@ pub(crate) fn kubernetes_version(scalar: Scalar<'_>) -> Result<KubernetesVersion
 }
 
 /// One of a few words.
-fn word<T: Copy>(
+pub(super) fn word<T: Copy>(
     scalar: Scalar<'_>,
     words: &[(&'static str, T)],
     what: &str,

@@ -59,6 +59,21 @@ impl ValidSpec {
         self
     }
 
+    /// The same with another bundle.
+    #[must_use]
+    pub fn with_bundle(mut self, bundle: &str, version: super::KubernetesVersion) -> Self {
+        self.spec.control_plane.bundle = Some(bundle.to_owned());
+        self.spec.control_plane.kubernetes_version = Some(version);
+        self
+    }
+
+    /// The same with other hardening.
+    #[must_use]
+    pub fn with_security(mut self, security: super::SecuritySpec) -> Self {
+        self.spec.security = security;
+        self
+    }
+
     /// The canonical text: every field in its order with its default written out. Parsing it gives the same spec.
     pub fn to_yaml(&self) -> String {
         serde_saphyr::to_string(self).expect("a spec has only text keys and finite numbers")
@@ -96,6 +111,7 @@ impl Serialize for ValidSpec {
             endpoint,
             addons,
             files,
+            security,
         } = &self.spec;
         Document {
             api_version: API_VERSION,
@@ -112,6 +128,7 @@ impl Serialize for ValidSpec {
                 endpoint: endpoint.as_ref(),
                 addons: (!addons.is_unset()).then_some(addons),
                 files: (!files.is_empty()).then_some(files),
+                security,
             },
         }
         .serialize(serializer)
@@ -180,4 +197,8 @@ struct Body<'a> {
     /// Requires feature level 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     files: Option<&'a BTreeMap<String, FileSpec>>,
+    /// Encryption at rest, auditing and other hardening. Only in `managed` mode. Requires feature level 1.
+    #[serde(skip_serializing_if = "super::SecuritySpec::is_default")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<super::SecuritySpec>"))]
+    security: &'a super::SecuritySpec,
 }

@@ -34,6 +34,7 @@ pub(crate) fn validate(spec: &ClusterSpec, r: &mut Reader) {
         networks(spec, r);
     }
     backends(spec, r);
+    super::security::validate(spec, r);
 }
 
 /// Notes a problem unless one of the paths it is about has one already.

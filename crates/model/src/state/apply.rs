@@ -146,6 +146,13 @@ impl ClusterState {
             Command::PauseOperation { operation, paused } => {
                 self.pause_operation(*operation, *paused)
             }
+            Command::HaltOperation {
+                operation,
+                step,
+                why,
+            } => self.halt_operation(*operation, step, why, entry.at_ms),
+            Command::Upgrade(command) => self.change_upgrade(entry, command),
+            Command::Keys(command) => self.change_keys(entry, command),
             Command::RecordStep {
                 operation,
                 step,
@@ -196,6 +203,8 @@ impl ClusterState {
                 params: BTreeMap::new(),
                 cursor: None,
                 paused: false,
+                note: String::new(),
+                components: Vec::new(),
             },
         );
         id
@@ -340,6 +349,7 @@ impl ClusterState {
             },
         );
         self.arguments.admit(id);
+        self.admit_to_upgrade(&admit.host_name);
         Ok(id)
     }
 
@@ -607,6 +617,11 @@ fn audit_text(command: &Command) -> Option<String> {
                 if *paused { "pause" } else { "resume" }
             )
         }
+        Command::HaltOperation { operation, .. } => {
+            format!("pause operation {operation} for an operator")
+        }
+        Command::Upgrade(command) => super::upgrade::audit_text(command),
+        Command::Keys(command) => super::keys::audit_text(command)?,
         // The journal itself tells the steps. Backups are routine, and would push everything else out.
         Command::RecordStep { .. }
         | Command::AdvanceOperation(_)

@@ -126,7 +126,7 @@ pub struct Host {
     /// It is being removed; `None`: it is to stay.
     #[serde(default)]
     pub removal: Option<Removal>,
-    /// For each component, the last operation that told this host to restart it.
+    /// For each component, the last request to restart it: see [`Host::restarted_by`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restarts: BTreeMap<ComponentName, u64>,
 }
@@ -137,6 +137,24 @@ impl Host {
     pub fn name_on(machine: &str) -> String {
         let first = machine.split('.').next().unwrap_or_default();
         first.to_ascii_lowercase()
+    }
+
+    /// The id of the last operation that told this host to restart a component. An operation may do that more than once, so the
+    /// upper half of a request tells its step.
+    pub fn restarted_by(&self, component: ComponentName) -> Option<u64> {
+        Some(self.restarts.get(&component)? & u64::from(u32::MAX))
+    }
+
+    /// The components that it runs from a bundle.
+    pub fn bundled_components(&self) -> impl Iterator<Item = ComponentName> + use<> {
+        let serves_api = self.role == Role::ControlPlane;
+        ComponentName::ALL
+            .into_iter()
+            .filter(move |component| match component {
+                ComponentName::Khavip => false,
+                ComponentName::Etcd => true,
+                _ => serves_api,
+            })
     }
 
     /// Where its agent listens.

@@ -40,27 +40,44 @@ impl ClusterState {
 
     /// Whether a host's API server gets no new connections, because it or its etcd member is about to stop serving.
     pub fn is_drained(&self, host_id: u64) -> bool {
-        let restart = self.running(OperationKind::Restart);
+        let stops_serving = |component| {
+            matches!(
+                component,
+                ComponentName::Etcd | ComponentName::KubeApiserver
+            )
+        };
         self.arguments.in_turn() == Some(host_id)
             || self.is_in_maintenance(host_id)
-            || restart.is_some_and(|(_, restart)| {
-                restart.cursor == Some(host_id)
-                    && matches!(
-                        restart.component(),
-                        Some(ComponentName::Etcd | ComponentName::KubeApiserver)
-                    )
-            })
+            || self
+                .turn_of(host_id)
+                .is_some_and(|(_, known)| known.restarts().any(stops_serving))
     }
 
     /// Whether it is a host's turn to restart that component, and the host has been told to.
     pub fn is_restarting(&self, host_id: u64, component: ComponentName) -> bool {
-        self.running(OperationKind::Restart)
-            .is_some_and(|(id, restart)| {
-                let told = self
-                    .host_by_id(host_id)
-                    .and_then(|host| host.restarts.get(&component));
-                restart.cursor == Some(host_id) && told == Some(&id)
-            })
+        self.turn_of(host_id).is_some_and(|(_, known)| {
+            let told = known
+                .steps
+                .last()
+                .is_some_and(|step| step.name.starts_with(RESTART));
+            told && known.restarts().any(|restarted| restarted == component)
+        })
+    }
+
+    fn turn_of(&self, host_id: u64) -> Option<(u64, &Operation)> {
+        self.running_operations()
+            .find(|(_, known)| known.cursor == Some(host_id))
+    }
+
+    /// Refuses while an operation of that kind is running.
+    pub(super) fn refuse_beside(&self, kind: OperationKind) -> Result<(), Refused> {
+        self.running(kind).map_or(Ok(()), |(id, _)| {
+            Err(Refused::new(
+                "KHA2701",
+                format!("operation {id} ({}) is still running", kind.as_str()),
+                format!("`khactl operation show {id}` shows what it waits for; complete it first"),
+            ))
+        })
     }
 
     /// The oldest operation that may leave a full journal.
@@ -111,7 +128,7 @@ impl ClusterState {
             .and_then(|host_id| Some(self.host_by_id(host_id)?.name.clone()));
         let current = |known: &&mut Operation| {
             known.state == OperationState::Running
-                && !known.paused
+                && (!known.paused || (known.finishes_turn() && advance.cursor.is_none()))
                 && known.steps.len() as u64 == advance.from
                 && advance.cursor.is_some() == host_name.is_some()
                 && (advance.cursor.is_none() || in_turn.is_none() || known.cursor == advance.cursor)
@@ -123,17 +140,54 @@ impl ClusterState {
         };
         known.cursor = advance.cursor;
         known.next_step(&advance.step, &host_name.unwrap_or_default(), at_ms);
-        let restarted = known.component().filter(|_| advance.step == RESTART);
+        known.components.clone_from(&advance.components);
+        let restarted: Vec<_> = known
+            .restarts()
+            .filter(|_| advance.step.starts_with(RESTART))
+            .collect();
+        let kind = known.kind;
         if known.part() == Some(Part::Etcd) && advance.step == SET_ASIDE {
             let host_name = known.host_name.clone();
             self.reset_etcd_member(&host_name, at_ms);
         }
         let mut hosts = self.hosts.values_mut();
-        if let Some((component, host)) =
-            restarted.zip(hosts.find(|host| Some(host.id) == advance.cursor))
-        {
-            host.restarts.insert(component, id);
+        if let Some(host) = hosts.find(|host| Some(host.id) == advance.cursor) {
+            let step = if kind == OperationKind::Restart {
+                0
+            } else {
+                advance.from
+            };
+            host.restarts.extend(
+                restarted
+                    .iter()
+                    .map(|component| (*component, step << 32 | id)),
+            );
+            if kind == OperationKind::Upgrade {
+                let host_id = host.id;
+                self.upgrade_components(host_id, &restarted);
+            }
         }
+        Ok(id)
+    }
+
+    pub(super) fn halt_operation(
+        &mut self,
+        id: u64,
+        step: &str,
+        why: &str,
+        at_ms: i64,
+    ) -> Result<u64, Refused> {
+        let running = |known: &&mut Operation| {
+            known.state == OperationState::Running && (!known.paused || known.finishes_turn())
+        };
+        let Some(known) = self.operations.get_mut(&id).filter(running) else {
+            return Err(outdated(format!("operation {id} is no longer running")));
+        };
+        if !step.is_empty() {
+            known.next_step(step, "", at_ms);
+        }
+        (known.paused, known.cursor) = (true, None);
+        why.clone_into(&mut known.note);
         Ok(id)
     }
 
@@ -166,7 +220,11 @@ impl ClusterState {
                 "let it finish; to undo a join, run `khactl remove` for its host",
             ));
         }
-        known.paused = paused;
+        if paused {
+            known.paused = true;
+        } else {
+            known.resume();
+        }
         Ok(id)
     }
 
@@ -221,7 +279,7 @@ impl ClusterState {
     }
 }
 
-fn outdated(wrong: String) -> Refused {
+pub(super) fn outdated(wrong: String) -> Refused {
     Refused::new(
         "KHA2355",
         wrong,

@@ -85,6 +85,11 @@ impl Manifests {
     fn activate(&mut self, activate: &Activate) -> Result<u64, Refused> {
         let name = &activate.name;
         let old = self.sets.get(name);
+        if activate.based_on != 0 && old.is_none_or(|set| set.revision != activate.based_on) {
+            return Err(super::journal::outdated(format!(
+                "the set {name} has changed"
+            )));
+        }
         let upload = self.uploads.get(&activate.upload);
         let staged = upload.map_or(&[][..], |upload| &upload.chunks);
         if staged.len() != activate.chunks as usize {

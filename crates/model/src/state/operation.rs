@@ -30,6 +30,12 @@ pub struct Operation {
     /// While it runs: the leader takes no step of it.
     #[serde(default)]
     pub paused: bool,
+    /// While the leader has paused it: why, and what the operator has to do.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub note: String,
+    /// The components that restart in the present turn, unless `params` names them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub components: Vec<ComponentName>,
 }
 
 /// A step of an operation.
@@ -75,6 +81,33 @@ impl Operation {
     /// The component that a restart is about.
     pub fn component(&self) -> Option<ComponentName> {
         ComponentName::parse(self.params.get(COMPONENT)?)
+    }
+
+    /// The components that restart in the present turn.
+    pub fn restarts(&self) -> impl Iterator<Item = ComponentName> {
+        self.component()
+            .into_iter()
+            .chain(self.components.iter().copied())
+    }
+
+    /// Whether it is in a turn that a pause lets end, so that no host stays drained.
+    pub fn finishes_turn(&self) -> bool {
+        matches!(self.kind, OperationKind::Upgrade | OperationKind::Rotate) && self.cursor.is_some()
+    }
+
+    pub(super) fn resume(&mut self) {
+        self.paused = false;
+        self.note.clear();
+    }
+
+    /// Ends an operation that takes turns, as done or with the reason for its failure.
+    pub(super) fn end(&mut self, failure: Option<&str>, at_ms: i64) {
+        self.cursor = None;
+        self.next_step("", "", at_ms);
+        match failure {
+            Some(why) => self.record(super::ABORTED, StepState::Failed, why, at_ms),
+            None => self.record("done", StepState::Done, "", at_ms),
+        }
     }
 
     /// In an operation that repeats its steps for each host: finishes the present step, and begins `step` unless it is empty.

@@ -53,6 +53,8 @@ impl ClusterState {
         };
         let key = &recover.lease_key;
         self.secrets.insert(key.name.clone(), key.clone());
+        // The former hosts know both keys of an unfinished rotation.
+        self.forget_second_keys(&[super::Key::Lease]);
         for step in ["check", "leases", "consensus"] {
             self.journal(operation, step, at_ms);
         }

@@ -100,6 +100,10 @@ impl ClusterState {
             return;
         };
         self.arguments.forget(host.id);
+        self.note_irreversible_step();
+        if let Some(upgrade) = &mut self.upgrades.current {
+            upgrade.hosts.remove(&host.id);
+        }
         while self.removed.len() >= REMOVED_MAX {
             self.removed.pop_first();
         }
@@ -147,7 +151,7 @@ impl ClusterState {
             return refused(
                 "KHA2087",
                 format!(
-                    "operation {id} ({}) cannot be aborted, only a removal, a restart or a restore can; `khactl config rollback` replaces a rollout, and `khactl remove` undoes a join",
+                    "operation {id} ({}) cannot be aborted, only a removal, a restart, a restore, an upgrade or a rotation can; `khactl config rollback` replaces a rollout, and `khactl remove` undoes a join",
                     operation.kind.as_str()
                 ),
             );

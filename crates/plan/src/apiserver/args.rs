@@ -1,6 +1,8 @@
 //! kube-apiserver's arguments by version. Nothing in them depends on how many hosts there are:
 //! a host that joins must not restart the others' apiservers.
 
+use khactl_model::component::ComponentName;
+
 use crate::cx::Cx;
 use crate::flags::Flags;
 
@@ -90,10 +92,12 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
             spec.network.service_cidr.to_string(),
         )
         .set("shutdown-delay-duration", SHUTDOWN_DELAY);
+    flags.kubernetes(cx, ComponentName::KubeApiserver);
     // Up to 1.23 the flag is there and 0 its only value; 1.24 removed it.
-    if cx.kubernetes().minor < 24 {
+    if cx.kubernetes(ComponentName::KubeApiserver).minor < 24 {
         flags.set("insecure-port", "0");
     }
+    crate::audit::add_flags(cx, &mut flags);
     for (theirs, ours) in RIVALS {
         if api.extra_args.contains_key(theirs) {
             flags.unset(ours);

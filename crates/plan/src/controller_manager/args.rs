@@ -10,18 +10,19 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
     let pki = cx.paths.pki("kube-controller-manager");
     let kubeconfig = cx.paths.kubeconfig(ComponentName::KubeControllerManager);
     let network = &cx.spec.network;
+    let trusted = crate::pki::trusted_cas(cx.state, cx.paths, ComponentName::KubeControllerManager);
     let mut flags = Flags::default();
     flags
         .set("bind-address", "127.0.0.1")
         .set("kubeconfig", &kubeconfig)
         .set("authentication-kubeconfig", &kubeconfig)
         .set("authorization-kubeconfig", &kubeconfig)
-        .set("client-ca-file", format!("{pki}/kubernetes-ca.crt"))
+        .set("client-ca-file", &trusted)
         .set(
             "requestheader-client-ca-file",
             format!("{pki}/front-proxy-ca.crt"),
         )
-        .set("root-ca-file", format!("{pki}/kubernetes-ca.crt"))
+        .set("root-ca-file", &trusted)
         .set(
             "cluster-signing-cert-file",
             format!("{pki}/kubernetes-ca.crt"),
@@ -46,8 +47,9 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
             .control_plane
             .leader_election(ComponentName::KubeControllerManager),
     );
+    flags.kubernetes(cx, ComponentName::KubeControllerManager);
     // The insecure port went away in 1.24, and its flag with it.
-    if cx.kubernetes().minor < 24 {
+    if cx.kubernetes(ComponentName::KubeControllerManager).minor < 24 {
         flags.set("port", "0");
     }
     flags.over(&cx.spec.control_plane.controller_manager.extra_args)

@@ -56,6 +56,11 @@ pub fn with_read_keys(live: &[u8], restored: &[u8]) -> Result<(String, bool), St
     Ok((file.to_string(), added))
 }
 
+/// Whether a configuration concerns no other resource than Secrets.
+pub fn is_for_secrets_alone(text: &[u8]) -> bool {
+    rules(text).is_some_and(|rules| rules.keys().all(|resource| resource == "secrets."))
+}
+
 fn rules(text: &[u8]) -> Option<Rules> {
     EncryptionConfig::parse(text)?;
     let file: Value = serde_saphyr::from_slice(text).ok()?;

@@ -150,7 +150,7 @@ fn resource_of(key: &str) -> Option<String> {
     Some(format!("{name}.{}", group.map_or("", |(group, _)| group)))
 }
 
-fn marker_of(value: &[u8]) -> String {
+pub(super) fn marker_of(value: &[u8]) -> String {
     if !value.starts_with(ENCRYPTED) {
         return String::new();
     }

@@ -122,14 +122,20 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
                 | OperationKind::Restart
                 | OperationKind::Restore
                 | OperationKind::Repair
-                | OperationKind::Defrag),
+                | OperationKind::Defrag
+                | OperationKind::Upgrade
+                | OperationKind::Rotate),
             ..
         } => level_1(&format!("the operation `{}`", kind.as_str())),
         Command::Manifests(_) => level_1("storing manifests"),
         Command::ChangeFiles(_) => level_1("spec.files"),
         Command::MoveHost { .. } => level_1("changing a host's address"),
         Command::AdvanceOperation(_) => level_1("advancing an operation"),
-        Command::PauseOperation { .. } => level_1("pausing an operation"),
+        Command::PauseOperation { .. } | Command::HaltOperation { .. } => {
+            level_1("pausing an operation")
+        }
+        Command::Upgrade(_) => level_1("upgrading Kubernetes"),
+        Command::Keys(_) => level_1("rotating keys or renewing certificates"),
         Command::SetSecret(_) => level_1("storing credentials"),
         Command::RecordBackup(_) | Command::RecordDrill(_) => {
             level_1("recording a backup or a drill")

@@ -4,7 +4,7 @@
 use khactl_model::facts::FencedComponent;
 use khactl_model::leader_lease::ELECTING;
 use khactl_model::spec::Mode;
-use khactl_model::state::{EtcdStage, Role};
+use khactl_model::state::{EtcdStage, Key, Role};
 use std::net::SocketAddr;
 
 use crate::cx::Cx;
@@ -43,6 +43,7 @@ pub fn vip_feed(cx: &Cx<'_>) -> VipFeed {
             half_open_ms: spec.balancer.limits.half_open_ms,
         },
         fenced: fenced(cx),
+        keys_revision: cx.state.keys.revision,
     }
 }
 
@@ -134,10 +135,7 @@ fn health(cx: &Cx<'_>) -> Health {
             .filter(|pem| !pem.is_empty())
             .unwrap_or_else(|| NO_AUTHORITIES.to_owned())
     } else if cx.managed() {
-        cx.state
-            .authorities
-            .get("kubernetes")
-            .map_or_else(String::new, |authority| authority.certificate_pem.clone())
+        cx.state.trusted_pem(Key::Kubernetes).unwrap_or_default()
     } else {
         // Another's authority is not in our state; empty, it means that nothing is judged.
         String::new()

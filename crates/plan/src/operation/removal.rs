@@ -102,15 +102,18 @@ fn leave_lease(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
         return None;
     }
     // A dead host does not wait: the restart may be stuck because of it.
-    let restart = cx.state.running(OperationKind::Restart);
+    let restart = cx
+        .state
+        .running_operations()
+        .find(|(_, known)| known.cursor.is_some());
     if let Some((id, restart)) = restart.filter(|_| cx.report(host.id).is_some())
         && let Some(other) = cx
             .staying()
             .into_iter()
             .find(|other| restart.cursor == Some(other.id))
         && restart
-            .component()
-            .is_some_and(|component| cx.state.is_restarting(other.id, component))
+            .restarts()
+            .any(|component| cx.state.is_restarting(other.id, component))
     {
         let why = format!(
             "{} leaves once operation {id} has finished its restart on {}",

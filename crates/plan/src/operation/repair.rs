@@ -119,6 +119,14 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
         let advice = "it begins once that has changed; if a majority is lost for good, run `khactl recover` or restore a backup";
         return Some((why, advice.to_owned()));
     }
+    let upgrade = cx.state.running(OperationKind::Upgrade);
+    if let Some((id, _)) = upgrade.filter(|(_, record)| part == Part::Etcd && !record.paused) {
+        let why = format!("the cause may be the etcd binary of operation {id} (upgrade)");
+        return Some((
+            why,
+            "wait until the upgrade has ended, or pause it".to_owned(),
+        ));
+    }
     if !cx.spec.repair.automatic {
         return Some(("spec.repair.automatic is false".to_owned(), by_hand));
     }

@@ -100,7 +100,11 @@ fn is_ready(cx: &ClusterCx<'_>, host: &Host, component: ComponentName) -> bool {
         .is_some_and(|found| found.state == ComponentState::Ready)
 }
 
-fn judge_host(cx: &ClusterCx<'_>, component: ComponentName, host: &Host) -> RestartVerdict {
+pub(super) fn judge_host(
+    cx: &ClusterCx<'_>,
+    component: ComponentName,
+    host: &Host,
+) -> RestartVerdict {
     let name = &host.name;
     if cx.report(host.id).is_none() {
         return RestartVerdict::Unsafe(cx.not_reporting(host));
@@ -304,11 +308,11 @@ fn older_than<'a>(cx: &ClusterCx<'a>, age_ms: u64) -> Vec<&'a Host> {
 /// Not at level 0, and not again after an operator has aborted the automatic restart, until the API server is restarted by command.
 fn may_restart(cx: &ClusterCx<'_>, host: &Host) -> bool {
     let last = cx.state.operation_of(OperationKind::Restart, &host.name);
-    let restarted_by = host.restarts.get(&ComponentName::KubeApiserver);
+    let restarted_by = host.restarted_by(ComponentName::KubeApiserver);
     let declined = last.is_some_and(|(id, last)| {
         last.state == OperationState::Failed
             && last.params.contains_key(CAUSE)
-            && restarted_by.is_none_or(|by| *by < id)
+            && restarted_by.is_none_or(|by| by < id)
     });
     cx.state.feature_level > 0 && !declined
 }

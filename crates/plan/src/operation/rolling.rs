@@ -31,6 +31,12 @@ pub(super) fn other_change(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<
                 Some((id, known)) if known.kind == OperationKind::Defrag => {
                     format!("operation {id} is defragmenting the etcd member of {name}")
                 }
+                Some((id, known)) if known.kind != OperationKind::Restart => {
+                    format!(
+                        "operation {id} ({}) is restarting components of {name}",
+                        known.kind.as_str()
+                    )
+                }
                 Some((id, _)) => format!(
                     "operation {id} is restarting a component of {name}; `khactl operation abort {id}` ends it"
                 ),

@@ -65,9 +65,23 @@ fn drain_next(cx: &ClusterCx<'_>) -> Step {
     // Who cannot do with what it has goes first: until it has other arguments the others wait for it.
     left.sort_by_key(|host| failing(cx, host).is_empty());
     match left.first().filter(|_| in_turn(cx).is_none()) {
-        Some(next) => held_up(cx, next).unwrap_or_else(|| drain(next, cx.state.arguments.revision)),
+        Some(next) => upgrading(cx)
+            .or_else(|| held_up(cx, next))
+            .unwrap_or_else(|| drain(next, cx.state.arguments.revision)),
         None => Step::Passed,
     }
+}
+
+/// A turn that waited for a broken binary would keep the upgrade from rolling that back.
+fn upgrading(cx: &ClusterCx<'_>) -> Option<Step> {
+    let (id, _) = cx
+        .state
+        .running(OperationKind::Upgrade)
+        .filter(|(_, record)| !record.paused)?;
+    Some(Step::Wait(
+        format!("the rollout waits until operation {id} (upgrade) has ended or is paused"),
+        None,
+    ))
 }
 
 fn restart(cx: &ClusterCx<'_>) -> Option<Step> {

@@ -1,7 +1,8 @@
-//! The leaves: issued when missing, again at two thirds of their life, and when the names in one are outdated.
+//! The leaves: issued when missing, again at two thirds of their life, and when the names in one or its CA are outdated.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::LeafFact;
+use khactl_model::spec::ValidSpec;
 use khactl_model::status::Problem;
 
 use super::{names, stands};
@@ -43,7 +44,7 @@ pub(super) struct Leaves {
 }
 
 /// Which leaves a host needs.
-pub(super) fn places(paths: &Paths, serves_api: bool) -> Vec<LeafPlace> {
+pub(super) fn places(spec: &ValidSpec, paths: &Paths, serves_api: bool) -> Vec<LeafPlace> {
     let place = |leaf, folder: &str, file: &str, owner| {
         let folder = paths.pki(folder);
         LeafPlace {
@@ -69,6 +70,17 @@ pub(super) fn places(paths: &Paths, serves_api: bool) -> Vec<LeafPlace> {
             of(ComponentName::KubeControllerManager, "controller-manager"),
             of(ComponentName::KubeScheduler, "scheduler"),
             place("admin", "khad", "admin", None),
+        ]);
+    }
+    if serves_api && spec.security.controller_certificates {
+        let serving =
+            |name: ComponentName, leaf| place(leaf, name.as_str(), "serving", name.user());
+        places.extend([
+            serving(
+                ComponentName::KubeControllerManager,
+                "controller-manager-serving",
+            ),
+            serving(ComponentName::KubeScheduler, "scheduler-serving"),
         ]);
     }
     places
@@ -107,6 +119,7 @@ pub(super) fn plan(cx: &Cx<'_>, places: &[LeafPlace]) -> Leaves {
         let early = (begun_s..fact.not_before_s).contains(&cx.wall_s);
         if early
             || cx.wall_s >= due_s
+            || crate::keys::is_superseded(cx.state, &fact.authority, fact.not_before_s, cx.wall_s)
             || (place.leaf == "apiserver" && names::are_outdated(cx, fact))
         {
             leaves.renewals.push(issue);

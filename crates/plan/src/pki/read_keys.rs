@@ -1,8 +1,9 @@
-//! After a restore, kube-apiserver runs with a copy of the operator's encryption configuration that also has the backup's keys.
+//! The encryption configuration that khad writes: with khactl's own keys, or after a restore a copy of the operator's. Both have
+//! the keys of a restored backup too.
 
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{ClusterState, READ_KEYS};
+use khactl_model::state::{ClusterState, Key, READ_KEYS};
 
 use super::wanted::{File, Pair, SECRET};
 use crate::cx::{Cx, Paths};
@@ -12,7 +13,9 @@ use crate::encryption;
 
 /// The copy's path. It depends on the original's, so that naming another file still restarts the API server.
 pub(crate) fn path(spec: &ValidSpec, state: &ClusterState, paths: &Paths) -> Option<String> {
-    state.secrets.get(READ_KEYS)?;
+    if !state.secrets.contains_key(READ_KEYS) && !state.manages_encryption() {
+        return None;
+    }
     let digest = sha256_hex(original(spec).unwrap_or_default().as_bytes());
     let directory = paths.pki(ComponentName::KubeApiserver.as_str());
     Some(format!("{directory}/encryption-{digest:.8}.yaml"))
@@ -33,7 +36,15 @@ pub(super) fn pair(cx: &Cx<'_>) -> Option<Pair> {
     let copy = path(cx.spec, cx.state, cx.paths).filter(|_| cx.serves_api())?;
     let original = original(cx.spec);
     let found = original.as_ref().and_then(|path| cx.facts.files.get(path));
-    let keys = sha256_hex(&cx.state.secrets.get(READ_KEYS)?.sealed);
+    let [next, previous] = Key::Encryption.slots();
+    let names = [READ_KEYS, Key::Encryption.name(), &next, &previous];
+    let digests = names.map(|name| {
+        cx.state
+            .secrets
+            .get(name)
+            .map_or_else(String::new, |key| sha256_hex(&key.sealed))
+    });
+    let keys = digests.join(" ");
     let stamp = format!("{} {keys}\n", found.map_or("-", |file| &file.sha256));
     let file = |path, content| File {
         path,

@@ -3,10 +3,11 @@
 
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{Mode, ValidSpec};
-use khactl_model::state::{ClusterState, Host, Role};
+use khactl_model::state::{ClusterState, Host, Key, Role};
 
 use super::leaf::{self, LeafPlace};
 use crate::argument_files::{AUDIT_DIRECTORY, is_in_audit_directory};
+use crate::audit;
 use crate::cx::Paths;
 use crate::effect::Content;
 
@@ -60,6 +61,19 @@ pub fn watched(spec: &ValidSpec, state: &ClusterState, host: &Host, paths: &Path
         listed: super::spec_files::listed(host, paths),
         leaves: wanted.leaves,
     }
+}
+
+/// The file with the Kubernetes CAs that a controller trusts. kube-controller-manager also signs with `kubernetes-ca.crt`, and
+/// exits if that holds two certificates, so it has another file during a rotation.
+pub(crate) fn trusted_cas(state: &ClusterState, paths: &Paths, name: ComponentName) -> String {
+    let apart =
+        name == ComponentName::KubeControllerManager && state.second_key(Key::Kubernetes).is_some();
+    paths.pki(name.as_str())
+        + if apart {
+            "/trusted-cas.crt"
+        } else {
+            "/kubernetes-ca.crt"
+        }
 }
 
 /// A folder as it should be.
@@ -130,14 +144,21 @@ impl Wanted {
                 .api_server
                 .extra_args
                 .get("audit-log-path");
-            if audit_log.is_some_and(|path| is_in_audit_directory(path)) {
+            if spec.security.audit {
+                wanted.text(
+                    audit::policy_path(paths),
+                    ComponentName::KubeApiserver.user(),
+                    audit::POLICY.to_owned(),
+                );
+            }
+            if spec.security.audit || audit_log.is_some_and(|path| is_in_audit_directory(path)) {
                 let owner = ComponentName::KubeApiserver.user();
                 wanted.folder(AUDIT_DIRECTORY.to_owned(), PRIVATE_FOLDER, owner);
             }
             wanted.of_controller_manager(spec, state, paths);
             wanted.of_scheduler(spec, state, paths);
         }
-        wanted.leaves = leaf::places(paths, serves_api);
+        wanted.leaves = leaf::places(spec, paths, serves_api);
         wanted.unknown.dedup();
         wanted
     }
@@ -185,7 +206,15 @@ impl Wanted {
             }),
             None => self.unknown.push("kubernetes"),
         }
-        self.kubeconfig(spec, paths, name, "controller-manager");
+        if state.second_key(Key::Kubernetes).is_some() {
+            self.authority(
+                state,
+                "kubernetes",
+                trusted_cas(state, paths, name),
+                name.user(),
+            );
+        }
+        self.kubeconfig(spec, state, paths, name, "controller-manager");
     }
 
     fn of_scheduler(&mut self, spec: &ValidSpec, state: &ClusterState, paths: &Paths) {
@@ -198,7 +227,7 @@ impl Wanted {
         ] {
             self.authority(state, authority, format!("{pki}/{file}"), name.user());
         }
-        self.kubeconfig(spec, paths, name, "scheduler");
+        self.kubeconfig(spec, state, paths, name, "scheduler");
     }
 
     fn folder(&mut self, path: String, mode: u32, owner: Option<&'static str>) {
@@ -216,20 +245,24 @@ impl Wanted {
         path: String,
         owner: Option<&'static str>,
     ) {
-        match state.authorities.get(name) {
-            Some(authority) => self.texts.push(File {
-                path,
-                mode: PUBLIC,
-                owner,
-                content: Content::Text(authority.certificate_pem.clone()),
-            }),
+        match Key::parse(name).and_then(|key| state.trusted_pem(key)) {
+            Some(pem) => self.text(path, owner, pem),
             None => self.unknown.push(name),
         }
     }
 
+    fn text(&mut self, path: String, owner: Option<&'static str>, text: String) {
+        self.texts.push(File {
+            path,
+            mode: PUBLIC,
+            owner,
+            content: Content::Text(text),
+        });
+    }
+
     fn service_account(&mut self, state: &ClusterState, pki: &str, owner: Option<&'static str>) {
-        match state.secrets.get("service-account") {
-            Some(secret) => self.pairs.push(Pair {
+        match state.trusted_pem(Key::ServiceAccount) {
+            Some(public_pem) => self.pairs.push(Pair {
                 private: File {
                     path: format!("{pki}/service-account.key"),
                     mode: SECRET,
@@ -240,7 +273,7 @@ impl Wanted {
                     path: format!("{pki}/service-account.pub"),
                     mode: PUBLIC,
                     owner,
-                    content: Content::Text(secret.public_pem.clone()),
+                    content: Content::Text(public_pem),
                 },
             }),
             None => self.unknown.push("service-account"),
@@ -250,6 +283,7 @@ impl Wanted {
     fn kubeconfig(
         &mut self,
         spec: &ValidSpec,
+        state: &ClusterState,
         paths: &Paths,
         name: ComponentName,
         leaf: &'static str,
@@ -258,6 +292,7 @@ impl Wanted {
         // Quoted, because YAML reads a name such as 2025 as a number.
         let cluster = format!("\"{}\"", spec.name);
         let port = spec.balancer.port;
+        let trusted = trusted_cas(state, paths, name);
         let text = format!(
             "apiVersion: v1\n\
              kind: Config\n\
@@ -265,7 +300,7 @@ impl Wanted {
              - name: {cluster}\n\
              \x20 cluster:\n\
              \x20   server: https://127.0.0.1:{port}\n\
-             \x20   certificate-authority: {pki}/kubernetes-ca.crt\n\
+             \x20   certificate-authority: {trusted}\n\
              users:\n\
              - name: system:{name}\n\
              \x20 user:\n\

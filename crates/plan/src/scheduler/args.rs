@@ -26,8 +26,9 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
             .control_plane
             .leader_election(ComponentName::KubeScheduler),
     );
+    flags.kubernetes(cx, ComponentName::KubeScheduler);
     // The insecure port went away in 1.24, and its flag with it.
-    if cx.kubernetes().minor < 24 {
+    if cx.kubernetes(ComponentName::KubeScheduler).minor < 24 {
         flags.set("port", "0");
     }
     flags.over(&cx.spec.control_plane.scheduler.extra_args)

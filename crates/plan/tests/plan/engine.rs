@@ -74,6 +74,8 @@ fn begin(kind: OperationKind, level: u32) -> FakeCluster {
             cluster.as_leader(|cx| begin_repair(cx, cluster.host("cp2"), true).unwrap())
         }
         OperationKind::Defrag => cluster.as_leader(|cx| begin_defrag(cx, "", None)),
+        OperationKind::Upgrade => crate::upgrading::begin("3.5.40", true),
+        OperationKind::Rotate => crate::rotating::begin(khactl_model::state::Key::Etcd),
         OperationKind::Restore => Command::BeginOperation {
             kind,
             host_name: "cp2".to_owned(),
@@ -104,6 +106,10 @@ fn assert_achieved(cluster: &FakeCluster, kind: OperationKind, case: &str) {
             assert_eq!(starts(ComponentName::KubeApiserver), [1; 3], "{case}");
         }
         OperationKind::Restart => assert_eq!(starts(ComponentName::Etcd), [1; 3], "{case}"),
+        OperationKind::Upgrade => {
+            assert_eq!(starts(ComponentName::KubeScheduler), [1; 3], "{case}")
+        }
+        OperationKind::Rotate => assert_eq!(starts(ComponentName::Etcd), [2; 3], "{case}"),
         OperationKind::Restore => assert_eq!(generations(cluster), [7; 3], "{case}"),
         OperationKind::Repair => assert_eq!(generations(cluster), [0, 1, 0], "{case}"),
         OperationKind::Defrag => assert_eq!(cluster.defragmented, ["cp2", "cp3", "cp1"], "{case}"),
@@ -169,6 +175,8 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
                 | OperationKind::Restart
                 | OperationKind::Repair
                 | OperationKind::Defrag
+                | OperationKind::Upgrade
+                | OperationKind::Rotate
         ) {
             assert!(
                 unready_hosts(&cluster) <= 1,
@@ -293,6 +301,12 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
 
 fn at_every_effect(fault: Fault) {
     for kind in OperationKind::ALL {
+        // They take further steps after a pause or an abort, which their own tests cover.
+        if matches!(kind, OperationKind::Upgrade | OperationKind::Rotate)
+            && matches!(fault, Fault::Pause | Fault::Abort)
+        {
+            continue;
+        }
         let needs_level_1 = fault == Fault::Pause
             || matches!(
                 kind,
@@ -301,6 +315,8 @@ fn at_every_effect(fault: Fault) {
                     | OperationKind::Restore
                     | OperationKind::Repair
                     | OperationKind::Defrag
+                    | OperationKind::Upgrade
+                    | OperationKind::Rotate
             );
         for level in u32::from(needs_level_1)..=1 {
             let begun = begin(kind, level);

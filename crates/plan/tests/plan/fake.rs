@@ -478,13 +478,25 @@ impl FakeCluster {
             machine: String::new(),
             components: components.collect(),
             vip: facts.vip.clone(),
-            problems: plan.problems,
+            problems: plan.problems.clone(),
             certificates: BTreeMap::new(),
             arguments: self.state.arguments_of(host.id).unwrap_or(0),
             unready: false,
             full: false,
             feature_level: 1,
             restarts: host.restarts.clone(),
+            keys_revision: if plan.effects.is_empty() {
+                self.state.keys.revision
+            } else {
+                0
+            },
+            next_bundle: self
+                .state
+                .upgrades
+                .current
+                .iter()
+                .map(|upgrade| upgrade.to.bundle.clone())
+                .collect(),
             steps: BTreeMap::from([(
                 khactl_plan::operation::CERTIFICATES.to_owned(),
                 certificates,

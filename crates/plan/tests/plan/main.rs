@@ -21,4 +21,6 @@ mod recovering;
 mod removal;
 mod repair;
 mod rolling;
+mod rotating;
 mod steadiness;
+mod upgrading;

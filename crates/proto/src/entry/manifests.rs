@@ -23,6 +23,7 @@ pub(super) fn encode(command: ManifestCommand) -> Wire {
             objects: to_wire(activate.objects),
             retired: to_wire(activate.retired),
             prune_protected: activate.prune_protected,
+            based_on: activate.based_on,
         }),
         ManifestCommand::Forget {
             name,
@@ -53,6 +54,7 @@ pub(super) fn activate(wire: v1::ActivateManifests) -> ManifestCommand {
         objects: from_wire(wire.objects),
         retired: from_wire(wire.retired),
         prune_protected: wire.prune_protected,
+        based_on: wire.based_on,
     })
 }
 

@@ -6,13 +6,21 @@ use khactl_lease::{AUTHENTICATED_LEN, DATAGRAM_LEN};
 /// The key, ready for use.
 pub(super) struct Authentication {
     key: hmac::Key,
+    /// During a rotation: the other key, which only verifies.
+    second: Option<hmac::Key>,
 }
 
 impl Authentication {
     pub(super) fn new(key: &[u8; 32]) -> Self {
         Self {
             key: hmac::Key::new(hmac::HMAC_SHA256, key),
+            second: None,
         }
+    }
+
+    pub(super) fn also_accepting(self, second: Option<&[u8; 32]>) -> Self {
+        let second = second.map(|key| hmac::Key::new(hmac::HMAC_SHA256, key));
+        Self { second, ..self }
     }
 
     /// Fills in the HMAC at the end.
@@ -25,7 +33,8 @@ impl Authentication {
     pub(super) fn is_authentic(&self, datagram: &[u8]) -> bool {
         datagram.len() == DATAGRAM_LEN && {
             let (said, mac) = datagram.split_at(AUTHENTICATED_LEN);
-            hmac::verify(&self.key, said, mac).is_ok()
+            let mut keys = std::iter::once(&self.key).chain(&self.second);
+            keys.any(|key| hmac::verify(key, said, mac).is_ok())
         }
     }
 }
@@ -41,6 +50,9 @@ mod tests {
         authentication.sign(&mut datagram);
         assert!(authentication.is_authentic(&datagram));
         assert!(!Authentication::new(&[8; 32]).is_authentic(&datagram));
+        let rotating = |second| Authentication::new(&[8; 32]).also_accepting(Some(second));
+        assert!(rotating(&[7; 32]).is_authentic(&datagram));
+        assert!(!rotating(&[9; 32]).is_authentic(&datagram));
         assert!(!authentication.is_authentic(&datagram[..AUTHENTICATED_LEN]));
         for place in 0..DATAGRAM_LEN {
             let mut changed = datagram;

@@ -28,6 +28,8 @@ pub struct Feed {
     pub confirmed: bool,
     /// The cluster's lease key, for HMAC-SHA256.
     pub key: [u8; 32],
+    /// During a rotation: another key whose datagrams are accepted.
+    pub second_key: Option<[u8; 32]>,
     /// All members, at most nine, this host among them unless it has left.
     pub members: Vec<Member>,
     /// The lease time T in milliseconds, 40 to 2000.
@@ -99,7 +101,7 @@ impl TryFrom<Feed> for Prepared {
             configuration: Configuration::new(feed.epoch, &members)?,
             timing: Timing::from_lease_ms(feed.lease_ms)?,
             confirmed: feed.confirmed,
-            authentication: Authentication::new(&feed.key),
+            authentication: Authentication::new(&feed.key).also_accepting(feed.second_key.as_ref()),
             addresses: feed
                 .members
                 .iter()

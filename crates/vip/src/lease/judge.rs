@@ -21,6 +21,15 @@ impl Judge {
         }
     }
 
+    /// The same during a rotation, with the other key.
+    #[must_use]
+    pub fn also_accepting(self, second: Option<&[u8; 32]>) -> Self {
+        Self {
+            authentication: self.authentication.also_accepting(second),
+            ..self
+        }
+    }
+
     /// None if it is forged, truncated, oversized, of another cluster, or this host's own.
     pub fn judge(&self, bytes: &[u8]) -> Option<Datagram> {
         judge(&self.authentication, &self.cluster, self.host, bytes)

@@ -162,6 +162,7 @@ impl Cluster {
             epoch: 1,
             confirmed: true,
             key: [7; 32],
+            second_key: None,
             members,
             lease_ms: 250,
         }

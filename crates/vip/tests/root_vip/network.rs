@@ -243,6 +243,7 @@ pub(crate) fn feed_for(id: u64, members: &[u64]) -> v1::VipFeedRequest {
             ..v1::VipBalancer::default()
         }),
         fenced: Vec::new(),
+        second_lease_key: Vec::new().into(),
     }
 }
 

@@ -86,9 +86,13 @@ async fn create(
         Some((_, content)) => content.clone(),
         None => contents::read_encryption(DOING, named.map(String::as_str))?,
     };
+    let managed = contents::managed_encryption(&state, &verified.contents.sealing)?;
+    if managed.is_some() {
+        contents::refuse_second_encryption(DOING, &spec)?;
+    }
     let seed = seed(
         &verified.contents,
-        &live,
+        &managed.unwrap_or(live),
         &verified.manifest.description.cluster_id,
     )?;
     let restored = described(&verified);
@@ -122,7 +126,13 @@ fn spec_of<'a>(
 ) -> Result<(ValidSpec, &'a str), Refused> {
     let (parsed, file) = if request.spec_yaml.is_empty() {
         (
-            ClusterSpec::parse_in_force(state.spec_yaml().unwrap_or_default()),
+            match state
+                .spec_of_data()
+                .filter(|_| state.upgrades.current.is_some())
+            {
+                Some(spec) => Ok(spec),
+                None => ClusterSpec::parse_in_force(state.spec_yaml().unwrap_or_default()),
+            },
             "the backup's spec",
         )
     } else {

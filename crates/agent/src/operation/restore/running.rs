@@ -3,7 +3,7 @@
 use khactl_backup::Point;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{GENERATION, OperationState, PENDING_READ_KEYS, READ_KEYS, STOP};
+use khactl_model::state::{GENERATION, Key, OperationState, PENDING_READ_KEYS, READ_KEYS, STOP};
 use khactl_plan::encryption::{self, storage_prefix};
 use khactl_plan::features::requirement;
 use khactl_proto::v1;
@@ -171,13 +171,21 @@ fn read_keys(node: &Node, spec: &ValidSpec, backup: &Contents) -> Result<Command
         .api_server
         .extra_args
         .get(encryption::FLAG);
-    let (live, restored) = (
-        contents::read_encryption(DOING, named.map(String::as_str))?,
-        backup.encryption()?,
-    );
-    let mut secret = issue::seal(&node.sealing, &node.member.cluster_id, READ_KEYS, &restored)?;
+    let (state, restored) = (node.state(), backup.encryption()?);
+    let live = match contents::managed_encryption(&state, &node.sealing())? {
+        Some(managed) => managed,
+        None => contents::read_encryption(DOING, named.map(String::as_str))?,
+    };
+    // A rotation may be about to drop a key that the backup needs.
+    let rotates = state.second_key(Key::Encryption).is_some();
+    let mut secret = issue::seal(
+        &node.sealing(),
+        &node.member.cluster_id,
+        READ_KEYS,
+        &restored,
+    )?;
     PENDING_READ_KEYS.clone_into(&mut secret.name);
-    if !contents::add_read_keys(&live, &restored)?.1 {
+    if !contents::add_read_keys(&live, &restored)?.1 && !rotates {
         secret.sealed.clear();
     }
     Ok(Command::SetSecret(secret))

@@ -3,8 +3,8 @@
 use khactl_kube::builtin::{COREDNS, Inputs, KUBE_PROXY, KUBEADM, render};
 use khactl_kube::node;
 use khactl_model::spec::ClusterSpec;
+use khactl_model::state::Key;
 use khactl_model::status::Problem;
-use khactl_pki::AuthorityName;
 use std::time::Duration;
 
 use super::{actor, changed, checks, revisions};
@@ -91,10 +91,9 @@ pub(crate) async fn store(
     nodes: usize,
 ) -> Result<Option<Problem>, Refused> {
     let state = node.state();
-    let ca = state.authorities.get(AuthorityName::Kubernetes.as_str());
-    let ca_pem = &ca
-        .ok_or_else(|| issue::no_authority("kubernetes"))?
-        .certificate_pem;
+    let ca_pem = &state
+        .trusted_pem(Key::Kubernetes)
+        .ok_or_else(|| issue::no_authority("kubernetes"))?;
     let rendered = render(
         name,
         &Inputs {

@@ -236,8 +236,13 @@ fn spec(lab: &Lab) -> Result<String, Failure> {
          \x20   addresses: [{VIP}/24]\n\
          \x20 controlPlane:\n\
          \x20   kubernetesVersion: {version}\n\
-         \x20   bundle: {bundle}\n{addons}",
+         \x20   bundle: {bundle}\n{addons}{security}",
         addons = if lab.workers().is_empty() { "" } else { ADDONS },
+        security = if lab.workers().is_empty() {
+            ""
+        } else {
+            khactl_model::spec::RECOMMENDED_SECURITY
+        },
         name = lab.name(),
         bundle = inside.display(),
     ))

@@ -367,6 +367,9 @@ mod tests {
                 advice: "look into its log: khactl logs etcd --host cp3".into(),
             }],
             seen_by: "cp1".into(),
+            kubernetes_version: String::new(),
+            upgrade: None,
+            keys: Vec::new(),
         }
     }
 

@@ -1,0 +1,297 @@
+//! `khactl certs rotate-ca`, `continue` and `renew`: this host generates the keys and begins the operation, which the leader drives.
+
+use khactl_model::command::{Command, KeyCommand, OperationKind};
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::{ClusterState, Key, Role, SealedSecret, TRUST};
+use khactl_plan::features::requirement;
+use khactl_plan::keys::{next_command, obstacles, rotatable};
+use khactl_plan::operation::{CONFIRM_DROP, CONFIRM_SWITCH, restarted_for};
+use khactl_plan::upgrade::unhealthy;
+use khactl_proto::v1;
+use zeroize::Zeroizing;
+
+use super::ProgressSender;
+use super::follow::{Follower, HALTED, propose_and_follow};
+use super::progress::Progress;
+use crate::pki::{issue, new_keys};
+use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::features;
+use crate::state::node::Node;
+use crate::status::cluster_status;
+
+pub(crate) const DOING: &str = "rotate keys";
+
+/// Rotates the named keys, or follows their rotation. See [`stages`].
+///
+/// # Errors
+/// It is refused, has failed or was aborted.
+pub(crate) async fn run(
+    agent: &Agent,
+    node: &Node,
+    actor: &str,
+    request: &v1::RotateRequest,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let progress = Progress::new(sender);
+    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    features::require(node, DOING, requirement(&Command::Keys(KeyCommand::Renew))).await?;
+    let state = node.state();
+    let spec = state
+        .readable_spec()
+        .ok_or_else(|| issue::no_authority("spec"))?;
+    let mut stages = stages(&named(&state, &spec, &request.names)?);
+    let running = state.running(OperationKind::Rotate);
+    let resumed = running.and_then(|(id, record)| {
+        Some((id, stages.iter().position(|keys| *keys == record.keys())?))
+    });
+    stages.drain(..resumed.map_or(0, |(_, at)| at));
+    let outcome = async {
+        let first = usize::from(resumed.is_some());
+        if let Some((id, _)) = resumed {
+            Follower::new(node, &progress, id, true).turns().await?;
+        }
+        if first < stages.len() {
+            check(
+                node,
+                &node.state(),
+                &spec,
+                &stages[first..].concat(),
+                request.accept_interruption,
+            )
+            .await?;
+        }
+        for keys in &stages[first..] {
+            let next = generate(agent, node, &spec, keys).await?;
+            propose_and_follow(
+                node,
+                DOING,
+                actor,
+                Command::Keys(KeyCommand::Begin { next }),
+                &progress,
+            )
+            .await?;
+        }
+        Ok(())
+    };
+    let outcome = outcome.await;
+    if state.runs_etcd() && node.state().sealing_fingerprint() != state.sealing_fingerprint() {
+        let signer = khactl_backup::Signer::derive(node.sealing().bytes()).fingerprint();
+        progress
+            .warn(
+                "reseal",
+                &format!("backups are now signed by {signer}; record it for `--signer`"),
+            )
+            .await;
+    }
+    conclude(node, outcome, &stages.concat(), &progress).await
+}
+
+/// One operation each. The sealing key goes first, so that it protects the other new keys. The agents' CA follows alone: whoever
+/// has it can ask for any other credential, so it must not stay trusted through the pauses of the others.
+fn stages(keys: &[Key]) -> Vec<Vec<Key>> {
+    let together = |one: &Key, _: &Key| ![Key::Sealing, Key::Agents].contains(one);
+    keys.chunk_by(together).map(<[Key]>::to_vec).collect()
+}
+
+async fn generate(
+    agent: &Agent,
+    node: &Node,
+    spec: &ValidSpec,
+    keys: &[Key],
+) -> Result<Vec<SealedSecret>, Refused> {
+    if keys == [Key::Sealing] {
+        let key = Zeroizing::new(issue::entropy()?);
+        node.sealing_keys.add(&agent.store, &key).await?;
+        return Ok(vec![new_keys::sealing_entry(&key)]);
+    }
+    let generate =
+        |key: &Key| new_keys::generate(*key, spec, &node.sealing(), &node.member.cluster_id);
+    keys.iter().map(generate).collect()
+}
+
+/// Resumes the paused rotation; before the old keys are dropped, only with `drop`.
+///
+/// # Errors
+/// There is none, or it fails.
+pub(crate) async fn resume(
+    node: &Node,
+    actor: &str,
+    drop: bool,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let progress = Progress::new(sender);
+    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    let state = node.state();
+    let (operation, record) = state.running(OperationKind::Rotate).ok_or_else(|| {
+        Refused::new(
+            "KHA2713",
+            DOING,
+            "no rotation is in progress",
+            "begin one with `khactl certs rotate-ca NAME`",
+        )
+    })?;
+    // A command that is repeated after a lost connection must not confirm the next pause.
+    let outcome = if record.paused
+        && (drop
+            || !record
+                .steps
+                .last()
+                .is_some_and(|step| step.name == CONFIRM_DROP))
+    {
+        let command = Command::PauseOperation {
+            operation,
+            paused: false,
+        };
+        propose_and_follow(node, DOING, actor, command, &progress).await
+    } else {
+        Follower::new(node, &progress, operation, true)
+            .turns()
+            .await
+    };
+    conclude(node, outcome, &record.keys(), &progress).await
+}
+
+/// Has every host renew its certificates.
+///
+/// # Errors
+/// A rotation is in progress, or a host does not answer in time.
+pub(crate) async fn renew(
+    node: &Node,
+    actor: &str,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let (doing, progress) = ("renew the certificates", Progress::new(sender));
+    node.barrier().await.map_err(|r| r.while_doing(doing))?;
+    match node
+        .state()
+        .running(OperationKind::Rotate)
+        .filter(|(_, record)| record.keys().is_empty())
+    {
+        Some((id, _)) => Follower::new(node, &progress, id, true).turns().await?,
+        None => {
+            propose_and_follow(
+                node,
+                doing,
+                actor,
+                Command::Keys(KeyCommand::Renew),
+                &progress,
+            )
+            .await?
+        }
+    }
+    progress.done("every host has renewed its certificates; the previous ones stay valid until they expire").await;
+    Ok(())
+}
+
+/// A pause for the operator's confirmation is no failure.
+async fn conclude(
+    node: &Node,
+    outcome: Result<(), Refused>,
+    keys: &[Key],
+    progress: &Progress<'_>,
+) -> Result<(), Refused> {
+    let state = node.state();
+    let paused = state
+        .running(OperationKind::Rotate)
+        .map(|(_, record)| record)
+        .filter(|record| {
+            record
+                .steps
+                .last()
+                .is_some_and(|step| [CONFIRM_SWITCH, CONFIRM_DROP].contains(&step.name.as_str()))
+        });
+    let text = match (outcome, paused) {
+        (Err(refused), Some(record)) if refused.code == HALTED => {
+            format!(
+                "the rotation is paused: {}. Then run `{}`",
+                record.note,
+                next_command(record)
+            )
+        }
+        (outcome, _) => outcome.map(|()| format!("rotated {}", names(keys)))?,
+    };
+    progress.done(&text).await;
+    Ok(())
+}
+
+fn names(keys: &[Key]) -> String {
+    keys.iter()
+        .map(|key| key.name())
+        .collect::<Vec<_>>()
+        .join(", ")
+}
+
+/// In the order of [`Key::ALL`].
+fn named(state: &ClusterState, spec: &ValidSpec, wanted: &[String]) -> Result<Vec<Key>, Refused> {
+    let mut keys = rotatable(spec, state);
+    let unknown = wanted
+        .iter()
+        .find(|name| *name != "all" && Key::parse(name).is_none_or(|key| !keys.contains(&key)));
+    if unknown.is_some() || wanted.is_empty() {
+        let name = unknown.map_or("", String::as_str);
+        let advice = match Key::parse(name) {
+            Some(Key::Encryption) if state.runs_etcd() => "set spec.security.encryptSecrets, and wait until `khactl encryption status` says on".to_owned(),
+            _ => format!("name `all`, or some of {}", names(&keys)),
+        };
+        return Err(Refused::new(
+            "KHA2710",
+            DOING,
+            format!("the cluster has no key {name:?}"),
+            advice,
+        ));
+    }
+    keys.retain(|key| {
+        wanted
+            .iter()
+            .any(|name| name == "all" || name == key.name())
+    });
+    Ok(keys)
+}
+
+async fn check(
+    node: &Node,
+    state: &ClusterState,
+    spec: &ValidSpec,
+    keys: &[Key],
+    accept_interruption: bool,
+) -> Result<(), Refused> {
+    let mut found = obstacles(spec, keys);
+    found.extend(unhealthy(&cluster_status::of_cluster(node).await));
+    if !found.is_empty() {
+        let advice = "fix that first, and remove a host that is lost for good; nothing was changed";
+        return Err(Refused::new("KHA2711", DOING, found.join("\n"), advice));
+    }
+    let outsiders = state.outsiders_with_sealing_key();
+    if !outsiders.is_empty() && !keys.contains(&Key::Sealing) {
+        let wrong = format!(
+            "the new keys would be sealed with a key that former hosts have had: {}",
+            outsiders.join(", ")
+        );
+        return Err(Refused::new(
+            "KHA2712",
+            DOING,
+            wrong,
+            "run `khactl certs rotate-ca sealing-key` first; nothing was changed",
+        ));
+    }
+    let servers = state
+        .hosts
+        .values()
+        .filter(|host| host.role == Role::ControlPlane)
+        .count();
+    let interrupts = |key: &Key| {
+        !restarted_for(*key, TRUST).is_empty()
+            && (servers < 2 || (*key == Key::Etcd && state.hosts.len() < 3))
+    };
+    if keys.iter().any(interrupts) && !accept_interruption {
+        let wrong = "the API is unavailable during the restarts of this rotation, because the cluster has too few hosts";
+        return Err(Refused::new(
+            "KHA2353",
+            DOING,
+            wrong,
+            "run the command again with `--yes`",
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,278 @@
+//! `khactl upgrade apply`, `rollback` and `finalize`: this host checks, takes the backup and begins the operation, which the leader
+//! drives.
+
+mod checks;
+
+use khactl_host::files::{self, Attributes};
+use khactl_model::command::{Command, UpgradeCommand};
+use khactl_model::spec::{KubernetesVersion, ValidSpec};
+use khactl_model::state::{Stage, minor_of};
+use khactl_plan::upgrade::{kubelet_skew, unhealthy};
+use khactl_proto::v1;
+use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
+
+use super::ProgressSender;
+use super::follow::propose_and_follow;
+use super::progress::Progress;
+use crate::backup::targets::places;
+use crate::backup::{Note, blocking, create, full, io_refused};
+use crate::refused::{Refused, host_refused};
+use crate::state::agent::Agent;
+use crate::state::local_store::SAFETY_BACKUP;
+use crate::state::node::Node;
+use crate::status::cluster_status;
+
+pub(crate) use checks::plan;
+
+pub(crate) const DOING: &str = "upgrade the cluster";
+const CHECK: &str = "check";
+const BACKUP: &str = "backup";
+const SAFETY_FILE: &str = "before-upgrade.tar.zst";
+
+/// Runs an upgrade, or follows the same one.
+///
+/// # Errors
+/// It is refused, was rolled back, or is paused after a failure.
+pub(crate) async fn apply(
+    agent: &Agent,
+    node: &Node,
+    actor: &str,
+    request: &v1::UpgradeRequest,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let progress = Progress::new(sender);
+    progress.begin(CHECK).await;
+    let (spec, bundle) = checks::prepare(node, request).await?;
+    let begin = match node.state().upgrades.current.clone() {
+        Some(upgrade) if upgrade.to.bundle == bundle => {
+            progress.finished(CHECK, true).await;
+            UpgradeCommand::Begin {
+                from: upgrade.from,
+                to: upgrade.to,
+                emulate: upgrade.goal == Stage::Emulated,
+            }
+        }
+        _ => {
+            let plan = plan(agent, node, request).await?;
+            refuse(&plan.blockers)?;
+            for warning in &plan.warnings {
+                progress.warn(CHECK, warning).await;
+            }
+            progress.finish(CHECK).await;
+            if plan.steps.is_empty() {
+                progress.done("nothing was changed").await;
+                return Ok(());
+            }
+            back_up(node, &spec, &progress).await?;
+            UpgradeCommand::Begin {
+                from: plan.from,
+                to: plan.to,
+                emulate: plan.emulate,
+            }
+        }
+    };
+    follow(node, actor, begin, &bundle, &progress).await
+}
+
+/// Returns to the old binaries.
+///
+/// # Errors
+/// That is no longer possible, or it fails.
+pub(crate) async fn roll_back(
+    node: &Node,
+    actor: &str,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let (doing, progress) = ("roll the upgrade back", Progress::new(sender));
+    node.barrier().await.map_err(|r| r.while_doing(doing))?;
+    let state = node.state();
+    let upgrade = state.upgrades.current.as_ref();
+    if let Some(warning) = refuse_newer_kubelets(node, doing).await? {
+        progress.warn(CHECK, &warning).await;
+    }
+    let command = Command::Upgrade(UpgradeCommand::RollBack { why: String::new() });
+    let outcome = propose_and_follow(node, doing, actor, command, &progress).await;
+    // A rollback that the leader began ends as a failed upgrade.
+    if upgrade.is_none() || node.state().upgrades.current.is_some() {
+        outcome?;
+    }
+    let from = upgrade
+        .map(|upgrade| upgrade.from.clone())
+        .unwrap_or_default();
+    progress
+        .done(&format!(
+            "the cluster runs Kubernetes {} and etcd {} again",
+            from.kubernetes, from.etcd
+        ))
+        .await;
+    Ok(())
+}
+
+/// Gives a warning if the API does not answer. The new version may be why, which must not prevent going back.
+///
+/// # Errors
+/// A kubelet is newer than the version that a rollback leads to.
+pub(crate) async fn refuse_newer_kubelets(
+    node: &Node,
+    doing: &str,
+) -> Result<Option<String>, Refused> {
+    let state = node.state();
+    let upgrade = state.upgrades.current.as_ref();
+    let upgrade = upgrade
+        .filter(|upgrade| upgrade.changes_kubernetes_minor() && state.upgrade_is_reversible());
+    let Some(old) = upgrade.and_then(|upgrade| KubernetesVersion::parse(&upgrade.from.kubernetes))
+    else {
+        return Ok(None);
+    };
+    match checks::kubelets(node)
+        .await
+        .map(|kubelets| kubelet_skew(&kubelets, old))
+    {
+        Ok(Some(skew)) => Err(Refused::new(
+            "KHA2703",
+            doing,
+            skew,
+            "downgrade or delete those Nodes, or finalize the upgrade",
+        )),
+        outcome => Ok(outcome.err()),
+    }
+}
+
+/// Ends the emulation.
+///
+/// # Errors
+/// No upgrade awaits that, the cluster is unhealthy, or it fails.
+pub(crate) async fn finalize(
+    node: &Node,
+    actor: &str,
+    sender: &ProgressSender,
+) -> Result<(), Refused> {
+    let progress = Progress::new(sender);
+    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    let upgrade = node.state().upgrades.current.clone();
+    if upgrade
+        .as_ref()
+        .is_some_and(|upgrade| upgrade.goal == Stage::Emulated)
+    {
+        refuse(&unhealthy(&cluster_status::of_cluster(node).await))?;
+    }
+    let bundle = upgrade.map(|upgrade| upgrade.to.bundle).unwrap_or_default();
+    follow(node, actor, UpgradeCommand::Finalize, &bundle, &progress).await
+}
+
+fn refuse(blockers: &[String]) -> Result<(), Refused> {
+    if blockers.is_empty() {
+        return Ok(());
+    }
+    Err(Refused::new(
+        "KHA2704",
+        DOING,
+        blockers.join("\n"),
+        "fix that first; nothing was changed",
+    ))
+}
+
+async fn follow(
+    node: &Node,
+    actor: &str,
+    command: UpgradeCommand,
+    bundle: &str,
+    progress: &Progress<'_>,
+) -> Result<(), Refused> {
+    let outcome = propose_and_follow(node, DOING, actor, Command::Upgrade(command), progress).await;
+    let state = node.state();
+    let rolled_back = |why: &str| {
+        let advice =
+            "the cluster runs the previous binaries; fix the cause, then run the command again";
+        Refused::new(
+            "KHA2706",
+            DOING,
+            format!("it was rolled back {why}"),
+            advice,
+        )
+    };
+    outcome.map_err(|refused| match &state.upgrades.last_failure {
+        why if refused.code == "KHA2086" && !why.is_empty() => {
+            rolled_back(&format!("because {why}"))
+        }
+        _ => refused,
+    })?;
+    let plane = state.readable_spec().map(|spec| spec.control_plane.clone());
+    let reached = plane.filter(|plane| plane.bundle.as_deref() == Some(bundle));
+    let text = match (
+        &state.upgrades.current,
+        reached.and_then(|plane| plane.kubernetes_version),
+    ) {
+        (Some(upgrade), _) => format!(
+            "Kubernetes {} is emulating {}; commit with `khactl upgrade finalize`, or go back with `khactl upgrade rollback`",
+            upgrade.to.kubernetes,
+            minor_of(&upgrade.from.kubernetes)
+        ),
+        (None, Some(version)) => format!(
+            "the cluster runs Kubernetes {version} from {bundle}; set both in your spec file, and upgrade the nodes"
+        ),
+        (None, None) => return Err(rolled_back("by an operator")),
+    };
+    progress.done(&text).await;
+    Ok(())
+}
+
+async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Result<(), Refused> {
+    let note = Note::default();
+    let tell = |done: u64, total: u64| {
+        drop(note.send_replace(format!("{} of {} MiB", done >> 20, total >> 20)))
+    };
+    let take = async {
+        match &spec.backup {
+            Some(backup) => Ok(
+                full::store(node, backup, &places(node, backup), true, &tell)
+                    .await?
+                    .warnings,
+            ),
+            None => safety_backup(node, &tell).await,
+        }
+    };
+    for warning in progress.during(BACKUP, &note, take).await? {
+        progress.warn(BACKUP, &warning).await;
+    }
+    progress.finish(BACKUP).await;
+    Ok(())
+}
+
+/// Replaces that of the previous upgrade. Gives warnings.
+async fn safety_backup(
+    node: &Node,
+    tell: &(dyn Fn(u64, u64) + Send + Sync),
+) -> Result<Vec<String>, Refused> {
+    let _one = node.backup.full.lock().await;
+    let directory = node.config.data(SAFETY_BACKUP);
+    let (partial, path) = (directory.join("partial"), directory.join(SAFETY_FILE));
+    let failed = |error| host_refused(create::DOING, &error);
+    files::ensure_dir(&directory, Attributes::mode(0o700))
+        .await
+        .map_err(failed)?;
+    let written = async {
+        let failed = |error| io_refused(create::DOING, &partial, &error);
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&partial);
+        let taken = create::take(node, None, file.map_err(failed)?, tell).await?;
+        blocking(move || taken.out.sync_all())
+            .await
+            .map_err(failed)?;
+        Ok(taken.warnings)
+    };
+    let mut warnings: Vec<String> = written
+        .await
+        .inspect_err(|_: &Refused| drop(std::fs::remove_file(&partial)))?;
+    files::rename(&partial, &path).await.map_err(failed)?;
+    warnings.push(format!(
+        "the spec has no backup targets, so the backup is {}, unencrypted",
+        path.display()
+    ));
+    Ok(warnings)
+}

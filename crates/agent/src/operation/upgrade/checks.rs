@@ -1,0 +1,246 @@
+//! Gathers what an upgrade is judged by. It changes nothing.
+
+use futures::future::join_all;
+use khactl_host::bundle::{Bundle, Manifest};
+use khactl_model::command::{Command, UpgradeCommand};
+use khactl_model::spec::{ClusterSpec, KubernetesVersion, ValidSpec};
+use khactl_model::state::{Host, Release, Role};
+use khactl_model::upgrade_plan::UpgradePlan;
+use khactl_plan::features::requirement;
+use khactl_plan::upgrade::{self, Evidence};
+use khactl_proto::v1::{self, finding::Level};
+use std::net::SocketAddr;
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+
+use super::DOING;
+use crate::backup::{create, work};
+use crate::pki::api_client::{api, api_at};
+use crate::preflight::{self, flags};
+use crate::refused::{Refused, chain};
+use crate::state::agent::Agent;
+use crate::state::features;
+use crate::state::node::Node;
+use crate::status::cluster_status;
+use crate::time;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn unusable(wrong: impl std::fmt::Display) -> Refused {
+    let advice = "import the bundle on this host with `khactl bundle import`, and name the directory that it prints";
+    Refused::new("KHA2700", DOING, wrong, advice)
+}
+
+/// The active spec, and the requested bundle's directory in its normal form.
+pub(super) async fn prepare(
+    node: &Node,
+    request: &v1::UpgradeRequest,
+) -> Result<(ValidSpec, String), Refused> {
+    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    let state = node.state();
+    let spec = state
+        .readable_spec()
+        .filter(|_| state.runs_etcd())
+        .ok_or_else(|| {
+            Refused::new(
+                "KHA2700",
+                DOING,
+                "the cluster is in external mode",
+                "use the tool that runs its control plane",
+            )
+        })?;
+    features::require(
+        node,
+        DOING,
+        requirement(&Command::Upgrade(UpgradeCommand::Finalize)),
+    )
+    .await?;
+    create::require_control_plane(DOING, node)?;
+    let path = Path::new(&request.bundle);
+    if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
+        return Err(unusable(format!(
+            "{:?} is not an absolute path without `..`",
+            request.bundle
+        )));
+    }
+    Ok((
+        spec,
+        path.components().collect::<PathBuf>().display().to_string(),
+    ))
+}
+
+/// The steps to the requested bundle, and what speaks against them. There are no steps if the cluster runs it already.
+///
+/// # Errors
+/// A bundle cannot be read, or the cluster is one that khactl does not upgrade.
+pub(crate) async fn plan(
+    agent: &Agent,
+    node: &Node,
+    request: &v1::UpgradeRequest,
+) -> Result<UpgradePlan, Refused> {
+    let (spec, directory) = prepare(node, request).await?;
+    let present = spec.control_plane.bundle.clone().unwrap_or_default();
+    let ((from, _), (to, manifest)) =
+        (open(agent, &present).await?, open(agent, &directory).await?);
+    let unfinished = node.state().upgrades.current.clone();
+    if Path::new(&present) == Path::new(&directory) && unfinished.is_none() {
+        let warnings = vec![format!("the cluster already runs {directory}")];
+        return Ok(UpgradePlan {
+            from,
+            to,
+            warnings,
+            ..UpgradePlan::default()
+        });
+    }
+    let status = cluster_status::of_cluster(node).await;
+    let (kubelets, metrics, elsewhere) = tokio::join!(
+        kubelets(node),
+        metrics(node, &spec),
+        other_hosts(node, &to, &manifest)
+    );
+    let evidence = Evidence {
+        spec: &spec,
+        status: &status,
+        kubelets: kubelets.as_deref().unwrap_or_default(),
+        metrics: metrics.as_deref().unwrap_or_default(),
+        no_emulation: request.no_emulation,
+        allow_removed_apis: request.allow_removed_apis,
+    };
+    let mut plan = upgrade::plan(from, to, &evidence);
+    plan.blockers.extend(unfinished.map(|upgrade| {
+        format!(
+            "the upgrade to {} is neither finalized nor rolled back",
+            upgrade.to.bundle
+        )
+    }));
+    plan.blockers.extend(
+        [kubelets.err(), metrics.err()]
+            .into_iter()
+            .flatten()
+            .chain(elsewhere),
+    );
+    let sizes = status
+        .etcd
+        .iter()
+        .flat_map(|member| &member.health)
+        .map(|health| health.db_bytes);
+    let room = work::require_room(DOING, &node.config.data_dir, sizes.max().unwrap_or(0));
+    plan.blockers.extend(
+        room.err()
+            .map(|refused| format!("for the backup, {}", refused.wrong)),
+    );
+    if let Some(version) = KubernetesVersion::parse(&plan.to.kubernetes) {
+        check_binaries(agent, &spec.with_bundle(&directory, version), &mut plan).await;
+    }
+    Ok(plan)
+}
+
+async fn open(agent: &Agent, directory: &str) -> Result<(Release, Manifest), Refused> {
+    let bundle = Bundle::open(directory, &agent.digests)
+        .await
+        .map_err(|error| unusable(chain(&error)))?;
+    let manifest = bundle.manifest().clone();
+    let release = Release {
+        bundle: directory.to_owned(),
+        kubernetes: manifest.kubernetes.clone(),
+        etcd: manifest.etcd.clone(),
+    };
+    Ok((release, manifest))
+}
+
+/// `next` is the spec after the upgrade.
+async fn check_binaries(agent: &Agent, next: &ValidSpec, plan: &mut UpgradePlan) {
+    if let Err(problems) = ClusterSpec::parse(&next.to_yaml()) {
+        plan.blockers
+            .push(preflight::spec_refused(&problems, "the spec after the upgrade", DOING).wrong);
+    }
+    for finding in preflight::bundle::findings(next, &agent.digests).await {
+        match finding.level() {
+            Level::Blocking => plan
+                .blockers
+                .push(format!("{}; {}", finding.finding, finding.cure)),
+            Level::Warning => plan.warnings.push(finding.finding),
+            _ => {}
+        }
+    }
+    if let Err(refused) =
+        flags::refuse_unknown(DOING, next, &flags::all_of(next), &agent.digests).await
+    {
+        plan.blockers.extend(
+            refused
+                .wrong
+                .lines()
+                .map(|line| format!("the new version rejects {line}")),
+        );
+    }
+}
+
+/// Each Node's name and kubelet version.
+pub(super) async fn kubelets(node: &Node) -> Result<Vec<(String, String)>, String> {
+    let failed = |why: String| format!("the kubelets' versions cannot be checked: {why}");
+    let api = api(node).await.map_err(|refused| failed(refused.wrong))?;
+    let nodes = khactl_kube::node::list(&api)
+        .await
+        .map_err(|error| failed(error.to_string()))?;
+    Ok(nodes
+        .iter()
+        .map(|found| (found.name().to_owned(), found.kubelet_version().to_owned()))
+        .collect())
+}
+
+/// Those of all API servers, because each counts only its own clients.
+async fn metrics(node: &Node, spec: &ValidSpec) -> Result<String, String> {
+    let read = async |host: &Host| {
+        let failed = |why: String| {
+            format!(
+                "the APIs that clients use cannot be checked on {}: {why}",
+                host.name
+            )
+        };
+        let api = api_at(
+            node,
+            SocketAddr::new(host.address, spec.control_plane.api_server.port),
+        )
+        .await;
+        let api = api.map_err(|refused| failed(refused.wrong))?;
+        api.text("/metrics")
+            .await
+            .map_err(|error| failed(error.to_string()))
+    };
+    let (state, mut all) = (node.state(), String::new());
+    let servers: Vec<_> = state
+        .hosts
+        .values()
+        .filter(|host| host.role == Role::ControlPlane)
+        .collect();
+    for host in servers {
+        all += &read(host).await?;
+    }
+    Ok(all)
+}
+
+async fn other_hosts(node: &Node, to: &Release, manifest: &Manifest) -> Vec<String> {
+    let request = v1::CheckBundleRequest {
+        bundle: to.bundle.clone(),
+        kubernetes: to.kubernetes.clone(),
+        etcd: to.etcd.clone(),
+        arch: manifest.arch.clone(),
+        bytes: manifest.programs.values().map(|program| program.size).sum(),
+    };
+    let (state, mut questions) = (node.state(), Vec::new());
+    for host in state
+        .hosts
+        .values()
+        .filter(|host| host.id != node.member.host_id)
+    {
+        let request = time::within(ANSWER_TIMEOUT, request.clone());
+        questions.push(async move {
+            let fault = match node.peer(host.agent_address()).check_bundle(request).await {
+                Ok(answer) => answer.into_inner().fault,
+                Err(status) => Refused::of_call(DOING, &status).wrong,
+            };
+            (!fault.is_empty()).then(|| format!("host {}: {fault}", host.name))
+        });
+    }
+    join_all(questions).await.into_iter().flatten().collect()
+}

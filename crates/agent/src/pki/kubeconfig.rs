@@ -1,0 +1,243 @@
+//! Kubeconfigs for people, and for khad itself.
+
+use khactl_model::spec::Mode;
+use khactl_model::state::Key;
+use khactl_pki::{
+    AuthorityName, CheckedRequest, Kubeconfig, LEAF_LIFE, LeafFacts, LeafKey, LeafProfile, PkiError,
+};
+use khactl_proto::v1;
+use std::time::Duration;
+use zeroize::Zeroizing;
+
+use super::issue::{authority, no_authority, pki_refused, serial};
+use crate::refused::Refused;
+use crate::state::node::Node;
+use crate::time::now_s;
+
+pub(crate) const DOING: &str = "make a kubeconfig";
+/// The group that RBAC cannot restrict.
+pub(super) const MASTERS: &str = "system:masters";
+const ADMIN: &str = "kubernetes-admin";
+/// The lifetime of a certificate for which only a group is given.
+const DEFAULT_LIFE: Duration = Duration::from_hours(12);
+const NAME_BYTES_MAX: usize = 253;
+
+/// Whom a new client certificate is for.
+pub(super) struct Client<'a> {
+    pub user: &'a str,
+    pub group: Option<&'a str>,
+    pub life: Duration,
+}
+
+/// What `khactl kubeconfig` prints. Without a group or a lifetime it has the certificate that this host keeps for root.
+///
+/// # Errors
+/// The request is invalid, the cluster is in external mode, or this host has no such certificate.
+pub(crate) fn for_person(
+    node: &Node,
+    actor: &str,
+    request: &v1::KubeconfigRequest,
+) -> Result<v1::KubeconfigResponse, Refused> {
+    let client = requested(request)?;
+    let state = node.state();
+    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let server = format!("https://{}", spec.api_endpoint());
+    if spec.control_plane.mode == Mode::External {
+        return Err(Refused::new(
+            "KHA2051",
+            DOING,
+            "something else runs the API servers of this cluster: khactl has neither their authority nor a user there",
+            format!(
+                "take the kubeconfig of what runs them (kubeadm: /etc/kubernetes/admin.conf) and write \"server: {server}\" in it"
+            ),
+        ));
+    }
+    let (yaml, expires_at_ms) = match client {
+        Some(client) => {
+            let (yaml, not_after_s) = issue(node, &server, &client)?;
+            tracing::info!(
+                actor,
+                user = client.user,
+                group = client.group,
+                not_after_s,
+                "a client certificate was issued"
+            );
+            (yaml, not_after_s * 1000)
+        }
+        None => (
+            render(
+                node,
+                &server,
+                ADMIN,
+                &read(node, "admin.crt")?,
+                &read(node, "admin.key")?,
+            )?,
+            0,
+        ),
+    };
+    Ok(v1::KubeconfigResponse {
+        yaml: yaml.to_string(),
+        expires_at_ms,
+    })
+}
+
+fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Refused> {
+    let v1::KubeconfigRequest {
+        user,
+        group,
+        ttl_ms,
+    } = request;
+    let user = if user.is_empty() { ADMIN } else { user };
+    if group.is_empty() && *ttl_ms == 0 {
+        let advice = "add `--ttl` or `--group` to issue a certificate for that user";
+        return match user {
+            ADMIN => Ok(None),
+            _ => Err(Refused::new(
+                "KHA2050",
+                DOING,
+                format!("there is no user `{user}`"),
+                advice,
+            )),
+        };
+    }
+    let invalid = |name: &str| {
+        name.len() > NAME_BYTES_MAX || name.trim() != name || name.chars().any(char::is_control)
+    };
+    if invalid(user) || invalid(group) {
+        let advice = format!(
+            "use at most {NAME_BYTES_MAX} bytes, without control characters or surrounding spaces"
+        );
+        return Err(Refused::new(
+            "KHA2052",
+            DOING,
+            "the name of the user or the group is invalid",
+            advice,
+        ));
+    }
+    let life = if *ttl_ms == 0 {
+        DEFAULT_LIFE
+    } else {
+        Duration::from_millis(*ttl_ms)
+    };
+    if !(Duration::from_secs(1)..=LEAF_LIFE).contains(&life) {
+        return Err(Refused::new(
+            "KHA2052",
+            DOING,
+            "the lifetime is out of range",
+            "give `--ttl` between 1s and 8760h",
+        ));
+    }
+    let group = Some(group.as_str()).filter(|group| !group.is_empty());
+    Ok(Some(Client {
+        user,
+        group: group.or((user == ADMIN).then_some(MASTERS)),
+        life,
+    }))
+}
+
+/// A kubeconfig with a new certificate, and when that expires, in seconds since the Unix epoch.
+pub(super) fn issue(
+    node: &Node,
+    server: &str,
+    client: &Client<'_>,
+) -> Result<(Zeroizing<String>, i64), Refused> {
+    let refused = |error: PkiError| pki_refused(DOING, &error);
+    let ca = authority(&node.state(), &node.sealing(), AuthorityName::Kubernetes)?;
+    let profile = LeafProfile {
+        issuer: AuthorityName::Kubernetes,
+        common_name: client.user.to_owned(),
+        organization: client.group.map(str::to_owned),
+        sans: Vec::new(),
+        server: false,
+        client: true,
+    };
+    let key = LeafKey::generate(client.user).map_err(refused)?;
+    let request =
+        CheckedRequest::from_pem(&key.request(client.user).map_err(refused)?).map_err(refused)?;
+    let certificate = ca
+        .sign_for(client.life, &request, &profile, now_s(), serial()?)
+        .map_err(refused)?;
+    let not_after_s = LeafFacts::from_pem(&certificate)
+        .map_err(refused)?
+        .not_after_s;
+    Ok((
+        render(node, server, client.user, &certificate, &key.pem())?,
+        not_after_s,
+    ))
+}
+
+fn render(
+    node: &Node,
+    server: &str,
+    user: &str,
+    certificate_pem: &str,
+    key_pem: &str,
+) -> Result<Zeroizing<String>, Refused> {
+    let state = node.state();
+    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let trusted = state
+        .trusted_pem(Key::Kubernetes)
+        .ok_or_else(|| no_authority("kubernetes"))?;
+    let kubeconfig = Kubeconfig {
+        cluster: &spec.name,
+        server,
+        user,
+        authority_pem: &trusted,
+        certificate_pem,
+        key_pem,
+    };
+    Ok(kubeconfig.render())
+}
+
+fn read(node: &Node, file: &str) -> Result<String, Refused> {
+    let path = node.config.data(&format!("pki/khad/{file}"));
+    std::fs::read_to_string(&path).map_err(|error| {
+        Refused::new(
+            "KHA3047",
+            DOING,
+            format!("{}: {error}", path.display()),
+            "ask a control-plane host; a witness keeps no administrator's certificate",
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn asked(user: &str, group: &str, ttl_ms: u64) -> Result<Option<(String, u64)>, String> {
+        let request = v1::KubeconfigRequest {
+            user: user.into(),
+            group: group.into(),
+            ttl_ms,
+        };
+        let client = requested(&request).map_err(|refused| refused.code)?;
+        Ok(client.map(|client| {
+            (
+                client.group.unwrap_or_default().to_owned(),
+                client.life.as_secs(),
+            )
+        }))
+    }
+
+    #[test]
+    fn only_the_admin_gets_a_group_without_asking_for_it() {
+        assert_eq!(asked("", "", 0), Ok(None));
+        assert_eq!(asked("", "", 60_000), Ok(Some((MASTERS.into(), 60))));
+        assert_eq!(asked("", "ops", 0), Ok(Some(("ops".into(), 43_200))));
+        assert_eq!(asked("dev", "", 60_000), Ok(Some((String::new(), 60))));
+        assert_eq!(asked("dev", "", 0), Err("KHA2050".into()));
+    }
+
+    #[test]
+    fn bad_names_and_lifetimes_are_refused() {
+        for (user, group, ttl_ms) in [
+            ("a\nb", "", 60_000),
+            ("a", " g", 0),
+            ("a", "", 999),
+            ("a", "", u64::MAX),
+        ] {
+            assert_eq!(asked(user, group, ttl_ms), Err("KHA2052".into()));
+        }
+    }
+}

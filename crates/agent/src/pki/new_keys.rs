@@ -1,0 +1,59 @@
+//! Generates the successors of the cluster's keys.
+
+use khactl_model::spec::{ClusterSpec, KeyType};
+use khactl_model::state::{Key, SealedSecret};
+use khactl_pki::{Authority, PkiError, SealingKey, ServiceAccountKeys};
+
+use super::issue::{entropy, pki_refused, seal, serial};
+use crate::refused::Refused;
+use crate::time::now_s;
+
+/// A new key, sealed with the active sealing key. A new sealing key is never sealed: use [`sealing_entry`].
+///
+/// # Errors
+/// The cryptography's.
+pub(crate) fn generate(
+    key: Key,
+    spec: &ClusterSpec,
+    sealing: &SealingKey,
+    cluster_id: &str,
+) -> Result<SealedSecret, Refused> {
+    let refused =
+        |error: PkiError| pki_refused(&format!("generate the key {}", key.name()), &error);
+    let sealed = |public_pem: &str, secret: &[u8]| {
+        Ok(SealedSecret {
+            public_pem: public_pem.to_owned(),
+            ..seal(sealing, cluster_id, key.name(), secret)?
+        })
+    };
+    match key {
+        Key::Lease => sealed("", &entropy::<32>()?),
+        // Every stored value names its key, so a name must never come back with another secret.
+        Key::Encryption => sealed(
+            &format!("khactl-{}", hex::encode(entropy::<6>()?)),
+            &entropy::<32>()?,
+        ),
+        Key::ServiceAccount => {
+            let pair = match spec.security.service_account_key {
+                KeyType::Ecdsa => ServiceAccountKeys::generate(),
+                KeyType::Rsa => ServiceAccountKeys::generate_rsa(),
+            };
+            let pair = pair.map_err(refused)?;
+            sealed(&pair.public_pem, pair.private_pem.as_bytes())
+        }
+        _ => {
+            let name = key.name().parse().map_err(refused)?;
+            let ca = Authority::generate(name, &spec.name, now_s(), serial()?).map_err(refused)?;
+            sealed(ca.certificate_pem(), ca.key_pem().as_bytes())
+        }
+    }
+}
+
+/// What the cluster state holds of a sealing key.
+pub(crate) fn sealing_entry(key: &[u8; 32]) -> SealedSecret {
+    SealedSecret {
+        name: Key::Sealing.name().to_owned(),
+        sealed: Vec::new(),
+        public_pem: SealingKey::fingerprint(key),
+    }
+}

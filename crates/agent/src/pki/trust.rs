@@ -1,0 +1,93 @@
+//! What khad itself has to follow in a rotation: the sealing keys, and the CAs of the agents.
+
+use khactl_model::state::{ClusterState, Key};
+use khactl_pki::SealingKey;
+use khactl_proto::v1;
+use std::time::Duration;
+
+use crate::net::{LiveCertificate, TlsFiles};
+use crate::refused::{Refused, chain};
+use crate::state::local_store::LocalStore;
+use crate::state::node::Node;
+use crate::time;
+
+pub(super) const NO_SEALING_KEY: &str = "KHA3307";
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const END: &str = "-----END CERTIFICATE-----";
+
+/// Fetches the active and the next sealing key from the other hosts, if this one lacks them. They never pass through the log.
+pub(super) async fn fetch_sealing_keys(
+    store: &LocalStore,
+    node: &Node,
+    state: &ClusterState,
+) -> Result<(), Refused> {
+    let next = state
+        .next_key(Key::Sealing)
+        .map(|key| key.public_pem.as_str());
+    'keys: for fingerprint in state.sealing_fingerprint().into_iter().chain(next) {
+        if node.sealing().find(fingerprint).is_some() {
+            continue;
+        }
+        for host in state
+            .hosts
+            .values()
+            .filter(|host| host.id != node.member.host_id)
+        {
+            let request = time::within(ANSWER_TIMEOUT, v1::SealingKeysRequest {});
+            let answer = node
+                .peer(host.agent_address())
+                .sealing_keys(request)
+                .await
+                .ok();
+            let theirs =
+                answer.and_then(|answer| SealingKey::from_slice(&answer.get_ref().keys).ok());
+            if let Some(key) = theirs.as_ref().and_then(|theirs| theirs.find(fingerprint)) {
+                node.sealing_keys.add(store, key).await?;
+                continue 'keys;
+            }
+        }
+        return Err(Refused::new(
+            NO_SEALING_KEY,
+            "fetch the new sealing key",
+            "no host that answers has the new sealing key",
+            "start the host on which the rotation was begun, or abort the rotation with `khactl operation abort`",
+        ));
+    }
+    Ok(())
+}
+
+/// Trusts exactly the agents' CAs in that state.
+pub(super) async fn follow_cas(
+    store: &LocalStore,
+    live: &LiveCertificate,
+    state: &ClusterState,
+) -> Result<(), Refused> {
+    let files = store.tls().await?;
+    let Some(ca_pem) = state.trusted_pem(Key::Agents) else {
+        return Ok(());
+    };
+    let leaf = files
+        .cert_pem
+        .split_inclusive(END)
+        .next()
+        .unwrap_or_default();
+    let wanted = TlsFiles {
+        cert_pem: format!("{leaf}\n{ca_pem}"),
+        ca_pem,
+        key_pem: files.key_pem.clone(),
+    };
+    if wanted.ca_pem == files.ca_pem {
+        return Ok(());
+    }
+    // The file of the CAs comes last, so that whatever fails is repeated.
+    store.save_certificate(&wanted.cert_pem).await?;
+    live.replace(&wanted).map_err(|error| {
+        Refused::new(
+            "KHA3040",
+            "trust the agents' CAs",
+            chain(&error),
+            "report this as a bug if it persists",
+        )
+    })?;
+    store.save_trusted(&wanted.ca_pem).await
+}

@@ -1,0 +1,318 @@
+//! The steps of a rotation that need keys or the API, which the leader's agent carries out. Each can be repeated from its beginning.
+
+use futures::{StreamExt, stream};
+use khactl_kube::rotation;
+use khactl_model::command::{Advance, Command, KeyCommand, OperationKind};
+use khactl_model::state::{
+    ClusterState, Key, Operation, PENDING_READ_KEYS, READ_KEYS, SealedSecret,
+};
+use khactl_pki::{NONCE_BYTES, SealingKey};
+use khactl_plan::keys::{lacks_encryption, was_aborted};
+use khactl_plan::operation::{CONFIRM_DROP, RotationTask, instructions};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::pki::api_client::api;
+use crate::pki::{issue, new_keys};
+use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::manifests;
+use crate::state::node::Node;
+use crate::status::encryption;
+use crate::time;
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const RETRY_EVERY: Duration = Duration::from_secs(1);
+/// A task that fails for this long pauses the rotation.
+const FAILING_MS: u64 = 120_000;
+/// The same where an admission webhook is the cause, which waiting rarely fixes.
+const WEBHOOK_MS: u64 = 10_000;
+const REWRITES_AT_ONCE: usize = 8;
+/// So many Secrets are named in a message.
+const SECRETS_NAMED: usize = 20;
+
+/// Starts the loop.
+pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
+    agent.tasks.spawn("rotation", async move {
+        tokio::select! {
+            () = run(&node) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+async fn run(node: &Node) {
+    let mut spec = CurrentSpec::default();
+    let actor = format!("host:{}", node.member.host_name);
+    loop {
+        time::pause(LOOK_EVERY).await;
+        let command = if let Some(due) = due(node) {
+            let superseded = async {
+                while self::due(node).as_ref() == Some(&due) {
+                    time::pause(LOOK_EVERY).await;
+                }
+            };
+            tokio::select! {
+                command = persist(node, &actor, &due) => Some(command),
+                () = superseded => None,
+            }
+        } else {
+            begin(node, &mut spec)
+        };
+        node.rotation_task.send_replace(String::new());
+        if let Some(command) = command
+            && let Err(refused) = node.propose_here(&actor, command).await
+        {
+            tracing::info!(%refused, "a step of a rotation was not recorded");
+        }
+    }
+}
+
+/// The task that this host has to carry out now.
+fn due(node: &Node) -> Option<(u64, Operation, RotationTask)> {
+    let state = node.state();
+    let (id, record) = state
+        .running(OperationKind::Rotate)
+        .filter(|(_, record)| !record.paused)?;
+    let task = RotationTask::of(record).filter(|_| node.raft_view().leading)?;
+    Some((id, record.clone(), task))
+}
+
+/// Takes up a rotation that a recovery or a restore has interrupted, or turns encryption on.
+fn begin(node: &Node, spec: &mut CurrentSpec) -> Option<Command> {
+    let state = node.state();
+    if !node.raft_view().leading || state.running_operations().next().is_some() {
+        return None;
+    }
+    if !state.rotating().is_empty() {
+        return Some(Command::Keys(KeyCommand::Resume));
+    }
+    let spec = spec
+        .active(&state)
+        .filter(|spec| lacks_encryption(spec, &state) && !was_aborted(&state))?;
+    let key = new_keys::generate(
+        Key::Encryption,
+        &spec,
+        &node.sealing(),
+        &node.member.cluster_id,
+    )
+    .ok()?;
+    Some(Command::Keys(KeyCommand::Begin { next: vec![key] }))
+}
+
+/// Repeats a task until it succeeds or has failed for too long. Gives the entry that records the outcome.
+async fn persist(
+    node: &Node,
+    actor: &str,
+    (id, record, task): &(u64, Operation, RotationTask),
+) -> Command {
+    let halt = |step: &str, why| Command::HaltOperation {
+        operation: *id,
+        step: step.to_owned(),
+        why,
+    };
+    let mut failing_since_ms = None;
+    loop {
+        let outcome = match task {
+            RotationTask::Reseal => reseal(node, actor)
+                .await
+                .map(|()| None)
+                .map_err(|refused| refused.wrong),
+            RotationTask::Reencrypt => reencrypt(node, actor).await.map(|()| None),
+            RotationTask::ListTokens => list_tokens(node, record).await.map(Some),
+            RotationTask::Unpublish => unpublish(node).await.map(|()| None),
+        };
+        let why = match outcome {
+            Ok(Some(note)) => return halt(CONFIRM_DROP, note),
+            Ok(None) => {
+                return Command::AdvanceOperation(Advance {
+                    operation: *id,
+                    from: record.steps.len() as u64,
+                    step: String::new(),
+                    cursor: None,
+                    components: Vec::new(),
+                });
+            }
+            Err(why) => why,
+        };
+        let patience_ms = if why.contains("webhook") {
+            WEBHOOK_MS
+        } else {
+            FAILING_MS
+        };
+        if time::boot_ms() >= *failing_since_ms.get_or_insert_with(time::boot_ms) + patience_ms {
+            return halt(
+                "",
+                format!(
+                    "the step {} has failed, and no key was dropped: {why}",
+                    task.name()
+                ),
+            );
+        }
+        node.rotation_task.send_replace(format!("retrying: {why}"));
+        time::pause(RETRY_EVERY).await;
+    }
+}
+
+/// Ends when a pass finds nothing that another key than the active one has sealed.
+async fn reseal(node: &Node, actor: &str) -> Result<(), Refused> {
+    loop {
+        node.barrier().await?;
+        let state = node.state();
+        let commands = reseal_secrets(
+            &state,
+            &node.sealing_keys.of(&state),
+            &node.member.cluster_id,
+        )?;
+        let mut changed = !commands.is_empty();
+        for command in commands {
+            node.propose_here(actor, Command::Keys(command)).await?;
+        }
+        for (name, set) in &state.manifests.sets {
+            changed |= manifests::reseal(node, actor, name, set, issue::entropy()?).await?;
+        }
+        if !changed {
+            return Ok(());
+        }
+    }
+}
+
+fn reseal_secrets(
+    state: &ClusterState,
+    sealing: &SealingKey,
+    cluster_id: &str,
+) -> Result<Vec<KeyCommand>, Refused> {
+    let active = SealingKey::new(*sealing.bytes());
+    let cas = state
+        .authorities
+        .iter()
+        .map(|(name, ca)| (name, &ca.sealed_key));
+    let secrets = state
+        .secrets
+        .iter()
+        .map(|(name, secret)| (name, &secret.sealed));
+    let mut commands = Vec::new();
+    for (name, sealed) in cas.chain(secrets).filter(|(_, sealed)| !sealed.is_empty()) {
+        let sealed_as = if name == PENDING_READ_KEYS {
+            READ_KEYS
+        } else {
+            name
+        };
+        if issue::unseal(state, &active, sealed_as, sealed).is_err() {
+            let plain = issue::unseal(state, sealing, sealed_as, sealed)?;
+            let mut secret = issue::seal(sealing, cluster_id, sealed_as, &plain)?;
+            secret.name.clone_from(name);
+            commands.push(KeyCommand::Reseal {
+                secret,
+                replaces: sealed[..NONCE_BYTES].to_vec(),
+            });
+        }
+    }
+    Ok(commands)
+}
+
+/// Ends when etcd itself holds no Secret under another key than the active one.
+async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
+    let active = node
+        .state()
+        .active_key(Key::Encryption)
+        .map(|key| key.public_pem);
+    let mut before = Vec::new();
+    loop {
+        let (before_scan, mut stale) = (node.state(), Vec::new());
+        let scanned = encryption::scan(node, |name, key| {
+            stale.extend((Some(key) != active).then(|| name.to_owned()))
+        });
+        scanned.await.map_err(|refused| refused.wrong)?;
+        match stale.first() {
+            None => return forget_read_keys(node, actor, &before_scan).await,
+            Some(first) if stale == before => {
+                return Err(format!(
+                    "Secret {first} keeps its old key when it is rewritten"
+                ));
+            }
+            Some(_) => before.clone_from(&stale),
+        }
+        let (api, total) = (
+            &api(node).await.map_err(|refused| refused.wrong)?,
+            stale.len(),
+        );
+        let rewrite = |secret: String| async move {
+            let (namespace, name) = secret.split_once('/').unwrap_or_default();
+            let rewritten = rotation::rewrite_secret(api, namespace, name).await;
+            rewritten.map_err(|error| format!("Secret {secret} cannot be rewritten: {error}"))
+        };
+        let mut outcomes = stream::iter(stale)
+            .map(rewrite)
+            .buffer_unordered(REWRITES_AT_ONCE)
+            .enumerate();
+        while let Some((done, outcome)) = outcomes.next().await {
+            outcome?;
+            node.rotation_task
+                .send_replace(format!("{} of {total} Secrets are rewritten", done + 1));
+        }
+    }
+}
+
+/// Deletes the keys of a restored backup if they are for Secrets alone. A restore since `scanned` may need them again.
+async fn forget_read_keys(node: &Node, actor: &str, scanned: &ClusterState) -> Result<(), String> {
+    let state = node.state();
+    let restores = |state: &ClusterState| {
+        state
+            .operations
+            .iter()
+            .rfind(|(_, record)| record.kind == OperationKind::Restore)
+            .map(|(id, _)| *id)
+    };
+    let undisturbed =
+        scanned.running(OperationKind::Restore).is_none() && restores(&state) == restores(scanned);
+    let keys = issue::secret(&state, &node.sealing(), READ_KEYS)
+        .ok()
+        .filter(|_| undisturbed);
+    if keys.is_some_and(|keys| khactl_plan::encryption::is_for_secrets_alone(&keys)) {
+        let none = SealedSecret {
+            name: READ_KEYS.to_owned(),
+            sealed: Vec::new(),
+            public_pem: String::new(),
+        };
+        node.propose_here(actor, Command::SetSecret(none))
+            .await
+            .map_err(|refused| refused.wrong)?;
+    }
+    Ok(())
+}
+
+/// Gives what the operator has to do before the old key is dropped.
+async fn list_tokens(node: &Node, record: &Operation) -> Result<String, String> {
+    let api = api(node).await.map_err(|refused| refused.wrong)?;
+    let mut secrets = rotation::token_secrets(&api)
+        .await
+        .map_err(|error| error.to_string())?;
+    let (count, text) = (secrets.len(), instructions(&record.keys(), CONFIRM_DROP));
+    secrets.truncate(SECRETS_NAMED);
+    Ok(match count {
+        0 => text,
+        _ => format!(
+            "{text}. Recreate these {count} Secrets, whose tokens never refresh: {}",
+            secrets.join(", ")
+        ),
+    })
+}
+
+async fn unpublish(node: &Node) -> Result<(), String> {
+    let state = node.state();
+    let flags = [
+        ("client-ca-file", Key::Kubernetes),
+        ("requestheader-client-ca-file", Key::FrontProxy),
+    ];
+    let bundles: Vec<_> = flags
+        .into_iter()
+        .filter_map(|(flag, key)| Some((flag, state.trusted_pem(key)?)))
+        .collect();
+    let api = api(node).await.map_err(|refused| refused.wrong)?;
+    rotation::publish_cas(&api, &bundles)
+        .await
+        .map_err(|error| error.to_string())
+}

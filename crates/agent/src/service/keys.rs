@@ -1,0 +1,57 @@
+//! What operators ask about certificates and keys, with the authorization of `Admin`.
+
+use khactl_proto::v1::{self, keys_server::Keys};
+use tonic::{Request, Response, Status};
+
+use super::admin::{AdminService, ProgressStream};
+use crate::operation::rotate::{self, DOING};
+use crate::status::encryption;
+
+#[tonic::async_trait]
+impl Keys for AdminService {
+    type RotateStream = ProgressStream;
+
+    async fn rotate(
+        &self,
+        request: Request<v1::RotateRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        Ok(self.carry_out("rotate", |agent, sender| async move {
+            rotate::run(&agent, &node, &actor, request.get_ref(), &sender).await
+        }))
+    }
+
+    type ResumeStream = ProgressStream;
+
+    async fn resume(
+        &self,
+        request: Request<v1::ResumeRotationRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        Ok(self.carry_out("resume", |_, sender| async move {
+            rotate::resume(&node, &actor, request.get_ref().drop, &sender).await
+        }))
+    }
+
+    type RenewStream = ProgressStream;
+
+    async fn renew(
+        &self,
+        request: Request<v1::RenewRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        Ok(self.carry_out("renew", |_, sender| async move {
+            rotate::renew(&node, &actor, &sender).await
+        }))
+    }
+
+    async fn encryption(
+        &self,
+        request: Request<v1::EncryptionRequest>,
+    ) -> Result<Response<v1::EncryptionResponse>, Status> {
+        self.actor(&request)?;
+        Ok(Response::new(
+            encryption::describe(&*self.node(encryption::DOING)?).await?,
+        ))
+    }
+}

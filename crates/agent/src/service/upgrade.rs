@@ -1,0 +1,56 @@
+//! What operators ask about upgrades, with the authorization of `Admin`.
+
+use khactl_proto::v1::{self, upgrades_server::Upgrades};
+use tonic::{Request, Response, Status};
+
+use super::admin::{AdminService, ProgressStream};
+use crate::operation::upgrade::{self, DOING};
+
+#[tonic::async_trait]
+impl Upgrades for AdminService {
+    async fn plan(
+        &self,
+        request: Request<v1::UpgradeRequest>,
+    ) -> Result<Response<v1::UpgradePlanResponse>, Status> {
+        self.actor(&request)?;
+        let plan = upgrade::plan(&self.agent, &*self.node(DOING)?, request.get_ref()).await?;
+        let json = serde_json::to_string(&plan).expect("a plan has text keys alone");
+        Ok(Response::new(v1::UpgradePlanResponse { json }))
+    }
+
+    type ApplyStream = ProgressStream;
+
+    async fn apply(
+        &self,
+        request: Request<v1::UpgradeRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        Ok(self.carry_out("apply", |agent, sender| async move {
+            upgrade::apply(&agent, &node, &actor, request.get_ref(), &sender).await
+        }))
+    }
+
+    type RollBackStream = ProgressStream;
+
+    async fn roll_back(
+        &self,
+        request: Request<v1::RollBackUpgradeRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        Ok(self.carry_out("roll_back", |_, sender| async move {
+            upgrade::roll_back(&node, &actor, &sender).await
+        }))
+    }
+
+    type FinalizeStream = ProgressStream;
+
+    async fn finalize(
+        &self,
+        request: Request<v1::FinalizeUpgradeRequest>,
+    ) -> Result<Response<ProgressStream>, Status> {
+        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        Ok(self.carry_out("finalize", |_, sender| async move {
+            upgrade::finalize(&node, &actor, &sender).await
+        }))
+    }
+}

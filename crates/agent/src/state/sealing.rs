@@ -1,0 +1,43 @@
+//! The sealing keys that this host has. A rotation adds one, and the cluster state says which one is active.
+
+use arc_swap::ArcSwap;
+use khactl_model::state::ClusterState;
+use khactl_pki::SealingKey;
+use std::sync::Arc;
+use tokio::sync::Mutex;
+
+use crate::refused::Refused;
+use crate::state::local_store::LocalStore;
+
+/// A part of the running member.
+#[derive(Debug)]
+pub struct SealingKeys {
+    known: ArcSwap<SealingKey>,
+    adding: Mutex<()>,
+}
+
+impl SealingKeys {
+    pub(crate) fn new(known: SealingKey) -> Self {
+        Self {
+            known: ArcSwap::from_pointee(known),
+            adding: Mutex::default(),
+        }
+    }
+
+    /// All keys, with the one active that is active in that state.
+    pub(crate) fn of(&self, state: &ClusterState) -> SealingKey {
+        self.known.load().activate(state.sealing_fingerprint())
+    }
+
+    /// Adds a key. It is on the disk before anything can use it.
+    ///
+    /// # Errors
+    /// The file system's.
+    pub(crate) async fn add(&self, store: &LocalStore, key: &[u8; 32]) -> Result<(), Refused> {
+        let _one = self.adding.lock().await;
+        let all = self.known.load().with(key);
+        store.save_sealing_keys(&all).await?;
+        self.known.store(Arc::new(all));
+        Ok(())
+    }
+}

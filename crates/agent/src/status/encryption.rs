@@ -1,0 +1,79 @@
+//! Which keys have encrypted the Secrets in etcd.
+
+use khactl_model::state::Key;
+use khactl_plan::encryption::{FLAG, key_of, storage_prefix};
+use khactl_proto::v1;
+use std::collections::HashMap;
+
+use crate::refused::{Refused, host_refused};
+use crate::state::etcd_client;
+use crate::state::node::Node;
+
+pub(crate) const DOING: &str = "check the encryption of Secrets";
+
+/// Calls `visit` with each Secret's `NAMESPACE/NAME` and the name of its key. etcd is read directly: the API does not tell.
+///
+/// # Errors
+/// The Secrets are not in khactl's etcd, or it does not answer.
+pub(crate) async fn scan(node: &Node, mut visit: impl FnMut(&str, String)) -> Result<(), Refused> {
+    let state = node.state();
+    let spec = state.readable_spec().filter(|_| state.runs_etcd());
+    let prefix = spec.and_then(|spec| storage_prefix(&spec)).ok_or_else(|| {
+        let wrong = "the API servers keep their data in an etcd that khactl does not run";
+        Refused::new(
+            "KHA2715",
+            DOING,
+            wrong,
+            "use an encryption configuration of your own; see docs/encryption.md",
+        )
+    })?;
+    let client = etcd_client::connect(
+        &node.config,
+        &etcd_client::voters(&state, node.member.host_id),
+        DOING,
+    )?;
+    let visit = |name: &[u8], value: &[u8]| visit(&String::from_utf8_lossy(name), key_of(value));
+    let scanned = client
+        .scan(format!("{prefix}secrets/").as_bytes(), visit)
+        .await;
+    scanned.map_err(|error| host_refused(DOING, &error))
+}
+
+/// What `khactl encryption status` shows.
+///
+/// # Errors
+/// As [`scan`].
+pub(crate) async fn describe(node: &Node) -> Result<v1::EncryptionResponse, Refused> {
+    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    let mut secrets = HashMap::new();
+    let state = node.state();
+    scan(node, |_, key| *secrets.entry(key).or_default() += 1).await?;
+    let spec = state.readable_spec();
+    let active = state.active_key(Key::Encryption).map(|key| key.public_pem);
+    let second = state
+        .second_key(Key::Encryption)
+        .map(|key| key.public_pem.as_str());
+    let word = match (&active, second) {
+        (Some(active), None) if secrets.keys().any(|key| key != active) => "partial",
+        (Some(_), None) => "on",
+        (None, Some(_)) | (Some(_), Some(khactl_model::state::IDENTITY_KEY)) => "enabling",
+        (Some(_), Some(_)) => "rotating",
+        _ if spec
+            .as_ref()
+            .is_some_and(|spec| spec.security.encrypt_secrets) =>
+        {
+            "enabling"
+        }
+        _ if spec
+            .is_some_and(|spec| spec.control_plane.api_server.extra_args.contains_key(FLAG)) =>
+        {
+            "external"
+        }
+        _ => "off",
+    };
+    Ok(v1::EncryptionResponse {
+        state: word.to_owned(),
+        active_key: active.unwrap_or_default(),
+        secrets,
+    })
+}

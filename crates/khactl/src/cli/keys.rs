@@ -1,0 +1,62 @@
+//! `khactl certs` and `khactl encryption`.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::timespan;
+
+/// `khactl certs`
+#[derive(Debug, Subcommand)]
+pub enum CertsCommand {
+    /// List the CAs, the other keys and each host's certificates
+    List,
+    /// Renew every host's certificates now, without a restart
+    Renew(RotationWait),
+    /// Replace CAs or other keys: trust both, switch, reissue, drop the old ones
+    RotateCa {
+        /// kubernetes, etcd, front-proxy, khactl-ca, service-account, lease-key, sealing-key, encryption, or all
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// How to run it
+        #[command(flatten)]
+        args: RotateArgs,
+    },
+    /// Continue the rotation that waits for you
+    Continue {
+        /// Confirm that nothing needs the old keys any more; required at the last pause
+        #[arg(long)]
+        drop: bool,
+        /// How long to follow it
+        #[command(flatten)]
+        wait: RotationWait,
+    },
+}
+
+/// `khactl encryption`
+#[derive(Debug, Subcommand)]
+pub enum EncryptionCommand {
+    /// Count the Secrets in etcd by the key that has encrypted them
+    Status,
+    /// Replace the key, and encrypt every Secret with the new one
+    Rotate(RotateArgs),
+}
+
+/// `khactl certs rotate-ca` and `khactl encryption rotate`
+#[derive(Debug, Args)]
+pub struct RotateArgs {
+    /// Do not ask if the API pauses meanwhile, as it does with a single API server
+    #[arg(long)]
+    pub yes: bool,
+    /// How long to follow it
+    #[command(flatten)]
+    pub wait: RotationWait,
+}
+
+/// How long a command follows a rotation.
+#[derive(Debug, Args)]
+pub struct RotationWait {
+    /// How long to wait until it has finished or paused
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = timespan::parse)]
+    pub timeout: Duration,
+}

@@ -1,0 +1,62 @@
+//! `khactl upgrade`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::timespan;
+
+/// `khactl upgrade …`
+#[derive(Debug, Subcommand)]
+pub enum UpgradeCommand {
+    /// Check an upgrade of Kubernetes and etcd and show its steps, without changing anything
+    Plan(UpgradeTarget),
+    /// Upgrade Kubernetes and etcd, one host at a time; run again, it follows the same upgrade
+    Apply {
+        /// What to upgrade to
+        #[command(flatten)]
+        target: UpgradeTarget,
+        /// How to run it
+        #[command(flatten)]
+        args: UpgradeArgs,
+    },
+    /// Return to the previous binaries, without a restore
+    Rollback(UpgradeArgs),
+    /// Stop emulating the previous minor version; this cannot be undone
+    Finalize(UpgradeArgs),
+    /// Raise the cluster's feature level once every host runs the new khad; khad cannot be downgraded afterwards
+    Features {
+        /// Check that every host supports the level, and change nothing
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask for confirmation on a terminal
+        #[arg(long)]
+        yes: bool,
+    },
+}
+
+/// What `khactl upgrade plan` and `apply` upgrade to.
+#[derive(Debug, Args)]
+pub struct UpgradeTarget {
+    /// The directory of the new bundle on this host; the other hosts fetch it
+    #[arg(long, value_name = "DIR")]
+    pub bundle: PathBuf,
+    /// Run a new minor version at once, which cannot be rolled back
+    #[arg(long)]
+    pub no_emulation: bool,
+    /// Continue although clients have used APIs that the new version removes
+    #[arg(long)]
+    pub allow_removed_apis: bool,
+}
+
+/// `khactl upgrade apply`, `rollback` and `finalize`
+#[derive(Debug, Args)]
+pub struct UpgradeArgs {
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub yes: bool,
+    /// How long to wait until it has finished
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = timespan::parse)]
+    pub timeout: Duration,
+}

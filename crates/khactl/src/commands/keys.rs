@@ -1,0 +1,136 @@
+//! `khactl certs` and `khactl encryption`.
+
+use std::collections::BTreeMap;
+
+use khactl_model::state::{IDENTITY_KEY, Key};
+use khactl_model::status::ClusterStatus;
+use khactl_proto::v1::{EncryptionRequest, RenewRequest, ResumeRotationRequest, RotateRequest};
+use serde_json::json;
+
+use crate::cli::{CertsCommand, EncryptionCommand, RotateArgs};
+use crate::commands::{operation, restart, status};
+use crate::connection::Agent;
+use crate::failure::Failure;
+use crate::moment;
+use crate::output::{Output, table};
+use crate::refusal::failure;
+
+pub(super) async fn certs(
+    agent: &Agent,
+    command: &CertsCommand,
+    output: Output,
+) -> Result<(), Failure> {
+    match command {
+        CertsCommand::List => {
+            let status = status::read(agent).await?;
+            // A host that is damaged or was removed knows nothing else.
+            if let Some(only) = status.problems.first().filter(|_| status.hosts.is_empty()) {
+                return Err(Failure::new(
+                    &only.code,
+                    "list the certificates",
+                    &only.text,
+                    &only.advice,
+                ));
+            }
+            output.show(
+                &json!({"keys": status.keys, "certificates": status.certificates}),
+                || page(&status),
+            )
+        }
+        CertsCommand::Renew(wait) => {
+            let mut client = agent.keys().await?;
+            operation::follow(
+                "renew",
+                agent,
+                client.renew(RenewRequest {}),
+                wait.timeout,
+                output,
+            )
+            .await
+        }
+        CertsCommand::RotateCa { names, args } => rotate(agent, names, args, output).await,
+        CertsCommand::Continue { drop, wait } => {
+            let mut client = agent.keys().await?;
+            operation::follow(
+                "rotate",
+                agent,
+                client.resume(ResumeRotationRequest { drop: *drop }),
+                wait.timeout,
+                output,
+            )
+            .await
+        }
+    }
+}
+
+pub(super) async fn encryption(
+    agent: &Agent,
+    command: &EncryptionCommand,
+    output: Output,
+) -> Result<(), Failure> {
+    if let EncryptionCommand::Rotate(args) = command {
+        return rotate(agent, &[Key::Encryption.name().to_owned()], args, output).await;
+    }
+    let answer = agent.keys().await?.encryption(EncryptionRequest {}).await;
+    let found = answer
+        .map_err(|status| failure(agent, "check the encryption of Secrets", &status))?
+        .into_inner();
+    let secrets = BTreeMap::from_iter(found.secrets);
+    let shown = json!({"state": found.state, "active_key": found.active_key, "secrets": secrets});
+    output.show(&shown, || {
+        let rows = secrets.iter().map(|(key, count)| {
+            let remark = match key.as_str() {
+                IDENTITY_KEY => " (not encrypted)",
+                key if key == found.active_key => " (active)",
+                _ => "",
+            };
+            vec![format!("{key}{remark}"), count.to_string()]
+        });
+        format!(
+            "encryption: {}\n\n{}",
+            found.state,
+            table(&["KEY", "SECRETS"], rows)
+        )
+    })
+}
+
+async fn rotate(
+    agent: &Agent,
+    names: &[String],
+    args: &RotateArgs,
+    output: Output,
+) -> Result<(), Failure> {
+    let rotate = async |accept_interruption| {
+        let mut client = agent.keys().await?;
+        let answer = client.rotate(RotateRequest {
+            names: names.to_vec(),
+            accept_interruption,
+        });
+        operation::follow("rotate", agent, answer, args.wait.timeout, output).await
+    };
+    restart::confirm_interruption("rotate", args.yes, rotate).await
+}
+
+fn page(status: &ClusterStatus) -> String {
+    let expiry = |not_after_s: i64| moment::show(not_after_s.saturating_mul(1000));
+    let keys = status.keys.iter().map(|key| {
+        vec![
+            key.name.clone(),
+            key.state.clone(),
+            key.id.clone(),
+            key.not_after_s.map(expiry).unwrap_or_default(),
+        ]
+    });
+    let certificates = status.certificates.iter().map(|found| {
+        vec![
+            found.host.clone(),
+            found.name.clone(),
+            expiry(found.not_after_s),
+        ]
+    });
+    format!(
+        "{}\n\n{}",
+        table(&["KEY", "STATE", "ID", "EXPIRES"], keys),
+        table(&["HOST", "CERTIFICATE", "EXPIRES"], certificates)
+    )
+}

@@ -1,0 +1,74 @@
+//! What `status` says of an upgrade.
+
+use khactl_model::command::OperationKind;
+use khactl_model::state::{ClusterState, Stage, minor_of};
+use khactl_model::status::{ClusterStatus, Problem, UpgradeStatus};
+
+use crate::problem;
+
+/// Adds the upgrade in progress, or the failure of the last one.
+pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
+    let found = |code: &str, text: String, advice: String| Problem {
+        code: code.to_owned(),
+        host: String::new(),
+        text,
+        advice,
+    };
+    let Some(upgrade) = &state.upgrades.current else {
+        let why = &state.upgrades.last_failure;
+        status.advisories.extend((!why.is_empty()).then(|| {
+            let advice = "fix the cause, then run `khactl upgrade apply` again".to_owned();
+            found(
+                problem::UPGRADE_ROLLED_BACK,
+                format!("the last upgrade was rolled back because {why}"),
+                advice,
+            )
+        }));
+        return;
+    };
+    let (from, to) = (&upgrade.from, &upgrade.to);
+    let word = match state.running(OperationKind::Upgrade) {
+        Some((id, record)) if record.paused => {
+            status.problems.extend((!record.note.is_empty()).then(|| {
+                let text = format!("operation {id} (upgrade) is paused: {}", record.note);
+                let advice = format!(
+                    "fix the cause, then run `khactl operation resume {id}`; see docs/upgrades.md"
+                );
+                found(problem::OPERATION_HALTED, text, advice)
+            }));
+            "paused"
+        }
+        Some(_) if upgrade.goal == Stage::Old => "rolling-back",
+        Some(_) => "running",
+        None if upgrade.goal == Stage::Emulated && state.upgrade_has_reached_its_goal() => {
+            let text = format!(
+                "Kubernetes {} is emulating {}: the upgrade awaits finalizing",
+                to.kubernetes,
+                minor_of(&from.kubernetes)
+            );
+            let advice = "run `khactl upgrade finalize` to commit it, or `khactl upgrade rollback`"
+                .to_owned();
+            status
+                .advisories
+                .push(found(problem::AWAITS_FINALIZE, text, advice));
+            "awaiting-finalize"
+        }
+        None => {
+            let advice = match upgrade.goal {
+                Stage::Old => "run `khactl upgrade rollback` again".to_owned(),
+                _ => format!("run `khactl upgrade apply --bundle {}` again", to.bundle),
+            };
+            let text = format!("the upgrade to {} was interrupted", to.bundle);
+            status
+                .problems
+                .push(found(problem::UPGRADE_INTERRUPTED, text, advice));
+            "interrupted"
+        }
+    };
+    status.upgrade = Some(UpgradeStatus {
+        from: from.clone(),
+        to: to.clone(),
+        state: word.to_owned(),
+        reversible: state.upgrade_is_reversible(),
+    });
+}

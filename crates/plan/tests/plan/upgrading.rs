@@ -1,0 +1,272 @@
+//! Upgrades: what is refused, the order of the turns, and the way back.
+
+use khactl_model::command::{Command, OperationKind, UpgradeCommand};
+use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver, KubeControllerManager};
+use khactl_model::state::{Release, Stage};
+use khactl_model::status::ClusterStatus;
+use khactl_model::upgrade_plan::UpgradePlan;
+use khactl_plan::upgrade::{Evidence, plan};
+
+use crate::fake::{FakeCluster, spec};
+
+fn release(kubernetes: &str, etcd: &str) -> Release {
+    Release {
+        bundle: format!("/opt/khactl/bundles/{kubernetes}"),
+        kubernetes: kubernetes.to_owned(),
+        etcd: etcd.to_owned(),
+    }
+}
+
+fn planned(from: [&str; 2], to: [&str; 2], kubelet: &str, metrics: &str) -> UpgradePlan {
+    let evidence = Evidence {
+        spec: &spec(from[0]),
+        status: &ClusterStatus::default(),
+        kubelets: &[("w1".to_owned(), kubelet.to_owned())],
+        metrics,
+        no_emulation: false,
+        allow_removed_apis: false,
+    };
+    plan(release(from[0], from[1]), release(to[0], to[1]), &evidence)
+}
+
+#[test]
+fn unsupported_steps_are_refused() {
+    let removed = r#"apiserver_requested_deprecated_apis{group="a.io",removed_release="1.34",resource="things",subresource="",version="v1beta1"} 1"#;
+    for (to, kubelet, metrics, blocker) in [
+        (["v1.34.3", "3.5.30"], "v1.31.0", "", ""),
+        (["v1.33.1", "3.5.9"], "v1.33.4", removed, ""),
+        (["v1.35.0", "3.5.30"], "v1.33.4", "", "skips a minor"),
+        (["v1.32.9", "3.5.30"], "v1.32.0", "", "cannot be downgraded"),
+        (["v1.33.4", "3.4.23"], "v1.33.4", "", "cannot be downgraded"),
+        (["v1.33.4", "3.7.0"], "v1.33.4", "", "skips a minor"),
+        (["v1.33.4", "3.6.6"], "v1.33.4", "", "or later first"),
+        (["v1.34.3", "3.5.30"], "v1.30.0", "", "w1 (v1.30.0)"),
+        (
+            ["v1.34.3", "3.5.30"],
+            "v1.33.4",
+            removed,
+            "things in a.io/v1beta1",
+        ),
+    ] {
+        let blockers = planned(["v1.33.4", "3.5.16"], to, kubelet, metrics)
+            .blockers
+            .concat();
+        assert!(
+            blockers.contains(blocker) && blockers.is_empty() == blocker.is_empty(),
+            "{to:?}: {blockers}"
+        );
+    }
+}
+
+#[test]
+fn the_plan_shows_where_rollback_ends() {
+    for (from, to, ends_at) in [
+        ("v1.33.4", ["v1.33.5", "3.5.40"], None),
+        ("v1.33.4", ["v1.34.3", "3.5.40"], Some("finalize")),
+        ("v1.30.3", ["v1.31.4", "3.5.40"], Some("kube-apiserver")),
+        ("v1.33.4", ["v1.33.4", "3.6.6"], Some("etcd")),
+    ] {
+        let steps = planned([from, "3.5.40"], to, from, "").steps;
+        assert_eq!(
+            steps
+                .iter()
+                .find(|step| !step.reversible)
+                .map(|step| step.name.as_str()),
+            ends_at
+        );
+    }
+}
+
+pub(crate) fn begin(etcd: &str, emulate: bool) -> Command {
+    let (from, to) = (release("v1.34.3", "3.5.40"), release("v1.35.0", etcd));
+    Command::Upgrade(UpgradeCommand::Begin { from, to, emulate })
+}
+
+fn upgrading(etcd: &str, emulate: bool) -> FakeCluster {
+    let mut cluster = FakeCluster::of(3);
+    cluster.raise_level(1);
+    cluster.propose(begin(etcd, emulate));
+    cluster
+}
+
+/// Runs until the operation has ended or is paused. A new API server on `broken` keeps exiting.
+fn run(cluster: &mut FakeCluster, broken: impl Fn(&FakeCluster, u64) -> bool) {
+    for round in 0..2_000 {
+        cluster.hosts_act();
+        for id in 1..=3 {
+            let name = format!("cp{id}");
+            if cluster.state.upgraded(id, KubeApiserver).is_some()
+                && broken(cluster, id)
+                && cluster.runs(&name, KubeApiserver)
+            {
+                cluster.end(&name, KubeApiserver, 3);
+            }
+        }
+        if round % 37 == 36 {
+            cluster.elect(cluster.leader_id % 3 + 1);
+        }
+        for effect in cluster.plan_cluster().effects {
+            cluster.carry_out("cp1", &effect);
+        }
+        if cluster
+            .state
+            .running(OperationKind::Upgrade)
+            .is_none_or(|(_, record)| record.paused && record.cursor.is_none())
+        {
+            return;
+        }
+    }
+    panic!("it does not end: {:?}", cluster.plan_cluster());
+}
+
+fn stages(cluster: &FakeCluster, component: ComponentName) -> Vec<Stage> {
+    (1..=3)
+        .map(|id| {
+            cluster
+                .state
+                .upgraded(id, component)
+                .map_or(Stage::Old, |(_, stage)| stage)
+        })
+        .collect()
+}
+
+fn turns(cluster: &FakeCluster) -> Vec<String> {
+    let (_, record) = cluster.state.operations.last_key_value().unwrap();
+    let mut turns: Vec<_> = record
+        .steps
+        .iter()
+        .filter_map(|step| step.name.strip_prefix("restart-"))
+        .map(str::to_owned)
+        .collect();
+    assert_eq!(turns.len() % 3, 0);
+    turns.dedup();
+    turns
+}
+
+fn version(cluster: &FakeCluster) -> String {
+    cluster
+        .spec
+        .control_plane
+        .kubernetes_version
+        .unwrap()
+        .to_string()
+}
+
+#[test]
+fn the_spec_moves_only_at_finalize_and_nothing_restarts_for_it() {
+    let mut cluster = upgrading("3.5.40", true);
+    run(&mut cluster, |_, _| false);
+    assert_eq!(turns(&cluster), ["etcd", "kube-apiserver", "controllers"]);
+    assert_eq!(
+        (stages(&cluster, KubeControllerManager), version(&cluster)),
+        (vec![Stage::Emulated; 3], "v1.34.3".into())
+    );
+
+    let mut back = cluster.clone();
+    back.propose(Command::Upgrade(UpgradeCommand::RollBack {
+        why: String::new(),
+    }));
+    run(&mut back, |_, _| false);
+    assert_eq!(turns(&back), ["controllers", "kube-apiserver", "etcd"]);
+    assert_eq!(
+        (back.state.upgrades.current.is_some(), version(&back)),
+        (false, "v1.34.3".into())
+    );
+
+    cluster.propose(Command::Upgrade(UpgradeCommand::Finalize));
+    run(&mut cluster, |_, _| false);
+    assert_eq!(
+        (turns(&cluster), version(&cluster)),
+        (
+            vec!["kube-apiserver".into(), "controllers".into()],
+            "v1.35.0".into()
+        )
+    );
+    cluster.starts.clear();
+    cluster.settle(20, |_| 1);
+    assert!(cluster.starts.is_empty(), "{:?}", cluster.starts);
+}
+
+#[test]
+fn a_failure_is_rolled_back_also_after_its_turn_and_on_every_host_at_once() {
+    let late = |cluster: &FakeCluster, _| {
+        stages(cluster, KubeControllerManager).contains(&Stage::Emulated)
+    };
+    let faults: [&dyn Fn(&FakeCluster, u64) -> bool; 3] = [&|_, _| true, &|_, id| id == 3, &late];
+    for broken in faults {
+        let mut cluster = upgrading("3.5.40", true);
+        let failed = std::cell::Cell::new(false);
+        run(&mut cluster, |cluster, id| {
+            failed.set(failed.get() || late(cluster, id));
+            broken(cluster, id) || failed.get()
+        });
+        assert!(
+            cluster
+                .state
+                .upgrades
+                .last_failure
+                .contains("keeps exiting"),
+            "{:?}",
+            cluster.state.upgrades
+        );
+        assert_eq!(
+            (cluster.state.upgrades.current.is_some(), version(&cluster)),
+            (false, "v1.34.3".into())
+        );
+    }
+}
+
+#[test]
+fn a_failure_after_an_irreversible_step_pauses() {
+    for etcd in ["3.5.40", "3.6.6"] {
+        let mut cluster = upgrading(etcd, false);
+        run(&mut cluster, |_, _| true);
+        cluster.propose(Command::Upgrade(UpgradeCommand::RollBack {
+            why: String::new(),
+        }));
+        let (_, record) = cluster.state.running(OperationKind::Upgrade).unwrap();
+        assert!(
+            record.paused && record.note.contains("irreversible"),
+            "{record:?}"
+        );
+        assert_eq!(
+            stages(&cluster, KubeApiserver)
+                .iter()
+                .filter(|stage| **stage == Stage::New)
+                .count(),
+            1
+        );
+        assert_eq!(
+            cluster
+                .state
+                .spec_of_data()
+                .unwrap()
+                .control_plane
+                .bundle
+                .as_deref(),
+            Some("/opt/khactl/bundles/v1.35.0")
+        );
+    }
+}
+
+#[test]
+fn a_pause_lets_the_turn_end_and_begins_no_other() {
+    let mut cluster = upgrading("3.5.40", true);
+    while !stages(&cluster, Etcd).contains(&Stage::New) {
+        cluster.round();
+    }
+    let (operation, _) = cluster.state.running(OperationKind::Upgrade).unwrap();
+    cluster.propose(Command::PauseOperation {
+        operation,
+        paused: true,
+    });
+    (0..100).for_each(|_| cluster.round());
+    assert_eq!(cluster.state.host_in_turn(), None);
+    assert_eq!(
+        stages(&cluster, Etcd)
+            .iter()
+            .filter(|stage| **stage == Stage::New)
+            .count(),
+        1
+    );
+}
