@@ -183,8 +183,9 @@ fn the_schema_has_the_defaults_that_the_program_fills_in() {
     let mut filled_in = serde_json::to_value(&spec).expect("a spec is JSON");
     // This default is not stored, so that it can follow upstream.
     filled_in["spec"]["addons"]["imageRepository"] = spec.addons.repository().into();
-    // Nor is this one, which agents of feature level 0 could not read.
+    // Nor are these, which agents of feature level 0 could not read.
     filled_in["spec"]["repair"] = json!(spec.repair);
+    filled_in["spec"]["security"] = json!(spec.security);
     let mut seen = 0;
     for place in Place::root(&schema).all() {
         let mut value = Some(&filled_in);

@@ -28,8 +28,9 @@ fn every_key_is_rotated_under_traffic_and_the_old_ones_are_refused() {
         cluster.apply_with(&format!("{ADDONS}{RECOMMENDED_SECURITY}"));
         until("encryption is on", ROLLING, || {
             let status = cluster.leaders_status()?;
-            (status.operations.is_empty() && status.keys.iter().any(|key| key.name == "encryption"))
-                .then_some(())
+            (status.operations.iter().all(|known| known.state == "done")
+                && status.keys.iter().any(|key| key.name == "encryption"))
+            .then_some(())
         });
     });
     let first_key = assert_all_encrypted(&cluster);

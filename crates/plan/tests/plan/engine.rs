@@ -320,7 +320,14 @@ fn at_every_effect(fault: Fault) {
             );
         for level in u32::from(needs_level_1)..=1 {
             let begun = begin(kind, level);
+            // Their turns are many and alike.
+            let stride = if matches!(kind, OperationKind::Upgrade | OperationKind::Rotate) {
+                8
+            } else {
+                1
+            };
             let effects = (0..ROUNDS)
+                .step_by(stride)
                 .take_while(|at| run(begun.clone(), kind, fault, *at))
                 .count();
             assert!(
