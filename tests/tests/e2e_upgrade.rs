@@ -285,13 +285,13 @@ fn assert_mixed(cluster: &Cluster) {
     );
 }
 
-/// Without the advisory that the cluster has no backups, which holds throughout.
+/// Without the advisories about missing backups and secure settings, which hold throughout.
 fn codes(status: &ClusterStatus) -> Vec<&str> {
     status
         .advisories
         .iter()
         .map(|found| found.code.as_str())
-        .filter(|code| *code != "KHA3255")
+        .filter(|code| !["KHA3255", "KHA3305"].contains(code))
         .collect()
 }
 

@@ -145,7 +145,7 @@ pub fn describe(
             Some(CONFIRM_SWITCH | CONFIRM_DROP) => {
                 status
                     .advisories
-                    .push(found(problem::ROTATION_WAITS, text, advice))
+                    .push(found(problem::ROTATION_WAITS, text, advice));
             }
             _ => status
                 .problems

@@ -77,7 +77,7 @@ fn every_key_is_rotated_under_traffic_and_the_old_ones_are_refused() {
     traffic.assert_logs();
 
     traffic.during("encryption", || {
-        a_webhook_pauses_the_rotation(&cluster, &first_key)
+        a_webhook_pauses_the_rotation(&cluster, &first_key);
     });
     assert_ne!(assert_all_encrypted(&cluster), first_key);
     assert_canary(&cluster);
@@ -87,7 +87,7 @@ fn every_key_is_rotated_under_traffic_and_the_old_ones_are_refused() {
     cluster.step("a host restarts with the new keys, and another one is removed");
     cluster.restart_agent("cp2");
     cluster.await_ready(3);
-    khactl(&cluster, "cp1", "remove cp3 --force").ok();
+    khactl(&cluster, "cp1", "remove cp3 --force --yes").ok();
     khactl(&cluster, "cp1", "certs rotate-ca lease-key").refused_with("KHA2712");
     khactl(&cluster, "cp1", "certs rotate-ca sealing-key lease-key").ok();
 }

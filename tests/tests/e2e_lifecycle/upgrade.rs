@@ -46,7 +46,7 @@ fn kubernetes_and_etcd_are_upgraded_under_traffic() {
 
     a_skipped_minor_is_refused(&cluster);
     traffic.during("a broken API server", || {
-        a_broken_api_server_is_rolled_back(&cluster)
+        a_broken_api_server_is_rolled_back(&cluster);
     });
     assert_runs(&cluster, &patched.path(), false);
 
@@ -64,7 +64,7 @@ fn kubernetes_and_etcd_are_upgraded_under_traffic() {
     assert_runs(&cluster, &patched.path(), false);
 
     traffic.during("upgrade with a pause and a lost leader", || {
-        an_upgrade_is_paused_and_loses_its_leader(&cluster)
+        an_upgrade_is_paused_and_loses_its_leader(&cluster);
     });
     assert_runs(&cluster, NEW, true);
     traffic.during("finalize", || {

@@ -134,10 +134,10 @@ pub(crate) async fn resume(
     // A command that is repeated after a lost connection must not confirm the next pause.
     let outcome = if record.paused
         && (drop
-            || !record
+            || record
                 .steps
                 .last()
-                .is_some_and(|step| step.name == CONFIRM_DROP))
+                .is_none_or(|step| step.name != CONFIRM_DROP))
     {
         let command = Command::PauseOperation {
             operation,
@@ -177,7 +177,7 @@ pub(crate) async fn renew(
                 Command::Keys(KeyCommand::Renew),
                 &progress,
             )
-            .await?
+            .await?;
         }
     }
     progress.done("every host has renewed its certificates; the previous ones stay valid until they expire").await;

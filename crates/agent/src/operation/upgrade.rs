@@ -219,9 +219,9 @@ async fn follow(
 }
 
 async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Result<(), Refused> {
-    let note = Note::default();
+    let detail = Note::default();
     let tell = |done: u64, total: u64| {
-        drop(note.send_replace(format!("{} of {} MiB", done >> 20, total >> 20)))
+        drop(detail.send_replace(format!("{} of {} MiB", done >> 20, total >> 20)));
     };
     let take = async {
         match &spec.backup {
@@ -233,7 +233,7 @@ async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Resu
             None => safety_backup(node, &tell).await,
         }
     };
-    for warning in progress.during(BACKUP, &note, take).await? {
+    for warning in progress.during(BACKUP, &detail, take).await? {
         progress.warn(BACKUP, &warning).await;
     }
     progress.finish(BACKUP).await;

@@ -125,7 +125,7 @@ async fn persist(
             RotationTask::Unpublish => unpublish(node).await.map(|()| None),
         };
         let why = match outcome {
-            Ok(Some(note)) => return halt(CONFIRM_DROP, note),
+            Ok(Some(text)) => return halt(CONFIRM_DROP, text),
             Ok(None) => {
                 return Command::AdvanceOperation(Advance {
                     operation: *id,
@@ -223,7 +223,7 @@ async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
     loop {
         let (before_scan, mut stale) = (node.state(), Vec::new());
         let scanned = encryption::scan(node, |name, key| {
-            stale.extend((Some(key) != active).then(|| name.to_owned()))
+            stale.extend((Some(key) != active).then(|| name.to_owned()));
         });
         scanned.await.map_err(|refused| refused.wrong)?;
         match stale.first() {
@@ -272,12 +272,12 @@ async fn forget_read_keys(node: &Node, actor: &str, scanned: &ClusterState) -> R
         .ok()
         .filter(|_| undisturbed);
     if keys.is_some_and(|keys| khactl_plan::encryption::is_for_secrets_alone(&keys)) {
-        let none = SealedSecret {
+        let empty = SealedSecret {
             name: READ_KEYS.to_owned(),
             sealed: Vec::new(),
             public_pem: String::new(),
         };
-        node.propose_here(actor, Command::SetSecret(none))
+        node.propose_here(actor, Command::SetSecret(empty))
             .await
             .map_err(|refused| refused.wrong)?;
     }

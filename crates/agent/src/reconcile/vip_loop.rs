@@ -294,11 +294,11 @@ impl VipLoop {
             .arming
             .goes_on(armed < feed.fenced.len(), time::boot_ms());
         let settled = !arming && fact.as_ref().is_some_and(|fact| !fact.fed.is_empty());
-        let fed = fact
+        let current = fact
             .as_ref()
             .is_some_and(|fact| fact.fed == feed_digest(&feed));
         self.publish(VipView {
-            keys_revision: if fed { feed.keys_revision } else { 0 },
+            keys_revision: if current { feed.keys_revision } else { 0 },
             fact,
             health_ca: facts.health_ca.clone(),
             failures,

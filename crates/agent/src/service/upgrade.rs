@@ -26,7 +26,14 @@ impl Upgrades for AdminService {
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
         Ok(self.carry_out("apply", |agent, sender| async move {
-            upgrade::apply(&agent, &node, &actor, request.get_ref(), &sender).await
+            Box::pin(upgrade::apply(
+                &agent,
+                &node,
+                &actor,
+                request.get_ref(),
+                &sender,
+            ))
+            .await
         }))
     }
 

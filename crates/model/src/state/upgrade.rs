@@ -236,7 +236,7 @@ impl ClusterState {
         );
         match (command, &mut self.upgrades.current) {
             (UpgradeCommand::Begin { from, to, emulate }, None) => {
-                self.begin_upgrade(from, to, *emulate)?
+                self.begin_upgrade(from, to, *emulate)?;
             }
             // The same upgrade again: it is followed, or resumed after a recovery has ended its operation.
             (UpgradeCommand::Begin { to, .. }, Some(upgrade))

@@ -107,7 +107,7 @@ fn assert_achieved(cluster: &FakeCluster, kind: OperationKind, case: &str) {
         }
         OperationKind::Restart => assert_eq!(starts(ComponentName::Etcd), [1; 3], "{case}"),
         OperationKind::Upgrade => {
-            assert_eq!(starts(ComponentName::KubeScheduler), [1; 3], "{case}")
+            assert_eq!(starts(ComponentName::KubeScheduler), [1; 3], "{case}");
         }
         OperationKind::Rotate => assert_eq!(starts(ComponentName::Etcd), [2; 3], "{case}"),
         OperationKind::Restore => assert_eq!(generations(cluster), [7; 3], "{case}"),

@@ -189,16 +189,16 @@ fn the_spec_moves_only_at_finalize_and_nothing_restarts_for_it() {
 
 #[test]
 fn a_failure_is_rolled_back_also_after_its_turn_and_on_every_host_at_once() {
-    let late = |cluster: &FakeCluster, _| {
-        stages(cluster, KubeControllerManager).contains(&Stage::Emulated)
-    };
-    let faults: [&dyn Fn(&FakeCluster, u64) -> bool; 3] = [&|_, _| true, &|_, id| id == 3, &late];
-    for broken in faults {
+    let late =
+        |cluster: &FakeCluster| stages(cluster, KubeControllerManager).contains(&Stage::Emulated);
+
+    // The first turn fails, or the last one, or none.
+    for hosts in [&[1, 2, 3][..], &[3], &[]] {
         let mut cluster = upgrading("3.5.40", true);
         let failed = std::cell::Cell::new(false);
         run(&mut cluster, |cluster, id| {
-            failed.set(failed.get() || late(cluster, id));
-            broken(cluster, id) || failed.get()
+            failed.set(failed.get() || late(cluster));
+            hosts.contains(&id) || failed.get()
         });
         assert!(
             cluster
