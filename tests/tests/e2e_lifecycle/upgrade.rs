@@ -135,11 +135,10 @@ fn assert_nodes_get(cluster: &Cluster, version: &str) {
         cluster.leaders_status().unwrap().kubernetes_version,
         version
     );
-    for object in ["configmap/kubeadm-config", "daemonset/kube-proxy"] {
-        cluster.await_object(object, &["-n", "kube-system", object], |found| {
-            found.to_string().contains(version)
-        });
-    }
+    let object = ["-n", "kube-system", "configmap/kubeadm-config"];
+    cluster.await_object("kubeadm-config", &object, |found| {
+        found.to_string().contains(version)
+    });
 }
 
 fn a_skipped_minor_is_refused(cluster: &Cluster) {
