@@ -28,6 +28,8 @@ const DOING: &str = "fetch the bundle from the other hosts";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// So long a stream may stand still.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Flushing a whole program at once would stall an etcd on the same disk.
+const SYNC_EVERY_BYTES: u64 = 8 << 20;
 /// After no member had it, or none could give it.
 const AGAIN: Duration = Duration::from_secs(2);
 /// A bundle that is there is looked for so often; an entry of the log wakes the loop too.
@@ -261,13 +263,17 @@ async fn pull(
             .map_err(|status| format!("{program} broke off: {}", status.message()))?
             .ok_or_else(|| format!("{program} ended after {have} of {size} bytes"))?;
         have += chunk.data.len() as u64;
-        file = blocking(move || append(file, &chunk.data)).await?;
+        file = blocking(move || append(file, &chunk.data, have)).await?;
     }
     Ok(())
 }
 
-fn append(mut file: File, data: &[u8]) -> io::Result<File> {
+/// `size` is the file's with that data.
+fn append(mut file: File, data: &[u8], size: u64) -> io::Result<File> {
     file.write_all(data)?;
+    if size % SYNC_EVERY_BYTES < data.len() as u64 {
+        file.sync_data()?;
+    }
     Ok(file)
 }
 

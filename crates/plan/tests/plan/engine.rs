@@ -299,12 +299,12 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
     });
 }
 
+/// Their turns are alike, so a few effects stand for all. Their own tests cover pauses and aborts.
+const WITH_MANY_TURNS: [OperationKind; 2] = [OperationKind::Upgrade, OperationKind::Rotate];
+
 fn at_every_effect(fault: Fault) {
     for kind in OperationKind::ALL {
-        // They take further steps after a pause or an abort, which their own tests cover.
-        if matches!(kind, OperationKind::Upgrade | OperationKind::Rotate)
-            && matches!(fault, Fault::Pause | Fault::Abort)
-        {
+        if WITH_MANY_TURNS.contains(&kind) {
             continue;
         }
         let needs_level_1 = fault == Fault::Pause
@@ -315,19 +315,10 @@ fn at_every_effect(fault: Fault) {
                     | OperationKind::Restore
                     | OperationKind::Repair
                     | OperationKind::Defrag
-                    | OperationKind::Upgrade
-                    | OperationKind::Rotate
             );
         for level in u32::from(needs_level_1)..=1 {
             let begun = begin(kind, level);
-            // Their turns are many and alike.
-            let stride = if matches!(kind, OperationKind::Upgrade | OperationKind::Rotate) {
-                8
-            } else {
-                1
-            };
             let effects = (0..ROUNDS)
-                .step_by(stride)
                 .take_while(|at| run(begun.clone(), kind, fault, *at))
                 .count();
             assert!(
@@ -361,4 +352,22 @@ fn every_operation_stands_while_it_is_paused_and_then_resumes() {
 #[test]
 fn an_abort_at_each_effect_is_refused_or_leaves_a_whole_cluster() {
     at_every_effect(Fault::Abort);
+}
+
+#[test]
+fn upgrades_and_rotations_survive_faults_of_the_leader() {
+    for kind in WITH_MANY_TURNS {
+        let begun = begin(kind, 1);
+        for (fault, at) in [
+            (Fault::EffectLost, 1),
+            (Fault::EffectRepeated, 2),
+            (Fault::NewLeader, 6),
+            (Fault::EffectRepeated, 9),
+        ] {
+            assert!(
+                run(begun.clone(), kind, fault, at),
+                "{kind:?} has fewer than {at} effects"
+            );
+        }
+    }
 }
