@@ -73,7 +73,7 @@ pub fn vip_notes(present: &ClusterSpec, next: &ClusterSpec) -> Vec<String> {
     }
     if let Some(endpoint) = next.endpoint.as_ref().filter(|_| !gone.is_empty()) {
         notes.push(format!(
-            "clients that use spec.endpoint need no change once {} leads to the new address",
+            "clients that use spec.endpoint need no change once {} resolves to the new address",
             endpoint.host
         ));
     }
@@ -112,7 +112,7 @@ pub fn move_fault(
     } else if is_vip(spec, address) {
         "is the VIP".to_owned()
     } else if address.is_ipv4() != host.address.is_ipv4() {
-        format!("is of another IP family than {}", host.address)
+        format!("is in a different IP family from {}", host.address)
     } else if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
         "is not an address that other hosts can connect to".to_owned()
     } else if in_cluster_network {

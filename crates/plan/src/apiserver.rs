@@ -39,7 +39,8 @@ impl Component for Apiserver {
         let plan = process::keep(cx, spec(cx));
         let member = &cx.host.etcd;
         if member.stage != EtcdStage::Voter || !member.started {
-            let why = "this host's etcd member has no vote yet, or was never ready".to_owned();
+            let why =
+                "this host's etcd member is not a voter yet, or has never been ready".to_owned();
             return hold(cx, self.name(), plan, why);
         }
         plan

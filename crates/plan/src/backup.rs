@@ -185,7 +185,7 @@ pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
             problem::REPLACED_DATA,
             host,
             text,
-            "delete it once no restore is running and the cluster is as it should be",
+            "delete it once no restore is running and you have verified the cluster",
         )
     });
     let not_bumped = facts.etcd_recovery.iter().filter_map(|recovery| {

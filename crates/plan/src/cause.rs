@@ -23,20 +23,22 @@ struct Cause {
 const CAUSES: [Cause; 8] = [
     Cause {
         code: PORT_TAKEN,
-        text: "its port is taken",
-        advice: "see who has it with `ss -ltnp` on that host, and end it: khactl ends nobody else's processes",
+        text: "its port is in use",
+        advice: "find the process with `ss -ltnp` on that host and stop it; khactl stops only its own processes",
         words: &[IN_USE],
     },
     Cause {
         code: NOT_VALID,
-        text: "a certificate is not valid now",
-        advice: "is the host's clock right? `khactl status` shows when certificates end; they are renewed while there is a leader",
+        text: "a certificate has expired or is not yet valid",
+        advice: "check the host's clock; `khactl status` shows when certificates expire, and they are renewed \
+            while there is a leader",
         words: &["certificate has expired", "is not yet valid"],
     },
     Cause {
         code: "KHA3123",
-        text: "a disk is full, or cannot be written",
-        advice: "see `df -h` and `df -i` for /var/lib/khactl and /var/log/khactl on that host, and make room",
+        text: "a disk is full or not writable",
+        advice: "check `df -h` and `df -i` for /var/lib/khactl and /var/log/khactl on that host; free space, or \
+            remount a read-only file system",
         words: &[
             "no space left on device",
             "disk quota exceeded",
@@ -45,13 +47,13 @@ const CAUSES: [Cause; 8] = [
     },
     Cause {
         code: "KHA3131",
-        text: "etcd's database has reached its own limit, whatever room the disk has",
+        text: "etcd's database has reached its quota, regardless of free disk space",
         advice: "`khactl etcd status` shows its size, and `khactl etcd defrag` reclaims unused space",
         words: &["database space exceeded"],
     },
     Cause {
         code: "KHA3124",
-        text: "it does not know an argument, or not this value",
+        text: "it rejects a flag or a flag's value",
         advice: "correct extraArgs of this component in the spec and apply it: `khactl config apply -f cluster.yaml`",
         words: &[
             "unknown flag",
@@ -67,7 +69,7 @@ const CAUSES: [Cause; 8] = [
     Cause {
         code: NO_ETCD,
         text: "etcd is not reachable",
-        advice: "it needs this host's own etcd: see that component first",
+        advice: "check etcd on this host first, because the component depends on it",
         words: &[
             "error creating storage factory: context deadline exceeded",
             "unable to create storage backend",
@@ -78,14 +80,14 @@ const CAUSES: [Cause; 8] = [
     },
     Cause {
         code: "KHA3126",
-        text: "memory ran out",
-        advice: "give the host more memory, or take something else off it",
+        text: "it ran out of memory",
+        advice: "add memory to the host, or move other workloads off it",
         words: &["out of memory", "cannot allocate memory"],
     },
     Cause {
         code: "KHA3127",
-        text: "a file is missing, or not its to read",
-        advice: "khactl writes its files again by itself; what extraArgs name must be there on every host and belong to the component's user",
+        text: "a file is missing or not readable",
+        advice: "khactl recreates its own files; files named in extraArgs must exist on every host and be owned by the component's user",
         words: &["no such file or directory", "permission denied"],
     },
 ];
@@ -230,7 +232,7 @@ mod tests {
             cause
                 .unwrap()
                 .text
-                .starts_with("its port is taken by nc (pid 7): ")
+                .starts_with("its port is in use by nc (pid 7): ")
         );
     }
 

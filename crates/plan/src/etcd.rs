@@ -58,7 +58,7 @@ impl Component for Etcd {
             return hold(cx, self.name(), plan, why);
         }
         if member.started && !cx.facts.etcd_data {
-            let why = "its data folder is empty although it was in service".to_owned();
+            let why = "its data directory is empty although the member was in service".to_owned();
             plan = hold(cx, self.name(), plan, why);
             plan.problems.push(data_lost(cx));
             return plan;
@@ -124,11 +124,11 @@ fn data_lost(cx: &Cx<'_>) -> Problem {
         code: problem::ETCD_DATA_LOST.to_owned(),
         host: name.clone(),
         text: format!(
-            "etcd data lost: {} holds no member, and this host's member was in service",
+            "etcd data lost: {} has no member data, although this host's member was in service",
             cx.paths.etcd_data()
         ),
         advice: format!(
-            "mount or put back that directory and etcd starts by itself; otherwise {}",
+            "mount or restore that directory and etcd starts automatically; otherwise {}",
             damage::advice(name)
         ),
     }

@@ -140,7 +140,7 @@ pub fn describe(
         .filter(|(_, record)| !record.note.is_empty())
     {
         let text = format!("operation {id} (rotate) is paused: {}", record.note);
-        let advice = &format!("when that is dealt with, run `{}`", next_command(record));
+        let advice = &format!("when that is done, run `{}`", next_command(record));
         match record.steps.last().map(|step| step.name.as_str()) {
             Some(CONFIRM_SWITCH | CONFIRM_DROP) => {
                 status

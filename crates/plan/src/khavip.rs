@@ -55,7 +55,7 @@ impl Component for Khavip {
             return plan;
         }
         let Some(vip) = &cx.facts.vip else {
-            plan.status = Status::starting("it does not answer at its socket");
+            plan.status = Status::starting("it does not answer on its socket");
             return plan;
         };
         // Only with a quorum: the next khavip takes part in the lease once its epoch is confirmed.
@@ -69,7 +69,7 @@ impl Component for Khavip {
         }
         let feed = vip_feed(cx);
         plan.status = if vip.fed.is_empty() {
-            Status::starting("it was not told anything yet")
+            Status::starting("it has not received its configuration yet")
         } else {
             Status::Ready
         };
@@ -88,16 +88,16 @@ fn unusable_authorities(cx: &Cx<'_>) -> Option<Problem> {
         .as_ref()
         .filter(|ca| !ca.wrong.is_empty())?;
     let without = if ca.pem.is_empty() {
-        "no backend passes its check on this host"
+        "no backend passes its health check on this host"
     } else {
-        "backends are judged by what was in it before"
+        "health checks use the file's previous content"
     };
     Some(Problem {
         code: problem::HEALTH_CA_UNUSABLE.to_owned(),
         host: cx.host.name.clone(),
         text: format!("balancer.health.caFile: {}; {without}", ca.wrong),
         advice: format!(
-            "put the authority of the API servers' certificates, as PEM, to {} on this host",
+            "copy the CA of the API servers' certificates, in PEM format, to {} on this host",
             cx.spec.balancer.health.ca_file
         ),
     })
@@ -138,6 +138,6 @@ pub(crate) fn hold_without_api(cx: &Cx<'_>, component: &str, plan: Plan) -> Plan
     if own || any {
         plan
     } else {
-        hold(cx, component, plan, "no apiserver is ready yet".to_owned())
+        hold(cx, component, plan, "no API server is ready yet".to_owned())
     }
 }

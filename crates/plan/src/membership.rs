@@ -94,12 +94,11 @@ fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
             code: problem::EVEN_HOSTS.to_owned(),
             host: String::new(),
             text: if hosts == 2 {
-                "two hosts: if either is lost, the cluster stops; that is less safe than one \
-                 host alone"
+                "two hosts: if either fails, the cluster loses quorum, so it is less available than a single host"
                     .to_owned()
             } else {
                 format!(
-                    "{hosts} hosts bear the loss of {loses}, no more than {} would",
+                    "{hosts} hosts tolerate the loss of {loses}, no more than {} would",
                     hosts - 1
                 )
             },

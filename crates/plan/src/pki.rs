@@ -63,7 +63,7 @@ impl Component for Pki {
                 Status::waiting(format!("the cluster state does not hold {unknown} yet"))
             }
             (certificates, files, []) => Status::starting(format!(
-                "{certificates} certificates and {files} folders and files are still to be made"
+                "{certificates} certificates and {files} directories and files have yet to be created"
             )),
         };
         effects.extend(leaves.renewals);

@@ -193,7 +193,7 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
         return None;
     };
     let why = format!(
-        "{} is preferred to {} and steady again",
+        "{} is preferred to {} and is stable again",
         to.name, holder.name
     );
     Some(Move {

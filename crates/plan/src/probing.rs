@@ -88,7 +88,7 @@ impl Probing {
             served: up,
             asked_anew: false,
             failing: false,
-            detail: "it was not probed yet".to_owned(),
+            detail: "it has not been probed yet".to_owned(),
             hung: None,
             hung_since_ms: 0,
             doubted: None,
@@ -161,7 +161,7 @@ impl Probing {
             (ProbeKind::Startup, Err(why)) => {
                 let waited_ms = now_ms.saturating_sub(self.seen_at_ms);
                 if waited_ms >= patience_ms(&spec) {
-                    let why = format!("it did not come up within {waited_ms} ms: {why}");
+                    let why = format!("it did not start within {waited_ms} ms: {why}");
                     self.hangs(now_ms, why);
                 }
                 self.detail = why;

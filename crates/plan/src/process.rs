@@ -108,7 +108,7 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) 
             .push(("KHACTL_RESTART".to_owned(), operation.to_string()));
     }
     match cx.process(name) {
-        None => start(spec, "it is started for the first time"),
+        None => start(spec, "it is starting for the first time"),
         Some(process)
             if process.running
                 && (process.digest == digest(&spec) || awaits_turn(cx, process, name)) =>
@@ -146,11 +146,11 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) 
                         ..Plan::only(status)
                     }
                 }
-                None => Plan::only(Status::starting("it was not probed yet")),
+                None => Plan::only(Status::starting("it has not been probed yet")),
             }
         }
         Some(process) if process.running && process.digest.is_empty() => {
-            start(spec, "what runs is not what is on record")
+            start(spec, "the running process does not match the recorded one")
         }
         Some(process) if process.running => start(spec, "its arguments have changed"),
         Some(process) => again(cx, spec, process, patience),
@@ -223,7 +223,10 @@ fn is_alone(cx: &Cx<'_>) -> bool {
 }
 
 fn spare_hung(until_ms: u64, why: &str) -> Plan {
-    let why = format!("it hangs, and has longer because no other API server is healthy: {why}");
+    let why = format!(
+        "it is unresponsive, and its restart is delayed because no other API server is healthy: \
+        {why}"
+    );
     Plan {
         wake: Some(until_ms),
         ..Plan::only(Status::starting(why))
@@ -238,15 +241,15 @@ pub(crate) fn end_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) ->
         why: why.to_owned(),
     };
     let mut plan = Plan::with(
-        Status::starting(format!("it hangs and is started anew: {why}")),
+        Status::starting(format!("it is unresponsive and is being restarted: {why}")),
         effect,
     );
     plan.problems.push(Problem {
         code: problem::HANGS.to_owned(),
         host: cx.host.name.clone(),
-        text: format!("{name} hangs and is started anew: {why}"),
+        text: format!("{name} is unresponsive and is being restarted: {why}"),
         advice: format!(
-            "if it comes again: is {0} short of processor, memory or disk? `khactl logs {name} --host {0}` shows its last words",
+            "if this recurs, check CPU, memory and disk on {0}; `khactl logs {name} --host {0}` shows its last output",
             cx.host.name
         ),
     });
@@ -257,8 +260,8 @@ fn wrong_probe(cx: &Cx<'_>, name: ComponentName, why: &str) -> Problem {
     Problem {
         code: problem::PROBE_DOUBTED.to_owned(),
         host: cx.host.name.clone(),
-        text: format!("{name}'s liveness probe has never passed, and is not acted on: {why}"),
-        advice: "correct the probe in the spec, then `khactl config apply -f cluster.yaml`"
+        text: format!("{name}'s liveness probe has never passed, and is ignored: {why}"),
+        advice: "correct the probe in the spec, then run `khactl config apply -f cluster.yaml`"
             .to_owned(),
     }
 }
@@ -269,9 +272,10 @@ fn has_others_arguments(cx: &Cx<'_>, name: ComponentName) -> Problem {
         code: problem::AWAITS_TURN.to_owned(),
         host: host.clone(),
         text: format!(
-            "{name} runs with what another version of khad gave it, and is replaced when it is {host}'s turn"
+            "{name} runs with the configuration from another version of khad, until the rolling update reaches \
+             {host}"
         ),
-        advice: "nothing to do: once all hosts run the same version of khad, one after the other has its turn"
+        advice: "no action is needed: once all hosts run the same version of khad, they are updated one at a time"
             .to_owned(),
     }
 }
@@ -281,23 +285,21 @@ fn does_not_serve(cx: &Cx<'_>, name: ComponentName, why: &str) -> Problem {
     Problem {
         code: problem::DOES_NOT_SERVE.to_owned(),
         host: host.clone(),
-        text: format!("{name} runs and does not serve: {why}"),
-        advice: format!("`khactl logs {name} --host {host}` shows its last words"),
+        text: format!("{name} is running but not ready: {why}"),
+        advice: format!("`khactl logs {name} --host {host}` shows its last output"),
     }
 }
 
 fn again(cx: &Cx<'_>, spec: ProcessSpec, process: &ProcessFact, patience: Patience) -> Plan {
     let name = spec.name;
     if process.digest != digest(&spec) {
-        return start(spec, "what ended had other arguments");
+        return start(spec, "the process that exited had different arguments");
     }
     // Without an exit its end was not seen; it is as old as its start.
-    let (ended_at_ms, how) = process
-        .exit
-        .as_ref()
-        .map_or((process.started_at_ms, "its end was not seen"), |exit| {
-            (exit.at_ms, exit.how.as_str())
-        });
+    let (ended_at_ms, how) = process.exit.as_ref().map_or(
+        (process.started_at_ms, "its exit was not observed"),
+        |exit| (exit.at_ms, exit.how.as_str()),
+    );
     let stable = ended_at_ms.saturating_sub(process.started_at_ms) >= patience.stable_ms;
     let delay_ms = if stable {
         0
@@ -306,7 +308,10 @@ fn again(cx: &Cx<'_>, spec: ProcessSpec, process: &ProcessFact, patience: Patien
     };
     let until_ms = ended_at_ms.saturating_add(delay_ms);
     let mut plan = if cx.now_ms >= until_ms {
-        start(spec, &format!("it is started again; it ended: {how}"))
+        start(
+            spec,
+            &format!("it is being restarted after it exited: {how}"),
+        )
     } else {
         Plan {
             wake: Some(until_ms),
@@ -352,7 +357,7 @@ fn keeps_ending(cx: &Cx<'_>, name: ComponentName, how: &str) -> Problem {
             problem::KEEPS_ENDING.to_owned(),
             how.to_owned(),
             format!(
-                "`khactl logs {name} --host {}` shows its last words",
+                "`khactl logs {name} --host {}` shows its last output",
                 cx.host.name
             ),
         ),
@@ -361,7 +366,7 @@ fn keeps_ending(cx: &Cx<'_>, name: ComponentName, how: &str) -> Problem {
         code,
         host: cx.host.name.clone(),
         text: format!(
-            "{name} ends again and again, soon after its start or without ever having served: {why}"
+            "{name} keeps exiting, soon after it starts or before it becomes ready: {why}"
         ),
         advice,
     }

@@ -86,35 +86,35 @@ const FIXED: [(&str, ChangeRefusal); 9] = [
         "metadata.name",
         ChangeRefusal {
             code: "KHA2310",
-            reason: "kubeconfigs and the hosts' own records have the cluster's name",
+            reason: "kubeconfigs and the hosts' local state contain the cluster name",
         },
     ),
     (
         "spec.vip.interface",
         ChangeRefusal {
             code: "KHA2312",
-            reason: "the address cannot change its interface while a host holds it",
+            reason: "the VIP cannot move to another interface while a host holds it",
         },
     ),
     (
         "spec.balancer.port",
         ChangeRefusal {
             code: "KHA2313",
-            reason: "kubeconfigs, those of the components too, have the port",
+            reason: "kubeconfigs, including those of the components, contain the port",
         },
     ),
     (
         "spec.raft",
         ChangeRefusal {
             code: "KHA2315",
-            reason: "agents take the times of consensus when they become members, and all need the same",
+            reason: "agents read the Raft timeouts when they join, and all must use the same values",
         },
     ),
     (
         "spec.controlPlane.mode",
         ChangeRefusal {
             code: "KHA2316",
-            reason: "a cluster is made for one mode",
+            reason: "the mode is fixed when the cluster is created",
         },
     ),
     (
@@ -135,14 +135,14 @@ const FIXED: [(&str, ChangeRefusal); 9] = [
         "spec.controlPlane",
         ChangeRefusal {
             code: "KHA2318",
-            reason: "certificates or ports hang on it, and it would have to change on every host at the same moment",
+            reason: "certificates or ports depend on it, so it would have to change on every host at the same time",
         },
     ),
     (
         "spec.network",
         ChangeRefusal {
             code: "KHA2319",
-            reason: "Kubernetes cannot change its networks once there are services",
+            reason: "Kubernetes cannot change its networks once Services exist",
         },
     ),
 ];
@@ -159,21 +159,21 @@ const ELECTION: [&str; 5] = [
 
 const TWO_LEADERS: ChangeRefusal = ChangeRefusal {
     code: "KHA2321",
-    reason: "hosts take it one after the other, and until the last one has it two would lead",
+    reason: "hosts are updated one at a time, so there would be two leaders until the last one is updated",
 };
 
 /// Each host judges a leader by its own leaseDuration, and a leader gives up by its own renewDeadline.
 const TIMES_APART: ChangeRefusal = ChangeRefusal {
     code: "KHA2322",
-    reason: "while some hosts have the old times and some the new ones, a leader would act beside its successor: every \
-             leaseDuration has to be longer than every renewDeadline. Change one of the two first, and the other when all \
-             hosts have it",
+    reason: "while some hosts have the old durations and some the new ones, two leaders could be active: every \
+        leaseDuration must be longer than every renewDeadline. Change one of the two first, and the other once \
+        all hosts are updated",
 };
 
 /// For what no list names: a field that a later version adds is fixed until somebody says otherwise.
 const UNKNOWN: ChangeRefusal = ChangeRefusal {
     code: "KHA2318",
-    reason: "this version cannot change it while the cluster runs",
+    reason: "this version cannot change it in a running cluster",
 };
 
 /// Every field that differs, by path.
@@ -352,7 +352,7 @@ const WEIGHTS: &str = "spec.balancer.weights.";
 
 const NO_HOST: ChangeRefusal = ChangeRefusal {
     code: "KHA2320",
-    reason: "the cluster has no host of this name; give it its weight when it has joined",
+    reason: "the cluster has no host of this name; set its weight after it has joined",
 };
 
 /// Refuses weights of hosts that there are none of. One that was there when its host went may stay.

@@ -87,7 +87,7 @@ pub enum Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Free => f.write_str("nobody holds it"),
+            Self::Free => f.write_str("it has no holder"),
             Self::Coordinated => {
                 f.write_str("the API server elects the leader (coordinated leader election)")
             }
@@ -97,23 +97,24 @@ impl fmt::Display for Refusal {
             Self::HeldByAnother { holder } => write!(f, "{holder} holds it"),
             Self::NameUnproven { machine, host } => write!(
                 f,
-                "the machine of {host} is called {machine}: its name does not tell whose an identity is"
+                "the machine name of {host} is {machine}, which does not prove which host an identity belongs to"
             ),
             Self::MayLive { holder } => write!(
                 f,
-                "{holder} was first seen after the next process was started, and may be its own"
+                "{holder} was first seen after the next process was started, and may belong to that process"
             ),
             Self::SameName(one, other) => {
                 write!(f, "the machines of {one} and {other} have the same name")
             }
             Self::MachineUnknown(host) => write!(
                 f,
-                "{host} has not told yet what its machine is called, which might be the same"
+                "{host} has not reported its machine name yet, which might be the same"
             ),
-            Self::NoMember(host) => write!(f, "{host} takes no part in the VIP's lease"),
+            Self::NoMember(host) => write!(f, "{host} is not a member of the VIP lease"),
             Self::NotArmed(host) => write!(
                 f,
-                "the fence of {host} is not known to have been armed for it when {host} was last heard"
+                "self-fencing of the component is not known to have been armed on {host} when {host} was last \
+                 heard from"
             ),
             Self::NotSilent {
                 host,
@@ -121,11 +122,11 @@ impl fmt::Display for Refusal {
                 needed,
             } => write!(
                 f,
-                "{silent} members have not heard {host} for long enough, and {needed} are needed"
+                "{silent} members have not heard from {host} for long enough, and {needed} are needed"
             ),
             Self::MayBeRenewed(host) => write!(
                 f,
-                "it has not been seen unchanged for long enough since {host} is silent"
+                "it has not been observed unchanged for long enough since {host} went silent"
             ),
         }
     }

@@ -104,7 +104,7 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> AddonsSpec {
     let addons = r.section(spec, "addons", &known);
     let known = ["enabled", "image", "replicas", "corefile"];
     let section = r.section(&addons, "coredns", &known);
-    let replicas = scalars::number("a number of replicas", 2_u8..=100);
+    let replicas = scalars::number("a replica count", 2_u8..=100);
     let coredns = CorednsSpec {
         enabled: r.value(&section, "enabled", true, scalars::flag),
         image: r.optional(&section, "image", image),
@@ -144,7 +144,7 @@ fn image(scalar: Scalar<'_>) -> Result<String, Refusal> {
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/:@[]".contains(&byte);
     if text.is_empty() || text.contains("://") || !text.bytes().all(allowed) {
         return Err(Refusal::malformed(
-            "is not the name of an image or a repository",
+            "is not an image or repository name",
             "Write it without a scheme, for example mirror.example.org/k8s.",
         ));
     }

@@ -202,7 +202,7 @@ fn retention(r: &mut Reader, backup: &Fields<'_>) -> RetentionSpec {
     let known = ["count", "hourly", "daily", "weekly", "monthly"];
     let section = r.section(backup, "retention", &known);
     let default = RetentionSpec::default();
-    let from = |least: u32| scalars::number("a number of backups", least..=1000);
+    let from = |least: u32| scalars::number("a backup count", least..=1000);
     RetentionSpec {
         count: r.value(&section, "count", default.count, from(1)),
         hourly: r.value(&section, "hourly", default.hourly, from(0)),
@@ -231,7 +231,7 @@ fn targets(r: &mut Reader, backup: &Fields<'_>) -> BTreeMap<String, TargetSpec> 
             continue;
         };
         if let Some((other, _)) = read.iter().find(|(_, other)| same_place(other, &found)) {
-            let message = format!("it is the same place as target {other}");
+            let message = format!("it has the same location as target {other}");
             r.problem(&path, Code::Duplicate, message, "Keep one of the two.");
         }
         read.insert(name, found);

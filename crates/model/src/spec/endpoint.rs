@@ -93,7 +93,7 @@ pub(super) fn read(scalar: Scalar<'_>) -> Result<Endpoint, Refusal> {
         Endpoint { host, port }
     };
     if endpoint.port == Some(0) {
-        return Err(malformed("has no port of 1 to 65535"));
+        return Err(malformed("has no port from 1 to 65535"));
     }
     Ok(endpoint)
 }

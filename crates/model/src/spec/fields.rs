@@ -174,7 +174,7 @@ impl Reader {
             self.problem(
                 &fields.path,
                 Code::Malformed,
-                format!("{} stands here, and fields belong here", shape(node)),
+                format!("found {}, expected a mapping", shape(node)),
                 match known {
                     Some(known) => format!("Write {} below it, indented.", known.join(", ")),
                     None => "Write NAME: VALUE lines below it, indented.".to_owned(),
@@ -188,7 +188,7 @@ impl Reader {
                 self.problem(
                     &fields.path,
                     Code::Malformed,
-                    format!("{} stands where a field's name belongs", shape(key)),
+                    format!("found {}, expected a field name", shape(key)),
                     "Write NAME: VALUE.",
                 );
                 continue;
@@ -197,7 +197,7 @@ impl Reader {
             if known.is_some_and(|known| !known.contains(&text.as_str())) {
                 self.positions.record(&path, key.position);
                 let cure = unknown_field_cure(text, known.unwrap_or_default());
-                self.problem(&path, Code::UnknownField, "there is no such field", cure);
+                self.problem(&path, Code::UnknownField, "unknown field", cure);
                 continue;
             }
             if let Some(first) = fields.entries.get(text.as_str()) {
@@ -206,7 +206,7 @@ impl Reader {
                 self.problem(
                     &path,
                     Code::Duplicate,
-                    format!("the field is here for the second time, after line {line}"),
+                    format!("duplicate field, first set on line {line}"),
                     "Keep one of the two.",
                 );
                 continue;
@@ -257,12 +257,7 @@ impl Reader {
     /// Notes that a field is missing, unless it may stand behind a syntax error.
     pub(crate) fn missing(&mut self, path: &str, cure: &str) {
         if !self.truncated {
-            self.problem(
-                path,
-                Code::Missing,
-                "this field must be there and is not",
-                cure,
-            );
+            self.problem(path, Code::Missing, "this field is required", cure);
         }
     }
 
@@ -279,7 +274,7 @@ impl Reader {
             self.problem(
                 &path,
                 Code::Malformed,
-                format!("{} stands here, and a list belongs here", shape(node)),
+                format!("found {}, expected a list", shape(node)),
                 "Write [ITEM, ITEM], or one \"- ITEM\" on each line below.",
             );
             return None;
@@ -331,10 +326,7 @@ impl Reader {
             self.problem(
                 path,
                 Code::Malformed,
-                format!(
-                    "{} stands here, and a single value belongs here",
-                    shape(node)
-                ),
+                format!("found {}, expected a single value", shape(node)),
                 "Write one value.",
             );
             return None;
@@ -370,7 +362,7 @@ fn shape(node: &Node) -> &'static str {
     match node.value {
         Value::Scalar { .. } => "a single value",
         Value::List(_) => "a list",
-        Value::Map(_) => "a group of fields",
+        Value::Map(_) => "a mapping",
     }
 }
 
@@ -404,7 +396,7 @@ fn unknown_field_cure(name: &str, known: &[&str]) -> String {
         .min();
     match near {
         Some((_, candidate)) => format!("Did you mean {candidate}?"),
-        None => format!("The fields here are {}.", known.join(", ")),
+        None => format!("Valid fields are {}.", known.join(", ")),
     }
 }
 
@@ -440,7 +432,7 @@ mod tests {
             unknown_field_cure("leasems", &known),
             "Did you mean leaseMs?"
         );
-        assert!(unknown_field_cure("gateway", &known).starts_with("The fields here are"));
+        assert!(unknown_field_cure("gateway", &known).starts_with("Valid fields are"));
     }
 
     #[test]

@@ -111,7 +111,7 @@ impl Check<'_> {
                     PATH,
                     Code::InterfaceDown,
                     message,
-                    "Set it up with `ip link set NAME up`, or take another.",
+                    "Bring it up with `ip link set NAME up`, or use another interface.",
                 );
             }
             Some(_) => {}
@@ -133,8 +133,9 @@ impl Check<'_> {
         if let Some(owner) = owner
             .or_else(|| (self.host.own_address == Some(vip.address())).then(|| "it".to_owned()))
         {
-            let message = format!("{vip} is this host's own address already (on {owner})");
-            let cure = "Take a free address of the network, or remove it from the interface if it is left over.";
+            let message = format!("{vip} is already an address of this host (on {owner})");
+            let cure = "Use a free address in the network, or remove this one from the interface if it is a \
+                leftover.";
             self.problem(path, Code::VipIsHostAddress, message, cure);
             return;
         }
@@ -169,16 +170,16 @@ impl Check<'_> {
             shown.join(", ")
         };
         let message = match self.named() {
-            Some(name) => format!("{vip} lies outside the network of {name}, which has {shown}"),
+            Some(name) => format!("{vip} is outside the network of {name}, which has {shown}"),
             None => format!(
-                "{vip} lies in no network of this host's interfaces that are up, which have {shown}"
+                "{vip} is outside the networks of this host's active interfaces, which have {shown}"
             ),
         };
         self.problem(
             path,
             Code::VipOutsideNetwork,
             message,
-            "Take a free address of the hosts' network.",
+            "Use a free address in the hosts' network.",
         );
     }
 
@@ -191,22 +192,20 @@ impl Check<'_> {
             self.problem(
                 "spec.network.serviceCidr",
                 Code::HostFamilyMismatch,
-                format!("the service network {services} and this host's address {own} are of different IP families, and kube-apiserver does not start that way"),
+                format!("the service network {services} and this host's address {own} are in different IP \
+                    families, which prevents kube-apiserver from starting"),
                 "Put ranges of the host's family first in podCidr and serviceCidr, or set advertiseAddress in /etc/khactl/khad.yaml.",
             );
         }
         let network = &self.spec.network;
         for (path, whose, cidr) in [
-            ("spec.network.podCidr", "pods'", network.pod_cidr),
-            (
-                "spec.network.serviceCidr",
-                "services'",
-                network.service_cidr,
-            ),
+            ("spec.network.podCidr", "pod", network.pod_cidr),
+            ("spec.network.serviceCidr", "service", network.service_cidr),
         ] {
             if cidr.contains(own) {
-                let message = format!("the {whose} network {cidr} holds this host's address {own}");
-                let cure = "Take a network that no host and no client lives in.";
+                let message =
+                    format!("the {whose} network {cidr} contains this host's address {own}");
+                let cure = "Use a network that contains no host or client address.";
                 self.problem(path, Code::HostInsideClusterNetwork, message, cure);
             }
         }
@@ -233,10 +232,10 @@ impl Check<'_> {
             if let (true, Some(listener), false) = (asked, wildcard, seen.contains(&port)) {
                 seen.push(port);
                 let message = format!(
-                    "port {port} is taken: something listens on {listener}, that is on every address"
+                    "port {port} is in use: a process listens on {listener}, that is, on all addresses"
                 );
                 let cure = if managed {
-                    "Stop it, bind it to the host's own address, or take another port."
+                    "Stop it, bind it to the host's own address, or use another port."
                 } else {
                     "If that is the API server, as kubeadm sets it up, give the balancer a port of its own, for example 8443."
                 };

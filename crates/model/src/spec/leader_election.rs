@@ -98,7 +98,8 @@ fn order(r: &mut Reader, section: &Fields<'_>, read: &LeaderElection) {
             &deadline,
             Code::TimingOrder,
             format!(
-                "renewDeadline is {}, and leaseDuration {}: another would lead while this leader still tries",
+                "renewDeadline is {}, and leaseDuration is {}: a new leader could be elected while the old one \
+                 is still renewing",
                 duration_text(deadline_ms),
                 duration_text(lease_ms)
             ),
@@ -112,7 +113,7 @@ fn order(r: &mut Reader, section: &Fields<'_>, read: &LeaderElection) {
             &retry,
             Code::TimingOrder,
             format!(
-                "retryPeriod is {}, and 1.2 of it must be less than renewDeadline, {}",
+                "retryPeriod is {}, and 1.2 times that must be less than renewDeadline, {}",
                 duration_text(read.retry_period_ms),
                 duration_text(deadline_ms)
             ),
@@ -132,7 +133,7 @@ pub(crate) fn check_arguments(
         r.problem(
             &off,
             Code::Exclusive,
-            "leader-elect is not true, and every host runs one: all of them would act",
+            "leader-elect is not true, so the instances on all hosts would be active at once",
             "Remove it.",
         );
     }
@@ -144,7 +145,7 @@ pub(crate) fn check_arguments(
             r.problem(
                 &component.path(&format!("extraArgs.{flag}")),
                 Code::Exclusive,
-                format!("{flag} is given, and so is leaderElection"),
+                format!("{flag} and leaderElection are both set"),
                 format!("Write it as leaderElection.{name}."),
             );
         }
@@ -156,7 +157,7 @@ fn time(low_ms: u32) -> impl Fn(Scalar<'_>) -> Result<u32, Refusal> {
     const HIGH_MS: u32 = 600_000;
     move |scalar| {
         let range = format!(
-            "a time of {} to {}",
+            "a duration from {} to {}",
             duration_text(low_ms),
             duration_text(HIGH_MS)
         );
@@ -166,7 +167,7 @@ fn time(low_ms: u32) -> impl Fn(Scalar<'_>) -> Result<u32, Refusal> {
             None => (scalar.text.strip_suffix('s').unwrap_or(""), 1_000),
         };
         if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(Refusal::malformed("is not a time with its unit", cure));
+            return Err(Refusal::malformed("is not a duration with a unit", cure));
         }
         digits
             .parse::<u32>()

@@ -12,8 +12,9 @@ const OWN: [(ComponentName, &[&str], &str, &str); 5] = [
     (
         ComponentName::Etcd,
         &["data-dir", "wal-dir"],
-        "khactl keeps etcd's data together, and starts no member whose data it does not find",
-        "Remove it. For a disk of its own, mount that at the folder etcd below khad's data folder before the host joins.",
+        "khactl manages etcd's data directory, and does not start a member whose data is missing",
+        "Remove it. To use a dedicated disk, mount it at the etcd subdirectory of khad's data directory before \
+         the host joins.",
     ),
     (
         ComponentName::Etcd,
@@ -27,25 +28,25 @@ const OWN: [(ComponentName, &[&str], &str, &str); 5] = [
             "force-new-cluster",
             "config-file",
         ],
-        "it differs from host to host, and khactl has it from the cluster's state",
+        "it differs between hosts and comes from the cluster state",
         "Remove it.",
     ),
     (
         ComponentName::KubeApiserver,
         &["secure-port"],
-        "the balancers and the components go by apiServer.port",
+        "the balancers and the components use apiServer.port",
         "Write it as apiServer.port.",
     ),
     (
         ComponentName::KubeApiserver,
         &["advertise-address", "bind-address"],
-        "it is each host's own address: with one for all, the Service kubernetes would be lost with that host",
+        "it is each host's own address; with one shared value, the Service kubernetes would fail with that host",
         "Remove it.",
     ),
     (
         ComponentName::KubeControllerManager,
         &["secure-port"],
-        "its probes ask at the port that khactl gives it",
+        "probes use the port that khactl assigns",
         "Remove it.",
     ),
 ];
@@ -67,7 +68,7 @@ pub(crate) fn refuse(
             r.problem(
                 &section.path(&format!("extraArgs.{name}")),
                 Code::Exclusive,
-                format!("{name} is khactl's to give: {why}"),
+                format!("{name} is managed by khactl: {why}"),
                 *cure,
             );
         }

@@ -62,14 +62,14 @@ fn probe(
             r.problem(
                 &fields.path(other),
                 Code::Exclusive,
-                format!("{other} is given, and enabled is false: the question is not asked"),
+                format!("{other} is set, but enabled is false: the probe does not run"),
                 "Keep one of the two.",
             );
         }
         return None;
     }
-    let time = |low| scalars::number("a time in milliseconds", low..=600_000_u32);
-    let count = |high| scalars::number("a number of answers", 1..=high);
+    let time = |low| scalars::number("a duration in milliseconds", low..=600_000_u32);
+    let count = |high| scalars::number("a probe count", 1..=high);
     Some(ProbeSpec {
         action: action(r, &fields, default, component),
         initial_delay_ms: r.value(&fields, "initialDelayMs", default.initial_delay_ms, time(0)),
@@ -104,8 +104,8 @@ fn action(
         r.problem(
             &fields.path(second),
             Code::Exclusive,
-            format!("{second} is given, and so is {first}"),
-            "Keep one of the two: a probe asks one thing.",
+            format!("{second} and {first} are both set"),
+            "Keep one of the two: a probe has one action.",
         );
     }
     match given.first() {
@@ -144,8 +144,8 @@ fn action(
                 r.problem(
                     &path,
                     Code::Malformed,
-                    "no program with an absolute path stands first",
-                    "Write the program and its arguments, for example [/usr/bin/test, -e, /run/ready].",
+                    "the command does not begin with an absolute path",
+                    "Write the binary and its arguments, for example [/usr/bin/test, -e, /run/ready].",
                 );
             }
             ProbeAction::Exec(Exec { command })
@@ -162,7 +162,7 @@ fn check(r: &mut Reader, path: &str, name: &str, probe: &ProbeSpec, component: C
             &threshold,
             Code::OutOfRange,
             format!(
-                "successThreshold is {}, and one good answer is all that {name} waits for",
+                "successThreshold is {}, but must be 1 for {name}",
                 probe.success_threshold
             ),
             "Write 1, or leave it out.",
@@ -179,11 +179,11 @@ fn check(r: &mut Reader, path: &str, name: &str, probe: &ProbeSpec, component: C
             &scheme,
             Code::Exclusive,
             format!(
-                "scheme is {}, and {component} speaks {} at its own port",
+                "scheme is {}, but {component} serves {} on its own port",
                 get.scheme.name(),
                 own.name()
             ),
-            "Leave it out, or write the port that speaks it.",
+            "Remove it, or set a port that serves this scheme.",
         );
     }
 }
@@ -204,7 +204,7 @@ fn order(r: &mut Reader, section: &Fields<'_>, probes: &Probes) {
                 liveness.patience_ms(),
                 readiness.patience_ms()
             ),
-            "Raise liveness' failureThreshold, or lower readiness'.",
+            "Raise the liveness failureThreshold, or lower the readiness failureThreshold.",
         );
     }
 }

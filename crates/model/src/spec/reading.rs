@@ -85,7 +85,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
             r.problem(
                 &spec.path(name),
                 Code::ModeConflict,
-                format!("{name} is given, and mode is external: khactl has no access to this cluster's API or certificates"),
+                format!("{name} is set, but mode is external: khactl has no access to this cluster's API or certificates"),
                 "Remove it, and set it in the tool that runs the control plane.",
             );
         }
@@ -94,7 +94,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         r.problem(
             &spec.path("backup"),
             Code::ModeConflict,
-            "backup is given, and mode is external: khactl does not run this cluster's etcd",
+            "backup is set, but mode is external: khactl does not run this cluster's etcd",
             "Remove it, and back up etcd with the tool that runs it.",
         );
     }
@@ -102,8 +102,8 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         r.problem(
             &spec.path("network"),
             Code::ModeConflict,
-            "network is given, and mode is external: something else chose the cluster's networks",
-            "Remove it: khactl has no use for it here.",
+            "network is set, but mode is external: khactl does not configure the cluster's networks",
+            "Remove it: it has no effect in this mode.",
         );
     }
     read
@@ -117,7 +117,7 @@ fn constant(only: &'static str) -> impl Fn(Scalar<'_>) -> Result<(), Refusal> {
         }
         Err(Refusal {
             message: format!("is not {only}"),
-            cure: format!("Write {only}, or use a khactl that knows this document."),
+            cure: format!("Write {only}, or use a khactl version that supports this document."),
             code: Code::WrongKind,
         })
     }
@@ -137,7 +137,7 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
     if !vip.has("addresses") && !spec.has("endpoint") {
         r.missing(
             &vip.path("addresses"),
-            "Write the floating address, for example [10.77.0.100/24].",
+            "Write the virtual IP address, for example [10.77.0.100/24].",
         );
     }
     let profile = r.optional(&vip, "profile", scalars::profile);
@@ -145,7 +145,7 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
     let lease_ms = r.optional(
         &vip,
         "leaseMs",
-        scalars::number("a lease time in milliseconds", 40_u32..=2000),
+        scalars::number("a lease duration in milliseconds", 40_u32..=2000),
     );
     let said = vip.has("profile") || vip.has("leaseMs");
     VipSpec {
@@ -207,8 +207,8 @@ fn limits(r: &mut Reader, balancer: &Fields<'_>, default: &BalancerLimits) -> Ba
         "limits",
         &["connections", "halfOpen", "halfOpenMs"],
     );
-    let count = || scalars::number("a number of connections", 16_u32..=100_000);
-    let time = scalars::number("a time in milliseconds", 100_u32..=600_000);
+    let count = || scalars::number("a connection count", 16_u32..=100_000);
+    let time = scalars::number("a duration in milliseconds", 100_u32..=600_000);
     let connections = r.value(&limits, "connections", default.connections, count());
     BalancerLimits {
         connections,
@@ -223,8 +223,8 @@ fn limits(r: &mut Reader, balancer: &Fields<'_>, default: &BalancerLimits) -> Ba
 }
 
 fn health_spec(r: &mut Reader, health: &Fields<'_>, default: HealthSpec) -> HealthSpec {
-    let time = || scalars::number("a time in milliseconds", 10_u32..=60_000);
-    let count = || scalars::number("a number of probes", 1_u8..=20);
+    let time = || scalars::number("a duration in milliseconds", 10_u32..=60_000);
+    let count = || scalars::number("a probe count", 1_u8..=20);
     HealthSpec {
         scheme: r.value(health, "scheme", default.scheme, scalars::scheme),
         path: r.value(health, "path", default.path, scalars::request_path),
@@ -244,7 +244,7 @@ fn health_spec(r: &mut Reader, health: &Fields<'_>, default: HealthSpec) -> Heal
 fn raft(r: &mut Reader, spec: &Fields<'_>) -> RaftSpec {
     let default = RaftSpec::default();
     let raft = r.section(spec, "raft", &["heartbeatMs", "electionTimeoutMs"]);
-    let time = || scalars::number("a time in milliseconds", 10_u32..=60_000);
+    let time = || scalars::number("a duration in milliseconds", 10_u32..=60_000);
     let heartbeat_ms = r.value(&raft, "heartbeatMs", default.heartbeat_ms, time());
     let range = r.list(&raft, "electionTimeoutMs", time());
     let path = raft.path("electionTimeoutMs");
@@ -256,8 +256,8 @@ fn raft(r: &mut Reader, spec: &Fields<'_>) -> RaftSpec {
                 r.problem(
                     &path,
                     Code::Malformed,
-                    format!("{} numbers stand here, and two belong here", other.len()),
-                    "Write the shortest and the longest time, for example [500, 1000].",
+                    format!("found {} numbers, expected two", other.len()),
+                    "Write the minimum and the maximum timeout, for example [500, 1000].",
                 );
             }
             default.election_timeout_ms
@@ -299,7 +299,7 @@ fn control_plane(r: &mut Reader, spec: &Fields<'_>) -> ControlPlaneSpec {
         if !plane.has("bundle") {
             r.missing(
                 &plane.path("bundle"),
-                "Write where the bundle lies on every host, for example /opt/khactl/bundles/v1.34.3.",
+                "Write the bundle's path on every host, for example /opt/khactl/bundles/v1.34.3.",
             );
         }
     }
@@ -332,7 +332,7 @@ fn refuse_fields_of_the_other_mode(r: &mut Reader, plane: &Fields<'_>, read: &Co
             r.problem(
                 &plane.path("external"),
                 Code::ModeConflict,
-                "external is given, and mode is managed",
+                "external is set, but mode is managed",
                 "Remove it, or write mode: external.",
             );
         }
@@ -350,7 +350,7 @@ fn refuse_fields_of_the_other_mode(r: &mut Reader, plane: &Fields<'_>, read: &Co
         r.problem(
             &plane.path(name),
             Code::ModeConflict,
-            format!("{name} is given, and mode is external: something else runs the control plane"),
+            format!("{name} is set, but mode is external: khactl does not run the control plane"),
             "Remove it, or write mode: managed.",
         );
     }
@@ -370,10 +370,8 @@ fn refuse_fields_of_the_other_mode(r: &mut Reader, plane: &Fields<'_>, read: &Co
             r.problem(
                 &plane.path(name),
                 Code::ModeConflict,
-                format!(
-                    "{name} is given, and mode is external: something else runs the API server"
-                ),
-                "Remove it, and set it where the API server is set up.",
+                format!("{name} is set, but mode is external: khactl does not run the API server"),
+                "Remove it, and set it in the tool that runs the API server.",
             );
         }
     }

@@ -18,7 +18,7 @@ const INTERFACE_BYTES_MAX: usize = 15;
 pub(crate) fn text(scalar: Scalar<'_>) -> Result<String, Refusal> {
     if scalar.text.chars().any(char::is_control) {
         return Err(Refusal::malformed(
-            "holds a control character",
+            "contains a control character",
             "Write it on one line, in printable characters.",
         ));
     }
@@ -46,7 +46,7 @@ where
 {
     let (low, high): (u64, u64) = ((*range.start()).into(), (*range.end()).into());
     move |scalar| {
-        let cure = format!("Write {what} of {low} to {high}, without quotes.");
+        let cure = format!("Write {what} from {low} to {high}, without quotes.");
         let digits = scalar.plain
             && !scalar.text.is_empty()
             && scalar.text.bytes().all(|b| b.is_ascii_digit());
@@ -63,7 +63,9 @@ where
             .ok()
             .filter(|value| (low..=high).contains(value))
             .and_then(|value| T::try_from(value).ok())
-            .ok_or_else(|| Refusal::out_of_range(format!("is not {what} of {low} to {high}"), cure))
+            .ok_or_else(|| {
+                Refusal::out_of_range(format!("is not {what} from {low} to {high}"), cure)
+            })
     }
 }
 
@@ -156,7 +158,7 @@ pub(crate) fn network(
         if network.address() != network.network() {
             return Err(Refusal::malformed(
                 format!(
-                    "has bits set behind its prefix: its network begins at {}",
+                    "has host bits set: its network address is {}",
                     network.network()
                 ),
                 format!("Write {}/{}.", network.network(), network.prefix()),
@@ -210,7 +212,7 @@ pub(crate) fn request_path(scalar: Scalar<'_>) -> Result<String, Refusal> {
         return Ok(scalar.text.to_owned());
     }
     Err(Refusal::malformed(
-        "is not the path of a request",
+        "is not a request path",
         "Begin with a slash and use printable ASCII without spaces, for example /readyz.",
     ))
 }
@@ -226,7 +228,7 @@ pub(crate) fn interface(scalar: Scalar<'_>) -> Result<Interface, Refusal> {
     if name.is_empty() || name.len() > INTERFACE_BYTES_MAX || !graphic || matches!(name, "." | "..")
     {
         return Err(Refusal::malformed(
-            "is not the name of an interface",
+            "is not an interface name",
             "Write auto, or a name of at most 15 characters as `ip link` shows it.",
         ));
     }
@@ -251,7 +253,7 @@ pub(crate) fn argument_name(scalar: Scalar<'_>) -> Result<String, Refusal> {
         return Ok(name.to_owned());
     }
     Err(Refusal::malformed(
-        "is not the name of an argument",
+        "is not an argument name",
         "Write it without leading dashes, for example audit-log-maxage.",
     ))
 }
@@ -271,10 +273,8 @@ pub(crate) fn kubernetes_version(scalar: Scalar<'_>) -> Result<KubernetesVersion
     })?;
     if version < OLDEST || version.major > 1 {
         return Err(Refusal::out_of_range(
-            format!(
-                "is not a version that can be run here: the oldest is {OLDEST}, and of v2 nothing is known"
-            ),
-            "Take a bundle of another version.",
+            format!("is not a supported version: it must be {OLDEST} or later, and before v2"),
+            "Use a bundle of a supported version.",
         ));
     }
     Ok(version)
@@ -305,7 +305,7 @@ pub(crate) fn profile(scalar: Scalar<'_>) -> Result<Profile, Refusal> {
         ("fast", Profile::Fast),
         ("wan", Profile::Wan),
     ];
-    word(scalar, &words, "a profile of lease times")
+    word(scalar, &words, "a lease profile")
 }
 
 pub(crate) fn method(scalar: Scalar<'_>) -> Result<BalanceMethod, Refusal> {
@@ -316,7 +316,7 @@ pub(crate) fn method(scalar: Scalar<'_>) -> Result<BalanceMethod, Refusal> {
         BalanceMethod::SourceHash,
     ]
     .map(|method| (method.name(), method));
-    word(scalar, &words, "a way to balance")
+    word(scalar, &words, "a balancing method")
 }
 
 pub(crate) fn scheme(scalar: Scalar<'_>) -> Result<HealthScheme, Refusal> {

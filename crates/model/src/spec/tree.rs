@@ -72,7 +72,7 @@ impl Tree {
             builder.refuse(
                 Position::START,
                 format!(
-                    "the file has {} bytes, and a cluster's has at most {TEXT_BYTES_MAX}",
+                    "the file has {} bytes, and the limit is {TEXT_BYTES_MAX}",
                     text.len()
                 ),
                 "Check that this is the right file.",
@@ -96,7 +96,7 @@ impl Tree {
                     builder.refuse(
                         position,
                         format!("this is not YAML: {}", error.info()),
-                        "Correct it here or in the lines just above; what follows was not read.",
+                        "Correct this line or the lines just above it; the rest of the file was not read.",
                     );
                     break;
                 }
@@ -150,7 +150,7 @@ impl Builder {
             Event::Alias(_) | Event::UnresolvedAlias(_) => {
                 self.refuse(
                     position,
-                    "an alias stands here".to_owned(),
+                    "YAML aliases are not supported".to_owned(),
                     "Write the value itself.",
                 );
                 self.close(Node {
@@ -166,7 +166,7 @@ impl Builder {
         if self.open.len() > DEPTH_MAX {
             self.refuse(
                 position,
-                format!("more than {DEPTH_MAX} levels are nested here"),
+                format!("the nesting is deeper than {DEPTH_MAX} levels"),
                 "Check that this is the right file.",
             );
             return false;
@@ -178,14 +178,14 @@ impl Builder {
         if anchor != 0 {
             self.refuse(
                 position,
-                "an anchor stands here".to_owned(),
+                "YAML anchors are not supported".to_owned(),
                 "Write each value where it belongs.",
             );
         }
         if tagged {
             self.refuse(
                 position,
-                "a tag stands here".to_owned(),
+                "YAML tags are not supported".to_owned(),
                 "Write the value without its tag.",
             );
         }

@@ -10,10 +10,10 @@ use super::{AddressPrefix, Interface};
 
 /// Ports that the agent, etcd and the components of a host have for themselves.
 const RESERVED_PORTS: [(u16, &str); 8] = [
-    (2379, "etcd's clients"),
-    (2380, "etcd's peers"),
-    (2381, "etcd's health"),
-    (9440, "the agent's metrics"),
+    (2379, "etcd client traffic"),
+    (2380, "etcd peer traffic"),
+    (2381, "etcd health checks"),
+    (9440, "agent metrics"),
     (9443, "the agents"),
     (10250, "the kubelet"),
     (10257, "kube-controller-manager"),
@@ -48,12 +48,12 @@ fn vip(spec: &ClusterSpec, r: &mut Reader) {
     const LIST: &str = "spec.vip.addresses";
     let optional = spec.endpoint.is_some() || r.is_broken("spec.endpoint");
     if spec.vip.addresses.is_empty() && !optional && !r.truncated {
-        let cure = "Write the floating address, for example [10.77.0.100/24].".to_owned();
+        let cure = "Write the virtual IP address, for example [10.77.0.100/24].".to_owned();
         problem(
             r,
             [LIST; 2],
             Code::Missing,
-            "there is no address in it".to_owned(),
+            "the list has no address".to_owned(),
             cure,
         );
     }
@@ -75,7 +75,7 @@ fn vip(spec: &ClusterSpec, r: &mut Reader) {
                 r,
                 [&path, &path],
                 Code::TwoVipsPerFamily,
-                format!("{vip} is a second {family} address beside {earlier}"),
+                format!("{vip} is a second {family} address in addition to {earlier}"),
                 "Keep one address of each family.".to_owned(),
             );
         }
@@ -89,7 +89,7 @@ fn vip(spec: &ClusterSpec, r: &mut Reader) {
                 [&path, &path],
                 Code::Duplicate,
                 message,
-                "Keep its first place.".to_owned(),
+                "Keep only the first entry.".to_owned(),
             );
         }
     }
@@ -98,7 +98,7 @@ fn vip(spec: &ClusterSpec, r: &mut Reader) {
 /// Why an address cannot float, if it cannot.
 fn unusable(vip: AddressPrefix, interface: &Interface) -> Option<(String, String)> {
     let address = vip.address();
-    let other = "Take a free address of the hosts' network.".to_owned();
+    let other = "Use a free address in the hosts' network.".to_owned();
     let link_local = match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
         IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
@@ -113,15 +113,12 @@ fn unusable(vip: AddressPrefix, interface: &Interface) -> Option<(String, String
         return Some((format!("{vip} is a multicast address"), other));
     }
     if address.is_unspecified() || link_local {
-        return Some((
-            format!("{vip} is not an address that clients can be routed to"),
-            other,
-        ));
+        return Some((format!("{vip} is not a routable address"), other));
     }
     // Shorter prefixes are slips of the pen: no link holds a sixteen-millionth of its hosts in one network.
     let shortest = if address.is_ipv4() { 8 } else { 16 };
     if vip.prefix() < shortest {
-        let cure = format!("Write the prefix of the hosts' network, {shortest} at the least.");
+        let cure = format!("Write the prefix length of the hosts' network, at least {shortest}.");
         return Some((format!("{vip} has a prefix of {} bits", vip.prefix()), cure));
     }
     if vip.host_bits() == 0 {
@@ -130,7 +127,7 @@ fn unusable(vip: AddressPrefix, interface: &Interface) -> Option<(String, String
                 .to_owned();
         return (*interface == Interface::Auto).then(|| {
             (
-                format!("{vip} names no network to find the interface by"),
+                format!("{vip} has no network from which to detect the interface"),
                 cure,
             )
         });
@@ -155,7 +152,7 @@ fn lease(spec: &ClusterSpec, r: &mut Reader) {
             r,
             ["spec.vip.leaseMs", "spec.vip.profile"],
             Code::Exclusive,
-            format!("leaseMs is {lease_ms}, and spec.vip.profile says {time}"),
+            format!("leaseMs is {lease_ms}, but spec.vip.profile sets {time}"),
             "Keep one of the two.".to_owned(),
         );
     }
@@ -179,8 +176,8 @@ fn ports(spec: &ClusterSpec, r: &mut Reader) {
                 r,
                 [path; 2],
                 Code::PortConflict,
-                format!("port {port} belongs to {owner}"),
-                "Take another port, for example 6443.".to_owned(),
+                format!("port {port} is reserved for {owner}"),
+                "Use another port, for example 6443.".to_owned(),
             );
         }
     }
@@ -197,7 +194,7 @@ fn health(spec: &ClusterSpec, r: &mut Reader) {
             [CA_FILE, "spec.balancer.health.scheme"],
             Code::Exclusive,
             format!(
-                "{} is given, and scheme is http, which shows no certificate",
+                "{} is set, but scheme is http, which uses no certificate",
                 health.ca_file
             ),
             "Remove it, or write scheme: https.".to_owned(),
@@ -207,7 +204,7 @@ fn health(spec: &ClusterSpec, r: &mut Reader) {
             r,
             ["spec.balancer.health.scheme", "spec.controlPlane.mode"],
             Code::Exclusive,
-            "it is http, and mode is managed: kube-apiserver speaks https at its port".to_owned(),
+            "scheme is http, but mode is managed: kube-apiserver serves only https".to_owned(),
             "Remove it.".to_owned(),
         );
     }
@@ -219,7 +216,7 @@ fn health(spec: &ClusterSpec, r: &mut Reader) {
             paths,
             Code::OutOfRange,
             format!(
-                "{} failed probes, one every {} ms, find a dead backend only after {detection_ms} ms",
+                "{} failed probes, one every {} ms, detect a failed backend only after {detection_ms} ms",
                 health.fall,
                 health.period_ms.max(health.timeout_ms)
             ),
@@ -238,7 +235,7 @@ fn clients(spec: &ClusterSpec, r: &mut Reader) {
             r,
             ["spec.balancer.proxyProtocol", "spec.controlPlane.mode"],
             Code::Exclusive,
-            "it is true, and mode is managed: kube-apiserver does not understand the PROXY protocol"
+            "it is true, but mode is managed: kube-apiserver does not support the PROXY protocol"
                 .to_owned(),
             "Remove it.".to_owned(),
         );
@@ -253,7 +250,7 @@ fn clients(spec: &ClusterSpec, r: &mut Reader) {
             ],
             Code::OutOfRange,
             format!(
-                "{} clients that say nothing are more than the {} connections that there may be",
+                "the limit of {} half-open connections exceeds the total limit of {} connections",
                 limits.half_open, limits.connections
             ),
             "Lower it, or raise connections.".to_owned(),
@@ -273,9 +270,9 @@ fn raft(spec: &ClusterSpec, r: &mut Reader) {
             ["spec.raft.heartbeatMs", RANGE],
             Code::TimingOrder,
             format!(
-                "heartbeatMs is {heartbeat}, more than half of the shortest election timeout, {min}"
+                "heartbeatMs is {heartbeat}, more than half of the minimum election timeout, {min}"
             ),
-            format!("Write at most {}, or lengthen {RANGE}.", min / 2),
+            format!("Write at most {}, or increase {RANGE}.", min / 2),
         );
     }
     if min >= max {
@@ -283,8 +280,8 @@ fn raft(spec: &ClusterSpec, r: &mut Reader) {
             r,
             [RANGE; 2],
             Code::TimingOrder,
-            format!("the shortest time, {min}, is not below the longest, {max}"),
-            "Write the shorter one first, and leave room between them, for example [500, 1000]."
+            format!("the minimum timeout, {min}, is not less than the maximum, {max}"),
+            "Write the minimum first, and leave a gap between the two, for example [500, 1000]."
                 .to_owned(),
         );
     }
@@ -327,10 +324,7 @@ fn family(
     if let Some(services) = services {
         pods_against_services(pods, services, r);
     }
-    let ranges = [
-        (PODS, "pods'", Some(pods)),
-        (SERVICES, "services'", services),
-    ];
+    let ranges = [(PODS, "pod", Some(pods)), (SERVICES, "service", services)];
     vips_against(spec, ranges, r);
     if let Some(services) = services {
         service_size(services, r);
@@ -344,7 +338,7 @@ fn pods_against_services(pods: AddressPrefix, services: AddressPrefix, r: &mut R
             r,
             [SERVICES, PODS],
             Code::NetworkConflict,
-            format!("{services} and the pods' network {pods} are of different families"),
+            format!("{services} and the pod network {pods} are of different families"),
             "Write both in IPv4 or both in IPv6; for dual-stack, both in the same order."
                 .to_owned(),
         );
@@ -353,8 +347,8 @@ fn pods_against_services(pods: AddressPrefix, services: AddressPrefix, r: &mut R
             r,
             [SERVICES, PODS],
             Code::NetworkConflict,
-            format!("{services} overlaps the pods' network {pods}"),
-            "Move one of the two.".to_owned(),
+            format!("{services} overlaps the pod network {pods}"),
+            "Change one of the two.".to_owned(),
         );
     }
 }
@@ -373,7 +367,7 @@ fn vips_against(
                     [&vip_path, path],
                     Code::VipInsideClusterNetwork,
                     format!("the network of {vip} overlaps the {whose} network {network} ({path})"),
-                    "The hosts' network must share no address with the cluster's own networks: move one of the two."
+                    "The hosts' network must not overlap the cluster networks: change one of the two."
                         .to_owned(),
                 );
             }
@@ -395,7 +389,7 @@ fn service_size(services: AddressPrefix, r: &mut Reader) {
             Code::OutOfRange,
             format!("{services} has a prefix of {} bits", services.prefix()),
             format!(
-                "kube-apiserver takes prefixes of {} to {}.",
+                "kube-apiserver accepts prefix lengths from {} to {}.",
                 width - 20,
                 width - 4
             ),
@@ -415,7 +409,7 @@ fn pod_size(pods: AddressPrefix, r: &mut Reader) {
                 "{pods} has a prefix of {} bits, and each node gets a /{node} of it",
                 pods.prefix()
             ),
-            format!("Write a prefix of {} to {node}.", node - 16),
+            format!("Write a prefix length from {} to {node}.", node - 16),
         );
     }
 }
@@ -434,7 +428,7 @@ fn backends(spec: &ClusterSpec, r: &mut Reader) {
                 [&path, &path],
                 Code::Duplicate,
                 message,
-                "Keep it once.".to_owned(),
+                "Remove the duplicate.".to_owned(),
             );
         }
         if let Some(vip) = spec
@@ -447,7 +441,7 @@ fn backends(spec: &ClusterSpec, r: &mut Reader) {
                 r,
                 [&path, &path],
                 Code::BackendIsBalancer,
-                format!("{backend} is on the VIP {vip} itself: the balancer would call itself"),
+                format!("{backend} is on the VIP {vip}: the balancer would connect to itself"),
                 "Write the hosts' own addresses.".to_owned(),
             );
         }
@@ -456,7 +450,7 @@ fn backends(spec: &ClusterSpec, r: &mut Reader) {
                 r,
                 [&path, "spec.balancer.port"],
                 Code::BackendIsBalancer,
-                format!("the balancer itself listens on {backend}: it would call itself"),
+                format!("the balancer listens on {backend}: it would connect to itself"),
                 "Write the hosts' own addresses.".to_owned(),
             );
         }
@@ -467,7 +461,7 @@ fn backends(spec: &ClusterSpec, r: &mut Reader) {
             r,
             ["spec.controlPlane.apiServer.port", LIST],
             Code::Exclusive,
-            format!("port is {port}, and {LIST} says the port of each API server"),
+            format!("port is {port}, but {LIST} already sets the port of each API server"),
             "Keep one of the two.".to_owned(),
         );
     }

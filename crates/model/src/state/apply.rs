@@ -273,7 +273,7 @@ impl ClusterState {
             return Err(Refused::new(
                 "KHA2010",
                 format!("token {} is not known", admit.token_id),
-                "make a new one on a member: `khactl token create`",
+                "create a new token on a member: `khactl token create`",
             ));
         };
         if let Some(host) = self.hosts.get(&admit.host_name) {
@@ -284,7 +284,7 @@ impl ClusterState {
                 Err(Refused::new(
                     "KHA2082",
                     format!("{} is being removed from the cluster", host.name),
-                    "wait until `khactl status` does not show it any more",
+                    "wait until `khactl status` no longer shows it",
                 ))
             } else if same && token.revoked {
                 Err(token_refused(token, TokenFault::Revoked, &admit.host_name))
@@ -308,7 +308,7 @@ impl ClusterState {
                     "{} is already the address of host {}",
                     admit.address, host.name
                 ),
-                "write the host's own address as advertiseAddress into its /etc/khactl/khad.yaml, then restart khad there",
+                "set advertiseAddress to the host's own address in its /etc/khactl/khad.yaml, then restart khad there",
             ));
         }
         if let Err(fault) = token.check(&admit.host_name, now_ms) {
@@ -317,8 +317,8 @@ impl ClusterState {
         if self.hosts.len() >= HOSTS_MAX {
             return Err(Refused::new(
                 "KHA2016",
-                format!("the cluster has {HOSTS_MAX} hosts, the most it can have"),
-                "remove one first; three or five serve best",
+                format!("the cluster has {HOSTS_MAX} hosts, which is the limit"),
+                "remove a host first; three or five hosts are recommended",
             ));
         }
         let id = self.next_host_id;
@@ -361,14 +361,14 @@ impl ClusterState {
         if self.tokens.len() >= TOKENS_MAX {
             return Err(Refused::new(
                 "KHA2017",
-                format!("there are {TOKENS_MAX} tokens, the most there can be"),
+                format!("there are {TOKENS_MAX} tokens, which is the limit"),
                 "revoke some, or wait until they expire",
             ));
         }
         if self.tokens.contains_key(&add.id) {
             return Err(Refused::new(
                 "KHA2018",
-                format!("a token {} exists already", add.id),
+                format!("token {} already exists", add.id),
                 "run the command again",
             ));
         }
@@ -393,7 +393,7 @@ impl ClusterState {
             Refused::new(
                 "KHA2010",
                 format!("token {id} is not known"),
-                "`khactl token list` shows those there are",
+                "`khactl token list` lists the tokens",
             )
         })?;
         token.revoked = true;
@@ -405,7 +405,7 @@ impl ClusterState {
             Refused::new(
                 "KHA2020",
                 format!("there is no host {}", set.host_name),
-                "`khactl status` shows those there are",
+                "`khactl status` lists the hosts",
             )
         })?;
         // A host's own report may come after the leader's record of the next stage: who joins only
@@ -436,10 +436,10 @@ impl ClusterState {
             return Err(Refused::new(
                 "KHA2021",
                 format!(
-                    "lease epoch {epoch} does not follow the present one, {}",
+                    "lease epoch {epoch} does not follow the current epoch, {}",
                     self.lease.epoch
                 ),
-                "nothing to do: another leader was quicker",
+                "no action is needed: another leader changed the lease first",
             ));
         }
         // Who is leaving, or gone, does not enter.
@@ -449,8 +449,10 @@ impl ClusterState {
         }) {
             return Err(Refused::new(
                 "KHA2022",
-                format!("a lease change that adds host id {host}, which is not to stay"),
-                "nothing to do: the leader plans anew",
+                format!(
+                    "the lease change adds host id {host}, which is leaving or is not in the cluster"
+                ),
+                "no action is needed: the leader plans again",
             ));
         }
         // M1: one voter added or removed per change.
@@ -467,7 +469,7 @@ impl ClusterState {
         if added + removed != 1 || members.is_empty() {
             return Err(Refused::new(
                 "KHA2022",
-                format!("a lease change of {added} added and {removed} removed members"),
+                format!("the lease change adds {added} and removes {removed} members"),
                 "change one member at a time",
             ));
         }
@@ -494,8 +496,10 @@ impl ClusterState {
         if based_on != present {
             return Err(Refused::new(
                 "KHA2302",
-                format!("revision {present} is in force, and the change was made for {based_on}"),
-                "somebody else was quicker: `khactl config diff -f` shows what is left to change",
+                format!(
+                    "revision {present} is active, but the change is based on revision {based_on}"
+                ),
+                "the spec was changed concurrently; `khactl config diff -f` shows what is left to change",
             ));
         }
         let revision = present + 1;
@@ -520,22 +524,18 @@ impl ClusterState {
 
 fn token_refused(token: &Token, fault: TokenFault, host_name: &str) -> Refused {
     let id = &token.id;
-    let again = "make a new one on a member: `khactl token create`";
+    let again = "create a new token on a member: `khactl token create`";
     match fault {
         TokenFault::Expired => Refused::new("KHA2011", format!("token {id} has expired"), again),
         TokenFault::Revoked => Refused::new("KHA2012", format!("token {id} was revoked"), again),
-        TokenFault::Used => Refused::new(
-            "KHA2013",
-            format!("token {id} has already admitted the hosts it was made for"),
-            again,
-        ),
+        TokenFault::Used => Refused::new("KHA2013", format!("token {id} has no uses left"), again),
         TokenFault::OtherHost => Refused::new(
             "KHA2019",
             format!(
                 "token {id} is for host {}, not for {host_name}",
                 token.host_name.as_deref().unwrap_or("?")
             ),
-            "join from that host, or make a token without --host",
+            "join from that host, or create a token without --host",
         ),
     }
 }

@@ -148,7 +148,7 @@ impl ClusterState {
         if keep {
             if host.before.is_none() || host.revision != revision {
                 return Err(refused(format!(
-                    "host id {host_id} did not take the arguments of revision {revision}"
+                    "host id {host_id} has not applied the arguments of revision {revision}"
                 )));
             }
             host.before = None;
@@ -172,17 +172,17 @@ impl ClusterState {
         let other = self.arguments.in_turn().filter(|id| *id != host_id);
         let Some(host) = self.arguments.hosts.get_mut(&host_id) else {
             return Err(refused(format!(
-                "host id {host_id} has no other arguments to take"
+                "host id {host_id} has no new arguments to apply"
             )));
         };
         if revision != newest {
             return Err(refused(format!(
-                "the arguments of revision {revision} are not the newest, those of {newest} are"
+                "the arguments of revision {revision} are superseded by those of revision {newest}"
             )));
         }
         if let Some(other) = other {
             return Err(refused(format!(
-                "it is the turn of host id {other} to take other arguments"
+                "the rolling update is still on host id {other}"
             )));
         }
         Ok(host)
@@ -190,7 +190,11 @@ impl ClusterState {
 }
 
 fn refused(wrong: String) -> Refused {
-    Refused::new("KHA2330", wrong, "nothing to do: the leader plans anew")
+    Refused::new(
+        "KHA2330",
+        wrong,
+        "no action is needed: the leader plans again",
+    )
 }
 
 #[cfg(test)]

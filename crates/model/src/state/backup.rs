@@ -203,7 +203,7 @@ impl ClusterState {
             _ => {
                 return Err(Refused::new(
                     "KHA2355",
-                    format!("operation {id} is no longer where the leader saw it"),
+                    format!("operation {id} has changed since the leader read it"),
                     "no action is needed: the leader plans again",
                 ));
             }

@@ -135,7 +135,7 @@ impl ClusterState {
         };
         let Some(known) = self.operations.get_mut(&id).filter(current) else {
             return Err(outdated(format!(
-                "operation {id} is no longer where the leader saw it"
+                "operation {id} has changed since the leader read it"
             )));
         };
         known.cursor = advance.cursor;

@@ -313,7 +313,7 @@ impl ClusterState {
         });
         let outdated = || {
             outdated(format!(
-                "operation {operation} is no longer where the leader saw it"
+                "operation {operation} has changed since the leader read it"
             ))
         };
         record.map(|(_, record)| record.keys()).ok_or_else(outdated)

@@ -12,7 +12,7 @@ impl ClusterState {
             return Err(Refused::new(
                 "KHA2020",
                 format!("there is no host with id {}", recover.host_id),
-                "`khactl status` shows those there are",
+                "`khactl status` lists the hosts",
             ));
         };
         let (id, name) = (host.id, host.name.clone());
@@ -20,9 +20,9 @@ impl ClusterState {
             return Err(Refused::new(
                 "KHA2096",
                 format!(
-                    "etcd's member on {name} never got its vote, and may lack much of the data"
+                    "the etcd member on {name} never became a voter, and may lack much of the data"
                 ),
-                "recover on another host that is left, or restore a backup of etcd",
+                "recover on another surviving host, or restore a backup of etcd",
             ));
         }
         let at_ms = entry.at_ms;

@@ -52,7 +52,7 @@ impl ClusterState {
             Refused::new(
                 "KHA2020",
                 format!("there is no host {host_name}"),
-                "`khactl status` shows those there are",
+                "`khactl status` lists the hosts",
             )
         })?;
         if let Some(removal) = &host.removal {
@@ -63,7 +63,7 @@ impl ClusterState {
             return Err(Refused::new(
                 "KHA2080",
                 format!("{host_name} is the last host of the cluster"),
-                "let another host join first; `khactl reset` on the last host ends the cluster",
+                "join another host first; `khactl reset` on the last host deletes the cluster",
             ));
         }
         let kind = if leaves {
@@ -127,7 +127,7 @@ impl ClusterState {
 
     pub(super) fn abort_removal(&mut self, entry: &Entry, id: u64) -> Result<u64, Refused> {
         let refused = |code, wrong: String| {
-            let advice = "`khactl operation show` tells how far it is";
+            let advice = "`khactl operation show` shows its progress";
             Err(Refused::new(code, wrong, advice))
         };
         let Some(operation) = self.operations.get(&id) else {
@@ -139,7 +139,7 @@ impl ClusterState {
             // Asked for again after an answer that was lost.
             OperationState::Failed if operation.step_began(ABORTED) => return Ok(id),
             OperationState::Done | OperationState::Failed => {
-                return refused("KHA2088", format!("the {what} is not under way any more"));
+                return refused("KHA2088", format!("the {what} is no longer running"));
             }
             OperationState::Running => {}
         }
@@ -160,7 +160,7 @@ impl ClusterState {
             return refused(
                 "KHA2089",
                 format!(
-                    "the {what} is past the point of no return: its etcd member, or its vote, goes"
+                    "the {what} is past the point of no return: its etcd member or its Raft vote is being removed"
                 ),
             );
         }
@@ -182,7 +182,7 @@ impl ClusterState {
             Refused::new(
                 "KHA2081",
                 wrong,
-                "nothing to do: the leader plans the next step anew",
+                "no action is needed: the leader plans again",
             )
         };
         let Some(host) = self.host_by_id(host_id) else {
@@ -193,7 +193,7 @@ impl ClusterState {
         };
         if self.lease.members.contains(&host_id) {
             return Err(too_early(format!(
-                "{} still takes part in the VIP's lease",
+                "{} is still a member of the VIP lease",
                 host.name
             )));
         }

@@ -355,7 +355,7 @@ impl ClusterState {
         });
         let (Some(upgrade), Some((id, _))) = (upgrade, self.running(OperationKind::Upgrade)) else {
             return Err(super::journal::outdated(
-                "the upgrade is no longer where the leader saw it".to_owned(),
+                "the upgrade has changed since the leader read it".to_owned(),
             ));
         };
         let unused = if upgrade.goal == Stage::New {

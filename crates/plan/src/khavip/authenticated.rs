@@ -32,7 +32,7 @@ pub fn confirm_readiness(spec: &ClusterSpec, host_name: &str, facts: &mut Facts)
     if let Some(probe) = probe.filter(|probe| probe.ready && !confirmed) {
         probe.ready = false;
         probe.detail = format!(
-            "it does not pass the balancer's check of {}",
+            "it fails the balancer's health check of {}",
             spec.balancer.health.path
         );
     }

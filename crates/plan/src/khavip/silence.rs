@@ -43,7 +43,7 @@ impl Silence {
         self.silent_ms += since_ms.min(QUESTION_MS_MAX);
         (self.silent_ms >= SILENT_MS_MAX).then(|| ProbeFact {
             hung: Some(format!(
-                "it has not answered at its socket for {} s",
+                "it has not answered on its socket for {} s",
                 SILENT_MS_MAX / 1_000
             )),
             ..ProbeFact::default()

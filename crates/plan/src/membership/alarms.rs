@@ -133,10 +133,10 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
             ),
             None => (
                 "no majority of the members is known to have the same data".to_owned(),
-                "bring all members up, so that they can be compared; if no majority agrees, restore a backup".to_owned(),
+                "start all members so that they can be compared; if no majority agrees, restore a backup".to_owned(),
             ),
         };
-        let text = format!("etcd serves nothing because of its CORRUPT alarm: {cause}");
+        let text = format!("etcd rejects requests because of its CORRUPT alarm: {cause}");
         add(problem::ETCD_CORRUPT, text, &advice);
     }
     problems

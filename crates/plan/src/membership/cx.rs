@@ -84,7 +84,7 @@ impl<'a> ClusterCx<'a> {
             |leader| leader.agent_address().to_string(),
         );
         format!(
-            "{} does not report: its khad must run, reach the leader at {leader}, and be reachable at {}",
+            "{} is not reporting: its khad must be running, reach the leader at {leader}, and be reachable at {}",
             host.name,
             host.agent_address()
         )

@@ -30,7 +30,7 @@ pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
         return if hosts.iter().all(|host| host.etcd.stage == EtcdStage::Voter) {
             Step::Passed
         } else {
-            Step::Wait("etcd does not tell its members".to_owned(), None)
+            Step::Wait("etcd's member list is unavailable".to_owned(), None)
         };
     };
     if members.len() > 1
@@ -49,7 +49,7 @@ pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
             };
             return Step::Do(effect, "removing a leftover etcd learner".to_owned());
         }
-        let why = format!("etcd begins anew with {} as its only member", host.name);
+        let why = format!("etcd is restarting with {} as its only member", host.name);
         return Step::Wait(why, None);
     }
     if let Some((command, what)) = hosts.iter().find_map(|host| record(host, &all, members)) {
@@ -68,7 +68,7 @@ pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
             .iter()
             .find(|host| host.etcd.stage == EtcdStage::Absent)
         {
-            Some(host) => Step::Wait(format!("{} has no vote in Raft yet", host.name), None),
+            Some(host) => Step::Wait(format!("{} is not a Raft voter yet", host.name), None),
             None => Step::Passed,
         };
     };
@@ -78,7 +78,7 @@ pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
 /// etcd's id of the member that a host has, by etcd's own list.
 pub(crate) fn listed(cx: &ClusterCx<'_>, host: &Host) -> Result<Option<u64>, String> {
     match cx.etcd_members {
-        None => Err("etcd does not tell its members".to_owned()),
+        None => Err("etcd's member list is unavailable".to_owned()),
         Some(members) => Ok(member_of(host, members).map(|member| member.id)),
     }
 }
@@ -121,7 +121,10 @@ fn record(host: &Host, hosts: &[&Host], members: &[EtcdMemberFact]) -> Option<(C
 fn promote(cx: &ClusterCx<'_>, host: &Host, members: &[EtcdMemberFact]) -> Step {
     let name = &host.name;
     let Some(member) = member_of(host, members) else {
-        return Step::Wait(format!("etcd does not know {name}'s member"), None);
+        return Step::Wait(
+            format!("{name}'s member is not in etcd's member list"),
+            None,
+        );
     };
     if !cx.etcd_runs(host) {
         return Step::Wait(format!("{name}'s etcd member is starting"), None);
@@ -131,17 +134,17 @@ fn promote(cx: &ClusterCx<'_>, host: &Host, members: &[EtcdMemberFact]) -> Step 
             host_name: name.clone(),
             member_id: member.id,
         },
-        format!("{name}'s etcd member gets its vote as soon as it has caught up"),
+        format!("{name}'s etcd member is promoted to voter as soon as it has caught up"),
     )
 }
 
 fn add(cx: &ClusterCx<'_>, host: &Host, hosts: &[&Host], members: &[EtcdMemberFact]) -> Step {
     let name = &host.name;
     if cx.report(host.id).is_none() {
-        return Step::Wait(format!("{name} does not report"), None);
+        return Step::Wait(format!("{name} is not reporting"), None);
     }
     if members.iter().any(|member| member.learner) {
-        return Step::Wait("etcd has a learner already".to_owned(), None);
+        return Step::Wait("etcd already has a learner".to_owned(), None);
     }
     // etcd itself wants every voter connected; asking before would only be refused.
     let away = hosts
@@ -195,7 +198,8 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
                 member.peer_urls.join(", ")
             ),
             advice: format!(
-                "if nobody needs it, remove it by `etcdctl member remove {:x}`, with the certificates that KHA3105 in the list of errors names",
+                "if it is not needed, remove it with `etcdctl member remove {:x}`, using the certificates \
+                 listed under KHA3105 in docs/errors.md",
                 member.id
             ),
         });

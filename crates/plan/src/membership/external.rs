@@ -31,16 +31,16 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
             code: problem::BACKEND_UNHEALTHY.to_owned(),
             host: String::new(),
             text: format!(
-                "the API server {} does not pass the check of {}",
+                "the API server {} fails the health check of {}",
                 shown(cx, backend),
                 if hosts.len() == balancers {
-                    "any host's balancer".to_owned()
+                    "every host's balancer".to_owned()
                 } else {
                     format!("the balancer of {}", hosts.join(", "))
                 }
             ),
             advice: format!(
-                "see that it runs and answers GET {} by {} with 200, without a client's certificate",
+                "check that it is running and answers GET {} over {} with 200, without a client certificate",
                 health.path,
                 health.scheme.name()
             ),

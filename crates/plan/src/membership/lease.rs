@@ -74,7 +74,7 @@ fn change(cx: &ClusterCx<'_>, members: Vec<u64>, what: &str) -> Step {
     };
     let due_ms = since_ms.max(cx.leader_since_ms).saturating_add(LEASE_S_MS);
     if cx.now_ms < due_ms {
-        let why = format!("{what} when older leases have run out");
+        let why = format!("{what} when older leases have expired");
         return Step::Wait(why, Some(due_ms));
     }
     Step::Do(
@@ -97,11 +97,11 @@ fn lacks(cx: &ClusterCx<'_>, host_id: u64) -> Option<&'static str> {
     let report = cx.report(host_id);
     let vip = report.and_then(|report| report.vip.as_ref());
     let Some(vip) = vip.filter(|vip| vip.ready) else {
-        return Some("its khavip is past its silence");
+        return Some("its khavip has finished its quiet period");
     };
     let members = cx.state.lease.members.len();
     (!would_find_majority(vip, members, cx.spec.vip.lease_ms()))
-        .then_some("its khavip and the members' answer each other in time at 9443/udp")
+        .then_some("its khavip and the members' answer each other in time on 9443/udp")
 }
 
 /// Whether a host's khavip would answer at once.

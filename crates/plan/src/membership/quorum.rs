@@ -40,7 +40,7 @@ impl Group {
         match self {
             Self::Raft => "Raft",
             Self::Etcd => "etcd",
-            Self::Lease => "the VIP's lease",
+            Self::Lease => "the VIP lease",
         }
     }
 
@@ -115,7 +115,7 @@ impl Count {
 
     pub(crate) fn in_words(self) -> String {
         format!(
-            "of {} members {} would run, and {} must",
+            "of {} members, {} would be running and {} must be",
             self.members,
             self.running,
             self.majority()
@@ -136,7 +136,7 @@ pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
         host.id != host_id && host.role == Role::ControlPlane && cx.report(host.id).is_some()
     });
     if !serves {
-        return Verdict::Stops("no control-plane host that runs would be left".to_owned());
+        return Verdict::Stops("no running control plane host would be left".to_owned());
     }
     let mut bears_less = Vec::new();
     for group in Group::ALL {
@@ -146,14 +146,14 @@ pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
         let (before, after) = (group.without(cx, &leaving), group.without(cx, &with_it));
         if !after.has_majority() {
             return Verdict::Stops(format!(
-                "{} would stand still: {}",
+                "{} would lose quorum: {}",
                 group.name(),
                 after.in_words()
             ));
         }
         if after.spare() < before.spare() {
             bears_less.push(format!(
-                "{} bears the loss of {} of its {} members now, and of {} of {} afterwards",
+                "{} tolerates the loss of {} of its {} members now, and of {} of {} afterwards",
                 group.name(),
                 before.spare(),
                 before.members,

@@ -123,7 +123,7 @@ fn turns(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     let Some((id, record)) = run.record else {
         return Step::Passed;
     };
-    let end_turn = || advance((id, record), "", None, "the turn ends".to_owned());
+    let end_turn = || advance((id, record), "", None, "the step is complete".to_owned());
     let Some(cursor) = record.cursor else {
         return unless_stalled(cx, record, next_member(cx, (id, record)));
     };

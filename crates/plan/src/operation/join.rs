@@ -120,7 +120,8 @@ fn etcd_member(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     when(cx, run, |host, _| {
         Err(match (host.etcd.stage, etcd::step(cx)) {
             (EtcdStage::Learner, _) => format!(
-                "its member copies the data and has no vote yet; it and the other members must reach each other at 2380/tcp ({})",
+                "its member is copying the data and is not a voter yet; it and the other members must reach \
+                 each other on 2380/tcp ({})",
                 host.etcd_peer_url()
             ),
             (_, Step::Wait(why, _) | Step::Do(_, why)) => {
@@ -138,14 +139,17 @@ fn lease(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
         let member = lease.members.contains(&host.id);
         Err(match &report.vip {
             Some(vip) if !member && is_deaf(vip) => format!(
-                "no member of the VIP's lease answers the khavip of {}: 9443/udp must be open between the hosts, both ways",
+                "no member of the VIP lease answers the khavip of {}: 9443/udp must be open between the hosts \
+                 in both directions",
                 host.name
             ),
             _ if !member => {
-                "the leader adds one host at a time to the VIP's lease, 3 s apart".to_owned()
+                "the leader adds one host at a time to the VIP lease, 3 s apart".to_owned()
             }
             Some(vip) if vip.ready && vip.epoch >= lease.epoch => return Ok(()),
-            Some(vip) if vip.ready => "khavip has not been told the newest members yet".to_owned(),
+            Some(vip) if vip.ready => {
+                "khavip has not received the latest member list yet".to_owned()
+            }
             Some(_) => "khavip is in its quiet period after a start".to_owned(),
             None => "khavip does not answer yet".to_owned(),
         })

@@ -94,7 +94,7 @@ fn leadership(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
 
 fn vip(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     (cx.state.lease.members.contains(&host.id) && hands_vip_over(cx, host))
-        .then(|| Step::Wait(format!("{} hands the VIP over", host.name), None))
+        .then(|| Step::Wait(format!("{} is releasing the VIP", host.name), None))
 }
 
 fn leave_lease(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
@@ -133,7 +133,12 @@ fn control_plane(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
         let why = format!("{} has not reported to this leader yet", host.name);
         return Some(Step::Wait(why, Some(due_ms)));
     }
-    serves_api(cx, host).then(|| Step::Wait(format!("{} ends its kube-apiserver", host.name), None))
+    serves_api(cx, host).then(|| {
+        Step::Wait(
+            format!("{} is stopping its kube-apiserver", host.name),
+            None,
+        )
+    })
 }
 
 /// What would hold up the next step holds up this one: nothing irreversible has been done yet, so it may wait forever.
@@ -218,7 +223,7 @@ fn pass_the_point_of_no_return(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> 
         state: StepState::Finished,
         text: String::new(),
     };
-    let why = format!("from here on {} can only leave", host.name);
+    let why = format!("the removal of {} can no longer be aborted", host.name);
     Some(unless_lost(cx, host, Group::Raft, |_, _| {
         Step::Do(Effect::Propose(record), why)
     }))
@@ -244,7 +249,7 @@ fn leave_etcd(cx: &ClusterCx<'_>, host: &Host) -> Step {
                 initial_cluster: String::new(),
                 started: false,
             })),
-            format!("{name} is recorded as gone from etcd"),
+            format!("{name} is recorded as removed from etcd"),
         ),
     }
 }
@@ -262,10 +267,13 @@ fn hand_leadership_over(cx: &ClusterCx<'_>, host: &Host) -> Step {
             Effect::RaftTransfer {
                 host_id: successor.id,
             },
-            format!("{} hands leadership over to {}", host.name, successor.name),
+            format!("{} transfers leadership to {}", host.name, successor.name),
         ),
         None => Step::Wait(
-            format!("{} leads, and no other voter reports", host.name),
+            format!(
+                "{} is the leader, and no other voter is reporting",
+                host.name
+            ),
             None,
         ),
     }

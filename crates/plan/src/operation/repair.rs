@@ -116,7 +116,8 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
     let unconfirmed = part == Part::Etcd && cx.etcd_members.is_none();
     let unconfirmed = unconfirmed.then(|| "etcd has not confirmed its quorum".to_owned());
     if let Some(why) = hindrance(cx, host, part).or(unconfirmed) {
-        let advice = "it begins once that has changed; if a majority is lost for good, run `khactl recover` or restore a backup";
+        let advice = "the repair starts once that is resolved; if a majority is permanently lost, run `khactl \
+            recover` or restore a backup";
         return Some((why, advice.to_owned()));
     }
     let upgrade = cx.state.running(OperationKind::Upgrade);
@@ -124,7 +125,7 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
         let why = format!("the cause may be the etcd binary of operation {id} (upgrade)");
         return Some((
             why,
-            "wait until the upgrade has ended, or pause it".to_owned(),
+            "wait until the upgrade has finished, or pause it".to_owned(),
         ));
     }
     if !cx.spec.repair.automatic {
@@ -229,7 +230,7 @@ fn step(cx: &ClusterCx<'_>, run: &Run<'_>, plan: fn(&ClusterCx<'_>, &Repair<'_>)
         return Step::Fail("its host is being removed".to_owned());
     };
     let Some(part) = record.part() else {
-        return Step::Fail("it names nothing that this khad can repair".to_owned());
+        return Step::Fail("this khad does not support the requested repair".to_owned());
     };
     let same_data = record.params.get(GENERATION) == Some(&host.etcd.generation.to_string());
     if part == Part::Etcd && !record.step_began(SET_ASIDE) && !same_data {

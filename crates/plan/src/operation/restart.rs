@@ -193,12 +193,12 @@ impl<'a> Restart<'a> {
 
 fn drain(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     let Some(restart) = Restart::of(run) else {
-        return Step::Fail("it names no component that this khad knows".to_owned());
+        return Step::Fail("this khad does not know the requested component".to_owned());
     };
     if restart.record.cursor.is_some() {
         return match restart.in_turn(cx) {
             Some(_) => Step::Passed,
-            None => restart.advance("", None, "the host in turn is being removed".to_owned()),
+            None => restart.advance("", None, "the current host is being removed".to_owned()),
         };
     }
     let mut left = targets(cx, restart.component, &restart.record.host_name);

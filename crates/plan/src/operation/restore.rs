@@ -104,7 +104,7 @@ fn stop(cx: &ClusterCx<'_>, _: &Run<'_>) -> Step {
 fn etcd(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     let Some((host, report)) = run.host.and_then(|host| Some((host, cx.report(host.id)?))) else {
         return Step::Wait(
-            "the host with the restored data does not report".to_owned(),
+            "the host with the restored data is not reporting".to_owned(),
             None,
         );
     };
@@ -149,7 +149,7 @@ fn majority(hosts: &[&Host], what: &str, holds: impl Fn(&Host) -> bool) -> Step 
     }
     Step::Wait(
         format!(
-            "{count} of {} hosts {what}, and a majority must",
+            "{count} of {} hosts {what}, and a majority is required",
             hosts.len()
         ),
         None,

@@ -21,7 +21,7 @@ const DRAIN_MS: u64 = 3_000;
 pub(super) fn other_change(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<String> {
     // A host that leaves stops its components at its own time.
     if cx.hosts().len() > cx.staying().len() {
-        return Some("a host leaves".to_owned());
+        return Some("a host is being removed".to_owned());
     }
     if let Some(other) = cx.state.host_in_turn().filter(|id| Some(*id) != own_turn) {
         let name = &cx.state.host_by_id(other)?.name;
@@ -38,7 +38,7 @@ pub(super) fn other_change(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<
                     )
                 }
                 Some((id, _)) => format!(
-                    "operation {id} is restarting a component of {name}; `khactl operation abort {id}` ends it"
+                    "operation {id} is restarting a component of {name}; `khactl operation abort {id}` stops it"
                 ),
                 None => format!("a rollout is restarting the components of {name}"),
             },
@@ -84,7 +84,7 @@ pub(super) fn undrained(cx: &ClusterCx<'_>, drained: &Host) -> Option<Step> {
     let hosts = cx.hosts();
     let sends = hosts.iter().find(|host| !drains(cx, host, drained))?;
     let why = format!(
-        "{} restarts when the balancer of {} sends it nothing new",
+        "{} restarts when the balancer of {} has stopped sending it new connections",
         drained.name, sends.name
     );
     Some(Step::Wait(why, Some(until_ms)))

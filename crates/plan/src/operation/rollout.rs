@@ -79,7 +79,7 @@ fn upgrading(cx: &ClusterCx<'_>) -> Option<Step> {
         .running(OperationKind::Upgrade)
         .filter(|(_, record)| !record.paused)?;
     Some(Step::Wait(
-        format!("the rollout waits until operation {id} (upgrade) has ended or is paused"),
+        format!("the rollout waits until operation {id} (upgrade) has finished or is paused"),
         None,
     ))
 }
@@ -101,7 +101,10 @@ fn verify(cx: &ClusterCx<'_>) -> Option<Step> {
     let (host, _, before) = in_turn(cx)?;
     let Some(report) = taken(cx, host, newest) else {
         let why = match cx.report(host.id) {
-            Some(_) => format!("{} takes the arguments of revision {newest}", host.name),
+            Some(_) => format!(
+                "{} is applying the arguments of revision {newest}",
+                host.name
+            ),
             None => cx.not_reporting(host),
         };
         return Some(Step::Wait(why, None));
@@ -127,9 +130,9 @@ fn renewal(cx: &ClusterCx<'_>) -> Option<Step> {
     let host = waiting.first()?;
     let versions: BTreeSet<&str> = reports().map(|report| report.version.as_str()).collect();
     // Another host's might want to have others yet.
-    let mixed = (versions.len() > 1).then(|| "not all run the same version of khad".to_owned());
+    let mixed = (versions.len() > 1).then(|| "the hosts run different versions of khad".to_owned());
     if let Some(why) = mixed.or_else(|| hindrance(cx, host)) {
-        let why = format!("components of {} are to be replaced: {why}", host.name);
+        let why = format!("components of {} need a restart: {why}", host.name);
         return Some(Step::Wait(why, None));
     }
     let newest = cx.state.specs.last()?;
@@ -140,7 +143,7 @@ fn renewal(cx: &ClusterCx<'_>) -> Option<Step> {
             why: String::new(),
         }),
         format!(
-            "components of {} are to have this khad's arguments",
+            "components of {} need a restart with this khad's arguments",
             host.name
         ),
     ))
@@ -194,10 +197,11 @@ fn rolled_back(cx: &ClusterCx<'_>) -> Option<Problem> {
         code: problem::ARGUMENTS_TAKEN_BACK.to_owned(),
         host: String::new(),
         text: format!(
-            "the arguments of spec revision {} were taken back: {}",
+            "the arguments of spec revision {} were rolled back: {}",
             back.revision, back.why
         ),
-        advice: "correct them, then `khactl config apply -f cluster.yaml`; `khactl config history` shows the revisions"
+        advice: "correct them, then run `khactl config apply -f cluster.yaml`; `khactl config history` shows \
+            the revisions"
             .to_owned(),
     })
 }
@@ -219,7 +223,7 @@ fn keep(cx: &ClusterCx<'_>, host: &Host, newest: u64) -> Step {
     let doubt = left(cx).is_empty().then(|| unproven(cx)).flatten();
     if let Some(doubt) = doubt {
         let why = format!(
-            "{}, the last host, keeps the arguments of revision {newest} when they are proven: {doubt}",
+            "{}, the last host, commits the arguments of revision {newest} once they are verified: {doubt}",
             host.name
         );
         return Step::Wait(why, None);
@@ -238,7 +242,7 @@ fn keep(cx: &ClusterCx<'_>, host: &Host, newest: u64) -> Step {
 /// waited for, nor the same elsewhere: these arguments may be what mends it.
 fn held_up(cx: &ClusterCx<'_>, next: &Host) -> Option<Step> {
     let why = format!(
-        "{} takes the arguments of revision {} when all hosts are ready: {}",
+        "{} applies the arguments of revision {} when all hosts are ready: {}",
         next.name,
         cx.state.arguments.revision,
         hindrance(cx, next)?
@@ -274,7 +278,10 @@ fn take(host: &Host, revision: u64) -> Step {
             revision,
             keep: false,
         }),
-        format!("{} takes the arguments of revision {revision}", host.name),
+        format!(
+            "{} is applying the arguments of revision {revision}",
+            host.name
+        ),
     )
 }
 
@@ -300,7 +307,7 @@ fn unproven(cx: &ClusterCx<'_>) -> Option<String> {
         with_those_of(cx, before)?;
     }
     Some(format!(
-        "{} of {} ended with them and has not run for a minute since",
+        "{} of {} exited with them and has not run for a minute since",
         ended.name, host.name
     ))
 }
@@ -355,7 +362,7 @@ fn back(cx: &ClusterCx<'_>, host: &Host, report: &HostReport, before: u64) -> Op
     let crash = ended.crash.as_ref()?;
     let cause = crash.cause.as_ref().map_or("", |cause| cause.text.as_str());
     let mut why = format!(
-        "{} on {} ended {} times: {}",
+        "{} on {} exited {} times: {}",
         ended.name, host.name, crash.ends, crash.how
     );
     if !cause.is_empty() {
@@ -380,7 +387,7 @@ fn taken<'a>(cx: &ClusterCx<'a>, host: &Host, revision: u64) -> Option<&'a HostR
 /// What is wrong with a host; `failing` is what other arguments may mend.
 fn unwell(cx: &ClusterCx<'_>, host: &Host, failing: &BTreeSet<ComponentName>) -> Option<String> {
     let Some(report) = cx.report(host.id) else {
-        return Some(format!("{} does not report", host.name));
+        return Some(format!("{} is not reporting", host.name));
     };
     let mut problems = report.problems.iter();
     if problems.any(|found| found.code == problem::SPEC_UNREADABLE) {
@@ -397,7 +404,7 @@ fn unwell(cx: &ClusterCx<'_>, host: &Host, failing: &BTreeSet<ComponentName>) ->
     };
     let mut wrong = report.components.iter().filter(|found| !is_well(found));
     let found = wrong.find(|found| !forgiven(found))?;
-    Some(format!("{} of {} is not", found.name, host.name))
+    Some(format!("{} of {} is not ready", found.name, host.name))
 }
 
 /// Components of that host that do not serve now and are to have other arguments: by the spec, where they end again and again, or by

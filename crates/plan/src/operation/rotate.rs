@@ -135,7 +135,7 @@ fn plan(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
         .record
         .and_then(|(id, record)| Some((id, record, record.phase()?)))
     else {
-        return Step::Fail("it is in no phase that this khad knows".to_owned());
+        return Step::Fail("this khad does not know its phase".to_owned());
     };
     let turns = Turns {
         id,
@@ -149,7 +149,7 @@ fn plan(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     }
     if let Some(task) = RotationTask::of(record) {
         return Step::Wait(
-            format!("the leader carries out the step {}", task.name()),
+            format!("the leader is running the step {}", task.name()),
             None,
         );
     }
@@ -203,7 +203,7 @@ fn unacknowledged(cx: &ClusterCx<'_>) -> Option<String> {
         .into_iter()
         .find_map(|host| match cx.report(host.id) {
             None => Some(format!(
-                "{}; remove it if it is lost for good",
+                "{}; remove it if it is permanently lost",
                 cx.not_reporting(host)
             )),
             Some(report) => (report.keys_revision != cx.state.keys.revision)

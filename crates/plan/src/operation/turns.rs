@@ -107,13 +107,13 @@ impl Turns<'_> {
     /// The next step of the turn in progress. The error says which component has not become ready within `patience_ms`.
     pub(super) fn proceed(&self, cx: &ClusterCx<'_>, patience_ms: u64) -> Result<Step, String> {
         let (Some(host), Some(last)) = (self.host(cx), self.record.steps.last()) else {
-            return Ok(self.end("the host in turn is being removed"));
+            return Ok(self.end("the current host is being removed"));
         };
         let components = &self.record.components;
         if !self.has_told() {
             // A drained host must not wait for long with its turn: another change may be what the cluster needs.
             if self.record.paused || self.held_up(cx, host, components).is_some() {
-                return Ok(self.end("the turn is postponed"));
+                return Ok(self.end("the restart is postponed"));
             }
             let step = last.name.replacen(DRAIN, RESTART, 1);
             let restart = || self.advance(step, host, components.clone(), "restarts");
@@ -121,7 +121,7 @@ impl Turns<'_> {
         }
         let Some(report) = cx.report(host.id) else {
             if cx.silent_ms(host.id) >= LOST_MS {
-                return Ok(self.end("the host in turn is lost"));
+                return Ok(self.end("the current host is lost"));
             }
             return Ok(Step::Wait(cx.not_reporting(host), None));
         };
@@ -150,7 +150,7 @@ impl Turns<'_> {
         if let Some(found) = failed.next() {
             return Err(failure(host, found));
         }
-        let verified = || self.end(&format!("{} has had its turn", host.name));
+        let verified = || self.end(&format!("{} has restarted its components", host.name));
         Ok(rolling::unverified(cx, host, restarted, "after its restart").unwrap_or_else(verified))
     }
 
@@ -204,7 +204,7 @@ impl Turns<'_> {
             Gate::Safe => unready(cx).and_then(|_| components.iter().find_map(unsafe_restart)),
         })?;
         Some(Step::Wait(
-            format!("{} has its turn later: {why}", host.name),
+            format!("{} restarts later: {why}", host.name),
             None,
         ))
     }

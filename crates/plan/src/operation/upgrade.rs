@@ -46,7 +46,8 @@ fn plan(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     let gate = if back { Gate::Safe } else { Gate::AllReady };
     let turns = Turns { id, record, gate };
     if back && !cx.state.upgrade_is_reversible() {
-        let why = "the last etcd member of the old minor version is gone, so the rollback cannot go on; complete the upgrade with `khactl upgrade apply`";
+        let why = "the last etcd member of the old minor version is gone, so the rollback cannot continue; \
+            complete the upgrade with `khactl upgrade apply`";
         return turns.halt("", why.to_owned());
     }
     if record.cursor.is_some() {
@@ -196,7 +197,7 @@ fn conclude(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
     };
     propose(
         UpgradeCommand::Conclude { based_on, yaml },
-        "the upgrade is concluded",
+        "the upgrade is complete",
     )
 }
 

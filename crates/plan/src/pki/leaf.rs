@@ -156,12 +156,12 @@ fn ended(cx: &Cx<'_>, place: &LeafPlace) -> Problem {
         code: problem::CERTIFICATE_ENDED.to_owned(),
         host: name.clone(),
         text: format!(
-            "the certificate {} of {name} has ended: {}",
+            "the certificate {} of {name} has expired: {}",
             place.leaf, place.cert
         ),
         advice: format!(
-            "it is renewed as soon as there is a leader; if it stays, look at the clock of {name} \
-             and at `khactl status` on another host"
+            "it is renewed as soon as there is a leader; if this persists, check the clock of {name} and run \
+             `khactl status` on another host"
         ),
     }
 }

@@ -65,10 +65,10 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
             CHECK,
             ETCD_OLD,
             format!(
-                "the bundle {folder} holds etcd {etcd}, and hosts cannot join one before {}.{}",
+                "the bundle {folder} contains etcd {etcd}, and joining hosts requires {}.{} or later",
                 ETCD_OLDEST.0, ETCD_OLDEST.1
             ),
-            "make the bundle again with a newer etcd: `khactl bundle create`",
+            "recreate the bundle with a newer etcd: `khactl bundle create`",
         ));
     }
     if version.is_some_and(|(major, minor, _)| (major, minor) > ETCD_NEWEST) {
@@ -78,9 +78,9 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
             CHECK,
             ETCD_NEW,
             format!(
-                "the bundle {folder} holds etcd {etcd}, and this khactl knows the arguments of none after {major}.{minor}"
+                "the bundle {folder} contains etcd {etcd}, and this khactl supports etcd only up to {major}.{minor}"
             ),
-            "make the bundle again with an older etcd: `khactl bundle create`",
+            "recreate the bundle with an older etcd: `khactl bundle create`",
         ));
     }
     let bad = version.is_some_and(|(major, minor, patch)| {
@@ -92,7 +92,7 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
             CHECK,
             ETCD_BAD,
             format!(
-                "the bundle {folder} holds etcd {etcd}, whose members may come to hold different data when they are killed"
+                "the bundle {folder} contains etcd {etcd}, whose members can become inconsistent when they are killed"
             ),
             USE_NEWEST_PATCH,
         )
@@ -118,7 +118,7 @@ fn outdated_patch(bundle: &BundleVersions) -> impl Iterator<Item = Finding> {
         let fixes = |fix: &Release| (fix.0, fix.1) == (found.0, found.1) && found < *fix;
         let (major, minor, patch) = fixed.into_iter().find(fixes)?;
         let text = format!(
-            "the bundle {folder} holds etcd {etcd}, which {effect}; {major}.{minor}.{patch} fixes that"
+            "the bundle {folder} contains etcd {etcd}, which {effect}; {major}.{minor}.{patch} fixes that"
         );
         Some(Finding::new(Level::Warning, CHECK, code, text, USE_NEWEST_PATCH))
     })
@@ -141,11 +141,11 @@ fn mixed(bundle: &BundleVersions) -> Option<Finding> {
             CHECK,
             MIXED,
             format!(
-                "the manifest of the bundle {} contradicts itself: {}",
+                "the manifest of the bundle {} is inconsistent: {}",
                 bundle.folder,
                 wrong.join("; ")
             ),
-            "make the bundle again: `khactl bundle create`",
+            "recreate the bundle: `khactl bundle create`",
         )
     })
 }

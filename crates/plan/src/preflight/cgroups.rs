@@ -19,7 +19,7 @@ pub fn judge(facts: &CgroupFacts) -> Finding {
         return none("the unified hierarchy (cgroup v2) is not mounted");
     };
     if !facts.writable {
-        return none(&format!("no cgroup can be made below {unified}"));
+        return none(&format!("cannot create a cgroup under {unified}"));
     }
     let missing: Vec<&str> = WANTED
         .into_iter()
@@ -28,7 +28,7 @@ pub fn judge(facts: &CgroupFacts) -> Finding {
     if missing.is_empty() {
         return Finding::fine(
             CHECK,
-            format!("components get cgroups of their own below {unified}"),
+            format!("components get their own cgroups under {unified}"),
         );
     }
     Finding::new(
@@ -36,10 +36,11 @@ pub fn judge(facts: &CgroupFacts) -> Finding {
         CHECK,
         CONTROLLER,
         format!(
-            "components get cgroups of their own below {unified}, and no share by them of: {}; the old hierarchies may have it",
+            "components get their own cgroups under {unified}, but these controllers are unavailable: {}; \
+             cgroup v1 may be using them",
             missing.join(", ")
         ),
-        "nothing while the host is not busy; boot with systemd.unified_cgroup_hierarchy=1 to have it shared out",
+        "no action is needed unless the host is busy; boot with systemd.unified_cgroup_hierarchy=1 to enable them",
     )
 }
 
@@ -49,7 +50,7 @@ fn none(why: &str) -> Finding {
         CHECK,
         NONE,
         format!(
-            "components get no cgroups of their own: {why}; they run in process groups, and a busy host may hold up heartbeats"
+            "components do not get their own cgroups: {why}; they run in process groups, and a busy host may delay heartbeats"
         ),
         "boot with systemd.unified_cgroup_hierarchy=1, and let khad write to /sys/fs/cgroup",
     )

@@ -36,22 +36,22 @@ fn kept(facts: &ClockFacts) -> Finding {
             Finding::fine(
                 CHECK,
                 format!(
-                    "{by} keeps it right, to {} ms at the worst",
+                    "synchronized by {by}, with a maximum error of {} ms",
                     kernel.error_us.div_ceil(1_000)
                 ),
             )
         }
         (_, "") => unkept(
-            "nothing keeps this host's clock right: hosts whose clocks differ by 2 s cannot join, and certificates may seem not to be valid".to_owned(),
+            "no time service is running: hosts whose clocks differ by 2 s cannot join, and certificates may appear invalid".to_owned(),
             "install and start chrony or systemd-timesyncd",
         ),
         (Some(_), by) => unkept(
-            format!("{by} runs, and the clock is not synchronized"),
-            "see whether it reaches its servers: `chronyc sources` or `timedatectl timesync-status`",
+            format!("{by} is running, but the clock is not synchronized"),
+            "check that it reaches its servers: `chronyc sources` or `timedatectl timesync-status`",
         ),
         (None, by) => Finding::fine(
             CHECK,
-            format!("{by} runs; the kernel does not say whether it has synchronized the clock"),
+            format!("{by} is running; the kernel does not report whether the clock is synchronized"),
         ),
     }
 }
@@ -67,9 +67,10 @@ fn slewed(facts: &ClockFacts) -> Option<Finding> {
             CHECK,
             SLEWED,
             format!(
-                "the clock is being slewed by {now} ppm, and the lease bears {SLEW_PPM_MAX} on each host: khavip gives the VIP up when it measures too much"
+                "the clock is being slewed by {now} ppm, and the lease tolerates {SLEW_PPM_MAX} on each host: \
+                 khavip releases the VIP if it measures too much drift"
             ),
-            "wait until the clock is right; step it before the host serves (`chronyc makestep`)",
+            "wait until the clock is synchronized, or step it before the host is in service (`chronyc makestep`)",
         ));
     }
     let limit = match facts.chrony_slew_ppm {
@@ -83,9 +84,10 @@ fn slewed(facts: &ClockFacts) -> Option<Finding> {
             CHECK,
             SLEWED,
             format!(
-                "chrony may slew the clock by {limit} ppm, and the lease bears {SLEW_PPM_MAX} on each host: khavip gives the VIP up when it measures too much"
+                "chrony may slew the clock by {limit} ppm, and the lease tolerates {SLEW_PPM_MAX} on each \
+                 host: khavip releases the VIP if it measures too much drift"
             ),
-            format!("put `maxslewrate {SLEW_PPM_MAX}` into chrony.conf and restart chrony"),
+            format!("add `maxslewrate {SLEW_PPM_MAX}` to chrony.conf and restart chrony"),
         )
     })
 }

@@ -16,7 +16,7 @@ const P99_US_MAX: u64 = 10_000;
 /// What follows from the measurement.
 pub fn judge(facts: &SyncFacts) -> Finding {
     let figures = format!(
-        "half of {} synchronous writes to {} took {} at the most, 99 of 100 {}, the slowest {}",
+        "{} synchronous writes to {}: median {}, 99th percentile {}, maximum {}",
         facts.writes,
         facts.folder,
         milliseconds(facts.p50_us),
@@ -29,7 +29,7 @@ pub fn judge(facts: &SyncFacts) -> Finding {
             CHECK,
             VOLATILE,
             format!(
-                "{} lies in memory (tmpfs): after a power cut this host has no data any more",
+                "{} is in memory (tmpfs): this host loses its data on a reboot or power failure",
                 facts.folder
             ),
             "move --data-dir to a disk",
@@ -43,10 +43,12 @@ pub fn judge(facts: &SyncFacts) -> Finding {
         CHECK,
         SLOW,
         format!(
-            "{figures}; etcd wants 99 of 100 within {}: every change waits for it, and a slow disk costs leaders",
+            "{figures}; etcd needs a 99th percentile within {}: every write waits for the disk, and a slow \
+             disk causes leader elections",
             milliseconds(P99_US_MAX)
         ),
-        "give the data folder a disk of its own, an SSD; see what else writes there (`iostat -x 1`), and measure again",
+        "put the data directory on a dedicated SSD, check what else writes to the disk (`iostat -x 1`), and \
+         measure again",
     )
 }
 

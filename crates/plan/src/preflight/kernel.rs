@@ -18,7 +18,7 @@ pub fn judge(release: &str) -> Finding {
             CHECK,
             OLD,
             format!(
-                "this is Linux {release}, and processes cannot be supervised safely before {}.{}",
+                "this is Linux {release}, and safe process supervision requires {}.{} or later",
                 OLDEST.0, OLDEST.1
             ),
             "install a newer kernel",

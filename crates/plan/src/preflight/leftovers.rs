@@ -51,8 +51,9 @@ pub fn judge(left: &Leftovers, declared: Declared<'_>) -> Vec<Finding> {
             Level::Warning,
             CHECK,
             NODE_IP,
-            "kubelet runs without --node-ip: while this host holds the VIP it may register its node with that",
-            "start it with --node-ip and this host's own address, on Debian by KUBELET_EXTRA_ARGS in /etc/default/kubelet",
+            "kubelet runs without --node-ip: while this host holds the VIP, kubelet may register the VIP as \
+             the node's address",
+            "set --node-ip to this host's own address, on Debian with KUBELET_EXTRA_ARGS in /etc/default/kubelet",
         ));
     }
     if findings.is_empty() {
@@ -60,7 +61,7 @@ pub fn judge(left: &Leftovers, declared: Declared<'_>) -> Vec<Finding> {
             CHECK,
             match declared.mode {
                 Some(Mode::External) => "nothing else holds the VIP",
-                _ => "nothing of another control plane",
+                _ => "no other control plane found",
             },
         ));
     }
@@ -86,16 +87,19 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
                 CHECK,
                 CONTROL_PLANE,
                 format!(
-                    "kubelet {how}, and runs {components} from /etc/kubernetes/manifests: a second control plane beside khactl's"
+                    "kubelet {how}, and runs {components} from /etc/kubernetes/manifests: a second control \
+                     plane alongside khactl's"
                 ),
-                "if that cluster is given up, `kubeadm reset`; if it is to stay and needs the VIP alone, controlPlane.mode: external",
+                "if that cluster is no longer needed, run `kubeadm reset`; to keep it and provide only the \
+                 VIP, set controlPlane.mode: external",
             ),
             None => Finding::new(
                 Level::Warning,
                 CHECK,
                 STATIC_PODS,
                 format!(
-                    "/etc/kubernetes/manifests holds {components}: a kubelet would run them beside khactl's as soon as it starts"
+                    "/etc/kubernetes/manifests contains {components}: a kubelet would run them alongside \
+                     khactl's as soon as it starts"
                 ),
                 "move these files away before a kubelet starts here",
             ),
@@ -110,10 +114,10 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
             level,
             CHECK,
             CONTROL_PLANE,
-            format!("{name} {how}: a second control plane beside khactl's"),
+            format!("{name} {how}: a second control plane alongside khactl's"),
             format!(
-                "if that cluster is given up, uninstall {name} ({name}-uninstall.sh); if it is to stay and needs the VIP alone, \
-                 controlPlane.mode: external"
+                "if that cluster is no longer needed, uninstall {name} ({name}-uninstall.sh); to keep it and \
+                 provide only the VIP, set controlPlane.mode: external"
             ),
         ));
     }
@@ -126,8 +130,10 @@ fn etcd_data(left: &Leftovers) -> Option<Finding> {
         Level::Info,
         CHECK,
         ETCD_DATA,
-        format!("{folder} holds the data of another etcd, which khactl neither reads nor changes"),
-        "keep it for as long as that cluster may be wanted again, then remove it",
+        format!(
+            "{folder} contains the data of another etcd, which khactl neither reads nor changes"
+        ),
+        "remove it once that cluster is no longer needed",
     ))
 }
 
@@ -149,11 +155,12 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
                 CHECK,
                 VIP,
                 format!(
-                    "{} {how}, and {file} has the VIP {vip}: two would hold one address",
+                    "{} {how}, and {file} contains the VIP {vip}: the address would have two owners",
                     program.as_str()
                 ),
                 match program {
-                    OtherProgram::Keepalived => "`systemctl disable --now keepalived` on every host before khactl takes the VIP",
+                    OtherProgram::Keepalived => "run `systemctl disable --now keepalived` on every host before \
+                        khactl takes the VIP",
                     _ => "move that file away on every host before khactl takes the VIP",
                 },
             ));
@@ -169,10 +176,10 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
                 CHECK,
                 OLD_PAIR,
                 format!(
-                    "{} {how}, and nothing of the spec is known to be its",
+                    "{} {how}, with no known conflict with the spec",
                     program.as_str()
                 ),
-                "nothing if it serves something else; khactl needs neither keepalived nor haproxy",
+                "no action is needed if it serves something else; khactl needs neither keepalived nor haproxy",
             ));
         }
     }
@@ -184,7 +191,7 @@ fn how(left: &Leftovers, program: OtherProgram) -> Option<&'static str> {
     let Presence { running, enabled } = left.programs.get(&program).copied().unwrap_or_default();
     match (running, enabled) {
         (true, _) => Some("runs"),
-        (false, true) => Some("starts with the host"),
+        (false, true) => Some("starts at boot"),
         (false, false) => None,
     }
 }

@@ -34,10 +34,11 @@ pub fn judge(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Findi
                         CHECK,
                         ELSEWHERE,
                         format!(
-                            "this host's own name {name} leads to {}, which it does not have: whoever calls it by name reaches another",
+                            "this host's name {name} resolves to {}, which is not its address: clients that \
+                             use the name reach another host",
                             elsewhere.join(", ")
                         ),
-                        "correct /etc/hosts or the name server, or give khad its name with --host-name",
+                        "correct /etc/hosts or DNS, or set khad's host name with --host-name",
                     ));
                 }
             }
@@ -52,9 +53,9 @@ pub fn judge(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Findi
             CHECK,
             LATE,
             format!(
-                "the resolver said nothing of {name} within {ms} ms: programs that ask for names wait as long"
+                "the resolver did not answer for {name} within {ms} ms: other name lookups may be as slow"
             ),
-            "mend the name servers in /etc/resolv.conf",
+            "fix the name servers in /etc/resolv.conf",
         ));
     }
     if !unknown.is_empty() {
@@ -63,18 +64,18 @@ pub fn judge(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Findi
             CHECK,
             UNKNOWN,
             format!(
-                "no address is known here for {}; khactl itself needs none",
+                "cannot resolve {}; khactl itself does not need name resolution",
                 unknown.join(", ")
             ),
-            "put them into /etc/hosts or the name server, for people and their programs",
+            "add them to /etc/hosts or DNS if users or other tools need them",
         ));
     }
     if findings.is_empty() {
         findings.push(Finding::fine(
             CHECK,
             match names.len() {
-                1 => "the host's own name has its address".to_owned(),
-                _ => "the names of this host and of those in the spec have addresses".to_owned(),
+                1 => "this host's name resolves to its address".to_owned(),
+                _ => "the names of this host and of the hosts in the spec resolve".to_owned(),
             },
         ));
     }

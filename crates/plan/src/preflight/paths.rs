@@ -51,8 +51,8 @@ pub fn unasked(host: &str, why: &str) -> Finding {
         Level::Info,
         CHECK,
         UNASKED,
-        format!("{host} could not be asked how it reaches the others: {why}"),
-        "mend what keeps it away (`khactl status`), or run `khactl preflight` there",
+        format!("cannot query {host} for its paths to the other hosts: {why}"),
+        "check why it is unreachable (`khactl status`), or run `khactl preflight` on that host",
     )
 }
 
@@ -70,7 +70,7 @@ fn open(paths: &[PathFacts]) -> Finding {
         })
         .min();
     let size = largest.map_or_else(
-        || "; the size of packets could not be tried".to_owned(),
+        || "; the MTU could not be tested".to_owned(),
         |mtu| format!(", with packets of {mtu} bytes"),
     );
     let count = match paths.len() {
@@ -80,7 +80,7 @@ fn open(paths: &[PathFacts]) -> Finding {
     Finding::fine(
         CHECK,
         format!(
-            "{count} to other hosts open at {} tcp{size}",
+            "{count} to other hosts open on {} tcp{size}",
             ports.join(", ")
         ),
     )
@@ -113,7 +113,8 @@ fn silent(path: &PathFacts) -> Finding {
             way(path),
             reason.unwrap_or_default()
         ),
-        "is that host up, and is this its address? If it is: the routes and firewalls between the two",
+        "check that the host is up and has this address, then check the routes and firewalls between the two \
+         hosts",
     )
 }
 
@@ -138,7 +139,7 @@ fn filtered(path: &PathFacts, members: bool) -> Option<Finding> {
         level,
         CHECK,
         FILTERED,
-        format!("{} answers, and not at {closed} tcp", way(path)),
+        format!("{} answers, but not on {closed} tcp", way(path)),
         format!(
             "open {closed} tcp and {AGENT_PORT} udp in the firewalls of both hosts and between them"
         ),
@@ -152,21 +153,21 @@ fn full_size(path: &PathFacts) -> Option<Finding> {
             CHECK,
             LOST,
             format!(
-                "{}: packets of {mtu} bytes that nobody may cut vanish, small ones come through; connections will stand still in the middle",
+                "{}: unfragmented packets of {mtu} bytes are silently dropped, while small ones pass; connections will stall",
                 way(path)
             ),
-            "give the interfaces of all hosts the size that the network between them carries (`ip link set NAME mtu BYTES`), or let \
-             ICMP through that says so",
+            "set the MTU on all hosts to that of the network between them (`ip link set NAME mtu BYTES`), or \
+             allow ICMP for path MTU discovery",
         )),
         FullSize::Smaller { mtu, passes } => Some(Finding::new(
             Level::Info,
             CHECK,
             SMALLER,
             format!(
-                "{}: packets of {mtu} bytes are too large on the way, {passes} pass, and senders are told so",
+                "{}: packets of {mtu} bytes exceed the path MTU, {passes} pass, and path MTU discovery works",
                 way(path)
             ),
-            "nothing must be done; the interfaces' mtu may be set to what passes",
+            "no action is needed; optionally, set the interfaces' MTU to the size that passes",
         )),
         FullSize::Passes { .. } | FullSize::Silent | FullSize::Untried(_) => None,
     }
@@ -177,19 +178,20 @@ fn no_datagrams(path: &PathFacts) -> Option<Finding> {
     let open = path.ports.get(&AGENT_PORT) == Some(&PortAnswer::Open);
     (open && silent_ms > LEASE_SILENT_MS_MAX).then(|| {
         let since = match silent_ms {
-            u32::MAX => "never came".to_owned(),
-            ms => format!("have not come for {} s", ms / 1_000),
+            u32::MAX => "have never arrived".to_owned(),
+            ms => format!("have not arrived for {} s", ms / 1_000),
         };
         Finding::new(
             Level::Warning,
             CHECK,
             NO_DATAGRAMS,
             format!(
-                "{} answers at {AGENT_PORT} tcp, and its datagrams of the lease {since}: its voice does not count for the VIP here",
+                "{} answers on {AGENT_PORT} tcp, but its lease datagrams {since}: its vote for the VIP does not count on this host",
                 way(path)
             ),
             format!(
-                "open {AGENT_PORT} udp between the hosts; see whether khavip runs there (`khactl logs khavip --host {}`)",
+                "open {AGENT_PORT} udp between the hosts, and check that khavip is running there (`khactl logs \
+                 khavip --host {}`)",
                 path.to
             ),
         )
@@ -206,12 +208,12 @@ fn datagrams_lost(path: &PathFacts) -> Option<Finding> {
             CHECK,
             DATAGRAMS_LOST,
             format!(
-                "{} answers at {AGENT_PORT} tcp, and says nothing to a datagram at {AGENT_PORT} udp, of which the VIP's lease is made",
+                "{} answers on {AGENT_PORT} tcp, but not on {AGENT_PORT} udp, which the VIP lease uses",
                 way(path)
             ),
             format!(
-                "open {AGENT_PORT} udp in the firewalls of both hosts and between them; it is open already if they only keep back the \
-                 ICMP that would say so"
+                "open {AGENT_PORT} udp in the firewalls of both hosts and between them; it may already be open \
+                 if they block only ICMP port unreachable messages"
             ),
         )
     })
@@ -259,7 +261,7 @@ mod tests {
         let found = judge(&paths, true);
         assert_eq!(
             found[0].finding,
-            "all 2 paths to other hosts open at 2380, 9443 tcp, with packets of 1400 bytes"
+            "all 2 paths to other hosts open on 2380, 9443 tcp, with packets of 1400 bytes"
         );
         assert_eq!(weighed(&found), [(Level::Fine, "")]);
         assert!(judge(&[], true).is_empty());
@@ -280,7 +282,7 @@ mod tests {
             assert!(
                 found[0]
                     .finding
-                    .ends_with("cp2 (10.77.0.12) answers, and not at 2380, 9443 tcp"),
+                    .ends_with("cp2 (10.77.0.12) answers, but not on 2380, 9443 tcp"),
                 "{found:?}"
             );
             assert_eq!(weighed(&found), [(level, "KHA1130")]);

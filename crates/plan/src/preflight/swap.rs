@@ -15,7 +15,7 @@ pub fn judge(areas: &[SwapArea]) -> Finding {
         .filter(|area| !area.name.starts_with("/dev/zram"))
         .collect();
     if on_disk.is_empty() {
-        return Finding::fine(CHECK, "none on a disk");
+        return Finding::fine(CHECK, "no swap on disk");
     }
     let shown: Vec<String> = on_disk
         .iter()
@@ -26,10 +26,10 @@ pub fn judge(areas: &[SwapArea]) -> Finding {
         CHECK,
         ON,
         format!(
-            "swap is on: {}; when memory runs short etcd and the API server wait for it, and seem dead to the others (khavip's own memory is locked)",
+            "swap is on: {}; under memory pressure, etcd and the API server stall and appear to be down (khavip's own memory is locked)",
             shown.join(", ")
         ),
-        "`swapoff -a`, and take it out of /etc/fstab",
+        "run `swapoff -a`, and remove the swap entries from /etc/fstab",
     )
 }
 

@@ -18,7 +18,10 @@ const MISSING: &str = "KHA1162";
 pub fn judge(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
     let level = match mode {
         Some(Mode::External) => {
-            return vec![Finding::fine(CHECK, "khavip runs as root and needs none")];
+            return vec![Finding::fine(
+                CHECK,
+                "khavip runs as root and needs no account",
+            )];
         }
         Some(Mode::Managed) => Level::Blocking,
         // It may be a host that runs no component.
@@ -38,7 +41,7 @@ pub fn judge(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
             CHECK,
             ROOT,
             format!("{root}: the user id is 0, and components would run as root"),
-            "give it an id in /etc/passwd that no other account has",
+            "assign a unique user id in /etc/passwd",
         ));
     }
     let missing = with(|id| id.is_none());
@@ -48,23 +51,21 @@ pub fn judge(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
                 level,
                 CHECK,
                 NOT_MADE,
-                format!("{missing}: no such account, and khad cannot make one: {hindrance}"),
-                "make system accounts of these names, each with a group of its own; or mend what is in khad's way",
+                format!("{missing}: no such account, and khad cannot create one: {hindrance}"),
+                "create system accounts with these names, each with its own group, or fix what prevents khad \
+                 from creating them",
             ),
             None => Finding::new(
                 Level::Info,
                 CHECK,
                 MISSING,
                 format!("{missing}: no such account yet"),
-                "nothing: khad makes it when it is needed",
+                "no action is needed: khad creates the account on demand",
             ),
         });
     }
     if findings.is_empty() {
-        findings.push(Finding::fine(
-            CHECK,
-            "every component has an account of its own",
-        ));
+        findings.push(Finding::fine(CHECK, "every component has its own account"));
     }
     findings
 }

@@ -25,9 +25,9 @@ pub fn judge(told: &[(IpAddr, Vec<String>)], mode: Mode) -> Vec<Finding> {
                 level,
                 CHECK,
                 TAKEN,
-                format!("{} has the VIP {address} already", machines.join(", ")),
-                "take the VIP away there, or choose another: the switch knows at which port that hardware address is; if it is \
-                 the cluster that this host is to join, say --join",
+                format!("{} already has the VIP {address}", machines.join(", ")),
+                "remove the VIP from that device (the switch's MAC table shows its port), or choose another \
+                 VIP; if this host is joining that cluster, pass --join",
             )
         })
         .collect();
@@ -38,7 +38,7 @@ pub fn judge(told: &[(IpAddr, Vec<String>)], mode: Mode) -> Vec<Finding> {
         .iter()
         .map(|(address, _)| address.to_string())
         .collect();
-    let finding = format!("nobody answers for {}", free.join(" and "));
+    let finding = format!("no host answers for {}", free.join(" and "));
     vec![Finding::fine(CHECK, finding)]
 }
 
@@ -66,7 +66,7 @@ mod tests {
             assert!(
                 found[0]
                     .finding
-                    .contains("02:00:00:00:00:09 has the VIP 10.77.0.101")
+                    .contains("02:00:00:00:00:09 already has the VIP 10.77.0.101")
             );
         }
     }

@@ -144,7 +144,7 @@ fn an_api_server_that_fails_its_checks_is_told_with_the_hosts_that_miss_it() {
     };
     assert_eq!(
         told(&cluster),
-        "the API server of cp2 (10.77.0.12) does not pass the check of the balancer of cp3"
+        "the API server of cp2 (10.77.0.12) fails the health check of the balancer of cp3"
     );
     let mut seen = |host: &str| {
         let vip = cluster.facts.get_mut(host).unwrap().vip.as_mut().unwrap();
@@ -154,6 +154,6 @@ fn an_api_server_that_fails_its_checks_is_told_with_the_hosts_that_miss_it() {
     seen("cp2");
     assert_eq!(
         told(&cluster),
-        "the API server of cp2 (10.77.0.12) does not pass the check of any host's balancer"
+        "the API server of cp2 (10.77.0.12) fails the health check of every host's balancer"
     );
 }

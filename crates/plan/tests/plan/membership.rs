@@ -130,7 +130,7 @@ fn a_raft_learner_gets_its_vote_only_when_it_reports_and_holds_the_log() {
     stale.get_mut(&2).unwrap().1 = REPORT_FRESH_MS + 1;
     assert_eq!(
         why(&plan_with(&cluster, &stale, None)),
-        "the Raft learner cp2 does not report: its khad must run, reach the leader at 10.77.0.11:9443, and be reachable at 10.77.0.12:9443"
+        "the Raft learner cp2 is not reporting: its khad must be running, reach the leader at 10.77.0.11:9443, and be reachable at 10.77.0.12:9443"
     );
     cluster.raft.changing = true;
     assert_eq!(
@@ -184,7 +184,7 @@ fn no_second_learner_while_there_is_one_recorded_or_listed() {
     let etcd = cluster.etcd.clone();
     assert_eq!(
         why(&plan_with(&cluster, &reports, Some(&etcd))),
-        "etcd does not know cp2's member"
+        "cp2's member is not in etcd's member list"
     );
     // A learner that belongs to no host.
     cluster.state.hosts.get_mut("cp2").unwrap().etcd.stage = EtcdStage::Absent;
@@ -196,7 +196,7 @@ fn no_second_learner_while_there_is_one_recorded_or_listed() {
         learner: true,
     });
     let plan = plan_with(&cluster, &reports, Some(&foreign));
-    assert_eq!(why(&plan), "etcd has a learner already");
+    assert_eq!(why(&plan), "etcd already has a learner");
     assert!(
         plan.problems
             .iter()
@@ -227,7 +227,7 @@ fn no_etcd_change_while_a_voters_member_is_not_ready() {
     );
     assert_eq!(
         why(&plan_with(&cluster, &reports, None)),
-        "etcd does not tell its members"
+        "etcd's member list is unavailable"
     );
 }
 
@@ -308,7 +308,7 @@ fn a_host_whose_khavip_is_silent_does_not_join_the_lease() {
         .ready = false;
     assert_eq!(
         why(&cluster.plan_cluster()),
-        "cp2 joins the lease when its khavip is past its silence"
+        "cp2 joins the lease when its khavip has finished its quiet period"
     );
 }
 
@@ -366,13 +366,13 @@ fn even_numbers_of_hosts_are_said_loudly_and_odd_ones_are_not() {
     assert!(
         warned(&cluster)
             .unwrap()
-            .contains("if either is lost, the cluster stops")
+            .contains("if either fails, the cluster loses quorum")
     );
     cluster.admit(3, Role::ControlPlane);
     assert_eq!(warned(&cluster), None);
     cluster.admit(4, Role::ControlPlane);
     assert_eq!(
         warned(&cluster).unwrap(),
-        "4 hosts bear the loss of 1, no more than 3 would"
+        "4 hosts tolerate the loss of 1, no more than 3 would"
     );
 }

@@ -119,7 +119,7 @@ fn the_clients_of_the_api_wait_for_any_apiserver() {
     assert_eq!(
         status(&plan, "kube-scheduler"),
         &Status::Waiting {
-            why: "no apiserver is ready yet".to_owned()
+            why: "no API server is ready yet".to_owned()
         }
     );
 }

@@ -60,10 +60,10 @@ fn a_restart_that_would_lose_quorum_is_refused_and_one_without_a_second_instance
             Some(3),
             Etcd,
             "cp1",
-            "etcd would lose quorum: of 3 members 1 would run",
+            "etcd would lose quorum: of 3 members, 1 would be running",
         ),
         (3, Some(3), Khavip, "cp1", "lease would lose quorum"),
-        (3, Some(3), KubeApiserver, "", "cp3 does not report"),
+        (3, Some(3), KubeApiserver, "", "cp3 is not reporting"),
         (2, None, Etcd, "", "etcd would lose quorum"),
         (2, None, KubeApiserver, "", "safe"),
         (1, None, Etcd, "", "asks"),
@@ -257,7 +257,7 @@ fn a_joiner_that_vanished_says_why_it_stalls_and_is_backed_out_after_the_stated_
     }
     let why = &cluster.as_leader(waiting)[&1];
     assert!(
-        why.contains("cp4 does not report") && why.contains("10.77.0.14:9443"),
+        why.contains("cp4 is not reporting") && why.contains("10.77.0.14:9443"),
         "{why}"
     );
     cluster.unheard_ms.insert(4, VANISHED_MS);

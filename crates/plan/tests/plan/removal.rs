@@ -174,7 +174,7 @@ fn the_vip_is_handed_over_and_the_api_server_ended_before_the_host_leaves_lease_
     vip_of(&mut cluster, "cp3").holding = true;
     remove(&mut cluster, "cp3");
     cluster.pass(10_000);
-    assert_eq!(why(&cluster), "cp3 hands the VIP over");
+    assert_eq!(why(&cluster), "cp3 is releasing the VIP");
     // Nobody else can have it: then it waits for nobody.
     let others_fit = |cluster: &mut FakeCluster, fit: bool| {
         for name in ["cp1", "cp2"] {
@@ -189,11 +189,11 @@ fn the_vip_is_handed_over_and_the_api_server_ended_before_the_host_leaves_lease_
     let effect = cluster.plan_cluster().effects.remove(0);
     cluster.carry_out("cp1", &effect);
     assert!(cluster.runs("cp3", ComponentName::KubeApiserver));
-    assert_eq!(why(&cluster), "cp3 ends its kube-apiserver");
+    assert_eq!(why(&cluster), "cp3 is stopping its kube-apiserver");
     feed(&mut cluster);
     assert!(!cluster.runs("cp3", ComponentName::KubeApiserver));
     assert!(cluster.runs("cp3", ComponentName::Etcd));
-    assert_eq!(why(&cluster), "from here on cp3 can only leave");
+    assert_eq!(why(&cluster), "the removal of cp3 can no longer be aborted");
     let effect = cluster.plan_cluster().effects.remove(0);
     cluster.carry_out("cp1", &effect);
     assert_eq!(why(&cluster), "cp3 leaves etcd");
@@ -261,7 +261,10 @@ fn without_another_voter_that_reports_a_leader_stays() {
     remove(&mut cluster, "cp1");
     let plan = cluster.plan_cluster();
     assert!(plan.effects.is_empty(), "{:?}", plan.effects);
-    assert_eq!(plan.status.why(), "cp1 leads, and no other voter reports");
+    assert_eq!(
+        plan.status.why(),
+        "cp1 is the leader, and no other voter is reporting"
+    );
 }
 
 #[test]
@@ -319,7 +322,7 @@ fn no_step_of_a_removal_leaves_a_group_without_its_majority() {
     assert!(plan.effects.is_empty(), "{:?}", plan.effects);
     assert_eq!(
         plan.status.why(),
-        "cp3 cannot leave the VIP's lease: of 2 members 1 would run, and 2 must"
+        "cp3 cannot leave the VIP lease: of 2 members, 1 would be running and 2 must be"
     );
     cluster.silent.clear();
     assert_eq!(steps(&mut cluster), CP3_LEAVES);
@@ -348,7 +351,7 @@ fn removals_are_judged_with_numbers() {
     };
     assert!(
         text.starts_with(
-            "Raft bears the loss of 1 of its 3 members now, and of 0 of 2 afterwards; etcd bears"
+            "Raft tolerates the loss of 1 of its 3 members now, and of 0 of 2 afterwards; etcd tolerates"
         ),
         "{text}"
     );
@@ -356,7 +359,9 @@ fn removals_are_judged_with_numbers() {
     assert_eq!(judge(&cluster, 3), Verdict::Harmless);
     assert_eq!(
         judge(&cluster, 2),
-        Verdict::Stops("Raft would stand still: of 2 members 1 would run, and 2 must".to_owned())
+        Verdict::Stops(
+            "Raft would lose quorum: of 2 members, 1 would be running and 2 must be".to_owned()
+        )
     );
     // Four bear no more than three.
     assert_eq!(judge(&cluster_of(4), 4), Verdict::Harmless);
@@ -372,7 +377,7 @@ fn witnesses_alone_are_no_control_plane() {
     cluster.admit(2, Role::Witness);
     cluster.admit(3, Role::Witness);
     cluster.settle(180, |_| 1);
-    let text = "no control-plane host that runs would be left".to_owned();
+    let text = "no running control plane host would be left".to_owned();
     assert_eq!(judge(&cluster, 1), Verdict::Stops(text));
 }
 
@@ -383,7 +388,7 @@ fn a_member_of_etcd_that_does_not_serve_counts_as_lost() {
     let Verdict::Stops(text) = judge(&cluster, 3) else {
         panic!("{:?}", judge(&cluster, 3));
     };
-    assert!(text.starts_with("etcd would stand still"), "{text}");
+    assert!(text.starts_with("etcd would lose quorum"), "{text}");
 }
 
 #[test]
@@ -444,7 +449,7 @@ fn a_new_leader_does_not_take_a_host_for_ended_that_it_has_not_heard_yet() {
         why(cluster.now_ms),
         "cp3 has not reported to this leader yet"
     );
-    assert_eq!(why(0), "from here on cp3 can only leave");
+    assert_eq!(why(0), "the removal of cp3 can no longer be aborted");
 }
 
 #[test]
@@ -458,12 +463,15 @@ fn a_host_whose_disk_is_full_counts_as_lost_and_can_go_all_the_same() {
     let reports = full(&cluster);
     let verdict = judge_removal(&cx(&cluster, &reports), 3);
     assert!(
-        matches!(&verdict, Verdict::Stops(text) if text.starts_with("Raft would stand still")),
+        matches!(&verdict, Verdict::Stops(text) if text.starts_with("Raft would lose quorum")),
         "{verdict:?}"
     );
     // It never hears that it is to end its API server.
     let cluster = leaving("cp2");
     let reports = full(&cluster);
     let plan = plan_cluster(&cx(&cluster, &reports));
-    assert_eq!(plan.status.why(), "from here on cp2 can only leave");
+    assert_eq!(
+        plan.status.why(),
+        "the removal of cp2 can no longer be aborted"
+    );
 }

@@ -155,7 +155,7 @@ fn nobody_takes_other_arguments_while_a_host_is_not_well() {
     let Status::Waiting { why } = cluster.plan_cluster().status else {
         panic!("it waits");
     };
-    assert!(why.contains("cp3 does not report"), "{why}");
+    assert!(why.contains("cp3 is not reporting"), "{why}");
     cluster.silent.clear();
     assert_eq!(round(&mut cluster), [], "it is drained");
     assert_eq!(round(&mut cluster), [], "it takes them");
