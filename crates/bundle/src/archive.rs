@@ -110,13 +110,13 @@ impl Reader {
         if name != MANIFEST || first.header().entry_type() != EntryType::Regular {
             return Err(BundleError::Damaged {
                 path,
-                reason: format!("it begins with {name:?} and not with {MANIFEST}"),
+                reason: format!("it begins with {name:?} instead of {MANIFEST}"),
             });
         }
         if first.size() > MANIFEST_BYTES_MAX {
             return Err(BundleError::Unsafe {
                 path,
-                reason: format!("its manifest has {} bytes", first.size()),
+                reason: format!("its manifest is too large ({} bytes)", first.size()),
             });
         }
         let mut text = Vec::new();
@@ -146,7 +146,7 @@ impl Reader {
             let mut entry = entry.map_err(|error| damaged(&path, &error))?;
             let name = name_of(&entry);
             if entry.header().entry_type() != EntryType::Regular {
-                return Err(refuse(format!("{name:?} in it is no plain file")));
+                return Err(refuse(format!("{name:?} is not a regular file")));
             }
             // The manifest, which was read before.
             if at == 0 {
@@ -154,7 +154,7 @@ impl Reader {
             }
             let Some(program) = missing.take(name.as_str()) else {
                 return Err(refuse(format!(
-                    "{name:?} in it is not listed in its manifest, or comes twice"
+                    "{name:?} is not listed in the manifest, or appears twice"
                 )));
             };
             let size = staging.manifest().programs[program].size;
@@ -216,7 +216,7 @@ fn end(mut rest: GzDecoder<BufReader<File>>, path: &Path) -> Result<(), BundleEr
     {
         return Err(BundleError::Unsafe {
             path: path.to_owned(),
-            reason: "something follows its end".to_owned(),
+            reason: "there is data after the end of the archive".to_owned(),
         });
     }
     Ok(())

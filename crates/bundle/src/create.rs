@@ -58,9 +58,9 @@ pub struct Made {
 pub fn create(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<Made, BundleError> {
     let kubernetes = format!(
         "v{}",
-        source::version("Kubernetes' version", &order.kubernetes)?
+        source::version("the Kubernetes version", &order.kubernetes)?
     );
-    let etcd = source::version("etcd's version", &order.etcd)?;
+    let etcd = source::version("the etcd version", &order.etcd)?;
     let arch = source::arch(&order.arch)?;
     let into_folder = order.out.is_dir();
     let stem = format!("khactl-bundle-{kubernetes}-etcd-{etcd}-{arch}");
@@ -182,7 +182,7 @@ impl Wanted<'_> {
             if found != wanted {
                 return Err(BundleError::Manifest {
                     reason: format!(
-                        "{what} in {} is {found}, and {wanted} was asked for",
+                        "{what} in {} is {found}, but {wanted} was requested",
                         folder.display()
                     ),
                 });
@@ -268,7 +268,7 @@ fn take_out(path: &Path, top: &str, programs: &[&str], into: &Path) -> Result<()
         if entry.header().entry_type() != EntryType::Regular || entry.size() > PROGRAM_BYTES_MAX {
             return Err(BundleError::Unsafe {
                 path: path.to_owned(),
-                reason: format!("{name:?} in it is no plain file of a size that makes sense"),
+                reason: format!("{name:?} is not a regular file, or has an invalid size"),
             });
         }
         let target = into.join(program);

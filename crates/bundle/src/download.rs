@@ -141,7 +141,7 @@ impl<'a> Downloads<'a> {
                     let limited = answer.body_mut().with_config().limit(LIST_BYTES_MAX);
                     match limited.read_to_string() {
                         Ok(text) if status == StatusCode::OK => return Ok(text),
-                        Ok(_) => format!("the site answers {status}"),
+                        Ok(_) => format!("the server returned {status}"),
                         Err(error) => error.to_string(),
                     }
                 }
@@ -265,7 +265,7 @@ impl<'a> Downloads<'a> {
                 // Not the part that was asked for: from the beginning.
                 remove(partial)?;
             }
-            return Ok(Turn::Broken(format!("the site answers {status}")));
+            return Ok(Turn::Broken(format!("the server returned {status}")));
         }
         let begin = if goes_on { have } else { 0 };
         if !goes_on {
@@ -307,7 +307,7 @@ impl<'a> Downloads<'a> {
             && done < total
         {
             return Ok(Turn::Broken(format!(
-                "it ended after {done} of {total} bytes"
+                "the download stopped after {done} of {total} bytes"
             )));
         }
         // What lay there may have been longer, of another file.

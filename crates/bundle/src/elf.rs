@@ -18,7 +18,7 @@ pub(crate) fn check(program: &str, path: &Path, wanted: &str) -> Result<(), Bund
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => None,
         Err(error) => return Err(BundleError::file("read", path)(error)),
     };
-    let found = found.unwrap_or_else(|| "no processor: it is no program".to_owned());
+    let found = found.unwrap_or_else(|| "no architecture (it is not an ELF binary)".to_owned());
     if found == wanted {
         Ok(())
     } else {
@@ -49,7 +49,7 @@ fn machine(header: [u8; HEADER]) -> Option<String> {
         (2, 2, 22) => "s390x".to_owned(),
         (1, 1, 3) => "i386".to_owned(),
         (1, 1, 40) => "arm".to_owned(),
-        _ => format!("processor {machine} of ELF"),
+        _ => format!("ELF machine type {machine}"),
     })
 }
 
@@ -70,7 +70,7 @@ mod tests {
             let script = dir.path().join("script");
             std::fs::write(&script, text).unwrap();
             let refused = check("etcd", &script, "amd64").unwrap_err();
-            assert!(refused.to_string().contains("no program"), "{refused}");
+            assert!(refused.to_string().contains("not an ELF"), "{refused}");
         }
     }
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 #[non_exhaustive]
 pub enum BundleError {
     /// A file or folder could not be read or written.
-    #[error("trying to {doing} {} failed; see whether it is there, whether there is room, and whose it is", path.display())]
+    #[error("cannot {doing} {}; check the path, its permissions and the free disk space", path.display())]
     File {
         /// What was being done: "read", "write", …
         doing: &'static str,
@@ -18,7 +18,7 @@ pub enum BundleError {
         source: io::Error,
     },
     /// A version, name, processor or address that makes no sense.
-    #[error("{what} `{value}` makes no sense; {advice}")]
+    #[error("{what} `{value}` is invalid; {advice}")]
     Argument {
         /// What it stands for.
         what: &'static str,
@@ -29,7 +29,7 @@ pub enum BundleError {
     },
     /// A file could not be fetched, although it was tried again.
     #[error(
-        "fetching {url} failed: {reason}; what has come is kept: run the command again, and it goes on from there if the site gives parts of files"
+        "fetching {url} failed: {reason}; the partial download is kept: rerun the command to resume, if the server supports range requests"
     )]
     Download {
         /// Its address.
@@ -39,8 +39,8 @@ pub enum BundleError {
     },
     /// The site's certificate is not believed: nothing was asked of it.
     #[error(
-        "{url}: the site's certificate is refused: {reason}; if it is a mirror with an authority of its own, add that to \
-         the system's or name its file in SSL_CERT_FILE; if the certificate has ended, compare the clocks"
+        "{url}: the server's certificate is not trusted: {reason}; if the mirror uses a private CA, add it to \
+         the system trust store or set SSL_CERT_FILE; if the certificate has expired, check the system clock"
     )]
     Untrusted {
         /// The address that was asked for.
@@ -50,7 +50,7 @@ pub enum BundleError {
     },
     /// There is no such file there.
     #[error(
-        "{url} is not there ({status}); check the versions, the processor and the mirror's layout"
+        "{url} was not found ({status}); check the versions, the architecture and the mirror's layout"
     )]
     NotThere {
         /// Its address.
@@ -59,7 +59,9 @@ pub enum BundleError {
         status: u16,
     },
     /// The list of checksums has none for the file.
-    #[error("{url} holds no SHA-256 for {file}; the mirror is incomplete, or it is no such list")]
+    #[error(
+        "{url} contains no SHA-256 for {file}; the mirror is incomplete, or this is not a checksum file"
+    )]
     NoSum {
         /// Where the checksum should be.
         url: String,
@@ -68,7 +70,7 @@ pub enum BundleError {
     },
     /// What was fetched, twice, is not what its checksum says.
     #[error(
-        "{what} has SHA-256 {found}, and its checksum says {expected}; do not use it: somebody changed one of the two"
+        "{what} has SHA-256 {found}, but the published checksum is {expected}; do not use it: the file or the checksum was modified"
     )]
     WrongSum {
         /// The file or address.
@@ -79,7 +81,7 @@ pub enum BundleError {
         found: String,
     },
     /// The source lacks a program.
-    #[error("{place} has no {program}; a bundle is not whole without it")]
+    #[error("{place} has no {program}; a bundle requires this binary")]
     ProgramAbsent {
         /// The folder or archive.
         place: String,
@@ -87,7 +89,7 @@ pub enum BundleError {
         program: String,
     },
     /// The file is no bundle, or only a part of one.
-    #[error("{} is damaged or cut off: {reason}; copy it again, or make it again", path.display())]
+    #[error("{} is damaged or truncated: {reason}; copy or create it again", path.display())]
     Damaged {
         /// The bundle's file.
         path: PathBuf,
@@ -95,7 +97,7 @@ pub enum BundleError {
         reason: String,
     },
     /// The file holds what no bundle holds: a link, a path that leads elsewhere, something twice.
-    #[error("{} is refused: {reason}; find out who made it", path.display())]
+    #[error("{} is unsafe to import: {reason}; check where it came from", path.display())]
     Unsafe {
         /// The bundle's file.
         path: PathBuf,
@@ -103,14 +105,14 @@ pub enum BundleError {
         reason: String,
     },
     /// The manifest says something that cannot be.
-    #[error("the manifest is invalid: {reason}; make the bundle again")]
+    #[error("the manifest is invalid: {reason}; recreate the bundle")]
     Manifest {
         /// What is wrong, with the field.
         reason: String,
     },
     /// A program is not the one of the manifest.
     #[error(
-        "{program} was altered: it has {found}, the manifest says {expected}; make or fetch the bundle again, and find out who changed it"
+        "{program} was altered: it has {found}, the manifest says {expected}; create or fetch the bundle again, and find out who changed it"
     )]
     Altered {
         /// The program.
@@ -121,7 +123,9 @@ pub enum BundleError {
         found: String,
     },
     /// A bundle or program for another processor.
-    #[error("{what} is for {found}, and {wanted} is needed; make the bundle with --arch {wanted}")]
+    #[error(
+        "{what} is for {found}, but {wanted} is required; create the bundle with --arch {wanted}"
+    )]
     WrongArchitecture {
         /// The bundle or program.
         what: String,
@@ -131,7 +135,7 @@ pub enum BundleError {
         wanted: String,
     },
     /// Not the bundle that was asked for.
-    #[error("the bundle's digest is {found}, and {expected} was asked for; nothing was changed")]
+    #[error("the bundle's digest is {found}, but {expected} was expected; nothing was changed")]
     WrongDigest {
         /// The one that was asked for.
         expected: String,
@@ -140,7 +144,7 @@ pub enum BundleError {
     },
     /// A different bundle has the name already.
     #[error(
-        "{} holds another bundle ({found}); components may run from it: import this one under another --name, or move that one away",
+        "{} contains another bundle ({found}) that may be in use; import this one with a different --name, or move the existing one",
         folder.display()
     )]
     NameTaken {

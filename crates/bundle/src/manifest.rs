@@ -80,20 +80,20 @@ impl Manifest {
         let count = manifest.programs.len();
         if count == 0 || count > PROGRAMS_MAX {
             return Err(invalid(format!(
-                "it lists {count} programs; 1 to {PROGRAMS_MAX} make sense"
+                "it lists {count} binaries; expected 1 to {PROGRAMS_MAX}"
             )));
         }
         for (name, entry) in &manifest.programs {
             // The name is the file's: nothing to escape with, and nothing twice.
             if entry.file.as_os_str() != name.as_str() || !is_plain_name(name) || name == MANIFEST {
                 return Err(invalid(format!(
-                    "programs.{name}.file is {}; the file of a program bears its name",
+                    "programs.{name}.file is {}; the file name must match the binary's name",
                     entry.file.display()
                 )));
             }
             if entry.size > PROGRAM_BYTES_MAX {
                 return Err(invalid(format!(
-                    "programs.{name}.size is {}; no program has more than {PROGRAM_BYTES_MAX} bytes",
+                    "programs.{name}.size is {}; the limit is {PROGRAM_BYTES_MAX} bytes",
                     entry.size
                 )));
             }

@@ -82,7 +82,7 @@ pub(crate) fn version(what: &'static str, text: &str) -> Result<String, BundleEr
         Err(BundleError::Argument {
             what,
             value: text.to_owned(),
-            advice: "write it as a release is named, for example v1.34.3",
+            advice: "use a release version, for example v1.34.3",
         })
     }
 }
@@ -93,7 +93,7 @@ pub(crate) fn arch(text: &str) -> Result<String, BundleError> {
         Ok(text.to_owned())
     } else {
         Err(BundleError::Argument {
-            what: "the processor",
+            what: "the architecture",
             value: text.to_owned(),
             advice: "khactl runs on amd64 and arm64",
         })

@@ -51,9 +51,9 @@ impl Staging {
         }
         let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
             return Err(BundleError::Argument {
-                what: "the bundle's folder",
+                what: "the bundle directory",
                 value: target.display().to_string(),
-                advice: "give a folder with a name, for example /opt/khactl/bundles/v1.34.3",
+                advice: "use a path that ends in a directory name, for example /opt/khactl/bundles/v1.34.3",
             });
         };
         let digest = digest::of_bytes(text);
@@ -265,7 +265,7 @@ pub(crate) fn make_folder(path: &Path) -> Result<(), BundleError> {
     missing
         .into_iter()
         .try_for_each(make)
-        .map_err(BundleError::file("make", path))
+        .map_err(BundleError::file("create", path))
 }
 
 /// Refuses what would fill the disk: etcd and khad's store may lie there too.
@@ -276,12 +276,10 @@ fn leave_room(folder: &Path, manifest: &Manifest) -> Result<(), BundleError> {
         .map(|(program, entry)| entry.size.saturating_sub(there(program)))
         .sum();
     let disk = rustix::fs::statvfs(folder)
-        .map_err(|error| BundleError::file("look at", folder)(error.into()))?;
+        .map_err(|error| BundleError::file("check the free space in", folder)(error.into()))?;
     if disk.f_bavail.saturating_mul(disk.f_frsize) < lacks.saturating_add(SPARE_BYTES) {
         let full = io::ErrorKind::StorageFull.into();
-        return Err(BundleError::file("make room for the programs in", folder)(
-            full,
-        ));
+        return Err(BundleError::file("store the binaries in", folder)(full));
     }
     Ok(())
 }

@@ -71,7 +71,7 @@ impl Store {
             return Err(BundleError::Argument {
                 what: "the bundle's name",
                 value: name.to_owned(),
-                advice: "letters, digits, dots and dashes make one, for example v1.34.3",
+                advice: "use letters, digits, dots and dashes, for example v1.34.3",
             });
         }
         let target = self.0.join(name);

@@ -18,7 +18,7 @@ use crate::etcd::EtcdFailure;
 pub enum HostError {
     /// The file system has no room; the file that was there is untouched.
     #[error(
-        "writing {} failed because the disk is full; nothing was changed: free space on its file system",
+        "writing {} failed because the disk is full; nothing was changed; free up space on its file system",
         path.display()
     )]
     DiskFull {
@@ -28,7 +28,7 @@ pub enum HostError {
         source: io::Error,
     },
     /// A file or folder could not be written.
-    #[error("writing {} failed; check that it lies on a writable file system and that khad runs as root", path.display())]
+    #[error("writing {} failed; check that it is on a writable file system and that khad runs as root", path.display())]
     Write {
         /// The file or folder.
         path: PathBuf,
@@ -44,7 +44,7 @@ pub enum HostError {
         source: io::Error,
     },
     /// A file is larger than anything that belongs there.
-    #[error("{} has {size} bytes where at most {limit} make sense; put the right file there", path.display())]
+    #[error("{} is {size} bytes, over the limit of {limit}; check that it is the right file", path.display())]
     TooLarge {
         /// The file.
         path: PathBuf,
@@ -54,14 +54,14 @@ pub enum HostError {
         limit: u64,
     },
     /// Something other than a folder is where a folder should be.
-    #[error("{} is not a folder; move it away", path.display())]
+    #[error("{} is not a directory; move or delete it", path.display())]
     NotAFolder {
         /// The path.
         path: PathBuf,
     },
     /// A system user could not be made.
     #[error(
-        "creating the system user {name} failed: {output}; make it by hand: useradd --system --no-create-home --shell /usr/sbin/nologin --user-group {name}"
+        "creating the system user {name} failed: {output}; create it manually: useradd --system --no-create-home --shell /usr/sbin/nologin --user-group {name}"
     )]
     CreateUser {
         /// The user.
@@ -70,7 +70,7 @@ pub enum HostError {
         output: String,
     },
     /// The bundle folder has no readable manifest.
-    #[error("the bundle {} has no readable manifest.json; give the folder of a complete bundle", bundle.display())]
+    #[error("the bundle {} has no readable manifest.json; specify the directory of a complete bundle", bundle.display())]
     ManifestMissing {
         /// The bundle's folder.
         bundle: PathBuf,
@@ -79,7 +79,7 @@ pub enum HostError {
         source: Box<HostError>,
     },
     /// The manifest says something that cannot be.
-    #[error("the manifest of the bundle {} is invalid: {reason}; make the bundle again", bundle.display())]
+    #[error("the manifest of the bundle {} is invalid: {reason}; recreate the bundle", bundle.display())]
     ManifestInvalid {
         /// The bundle's folder.
         bundle: PathBuf,
@@ -87,7 +87,7 @@ pub enum HostError {
         reason: String,
     },
     /// A program is not listed in the manifest.
-    #[error("the bundle {} lists no program {program}; make the bundle again with it", bundle.display())]
+    #[error("the bundle {} does not list the binary {program}; recreate the bundle with it", bundle.display())]
     ProgramNotListed {
         /// The program.
         program: String,
@@ -95,7 +95,7 @@ pub enum HostError {
         bundle: PathBuf,
     },
     /// A listed program's file is not there.
-    #[error("the program {program} is missing from the bundle: no file {}; unpack or make the bundle again", path.display())]
+    #[error("the binary {program} is missing from the bundle: {} does not exist; import or create the bundle again", path.display())]
     ProgramMissing {
         /// The program.
         program: String,
@@ -104,7 +104,7 @@ pub enum HostError {
     },
     /// A program's file is not the one of the manifest.
     #[error(
-        "the program {program} was altered: {} has SHA-256 {found}, the manifest says {expected}; unpack or make the bundle again, and find out who changed it",
+        "the binary {program} was altered: {} has SHA-256 {found}, the manifest says {expected}; import or create the bundle again, and find out who changed it",
         path.display()
     )]
     ProgramAltered {
@@ -118,7 +118,7 @@ pub enum HostError {
         found: String,
     },
     /// The bundle is for another processor.
-    #[error("the bundle {} is for {bundle_arch}, this host is {host_arch}; give a bundle for {host_arch}", bundle.display())]
+    #[error("the bundle {} is for {bundle_arch}, this host is {host_arch}; use a bundle for {host_arch}", bundle.display())]
     WrongArchitecture {
         /// The bundle's folder.
         bundle: PathBuf,
@@ -128,7 +128,7 @@ pub enum HostError {
         host_arch: String,
     },
     /// A program could not be started.
-    #[error("starting {component} ({}) failed; check the program and its user", program.display())]
+    #[error("starting {component} ({}) failed; check the binary and the user that it runs as", program.display())]
     Spawn {
         /// The component.
         component: String,
@@ -138,14 +138,14 @@ pub enum HostError {
         source: io::Error,
     },
     /// Nothing is started on a host that goes down.
-    #[error("{component} is not started: this host goes down; if it does not, restart khad")]
+    #[error("{component} was not started: this host is shutting down; if it is not, restart khad")]
     GoingDown {
         /// The component.
         component: String,
     },
     /// A process could not be watched or signalled.
     #[error(
-        "taking hold of {component}'s process {pid} failed; see whether it still runs and stop it by hand"
+        "cannot monitor or signal {component}'s process {pid}; if it is still running, stop it manually"
     )]
     Process {
         /// The component.
@@ -156,7 +156,7 @@ pub enum HostError {
         source: io::Error,
     },
     /// A process survived SIGKILL.
-    #[error("{component}'s process {pid} still runs {} s after SIGKILL; it hangs in the kernel, look at its disk", waited.as_secs())]
+    #[error("{component}'s process {pid} is still running {} s after SIGKILL; it is blocked in the kernel, so check its disk", waited.as_secs())]
     StillRunning {
         /// The component.
         component: String,
@@ -166,7 +166,7 @@ pub enum HostError {
         waited: Duration,
     },
     /// A name that cannot be a component's.
-    #[error("{name:?} cannot be a component's name; use lower-case letters, digits and dashes")]
+    #[error("{name:?} is not a valid component name; use lower-case letters, digits and dashes")]
     ComponentName {
         /// The name.
         name: String,
@@ -191,14 +191,14 @@ pub enum HostError {
     },
     /// A probe without verification that would leave the host.
     #[error(
-        "refusing to probe {address} without verifying its certificate: that is for loopback alone"
+        "refusing to probe {address} without verifying its certificate: this is only allowed for loopback addresses"
     )]
     UnverifiedProbe {
         /// The address.
         address: SocketAddr,
     },
     /// The Lease of a component could not be read or cleared.
-    #[error("{action} the Lease of {component} failed: {reason}; it runs out by itself")]
+    #[error("{action} the Lease of {component} failed: {reason}; the Lease will expire on its own")]
     LeaderLease {
         /// The call.
         action: &'static str,
@@ -208,7 +208,7 @@ pub enum HostError {
         reason: String,
     },
     /// An etcd endpoint that is no `https://host:port`.
-    #[error("{endpoint:?} is no etcd endpoint; use https://ADDRESS:PORT")]
+    #[error("{endpoint:?} is not a valid etcd endpoint; use https://ADDRESS:PORT")]
     EtcdEndpoint {
         /// The endpoint.
         endpoint: String,

@@ -188,7 +188,7 @@ impl EtcdClient {
     /// certain one.
     pub async fn status(&self) -> Result<EtcdStatus, HostError> {
         let answer = self
-            .call("asking for the status", |channel| async move {
+            .call("requesting the status", |channel| async move {
                 pb::maintenance_client::MaintenanceClient::new(channel)
                     .status(pb::StatusRequest {})
                     .await
@@ -220,7 +220,7 @@ impl EtcdClient {
             ..Default::default()
         };
         let answer = self
-            .call("reading through the quorum", |channel| {
+            .call("a quorum read", |channel| {
                 let request = request.clone();
                 async move { pb::kv_client::KvClient::new(channel).range(request).await }
             })

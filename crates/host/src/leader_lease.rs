@@ -94,8 +94,9 @@ impl LeaseClient {
         let (status, body) = asked.await?;
         match status {
             StatusCode::OK => {
-                let lease = wire::read(&body)
-                    .ok_or_else(|| self.failed("reading", "the answer is no Lease".to_owned()))?;
+                let lease = wire::read(&body).ok_or_else(|| {
+                    self.failed("reading", "the response is not a Lease".to_owned())
+                })?;
                 Ok(Some(ReadLease { lease, whole: body }))
             }
             StatusCode::NOT_FOUND => Ok(None),
@@ -106,8 +107,12 @@ impl LeaseClient {
     /// Takes the holder out of the Lease, as the component does itself when it ends in order; only if nobody has written
     /// to it since it was read.
     pub async fn clear(&mut self, read: &ReadLease) -> Result<Cleared, HostError> {
-        let body = wire::cleared(&read.whole)
-            .ok_or_else(|| self.failed("clearing", "it was read as no Lease".to_owned()))?;
+        let body = wire::cleared(&read.whole).ok_or_else(|| {
+            self.failed(
+                "clearing",
+                "the object that was read is not a Lease".to_owned(),
+            )
+        })?;
         let (status, _) = self.call("clearing", Method::PUT, "", body.into()).await?;
         match status {
             StatusCode::OK => Ok(Cleared::Done),

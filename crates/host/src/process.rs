@@ -289,7 +289,7 @@ impl Processes {
         let Some(record) = excused else { return };
         let workshop = self.0.workshop.clone();
         if let Err(error) = offload(move || record.store(&workshop.records)).await {
-            tracing::warn!(component = %name, %error, "that the process did not fail is not recorded");
+            tracing::warn!(component = %name, %error, "cannot record that the process did not fail");
         }
         self.0.changes.send_modify(|count| *count += 1);
     }
@@ -479,7 +479,7 @@ impl Inner {
             // this one would overwrite.
             let (workshop, stored) = (self.workshop.clone(), record.clone());
             if let Err(error) = offload(move || stored.store(&workshop.records)).await {
-                tracing::warn!(component = %name, %error, "the end of the process is not recorded");
+                tracing::warn!(component = %name, %error, "cannot record the process exit");
             }
             slot.state().record = Some(record);
         }

@@ -53,14 +53,14 @@ impl TlsMaterial {
         let fail = |reason: String| HostError::Tls { purpose, reason };
         let mut roots = RootCertStore::empty();
         for certificate in
-            certificates(&self.ca_pem).map_err(|e| fail(format!("authority: {e}")))?
+            certificates(&self.ca_pem).map_err(|e| fail(format!("CA certificate: {e}")))?
         {
             roots
                 .add(certificate)
-                .map_err(|e| fail(format!("authority: {e}")))?;
+                .map_err(|e| fail(format!("CA certificate: {e}")))?;
         }
         if roots.is_empty() {
-            return Err(fail("it holds no authority's certificate".to_owned()));
+            return Err(fail("it contains no CA certificate".to_owned()));
         }
         let builder = builder()
             .map_err(|e| fail(e.to_string()))?
@@ -113,7 +113,7 @@ mod tests {
         let error = TlsMaterial::default()
             .client_config("etcd", Alpn::H2)
             .unwrap_err();
-        assert!(error.to_string().contains("no authority"), "{error}");
+        assert!(error.to_string().contains("no CA certificate"), "{error}");
         let broken = TlsMaterial {
             ca_pem: b"-----BEGIN CERTIFICATE-----\n!\n".to_vec(),
             identity: None,

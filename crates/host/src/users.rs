@@ -111,7 +111,7 @@ fn make(name: &str) -> Result<SystemUser, HostError> {
             .args(["--shell", "/usr/sbin/nologin", "--user-group", name])
             .stdin(Stdio::null())
             .output()
-            .map_err(|error| fail(format!("useradd does not run: {error}")))?;
+            .map_err(|error| fail(format!("cannot run useradd: {error}")))?;
         let text = String::from_utf8_lossy(&output.stderr)
             .trim()
             .replace('\n', "; ");

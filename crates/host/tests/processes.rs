@@ -312,7 +312,7 @@ async fn hung_process_is_ended_although_it_hears_nothing_and_its_end_counts() {
     assert_eq!(ended.quick_exits, 1);
     assert_eq!(
         ended.exit.unwrap().how,
-        "ended because no answer (signal 9)"
+        "stopped because no answer (signal 9)"
     );
 }
 

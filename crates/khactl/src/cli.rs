@@ -40,7 +40,7 @@ pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
 /// Where khad listens when nothing else is said.
 pub const SOCKET: &str = "/run/khactl/khad.sock";
 
-/// Makes Linux hosts one highly available Kubernetes control plane, and keeps it that way.
+/// Create and operate a highly available Kubernetes control plane on Linux hosts.
 #[derive(Debug, Parser)]
 #[command(name = "khactl", version, max_term_width = 100)]
 pub struct Cli {
@@ -52,13 +52,13 @@ pub struct Cli {
         default_value = SOCKET
     )]
     pub socket: PathBuf,
-    /// Another host's agent instead; needs --identity
+    /// Connect to a remote agent; requires --identity
     #[arg(long, global = true, value_name = "HOST:9443")]
     pub endpoint: Option<String>,
-    /// Certificate, key and authority for --endpoint, in one PEM file
+    /// PEM file with the client certificate, key and CA for --endpoint
     #[arg(long, global = true, value_name = "FILE")]
     pub identity: Option<PathBuf>,
-    /// How to print
+    /// Output format
     #[arg(
         short,
         long,
@@ -76,11 +76,11 @@ pub struct Cli {
 /// How results and errors are printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people
+    /// Human-readable text
     Table,
-    /// For programs; errors are JSON too
+    /// JSON; errors are also JSON
     Json,
-    /// For programs; errors are JSON
+    /// YAML; errors are JSON
     Yaml,
 }
 
@@ -106,21 +106,21 @@ impl Format {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Check this host, and a spec against it, without changing anything
+    /// Check this host and, optionally, a spec, without changing anything
     Preflight(PreflightArgs),
-    /// Make this host the first of a new cluster; run again, it goes on where it stopped
+    /// Create a cluster with this host as its first member; rerun to resume
     Init(InitArgs),
-    /// Make this host join a cluster; run again, it goes on where it stopped
+    /// Join this host to a cluster; rerun to resume
     Join(JoinArgs),
-    /// Take another host out of the cluster for good, dead or alive; run again, it goes on
+    /// Permanently remove another host, even if it is unreachable; rerun to resume
     Remove(RemoveArgs),
-    /// Take this host out of its cluster in order; run again, it goes on
+    /// Gracefully remove this host from its cluster; rerun to resume
     Leave(LeaveArgs),
-    /// Let this host go on alone after most of the others were lost for good; run again, it goes on
+    /// Recover the cluster on this host alone after permanent quorum loss; rerun to resume
     Recover(RecoverArgs),
-    /// Take away everything that khactl made on this host, and nothing else; run again, it goes on
+    /// Delete everything that khactl created on this host; rerun to resume
     Reset(ResetArgs),
-    /// Restart a component on one host after the other; run again, it follows the same restart
+    /// Restart a component, one host at a time; rerun to follow a restart in progress
     Restart(RestartArgs),
     /// Rebuild a host's damaged Raft store or etcd member from the other hosts
     Repair(RepairArgs),
@@ -130,24 +130,24 @@ pub enum Command {
     /// Back up and restore the cluster
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// The journal of what was done to the cluster
+    /// List, inspect, pause, resume and abort operations
     #[command(subcommand)]
     Operation(OperationCommand),
-    /// Tokens that let hosts join
+    /// Manage join tokens
     #[command(subcommand)]
     Token(TokenCommand),
-    /// Kubernetes objects that the cluster stores and keeps applied
+    /// Manage Kubernetes objects that the cluster stores and keeps applied
     #[command(subcommand)]
     Manifests(ManifestsCommand),
-    /// Show the cluster, what is wrong with it and what to do
+    /// Show the cluster's status, its problems and how to fix them
     Status(StatusArgs),
-    /// Who holds the VIP
+    /// Move the VIP or show the load balancer's backends
     #[command(subcommand)]
     Vip(VipCommand),
-    /// Who leads the agents
+    /// Transfer the agents' Raft leadership
     #[command(subcommand)]
     Leader(LeaderCommand),
-    /// The cluster's spec while it runs
+    /// Show and change the spec of a running cluster
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Upgrade Kubernetes and etcd, or complete an upgrade of khactl
@@ -156,28 +156,28 @@ pub enum Command {
     /// List, renew and rotate certificates and keys
     #[command(subcommand)]
     Certs(CertsCommand),
-    /// Encryption of Secrets at rest
+    /// Manage the encryption of Secrets at rest
     #[command(subcommand)]
     Encryption(EncryptionCommand),
-    /// Bundles: the programs of a control plane in one file
+    /// Create, import and list bundles of Kubernetes and etcd binaries
     #[command(subcommand)]
     Bundle(BundleCommand),
     /// Print a kubeconfig that reaches the API through the endpoint or the VIP
     Kubeconfig(KubeconfigArgs),
     /// Print a component's log
     Logs(LogsArgs),
-    /// Clusters of hosts in network namespaces on this machine (needs root)
+    /// Run test clusters in network namespaces on this machine (requires root)
     #[command(subcommand)]
     Lab(LabCommand),
     /// Print a completion script
     Completion {
-        /// For which shell
+        /// The shell to generate the script for
         shell: Shell,
     },
-    /// Write the man pages into a folder
+    /// Write the man pages to a directory
     #[command(hide = true)]
     Manual {
-        /// The folder
+        /// The output directory
         into: PathBuf,
     },
 }

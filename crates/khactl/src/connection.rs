@@ -56,7 +56,9 @@ impl Agent {
                 endpoint: endpoint.clone(),
                 config: identity::client_config(file)?,
             }),
-            _ => Err(Failure::usage("--endpoint and --identity go together")),
+            _ => Err(Failure::usage(
+                "--endpoint and --identity must be used together",
+            )),
         }
     }
 
@@ -91,20 +93,20 @@ impl Agent {
 }
 
 async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
-    let doing = format!("talk to the agent at {}", path.display());
+    let doing = format!("connect to the agent at {}", path.display());
     let first = UnixStream::connect(&path)
         .await
         .map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => Failure::new(
                 "KHA0901",
                 &doing,
-                "no agent answers there",
-                "start it: systemctl start khad; if it ends again, journalctl -u khad -e says why",
+                "no agent is listening on this socket",
+                "run `systemctl start khad`; if khad exits again, see `journalctl -u khad -e`",
             ),
             io::ErrorKind::PermissionDenied => Failure::new(
                 "KHA0902",
                 &doing,
-                "only root may",
+                "permission denied",
                 "run khactl as root (sudo)",
             ),
             _ => Failure::new("KHA0901", &doing, chain(&error), "check the socket's path"),
@@ -126,7 +128,7 @@ async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
             Failure::new(
                 "KHA0901",
                 &doing,
-                format!("what answers there is no agent: {}", chain(&error)),
+                format!("the socket does not belong to an agent: {}", chain(&error)),
                 "check the socket's path",
             )
         })
@@ -134,20 +136,25 @@ async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
 
 async fn network_channel(endpoint: String, config: Arc<ClientConfig>) -> Result<Channel, Failure> {
     let unreachable = {
-        let doing = format!("talk to the agent at {endpoint}");
+        let doing = format!("connect to the agent at {endpoint}");
         move |wrong: String| {
             Failure::new(
                 "KHA0905",
                 doing.clone(),
                 wrong,
-                "check the address, that khad runs there, and that the identity file is of that \
-                 cluster and not expired",
+                "check the address, that khad is running, and that the identity file is for that \
+                 cluster and has not expired",
             )
         }
     };
     let first = tokio::time::timeout(CONNECT_TIMEOUT, dial(&endpoint, Arc::clone(&config)))
         .await
-        .map_err(|_| unreachable(format!("no answer in {} s", CONNECT_TIMEOUT.as_secs())))?
+        .map_err(|_| {
+            unreachable(format!(
+                "no response within {} s",
+                CONNECT_TIMEOUT.as_secs()
+            ))
+        })?
         .map_err(|error| unreachable(chain(&error)))?;
     let mut first = Some(first);
     Endpoint::from_static("http://khad")
@@ -169,7 +176,7 @@ async fn dial(endpoint: &str, config: Arc<ClientConfig>) -> io::Result<TlsStream
     let host = endpoint
         .rsplit_once(':')
         .map(|(host, _)| host.trim_start_matches('[').trim_end_matches(']'))
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is not HOST:PORT"))?;
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "expected HOST:PORT"))?;
     let name = ServerName::try_from(host.to_owned())
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
     let stream = TcpStream::connect(endpoint).await?;

@@ -54,7 +54,7 @@ impl Failure {
                 "KHA0900",
                 "read the command line",
                 wrong,
-                "khactl help shows what there is",
+                "run `khactl help` for usage",
             )
         }
     }
@@ -78,7 +78,7 @@ impl Failure {
                 "KHA0911",
                 "print the result",
                 chain(error),
-                "check where the output goes",
+                "check that the output file or pipe is writable",
             )
         }
     }
@@ -108,11 +108,12 @@ impl std::fmt::Display for Failure {
         let mut lines = self.wrong.lines();
         let first = lines.next().unwrap_or_default();
         let rest: Vec<_> = lines.collect();
+        let code = code_suffix(&self.wrong, &self.code);
         let mut text = String::new();
         if rest.is_empty() {
-            write!(text, "error: {}: {first} ({})", self.doing, self.code)?;
+            write!(text, "error: {}: {first}{code}", self.doing)?;
         } else {
-            write!(text, "error: {} ({}):\n  {first}", self.doing, self.code)?;
+            write!(text, "error: {}{code}:\n  {first}", self.doing)?;
             for line in rest {
                 write!(text, "\n  {line}")?;
             }
@@ -122,6 +123,16 @@ impl std::fmt::Display for Failure {
             write!(text, "\n  {lead}{line}")?;
         }
         f.write_str(&text)
+    }
+}
+
+/// The code in parentheses, to print with `text`. Empty if `text` already shows it, as spec errors do.
+pub(crate) fn code_suffix(text: &str, code: &str) -> String {
+    let suffix = format!(" ({code})");
+    if code.is_empty() || text.contains(suffix.as_str()) {
+        String::new()
+    } else {
+        suffix
     }
 }
 
@@ -137,4 +148,19 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
         cause = error.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_code_is_printed_once() {
+        let shown = |wrong: &str| Failure::new("KHA1002", "check", wrong, "").to_string();
+        assert_eq!(shown("bad"), "error: check: bad (KHA1002)");
+        assert_eq!(shown("bad (KHA1002)."), "error: check: bad (KHA1002).");
+        assert_eq!(shown("a (KHA1002)\nb"), "error: check:\n  a (KHA1002)\n  b");
+        assert_eq!(shown("a (KHA1003)"), "error: check: a (KHA1003) (KHA1002)");
+        assert_eq!(code_suffix("bad", ""), "");
+    }
 }

@@ -18,7 +18,7 @@ pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, Failure> {
             "KHA0904",
             format!("{DOING} {}", path.display()),
             wrong,
-            "it must hold a certificate, its key and the agents' authority, all as PEM",
+            "pass a readable PEM file with a client certificate, its key and the agents' CA certificate",
         )
     };
     let text = std::fs::read(path).map_err(|error| unusable(chain(&error)))?;
@@ -30,7 +30,7 @@ pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, Failure> {
         Some(authority) if !chain_of.is_empty() => authority,
         _ => {
             return Err(unusable(
-                "it has no authority beside the certificate".into(),
+                "the file must contain both a client certificate and a CA certificate".into(),
             ));
         }
     };

@@ -84,6 +84,6 @@ fn unprintable(error: &dyn std::error::Error) -> Failure {
         "KHA0910",
         "print the result",
         chain(error),
-        "use another -o",
+        "choose another output format with -o",
     )
 }

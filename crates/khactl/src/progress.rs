@@ -144,6 +144,8 @@ fn plain(operation: &str, progress: &Progress, took: Duration) -> String {
         State::Finished => format!("finished ({})", seconds(took)),
         State::Warning => format!("warning: {text}"),
         State::Waiting => format!("waiting: {text}"),
+        // The agent names its last step `done`; print the word once.
+        State::Done if step == "done" => return format!("{operation}: done: {text}"),
         State::Done => format!("done: {text}"),
     };
     format!("{operation}: {step}: {what}")
@@ -192,5 +194,12 @@ mod tests {
             shown(State::Done, "use it", false),
             "init: etcd: done: use it"
         );
+    }
+
+    #[test]
+    fn the_last_line_says_done_once() {
+        let mut last = message(State::Done, "use it", false);
+        last.step = "done".into();
+        assert_eq!(plain("init", &last, Duration::ZERO), "init: done: use it");
     }
 }

@@ -28,23 +28,23 @@ pub(crate) fn failure(agent: &Agent, doing: &str, status: &Status) -> Failure {
         Code::Unavailable | Code::Cancelled | Code::Unknown => Failure::new(
             "KHA0907",
             doing,
-            format!("the connection to the agent at {agent} ended"),
-            "see whether khad runs (systemctl status khad), then run the command again",
+            format!("the connection to the agent at {agent} was closed"),
+            "check that khad is running (systemctl status khad), then rerun the command",
         ),
         Code::Unimplemented => Failure::new(
             "KHA0908",
             doing,
-            format!("the agent at {agent} does not know this command"),
+            format!("the agent at {agent} does not support this command"),
             "install the same version of khactl and khad",
         ),
         code => Failure::new(
             "KHA0909",
             doing,
             format!(
-                "the agent at {agent} answered {code:?}: {}",
+                "the agent at {agent} returned {code:?}: {}",
                 status.message()
             ),
-            "look into the agent's log (journalctl -u khad)",
+            "check the agent's log (journalctl -u khad)",
         ),
     }
 }

@@ -11,7 +11,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, String> {
         .ok()
         .and_then(|span| Duration::try_from(span).ok())
         .filter(|span| *span >= Duration::from_millis(1))
-        .ok_or_else(|| "write it like 90s, 5m or 1h30m".into())
+        .ok_or_else(|| "expected a duration such as 90s, 5m or 1h30m".into())
 }
 
 /// "300 ms", "45 s", "3 min", "2 h 5 min", "4 d": two units at the most.

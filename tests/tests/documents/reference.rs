@@ -21,9 +21,9 @@ const WRITE: &str = "KHACTL_WRITE_REFERENCE";
 fn the_reference_of_commands_is_what_the_command_line_says_of_itself() {
     let mut page = String::from(concat!(
         "# Commands\n\n",
-        "What `khactl` can be told, written from the program itself: `khactl help` and its man pages say the same. A time is a number with its unit, ",
-        "as 90s, 10m or 2h. Exit codes: 0 done, 1 failed or refused, 2 wrong command line, 3 not ready in time.\n\n",
-        "## Of every command\n\n",
+        "This page is generated from the `khactl` command line, like `khactl help` and the man pages. A duration is a number with a unit, ",
+        "such as 90s, 10m or 2h. Exit codes: 0 success, 1 failed or rejected, 2 usage error, 3 timed out.\n\n",
+        "## Global options\n\n",
     ));
     let mut cli = Cli::command().term_width(0);
     cli.build();
@@ -46,11 +46,11 @@ fn the_reference_of_the_spec_is_what_its_schema_says() {
     let schema = json_schema();
     let mut page = String::from(concat!(
         "# The spec\n\n",
-        "Every field of `cluster.yaml`, written from [its JSON schema](cluster.schema.json). A test holds the schema against the program: fields, ",
-        "limits, words and defaults are those that khactl has. An editor that knows JSON schemas completes and checks a spec that lies beside it and begins with\n\n",
+        "This page lists every field of `cluster.yaml` and is generated from [its JSON schema](cluster.schema.json). A test checks the schema's fields, ",
+        "limits, allowed values and defaults against khactl. For completion and validation in an editor, save the schema next to the spec and start the spec with:\n\n",
         "```yaml\n# yaml-language-server: $schema=cluster.schema.json\n```\n\n",
-        "Unknown fields are mistakes. `khactl preflight -f cluster.yaml` shows all mistakes of a file at once, each with its place. What of it can change ",
-        "while the cluster runs is said in [operations](../operations.md#changing-the-spec).\n",
+        "Unknown fields are errors. `khactl preflight -f cluster.yaml` reports all errors in a file, each with its line and column. For the fields that can change ",
+        "in a running cluster, see [operations](../operations.md#changing-the-spec).\n",
     ));
     // What several sections have is told once.
     let mut probe = None;
@@ -69,7 +69,7 @@ fn the_reference_of_the_spec_is_what_its_schema_says() {
             continue;
         }
         let title = if last.is_empty() {
-            "The file".into()
+            "Top-level fields".into()
         } else {
             format!("`{}`", place.name())
         };
@@ -80,18 +80,18 @@ fn the_reference_of_the_spec_is_what_its_schema_says() {
         );
         page += &fields(&place);
     }
-    page += "\n## Probes\n\nBelow `probes` of a component stand `startup`, `liveness` and `readiness`, each with:\n\n";
+    page += "\n## Probes\n\nA component's `probes` can contain `startup`, `liveness` and `readiness`. Each has these fields:\n\n";
     let probe = probe.expect("readiness");
     page += &fields(&probe);
     for action in probe.fields().iter().filter(|field| field.is_section()) {
         let _ = write!(
             page,
-            "\nBelow `{}`:\n\n",
+            "\nFields of `{}`:\n\n",
             action.path.last().expect("a name")
         );
         page += &fields(action);
     }
-    page += "\nWhere nothing is written these are in force:\n\n";
+    page += "\nThe default probes are:\n\n";
     page += &default_probes();
     holds("spec.md", &page);
 }
@@ -149,7 +149,7 @@ fn table(arguments: &[&Arg]) -> String {
     if arguments.is_empty() {
         return String::new();
     }
-    let mut table = String::from("| argument | what | default |\n|---|---|---|\n");
+    let mut table = String::from("| Argument | Description | Default |\n|---|---|---|\n");
     for arg in arguments {
         let value = arg
             .get_value_names()
@@ -173,7 +173,11 @@ fn table(arguments: &[&Arg]) -> String {
             let _ = write!(what, ": {}", words.join(", "));
         }
         if let Some(variable) = arg.get_env() {
-            let _ = write!(what, "; or the variable `{}`", variable.to_string_lossy());
+            let _ = write!(
+                what,
+                "; environment variable: `{}`",
+                variable.to_string_lossy()
+            );
         }
         let default: Vec<_> = arg
             .get_default_values()
@@ -194,14 +198,14 @@ fn table(arguments: &[&Arg]) -> String {
 /// The fields of a section that are no sections themselves, and where the others are.
 fn fields(section: &Place<'_>) -> String {
     let required = &section.schema["required"];
-    let mut table = String::from("| field | what | values | default |\n|---|---|---|---|\n");
+    let mut table = String::from("| Field | Description | Values | Default |\n|---|---|---|---|\n");
     for field in section.fields() {
         let name = field.path.last().expect("a name");
         let needed = required
             .as_array()
             .is_some_and(|all| all.iter().any(|r| r == name));
         let default = match &field.schema["default"] {
-            Value::Null if needed => "must be there".to_owned(),
+            Value::Null if needed => "required".to_owned(),
             Value::Null => String::new(),
             value => format!("`{}`", plain(value)),
         };
@@ -219,13 +223,16 @@ fn fields(section: &Place<'_>) -> String {
 /// What may stand in a field.
 fn values(field: &Place<'_>) -> String {
     if field.is_section() {
-        return "fields".to_owned();
+        return "object".to_owned();
     }
     let schema = &field.schema;
     match schema["type"].as_str() {
-        Some("array") => format!("a list: {}", value(&schema["items"])),
-        Some("object") if schema["additionalProperties"] == true => "a mapping".to_owned(),
-        Some("object") => format!("name: {}", value(&schema["additionalProperties"])),
+        Some("array") => format!("list: {}", value(&schema["items"])),
+        Some("object") if schema["additionalProperties"] == true => "map".to_owned(),
+        Some("object") => format!(
+            "map of name to value: {}",
+            value(&schema["additionalProperties"])
+        ),
         _ => value(schema),
     }
 }
@@ -245,13 +252,13 @@ fn value(schema: &Value) -> String {
         Some("integer") => format!("{} to {}", schema["minimum"], schema["maximum"]),
         Some("boolean") => "`true`, `false`".to_owned(),
         _ if schema["examples"].is_array() => format!("such as {}", quoted("examples")),
-        _ => "text".to_owned(),
+        _ => "string".to_owned(),
     }
 }
 
 fn default_probes() -> String {
     let mut table = String::from(
-        "| component | probe | asks | every | waits | failures that count |\n|---|---|---|---|---|---|\n",
+        "| Component | Probe | Request | Period | Timeout | Failure threshold |\n|---|---|---|---|---|---|\n",
     );
     for component in ComponentName::ALL {
         let Probes {
@@ -317,13 +324,13 @@ fn holds(name: &str, page: &str) {
         .find(|(_, (a, b))| a != b)
     {
         panic!(
-            "docs/reference/{name}:{}: `make fix` writes it anew\n- {old}\n+ {new}",
+            "docs/reference/{name}:{}: run `make fix` to regenerate it\n- {old}\n+ {new}",
             at + 1
         );
     }
     assert_eq!(
         written.len(),
         page.len(),
-        "docs/reference/{name}: `make fix` writes it anew"
+        "docs/reference/{name}: run `make fix` to regenerate it"
     );
 }

@@ -75,7 +75,7 @@ async fn next_chunk(
 ) -> Result<Option<pb::SnapshotResponse>, HostError> {
     let message = tokio::time::timeout(STALL, stream.message()).await;
     message
-        .unwrap_or_else(|_| Err(Status::deadline_exceeded("it stalled")))
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("the transfer stalled")))
         .map_err(|status| failed("receiving a snapshot", endpoint, status))
 }
 
@@ -183,7 +183,7 @@ impl EtcdClient {
         let (member, before) = self.current_member().await?;
         let endpoint = member.channels[0].0.clone();
         let mut stream = member
-            .call("asking for a snapshot", |channel| async move {
+            .call("requesting a snapshot", |channel| async move {
                 let mut client = pb::maintenance_client::MaintenanceClient::new(channel);
                 client.snapshot(pb::SnapshotRequest {}).await
             })

@@ -105,18 +105,18 @@ fn is_transport(status: &Status) -> bool {
 impl fmt::Display for EtcdFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Unreachable => "it does not answer; see whether etcd runs and its certificate is valid",
-            Self::TimedOut => "no answer in time; try again",
-            Self::NoLeader => "the members have no leader now; try again",
-            Self::Unhealthy => "not all voters have been connected for 5 s; try again, and remove a member that is dead",
-            Self::NotEnoughStarted => "too few members run for this change; start them or remove the dead one",
+            Self::Unreachable => "unreachable; check that etcd is running and its certificate is valid",
+            Self::TimedOut => "timed out; try again",
+            Self::NoLeader => "etcd has no leader; try again",
+            Self::Unhealthy => "not all voters have been connected for 5 s; try again, or remove the failed member",
+            Self::NotEnoughStarted => "too few members are running for this change; start them or remove the failed member",
             Self::LearnerBehind => "the learner has not caught up yet; try again",
-            Self::TooManyLearners => "another learner comes first; try again after its promotion",
+            Self::TooManyLearners => "another learner must be promoted first; try again afterwards",
             Self::PeerUrlExists => "a member with these peer URLs exists; list the members",
             Self::MemberNotFound => "there is no such member; list the members",
-            Self::NotALearner => "the member has its vote already",
-            Self::AskedALearner => "a learner does not answer this; ask a voter",
-            Self::Refused => "etcd refused it",
+            Self::NotALearner => "the member is already a voter",
+            Self::AskedALearner => "a learner cannot serve this request; send it to a voter",
+            Self::Refused => "etcd rejected the request",
         })
     }
 }

@@ -25,7 +25,7 @@ impl EtcdClient {
     /// Makes another member the leader, unless this one has ceased to lead.
     pub async fn move_leader(&self, target_id: u64) -> Result<(), HostError> {
         let moved = self
-            .call("moving the leadership", |channel| async move {
+            .call("transferring leadership", |channel| async move {
                 let mut client = MaintenanceClient::new(channel);
                 client
                     .move_leader(pb::MoveLeaderRequest { target_id })

@@ -45,7 +45,7 @@ async fn ask(name: String) -> NameAnswer {
     }
     match tokio::time::timeout(Duration::from_millis(PATIENCE_MS), told).await {
         Ok(Ok(answer)) => answer,
-        Ok(Err(_)) => NameAnswer::Nothing("the resolver ended".to_owned()),
+        Ok(Err(_)) => NameAnswer::Nothing("the resolver stopped unexpectedly".to_owned()),
         Err(_) => NameAnswer::Late(PATIENCE_MS),
     }
 }

@@ -30,11 +30,11 @@ fn hindrance(machine: &Path, folders: &OsStr) -> Option<String> {
         machine.join(below).join(USERADD).is_file()
     });
     if !found {
-        return Some(format!("there is no `{USERADD}` where khad looks for it"));
+        return Some(format!("`{USERADD}` is not in khad's PATH"));
     }
     // Root passes every mode, and no read-only mount.
     let written = access(machine.join("etc"), Access::WRITE_OK).is_ok();
-    (!written).then(|| "/etc cannot be written to".to_owned())
+    (!written).then(|| "/etc is not writable".to_owned())
 }
 
 #[cfg(test)]
@@ -46,7 +46,7 @@ mod tests {
     fn accounts_are_found_by_name_and_useradd_where_programs_are() {
         let machine = tempfile::tempdir().unwrap();
         let look = || facts(machine.path(), OsStr::new("/usr/bin:/usr/sbin"));
-        assert!(look().hindrance.unwrap().contains("no `useradd`"));
+        assert!(look().hindrance.unwrap().contains("`useradd`"));
         assert!(look().ids.values().all(Option::is_none));
 
         for folder in ["etc", "usr/sbin"] {

@@ -23,7 +23,11 @@ pub(super) struct Program {
 
 impl fmt::Display for Program {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.command.first().map_or("the program", String::as_str))
+        f.write_str(
+            self.command
+                .first()
+                .map_or("the probe command", String::as_str),
+        )
     }
 }
 
@@ -43,7 +47,7 @@ impl Program {
     /// Runs it to its end. Dropping the future kills it.
     pub(super) async fn run(&self) -> Result<(), String> {
         let [program, args @ ..] = &self.command[..] else {
-            return Err("there is no program to ask with".to_owned());
+            return Err("the probe has no command".to_owned());
         };
         let failed = |error: &dyn fmt::Display| format!("running {program}: {error}");
         let mut command = Command::new(program);

@@ -128,7 +128,7 @@ impl Line {
         drop(exchange);
         let (status, body) = answer.map_err(|error: hyper::Error| told(&error))?;
         if !good.holds(status) {
-            let text = super::reason(&body.unwrap_or_default());
+            let text = explanation(status, &body.unwrap_or_default());
             return Err(Failure::Refused(format!(
                 "GET {path} at {address}: {status}: {text}"
             )));
@@ -137,9 +137,35 @@ impl Line {
     }
 }
 
+/// Describes a failed response. A starting API server returns 403 with a JSON `Status` until its RBAC roles are loaded.
+fn explanation(status: StatusCode, body: &[u8]) -> String {
+    let from_kubernetes = status == StatusCode::FORBIDDEN
+        && serde_json::from_slice::<serde_json::Value>(body)
+            .is_ok_and(|json| json["kind"] == "Status");
+    if from_kubernetes {
+        "normal while the API server starts; if it persists, check the RBAC rules".to_owned()
+    } else {
+        super::reason(body)
+    }
+}
+
 async fn drive(driver: &mut Option<Driver>) -> hyper::Result<()> {
     match driver {
         Some(driver) => driver.await,
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_403_body_of_an_api_server_is_not_shown() {
+        let body = r#"{"kind":"Status","apiVersion":"v1","reason":"Forbidden","code":403}"#;
+        let text = explanation(StatusCode::FORBIDDEN, body.as_bytes());
+        assert!(text.starts_with("normal while the API server"), "{text}");
+        assert_eq!(explanation(StatusCode::FORBIDDEN, b"denied"), "denied");
+        assert_eq!(explanation(StatusCode::NOT_FOUND, body.as_bytes()), body);
     }
 }

@@ -62,7 +62,7 @@ impl Weights {
 pub(crate) fn prefer_session(pid: u32, component: ComponentName, stage: Stage) {
     let niceness = niceness(Weights::of(component, stage).cpu);
     if let Err(error) = fs::write(format!("/proc/{pid}/autogroup"), niceness.to_string()) {
-        tracing::debug!(%component, %error, "no share of the processors by session");
+        tracing::debug!(%component, %error, "cannot set the autogroup CPU priority");
     }
 }
 
@@ -119,7 +119,7 @@ fn weigh(parent: &Path, folder: &Path, weights: Weights) {
             .and_then(|()| fs::write(parent.join("cgroup.subtree_control"), on))
             .and_then(|()| fs::write(folder.join(&file), own.to_string()));
         if let Err(error) = weighed {
-            tracing::debug!(folder = %folder.display(), controller, %error, "no weight");
+            tracing::debug!(folder = %folder.display(), controller, %error, "cannot set the cgroup weight");
         }
     }
 }

@@ -56,7 +56,7 @@ impl fmt::Display for Ending {
             Self::Unknown => f.write_str("unknown (adopted)"),
             Self::NotStarted(why) => write!(f, "could not be started: {why}"),
             Self::HostRestarted => f.write_str("unknown (the host restarted)"),
-            Self::Hung(why, ending) => write!(f, "ended because {why} ({ending})"),
+            Self::Hung(why, ending) => write!(f, "stopped because {why} ({ending})"),
         }
     }
 }

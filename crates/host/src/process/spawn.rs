@@ -203,7 +203,7 @@ impl Workshop {
     /// components, nor to end them.
     fn note(&self, record: &Record) {
         if let Err(error) = record.store(&self.records) {
-            tracing::warn!(component = %record.name, %error, "the process is not recorded");
+            tracing::warn!(component = %record.name, %error, "cannot record the process");
         }
     }
 
@@ -232,7 +232,7 @@ impl Workshop {
         let log = match opened {
             Ok(log) => log,
             Err(error) => {
-                tracing::warn!(%component, %error, "it runs without a log");
+                tracing::warn!(%component, %error, "cannot open the log file; the component runs without a log");
                 File::options()
                     .write(true)
                     .open("/dev/null")
@@ -427,7 +427,7 @@ fn refuse(name: ComponentName, pid: u32, cluster: &str) {
         component = %name,
         pid,
         of_cluster = cluster,
-        "a component of another cluster runs here: it is neither adopted nor ended; end it, if nobody needs it"
+        "a component of another cluster is running on this host and is left alone; stop it if it is not needed"
     );
 }
 
@@ -447,7 +447,7 @@ fn judge_program(record: &mut Record, fd: &PidFd) {
             pid,
             started_from = %record.program.display(),
             runs = %ProgramFile::name(pid).display(),
-            "it runs another program than it was started from: it is replaced"
+            "the process is running a different binary than it was started from; replacing it"
         );
         record.digest.clear();
     }

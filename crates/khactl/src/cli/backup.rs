@@ -24,7 +24,7 @@ pub enum BackupCommand {
     Restore(BackupRestoreArgs),
     /// Restore the newest backup into a throw-away control plane, and record the result
     Drill(BackupDrillArgs),
-    /// The credentials of S3 targets
+    /// Manage the credentials of S3 targets
     #[command(subcommand)]
     Credentials(CredentialsCommand),
     /// Generate an age key for encrypting backups, and print its recipient
@@ -101,7 +101,7 @@ pub struct BackupRestoreArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// How long to wait until the API answers at the VIP
+    /// How long to wait for the API to respond at the VIP
     #[arg(long, value_name = "TIME", default_value = "60m", value_parser = timespan::parse)]
     pub timeout: Duration,
     /// Which backup

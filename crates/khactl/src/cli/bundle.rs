@@ -7,13 +7,13 @@ use clap::{Args, Subcommand};
 /// `khactl bundle …`
 #[derive(Debug, Subcommand)]
 pub enum BundleCommand {
-    /// Fetch the programs of a version and make a bundle of them; run again, it goes on where it stopped
+    /// Download Kubernetes and etcd binaries and create a bundle; rerun to resume
     Create(BundleCreateArgs),
-    /// Put a bundle where this host's components are run from; the other hosts fetch it from this one
+    /// Install a bundle on this host; the other hosts fetch it from here
     Import(BundleImportArgs),
-    /// Show the bundles of this host
+    /// List the bundles on this host
     List {
-        /// The folder of bundles
+        /// The directory that contains the bundles
         #[arg(long, value_name = "DIR", default_value = BUNDLES)]
         store: PathBuf,
     },
@@ -25,19 +25,19 @@ const BUNDLES: &str = "/var/lib/khactl/bundles";
 /// `khactl bundle create`
 #[derive(Debug, Args)]
 pub struct BundleCreateArgs {
-    /// Which Kubernetes, for example v1.34.3
+    /// The Kubernetes version, for example v1.34.3
     #[arg(long, value_name = "VERSION")]
     pub kubernetes: String,
-    /// Which etcd, for example v3.5.30
+    /// The etcd version, for example v3.5.30
     #[arg(long, value_name = "VERSION")]
     pub etcd: String,
-    /// A folder with the programs, or a mirror with upstream's paths [default: upstream]
+    /// A directory of binaries, or a mirror with the upstream layout [default: upstream]
     #[arg(long, value_name = "DIR|URL")]
     pub from: Option<String>,
-    /// For which processor
+    /// The CPU architecture
     #[arg(long, value_name = "ARCH", default_value = "amd64")]
     pub arch: String,
-    /// The file to make; in a folder it gets a name with its digest
+    /// The output file, or a directory in which to create a file named with the digest
     #[arg(long, value_name = "FILE", default_value = ".")]
     pub out: PathBuf,
 }
@@ -45,15 +45,15 @@ pub struct BundleCreateArgs {
 /// `khactl bundle import`
 #[derive(Debug, Args)]
 pub struct BundleImportArgs {
-    /// What `khactl bundle create` made
+    /// A bundle file from `khactl bundle create`
     pub file: PathBuf,
-    /// Refuse any other bundle than the one with this digest
+    /// Reject the bundle unless it has this digest
     #[arg(long, value_name = "SHA256")]
     pub digest: Option<String>,
-    /// The name of its folder [default: the version of Kubernetes]
+    /// The name of the bundle's directory [default: the Kubernetes version]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// The folder of bundles
+    /// The directory that contains the bundles
     #[arg(long, value_name = "DIR", default_value = BUNDLES)]
     pub store: PathBuf,
 }

@@ -14,25 +14,25 @@ pub enum OperationCommand {
     List,
     /// Show an operation with its steps
     Show {
-        /// As `khactl operation list` shows it
+        /// The operation ID, from `khactl operation list`
         #[arg(value_name = "ID")]
         id: u64,
     },
-    /// Pause a restart, a rollout or a removal: the leader takes no further step of it
+    /// Pause a restart, a rollout or a removal before its next step
     Pause {
-        /// As `khactl operation list` shows it
+        /// The operation ID, from `khactl operation list`
         #[arg(value_name = "ID")]
         id: u64,
     },
     /// Resume a paused operation
     Resume {
-        /// As `khactl operation list` shows it
+        /// The operation ID, from `khactl operation list`
         #[arg(value_name = "ID")]
         id: u64,
     },
     /// Abort a restart, a restore before its `commit` step, or a removal that is not past its point of no return
     Abort {
-        /// As `khactl operation list` shows it
+        /// The operation ID, from `khactl operation list`
         #[arg(value_name = "ID")]
         id: u64,
     },
@@ -41,7 +41,7 @@ pub enum OperationCommand {
 /// `khactl status`
 #[derive(Debug, Args)]
 pub struct StatusArgs {
-    /// Show it anew every second until interrupted
+    /// Refresh every second until interrupted
     #[arg(short, long)]
     pub watch: bool,
 }
@@ -49,25 +49,25 @@ pub struct StatusArgs {
 /// `khactl vip …`
 #[derive(Debug, Subcommand)]
 pub enum VipCommand {
-    /// Hand it over to a host, and wait until that holds it
+    /// Move the VIP to a host and wait for the move to complete
     Transfer(TransferArgs),
-    /// Where this host's balancer sends connections, and how many there were
+    /// Show the backends of this host's load balancer and their connection counts
     Backends,
 }
 
 /// `khactl leader …`
 #[derive(Debug, Subcommand)]
 pub enum LeaderCommand {
-    /// Hand the leadership over to a host, and wait until that leads
+    /// Transfer leadership to a host and wait for the transfer to complete
     Transfer(TransferArgs),
 }
 
 /// `khactl vip transfer` and `khactl leader transfer`
 #[derive(Debug, Args)]
 pub struct TransferArgs {
-    /// The host that is to have it
+    /// The target host
     pub host: String,
-    /// How long to wait until it has it
+    /// How long to wait for the transfer
     #[arg(long, value_name = "TIME", default_value = "30s", value_parser = timespan::parse)]
     pub timeout: Duration,
 }
@@ -75,28 +75,28 @@ pub struct TransferArgs {
 /// `khactl config …`
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
-    /// Print the spec in force, with every default written out
+    /// Print the active spec, including defaults
     Show,
-    /// Show what a spec would change, and what of it cannot be changed while the cluster runs
+    /// Compare a spec with the active one, and mark changes that a running cluster does not allow
     Diff {
-        /// The spec
+        /// The spec file
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
     },
-    /// Put a spec in force
+    /// Apply a spec
     Apply {
-        /// The spec
+        /// The spec file
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
-        /// Check and show, and change nothing
+        /// Validate the spec and show the changes without applying them
         #[arg(long)]
         dry_run: bool,
     },
-    /// Show the revisions that are kept, newest first
+    /// List the stored revisions, newest first
     History,
-    /// Put an earlier revision in force again, as a new one
+    /// Apply an earlier revision as a new revision
     Rollback {
-        /// As `khactl config history` shows it
+        /// The revision number, from `khactl config history`
         #[arg(value_name = "REVISION")]
         revision: u64,
     },
@@ -105,7 +105,7 @@ pub enum ConfigCommand {
 /// `khactl kubeconfig`
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
-    /// The user it is for; any other needs --group or --ttl [default: kubernetes-admin]
+    /// The user name; a non-default user requires --group or --ttl [default: kubernetes-admin]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
     /// Issue a new certificate with this group; RBAC bindings decide its rights
@@ -121,16 +121,16 @@ pub struct KubeconfigArgs {
 pub struct LogsArgs {
     /// etcd, kube-apiserver, kube-controller-manager, kube-scheduler or khavip
     pub component: String,
-    /// Go on as the log grows
+    /// Stream new log lines
     #[arg(short, long)]
     pub follow: bool,
-    /// The last lines to begin with [default: 100; with --since all since then]
+    /// Number of recent lines to show [default: 100, or all with --since]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     pub lines: Option<u32>,
-    /// Only what is not older, as 90s, 10m or 2h
+    /// Only show lines newer than this duration, such as 90s, 10m or 2h
     #[arg(long, value_name = "TIME", value_parser = timespan::parse)]
     pub since: Option<Duration>,
-    /// On which host [default: the one asked]
+    /// The host whose log to print [default: the connected agent's host]
     #[arg(long, value_name = "NAME")]
     pub host: Option<String>,
 }
@@ -143,10 +143,10 @@ pub struct RestartArgs {
     /// Restart it on this host only
     #[arg(long)]
     pub host: Option<String>,
-    /// Do not ask if there is no second instance to serve meanwhile
+    /// Do not ask for confirmation if no other instance can serve during the restart
     #[arg(long)]
     pub yes: bool,
-    /// How long to wait until it has finished
+    /// How long to wait for completion
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = timespan::parse)]
     pub timeout: Duration,
 }

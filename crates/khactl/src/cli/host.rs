@@ -11,13 +11,13 @@ use crate::timespan;
 /// `khactl preflight`
 #[derive(Debug, Args)]
 pub struct PreflightArgs {
-    /// The cluster's spec; without it only what needs no spec is checked
+    /// The cluster's spec; if omitted, checks that need a spec are skipped
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// This host is to join: what comes from the members need not be here
+    /// Check for a join: do not require files that the members provide
     #[arg(long)]
     pub join: bool,
-    /// A host that this one must reach; repeat it for more
+    /// A host that must be reachable from this one; may be repeated
     #[arg(long = "peer", value_name = "ADDRESS")]
     pub peers: Vec<IpAddr>,
 }
@@ -28,10 +28,10 @@ pub struct InitArgs {
     /// The cluster's spec
     #[arg(short, long, value_name = "FILE")]
     pub file: PathBuf,
-    /// How long to wait until the API answers at the VIP
+    /// How long to wait for the API to respond at the VIP
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = timespan::parse)]
     pub timeout: Duration,
-    /// End as soon as the cluster is on record: the agent goes on by itself, and others may join meanwhile
+    /// Return once the cluster state is stored; the agent continues in the background, and other hosts can already join
     #[arg(long)]
     pub no_wait: bool,
     /// Import a stopped kubeadm cluster: its /etc/kubernetes, or a copy of it
@@ -45,10 +45,10 @@ pub struct InitArgs {
 /// `khactl join`
 #[derive(Debug, Args)]
 pub struct JoinArgs {
-    /// The agent of any member
+    /// The agent address of any member
     #[arg(value_name = "HOST:9443")]
     pub member: String,
-    /// What `khactl token create` printed on a member
+    /// A join token from `khactl token create`
     #[arg(
         long,
         value_name = "TOKEN",
@@ -56,7 +56,7 @@ pub struct JoinArgs {
         hide_env_values = true
     )]
     pub token: String,
-    /// How long to wait until this host serves
+    /// How long to wait for this host to become ready
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = timespan::parse)]
     pub timeout: Duration,
 }
@@ -64,15 +64,15 @@ pub struct JoinArgs {
 /// `khactl remove`
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
-    /// The host that is to go
+    /// The host to remove
     pub host: String,
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Also if the cluster bears the loss of fewer hosts afterwards
+    /// Proceed even if this reduces fault tolerance
     #[arg(long)]
     pub force: bool,
-    /// How long to wait until it is gone
+    /// How long to wait for the removal
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = timespan::parse)]
     pub timeout: Duration,
 }
@@ -80,13 +80,13 @@ pub struct RemoveArgs {
 /// `khactl leave`
 #[derive(Debug, Args)]
 pub struct LeaveArgs {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Also if the cluster bears the loss of fewer hosts afterwards
+    /// Proceed even if this reduces fault tolerance
     #[arg(long)]
     pub force: bool,
-    /// How long to wait until this host is out
+    /// How long to wait for this host to leave
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = timespan::parse)]
     pub timeout: Duration,
 }
@@ -94,10 +94,10 @@ pub struct LeaveArgs {
 /// `khactl recover`
 #[derive(Debug, Args)]
 pub struct RecoverArgs {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// How long to wait until this host serves
+    /// How long to wait for this host to become ready
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = timespan::parse)]
     pub timeout: Duration,
 }
@@ -105,16 +105,16 @@ pub struct RecoverArgs {
 /// `khactl reset`
 #[derive(Debug, Args)]
 pub struct ResetArgs {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// Also if a cluster that works counts on this host
+    /// Proceed even if this host is a member of a working cluster
     #[arg(long)]
     pub force: bool,
-    /// Take the components' logs away too
+    /// Also delete the components' logs
     #[arg(long)]
     pub logs: bool,
-    /// How long to wait until this host is clean
+    /// How long to wait for the reset
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = timespan::parse)]
     pub timeout: Duration,
 }

@@ -22,7 +22,7 @@ pub enum CertsCommand {
         #[command(flatten)]
         args: RotateArgs,
     },
-    /// Continue the rotation that waits for you
+    /// Continue a rotation that is waiting for confirmation
     Continue {
         /// Confirm that nothing needs the old keys any more; required at the last pause
         #[arg(long)]
@@ -36,7 +36,7 @@ pub enum CertsCommand {
 /// `khactl encryption`
 #[derive(Debug, Subcommand)]
 pub enum EncryptionCommand {
-    /// Count the Secrets in etcd by the key that has encrypted them
+    /// Count the Secrets in etcd by encryption key
     Status,
     /// Replace the key, and encrypt every Secret with the new one
     Rotate(RotateArgs),
@@ -45,7 +45,7 @@ pub enum EncryptionCommand {
 /// `khactl certs rotate-ca` and `khactl encryption rotate`
 #[derive(Debug, Args)]
 pub struct RotateArgs {
-    /// Do not ask if the API pauses meanwhile, as it does with a single API server
+    /// Do not ask for confirmation if the API will be interrupted (with a single API server)
     #[arg(long)]
     pub yes: bool,
     /// How long to follow it
@@ -56,7 +56,7 @@ pub struct RotateArgs {
 /// How long a command follows a rotation.
 #[derive(Debug, Args)]
 pub struct RotationWait {
-    /// How long to wait until it has finished or paused
+    /// How long to wait for the rotation to finish or pause
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = timespan::parse)]
     pub timeout: Duration,
 }

@@ -13,21 +13,21 @@ pub enum LabCommand {
     Up(LabUpArgs),
     /// Show a lab's hosts
     Status(LabName),
-    /// Run a command in a lab host, or in the machine outside the cluster (`client`)
+    /// Run a command on a lab host, or on the machine outside the cluster (`client`)
     Exec(LabExecArgs),
-    /// Cut a host from all others, or from one
+    /// Partition a host from all other hosts, or from one
     Cut(LabCutArgs),
-    /// Undo a host's cuts
+    /// Remove a host's network partitions
     Heal(LabHostArgs),
-    /// Cut a host's power
+    /// Power off a host abruptly
     Kill(LabHostArgs),
     /// Boot a host that is off
     Start(LabHostArgs),
-    /// Make a host stand still, as a machine that hangs
+    /// Freeze a host to simulate a hang
     Pause(LabHostArgs),
-    /// Let a paused host go on
+    /// Resume a paused host
     Resume(LabHostArgs),
-    /// Take a lab down, disks included
+    /// Delete a lab, including its disks
     Down(LabName),
     /// Bring up three hosts, kill the VIP's holder and the leader under load, print the outage
     Demo(LabDemoArgs),
@@ -37,7 +37,7 @@ pub enum LabCommand {
     /// Write and read ConfigMaps and print one JSON line for each, until stdin closes
     #[command(hide = true)]
     Write(LabWriteArgs),
-    /// Look whether every write that `lab write` saw acknowledged is there
+    /// Check that every write acknowledged to `lab write` is stored
     #[command(hide = true)]
     Verify(LabVerifyArgs),
 }
@@ -56,13 +56,13 @@ pub struct LabUpArgs {
     /// Which lab
     #[command(flatten)]
     pub lab: LabName,
-    /// Control-plane hosts
+    /// Number of control-plane hosts
     #[arg(long, value_name = "NUMBER", default_value_t = 3)]
     pub hosts: usize,
-    /// Workers w1, w2, …; with any, the control-plane hosts become tainted nodes too
+    /// Number of workers (w1, w2, …); with workers, the control-plane hosts also become tainted nodes
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub workers: usize,
-    /// The bundle's folder [default: what `make kube` built]
+    /// The bundle directory [default: the output of `make kube`]
     #[arg(
         long,
         value_name = "DIR",
@@ -70,7 +70,7 @@ pub struct LabUpArgs {
         hide_env_values = true
     )]
     pub bundle: Option<PathBuf>,
-    /// Only boot the hosts: their agents stay idle
+    /// Boot the hosts without creating a cluster
     #[arg(long)]
     pub idle: bool,
 }
@@ -90,10 +90,10 @@ pub struct LabHostArgs {
 pub struct LabCutArgs {
     /// The host's name
     pub host: String,
-    /// Only from this host
+    /// Partition it from this host only
     #[arg(long, value_name = "HOST")]
     pub from: Option<String>,
-    /// Only this way: what HOST sends to the other does not arrive
+    /// Drop only the packets that HOST sends to the other host
     #[arg(long, requires = "from")]
     pub one_way: bool,
     /// Which lab
@@ -120,10 +120,10 @@ pub struct LabDemoArgs {
     /// Which lab
     #[command(flatten)]
     pub lab: LabName,
-    /// Workers for a Deployment, which is scaled while a control-plane host is down
+    /// Number of workers for a Deployment that is scaled while a control-plane host is down
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub workers: usize,
-    /// The bundle's folder [default: what `make kube` built]
+    /// The bundle directory [default: the output of `make kube`]
     #[arg(
         long,
         value_name = "DIR",
@@ -131,7 +131,7 @@ pub struct LabDemoArgs {
         hide_env_values = true
     )]
     pub bundle: Option<PathBuf>,
-    /// Take the lab down at the end
+    /// Delete the lab afterwards
     #[arg(long)]
     pub down: bool,
 }
@@ -150,10 +150,10 @@ pub struct LabProbeArgs {
 /// `khactl lab write`
 #[derive(Debug, Args)]
 pub struct LabWriteArgs {
-    /// Where the API is and who writes
+    /// The kubeconfig to write with
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: PathBuf,
-    /// What the ConfigMaps' names begin with
+    /// The prefix of the ConfigMap names
     #[arg(long, value_name = "NAME", default_value = "lab-write")]
     pub prefix: String,
     /// Milliseconds between two writes
@@ -164,10 +164,10 @@ pub struct LabWriteArgs {
 /// `khactl lab verify`
 #[derive(Debug, Args)]
 pub struct LabVerifyArgs {
-    /// Where the API is and who reads
+    /// The kubeconfig to read with
     #[arg(long, value_name = "FILE")]
     pub kubeconfig: PathBuf,
-    /// What `lab write` printed
+    /// The output of `lab write`
     #[arg(value_name = "FILE")]
     pub written: PathBuf,
 }

@@ -14,7 +14,7 @@ pub struct RepairArgs {
     /// Rebuild its etcd member even if no damage was found
     #[arg(long)]
     pub force: bool,
-    /// How long to wait until it has finished
+    /// How long to wait for completion
     #[arg(long, value_name = "TIME", default_value = "15m", value_parser = timespan::parse)]
     pub timeout: Duration,
 }
@@ -40,10 +40,10 @@ pub struct DefragArgs {
     /// Defragment only this host's member
     #[arg(long)]
     pub host: Option<String>,
-    /// Do not ask if the API pauses meanwhile, as it does with fewer than three members
+    /// Do not ask for confirmation if the API will be interrupted (with fewer than three members)
     #[arg(long)]
     pub yes: bool,
-    /// How long to wait until it has finished
+    /// How long to wait for completion
     #[arg(long, value_name = "TIME", default_value = "30m", value_parser = timespan::parse)]
     pub timeout: Duration,
 }

@@ -23,12 +23,12 @@ pub enum ManifestsCommand {
     },
     /// Show the sets, or the objects of one
     List {
-        /// A set
+        /// The set's name
         name: Option<String>,
     },
     /// Delete a set and the objects that khactl created for it
     Delete {
-        /// The set
+        /// The set's name
         name: String,
         /// How to prune and wait
         #[command(flatten)]

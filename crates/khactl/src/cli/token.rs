@@ -9,13 +9,13 @@ use crate::timespan;
 /// `khactl token …`
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Make a token; it is shown only this once
+    /// Create a token; it is shown only once
     Create(TokenCreateArgs),
     /// Show all tokens, without their secrets
     List,
-    /// Make a token useless
+    /// Revoke a token
     Revoke {
-        /// As `khactl token list` shows it
+        /// The token ID, from `khactl token list`
         id: String,
     },
 }
@@ -23,10 +23,10 @@ pub enum TokenCommand {
 /// `khactl token create`
 #[derive(Debug, Args)]
 pub struct TokenCreateArgs {
-    /// What the joining host will be
+    /// The role of the joining host
     #[arg(long, value_enum, default_value = "control-plane")]
     pub role: TokenRole,
-    /// How long it may be used
+    /// How long the token is valid
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = timespan::parse)]
     pub ttl: Duration,
     /// How many hosts may join with it, 1 by default; not for workers
@@ -35,7 +35,7 @@ pub struct TokenCreateArgs {
     /// The only host that may use it; not for workers
     #[arg(long, value_name = "NAME")]
     pub host: Option<String>,
-    /// Print the command for the new host instead of the token alone; always so for workers
+    /// Print the full join command instead of only the token; implied for workers
     #[arg(long)]
     pub print_join_command: bool,
 }
@@ -45,7 +45,7 @@ pub struct TokenCreateArgs {
 pub enum TokenRole {
     /// A full member
     ControlPlane,
-    /// An agent and an etcd member without apiserver
+    /// An agent and an etcd member, without an API server
     Witness,
     /// A Kubernetes node that runs `kubeadm join`; the token is reusable until it expires
     Worker,

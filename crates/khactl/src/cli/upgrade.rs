@@ -12,7 +12,7 @@ use crate::timespan;
 pub enum UpgradeCommand {
     /// Check an upgrade of Kubernetes and etcd and show its steps, without changing anything
     Plan(UpgradeTarget),
-    /// Upgrade Kubernetes and etcd, one host at a time; run again, it follows the same upgrade
+    /// Upgrade Kubernetes and etcd, one host at a time; rerun to follow an upgrade in progress
     Apply {
         /// What to upgrade to
         #[command(flatten)]
@@ -42,10 +42,10 @@ pub struct UpgradeTarget {
     /// The directory of the new bundle on this host; the other hosts fetch it
     #[arg(long, value_name = "DIR")]
     pub bundle: PathBuf,
-    /// Run a new minor version at once, which cannot be rolled back
+    /// Run a new minor version without emulating the previous one; this cannot be rolled back
     #[arg(long)]
     pub no_emulation: bool,
-    /// Continue although clients have used APIs that the new version removes
+    /// Proceed even if clients have used APIs that the new version removes
     #[arg(long)]
     pub allow_removed_apis: bool,
 }
@@ -56,7 +56,7 @@ pub struct UpgradeArgs {
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,
-    /// How long to wait until it has finished
+    /// How long to wait for completion
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = timespan::parse)]
     pub timeout: Duration,
 }

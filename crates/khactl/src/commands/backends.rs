@@ -39,7 +39,7 @@ pub(super) async fn run(agent: &Agent, output: Output) -> Result<(), Failure> {
         .await?
         .backends(BackendsRequest {})
         .await
-        .map_err(|status| failure(agent, "show the balancer", &status))?
+        .map_err(|status| failure(agent, "show the load balancer's backends", &status))?
         .into_inner();
     let shown = shown(answer);
     output.show(&shown, || render(&shown))
@@ -101,12 +101,12 @@ fn render(shown: &Shown) -> String {
         "TOTAL",
         "FAILED",
         "UNANSWERED",
-        "MIB TO IT",
-        "MIB FROM IT",
-        "WHY",
+        "MIB SENT",
+        "MIB RECEIVED",
+        "REASON",
     ];
     format!(
-        "{}\n\n{} connections of {} that there may be, {} of them from clients that have said nothing; {} were reset for that",
+        "{}\n\n{} connections (limit {}), {} half-open (no data from the client yet); {} half-open connections were reset",
         table(&header, rows),
         shown.connections,
         shown.connections_max,

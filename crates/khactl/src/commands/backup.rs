@@ -63,7 +63,7 @@ fn parse_answer<T: DeserializeOwned>(doing: &str, json: &str) -> Result<T, Failu
         Failure::new(
             "KHA0908",
             doing,
-            format!("the agent's answer is not readable: {error}"),
+            format!("cannot parse the agent's response: {error}"),
             "install the same version of khactl and khad",
         )
     })

@@ -28,7 +28,7 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
         kubernetes: args.kubernetes.clone(),
         etcd: args.etcd.clone(),
         arch: args.arch.clone(),
-        access: Access::to(&source).map_err(failed("make a bundle"))?,
+        access: Access::to(&source).map_err(failed("create a bundle"))?,
         source,
         out: args.out.clone(),
         patience: Patience::default(),
@@ -36,11 +36,11 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
     let mut bar = Bar::new(output);
     let made = create(&order, &mut |progress| bar.show(progress));
     drop(bar);
-    let made = made.map_err(failed("make a bundle"))?;
+    let made = made.map_err(failed("create a bundle"))?;
     output.show(&made, || {
         format!(
-            "{} is made ({} MiB), digest {}\n\
-             On one host: khactl bundle import {} --digest {}",
+            "Created {} ({} MiB), digest {}\n\
+             Import it on one host: khactl bundle import {} --digest {}",
             made.path.display(),
             made.size >> 20,
             made.digest,
@@ -56,9 +56,9 @@ fn import(args: &BundleImportArgs, output: Output) -> Result<(), Failure> {
         .map_err(failed("import a bundle"))?;
     output.show(&imported, || {
         let how = if imported.already {
-            "was there already"
+            "already imported"
         } else {
-            "is in its place"
+            "imported"
         };
         format!(
             "Kubernetes {} and etcd {}: {how}, digest {}\nIn the spec: bundle: {}",
@@ -89,7 +89,7 @@ fn failed(doing: &'static str) -> impl FnOnce(BundleError) -> Failure {
             error.code(),
             doing,
             chain(&error),
-            "nothing was put into a bundle's place: mend what is named, then run the command again",
+            "fix the error above and rerun the command; no bundle was installed",
         )
     }
 }

@@ -135,7 +135,7 @@ async fn history(agent: &Agent, output: Output) -> Result<(), Failure> {
     };
     output.show(&history, || {
         let rows = history.revisions.iter().map(|revision| {
-            let state = if revision.in_force { "in force" } else { "" };
+            let state = if revision.in_force { "active" } else { "" };
             vec![
                 revision.revision.to_string(),
                 revision.at.clone(),
@@ -155,7 +155,7 @@ async fn rollback(agent: &Agent, revision: u64, output: Output) -> Result<(), Fa
             "KHA2303",
             CHANGE,
             format!("there is no revision {revision}"),
-            "`khactl config history` shows those that are kept",
+            "`khactl config history` lists the stored revisions",
         ));
     };
     let request = ApplyConfigRequest {
@@ -222,7 +222,7 @@ fn render(mode: Mode, outcome: &Outcome) -> String {
             .iter()
             .flat_map(|note| ["note: ", note, "\n"])
             .collect();
-        return format!("{notes}no change: revision {revision} is in force");
+        return format!("{notes}no change: revision {revision} is active");
     }
     let or_unset = |text: &str| if text.is_empty() { "unset" } else { text }.to_owned();
     let mut lines: Vec<_> = outcome
@@ -243,9 +243,9 @@ fn render(mode: Mode, outcome: &Outcome) -> String {
         .collect();
     lines.extend(outcome.notes.iter().map(|note| format!("note: {note}")));
     lines.push(match mode {
-        Mode::Apply => format!("revision {revision} is in force"),
-        Mode::Rehearse => format!("nothing was changed: revision {revision} is in force"),
-        Mode::Compare => format!("compared with revision {revision}, which is in force"),
+        Mode::Apply => format!("revision {revision} is active"),
+        Mode::Rehearse => format!("nothing was changed: revision {revision} is active"),
+        Mode::Compare => format!("compared with the active revision {revision}"),
     });
     lines.join("\n")
 }

@@ -8,18 +8,18 @@ use crate::failure::Failure;
 pub(super) fn confirm(doing: &str, what: &str, word: &str) -> Result<(), Failure> {
     let refused = |wrong: &str, advice: &str| Failure::new("KHA0914", doing, wrong, advice);
     if !io::stdin().is_terminal() {
-        let wrong = "it cannot be undone, and there is nobody to ask";
-        return Err(refused(wrong, "say it again with --yes"));
+        let wrong = "this cannot be undone, and standard input is not a terminal";
+        return Err(refused(wrong, "rerun with --yes to confirm"));
     }
-    let asked =
-        write!(io::stderr(), "{what}. Type {word} to go on: ").and_then(|()| io::stderr().flush());
+    let asked = write!(io::stderr(), "{what}. Type {word} to continue: ")
+        .and_then(|()| io::stderr().flush());
     let mut answer = String::new();
     let heard = asked.and_then(|()| io::stdin().lock().read_line(&mut answer));
     match heard {
         Ok(_) if answer.trim() == word => Ok(()),
         _ => Err(refused(
-            "that was another word",
-            &format!("run it again and type `{word}`, or say --yes"),
+            "the confirmation did not match",
+            &format!("rerun the command and type `{word}`, or pass --yes"),
         )),
     }
 }

@@ -61,7 +61,7 @@ async fn ask(agent: &Agent, dry_run: bool) -> Result<UpgradeFeaturesResponse, Fa
         Err(status) if status.code() == tonic::Code::Unimplemented => Err(Failure::new(
             "KHA2341",
             DOING,
-            "the khad that was asked is older than 0.2.0",
+            "the connected khad is older than 0.2.0",
             "upgrade khad on every host, then run `khactl upgrade features`",
         )),
         Err(status) => Err(failure(agent, DOING, &status)),

@@ -24,7 +24,8 @@ pub(super) fn text(path: &Path) -> Result<String, Failure> {
     if bytes.len() > BYTES_MAX {
         return Err(unreadable(path, "it is larger than 1 MiB"));
     }
-    let text = String::from_utf8(bytes).map_err(|_| unreadable(path, "it is not text (UTF-8)"))?;
+    let text =
+        String::from_utf8(bytes).map_err(|_| unreadable(path, "the file is not UTF-8 text"))?;
     // The agent takes an empty field for an option that was not given.
     if text.trim().is_empty() {
         return Err(unreadable(path, "it is empty"));

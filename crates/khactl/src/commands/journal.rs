@@ -28,7 +28,7 @@ pub(super) async fn run(
                     "KHA2001",
                     "show an operation",
                     format!("operation {id} is not in the journal"),
-                    "`khactl operation list` shows those there are; the journal keeps 200",
+                    "`khactl operation list` lists the operations; the journal keeps the last 200",
                 ));
             };
             output.show(&entry, || show(&entry))
@@ -43,7 +43,7 @@ pub(super) async fn run(
                 .map_err(|status| failure(agent, "abort an operation", &status))?;
             let aborted = json!({"id": id, "state": "failed"});
             output.show(&aborted, || {
-                format!("operation {id} is aborted: no further host is restarted or removed by it")
+                format!("operation {id} is aborted: it will not restart or remove any more hosts")
             })
         }
     }
@@ -60,9 +60,9 @@ async fn pause(agent: &Agent, id: u64, paused: bool, output: Output) -> Result<(
         .map_err(|status| failure(agent, "pause or resume an operation", &status))?;
     output.show(&json!({"id": id, "state": "running", "paused": paused}), || {
         if paused {
-            format!("operation {id} is paused; a host that is in turn stays drained until `khactl operation resume {id}`")
+            format!("operation {id} is paused; a host that it has drained stays drained until `khactl operation resume {id}`")
         } else {
-            format!("operation {id} resumes")
+            format!("operation {id} is resumed")
         }
     })
 }
@@ -109,7 +109,7 @@ fn list(entries: &[JournalEntry]) -> String {
 
 fn show(JournalEntry { id, operation }: &JournalEntry) -> String {
     let head = format!(
-        "{id}: {} of {}, {}, begun {} by {}",
+        "{id}: {} of {}, {}, started {} by {}",
         operation.kind.as_str(),
         subject(operation),
         state(operation),
@@ -146,7 +146,7 @@ fn state(operation: &Operation) -> String {
         OperationState::Running if operation.paused => "paused",
         OperationState::Running => "running",
         OperationState::Done => "done",
-        OperationState::Failed => "given up",
+        OperationState::Failed => "failed",
     }
     .to_owned()
 }

@@ -35,15 +35,14 @@ pub(super) async fn run(
         .await?
         .kubeconfig(request)
         .await
-        .map_err(|status| failure(agent, "make a kubeconfig", &status))?
+        .map_err(|status| failure(agent, "create a kubeconfig", &status))?
         .into_inner();
     // An older agent ignores the new fields, and answers with the administrator's certificate.
     if answer.expires_at_ms == 0 && (args.group.is_some() || args.ttl.is_some()) {
-        let wrong =
-            "the khad that was asked is older than 0.2.0, and cannot issue such a certificate";
+        let wrong = "the connected khad is older than 0.2.0, and cannot issue such a certificate";
         return Err(Failure::new(
             "KHA2052",
-            "make a kubeconfig",
+            "create a kubeconfig",
             wrong,
             "upgrade khad on that host",
         ));

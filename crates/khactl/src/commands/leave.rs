@@ -11,8 +11,7 @@ use crate::output::Output;
 
 pub(super) async fn run(agent: &Agent, args: &LeaveArgs, output: Output) -> Result<(), Failure> {
     if !args.yes {
-        let what =
-            "This host will run nothing of its cluster any more, and forgets the cluster's keys";
+        let what = "This host will stop all cluster components and delete the cluster's keys";
         confirm("leave the cluster", what, "leave")?;
     }
     let mut client = agent.connect().await?;

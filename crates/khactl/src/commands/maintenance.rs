@@ -43,7 +43,7 @@ pub(super) async fn etcd(
                 return Err(Failure::new(
                     "KHA2601",
                     "list etcd's alarms",
-                    "no member answers",
+                    "no etcd member responds",
                     advice,
                 ));
             }

@@ -87,7 +87,7 @@ fn wait_for<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, F
                 "KHA0912",
                 "start",
                 chain(&error),
-                "see whether this host is short of memory or of file descriptors",
+                "check whether this host is out of memory or file descriptors",
             )
         })?
         .block_on(command)

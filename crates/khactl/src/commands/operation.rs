@@ -52,15 +52,15 @@ pub(super) async fn follow_until(
             }
             if progress.state() == State::Finished && last == Some(progress.step.as_str()) {
                 return line(&format!(
-                    "{operation}: the agent goes on with it; `khactl status` shows how far it is"
+                    "{operation}: continuing in the background; `khactl status` shows the progress"
                 ));
             }
         }
         Err(Failure::new(
             "KHA0907",
             operation,
-            "the agent stopped before it was done",
-            format!("run the same {operation} again: it goes on where it stopped"),
+            "the agent stopped before the operation finished",
+            format!("rerun the same {operation} command to resume"),
         ))
     };
     match tokio::time::timeout(timeout, to_the_end).await {
@@ -68,10 +68,10 @@ pub(super) async fn follow_until(
         Err(_) => Err(Failure::new(
             "KHA0906",
             operation,
-            format!("it is not ready after {}", timespan::show(timeout)),
+            format!("not ready after {}", timespan::show(timeout)),
             format!(
-                "khactl status shows what it waits for; it goes on meanwhile, and the same {operation} \
-                 run again follows it"
+                "the operation is still running; see `khactl status`, or rerun the same {operation} \
+                 command to follow it"
             ),
         )
         .not_ready()),

@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::cli::PreflightArgs;
 use crate::commands::spec_file;
 use crate::connection::Agent;
-use crate::failure::{Exit, Failure};
+use crate::failure::{Exit, Failure, code_suffix};
 use crate::output::Output;
 use crate::refusal::failure;
 
@@ -91,10 +91,7 @@ fn render(shown: &Findings) -> String {
             "warning" => "!",
             _ => "✗",
         };
-        let code = match finding.code.as_str() {
-            "" => String::new(),
-            code => format!(" ({code})"),
-        };
+        let code = code_suffix(&finding.finding, &finding.code);
         let text = finding.finding.replace('\n', "\n    ");
         lines.push(format!("{sign} {}: {text}{code}", finding.check));
         if !finding.cure.is_empty() {
@@ -102,9 +99,9 @@ fn render(shown: &Findings) -> String {
         }
     }
     lines.push(match shown.blocking {
-        0 => "nothing blocks".into(),
-        1 => "1 finding blocks".into(),
-        several => format!("{several} findings block"),
+        0 => "no blocking findings".into(),
+        1 => "1 blocking finding".into(),
+        several => format!("{several} blocking findings"),
     });
     lines.join("\n")
 }
@@ -162,7 +159,7 @@ mod tests {
             try: start it
         ✗ vip: 10.77.0.11 is this host's own (KHA1021)
             try: use a free address
-        1 finding blocks
+        1 blocking finding
         ");
     }
 }

@@ -11,9 +11,9 @@ use crate::output::Output;
 
 pub(super) async fn run(agent: &Agent, args: &RecoverArgs, output: Output) -> Result<(), Failure> {
     if !args.yes {
-        let what = "All other hosts are removed: they have to be switched off, and can only join anew. What this host \
-                    never heard of is lost";
-        confirm("go on alone", what, "recover")?;
+        let what = "All other hosts will be removed: they must be powered off, and can only rejoin as new hosts. \
+                    Changes that were not replicated to this host will be lost";
+        confirm("recover the cluster on this host", what, "recover")?;
     }
     let mut client = agent.connect().await?;
     let answer = client.recover(RecoverRequest {});

@@ -12,7 +12,7 @@ use crate::output::Output;
 pub(super) async fn run(agent: &Agent, args: &RemoveArgs, output: Output) -> Result<(), Failure> {
     let host = &args.host;
     if !args.yes {
-        let what = format!("{host} will never be a host of this cluster again as it is");
+        let what = format!("{host} will be permanently removed, and can only rejoin as a new host");
         confirm(&format!("remove {host}"), &what, host)?;
     }
     let mut client = agent.connect().await?;

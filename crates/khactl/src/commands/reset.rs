@@ -17,7 +17,7 @@ use crate::output::Output;
 use crate::refusal::failure;
 use crate::timespan;
 
-const DOING: &str = "clean this host";
+const DOING: &str = "reset this host";
 /// An agent that is no member says so.
 const IDLE: &str = "KHA3050";
 /// Nobody answers on the socket.
@@ -49,13 +49,13 @@ struct Refusal {
 pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Result<(), Failure> {
     let Agent::Socket(socket) = agent else {
         return Err(Failure::usage(
-            "reset cleans the host that it runs on: leave --endpoint out",
+            "reset works only on the local host: omit --endpoint",
         ));
     };
     if !args.yes {
         let logs = if args.logs { ", logs" } else { "" };
         let what = format!(
-            "All that khactl made on this host goes: processes, keys, the data of etcd and of consensus{logs}"
+            "This removes everything that khactl created on this host: processes, keys, etcd and Raft data{logs}"
         );
         confirm(DOING, &what, "reset")?;
     }
@@ -86,16 +86,16 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
                 "KHA0915",
                 DOING,
                 format!(
-                    "it is not complete, or khad is not back, after {}",
+                    "the reset has not finished, or khad has not restarted, after {}",
                     timespan::show(args.timeout)
                 ),
-                "see khad's log (journalctl -u khad), then run it again: it goes on where it stopped",
+                "check khad's log (journalctl -u khad), then rerun the command to resume",
             )
             .not_ready()
         })??;
     output.show(&cleaned, || {
         format!(
-            "this host is clean. Left are:\n  {}",
+            "this host is clean. Not removed:\n  {}",
             cleaned.kept.join("\n  ")
         )
     })
@@ -120,7 +120,7 @@ async fn offline(socket: &Path, args: &ResetArgs) -> Result<Cleaned, Failure> {
             "KHA0916",
             DOING,
             wrong,
-            "put khad beside khactl, or start it: systemctl start khad",
+            "install khad in the same directory as khactl, or run `systemctl start khad`",
         )
     };
     let khad = std::env::current_exe()
@@ -132,10 +132,14 @@ async fn offline(socket: &Path, args: &ResetArgs) -> Result<Cleaned, Failure> {
         .kill_on_drop(true)
         .output()
         .await
-        .map_err(|error| unable(format!("{} does not run: {error}", khad.display())))?;
+        .map_err(|error| unable(format!("cannot run {}: {error}", khad.display())))?;
     told(&ended).unwrap_or_else(|| {
         let said = String::from_utf8_lossy(&ended.stderr);
-        Err(unable(format!("{} ended: {}", khad.display(), said.trim())))
+        Err(unable(format!(
+            "{} exited: {}",
+            khad.display(),
+            said.trim()
+        )))
     })
 }
 

@@ -27,6 +27,7 @@ pub(super) fn read(path: &Path) -> Result<(String, String), Failure> {
         )));
     }
     let text = std::fs::read(path).map_err(|error| unreadable(chain(&error)))?;
-    let text = String::from_utf8(text).map_err(|_| unreadable("it is not text (UTF-8)".into()))?;
+    let text =
+        String::from_utf8(text).map_err(|_| unreadable("the file is not UTF-8 text".into()))?;
     Ok((text, name))
 }

@@ -62,8 +62,8 @@ async fn ask(agent: &Agent) -> Result<String, Failure> {
             Err(Failure::new(
                 "KHA0907",
                 doing,
-                format!("khad is there, and has said nothing for {} s", ANSWER.as_secs()),
-                "does its disk answer? `systemctl status khad` and `journalctl -u khad -e` tell more; what runs goes on without it",
+                format!("khad has not responded for {} s", ANSWER.as_secs()),
+                "check for a stalled disk, and see `systemctl status khad` and `journalctl -u khad -e`; the components keep running",
             ))
         })
 }

@@ -28,15 +28,15 @@ struct Office {
 }
 
 const VIP: Office = Office {
-    doing: "hand the VIP over",
+    doing: "transfer the VIP",
     moved: "the VIP moved",
-    had: "holds the VIP already",
+    had: "already holds the VIP",
 };
 
 const LEADER: Office = Office {
-    doing: "hand the leadership over",
-    moved: "the leadership moved",
-    had: "leads already",
+    doing: "transfer leadership",
+    moved: "leadership moved",
+    had: "is already the leader",
 };
 
 pub(super) async fn vip(
@@ -94,8 +94,8 @@ fn late(office: &Office, waited: Duration) -> Failure {
     Failure::new(
         "KHA0913",
         office.doing,
-        format!("there was no answer within {} ms", waited.as_millis()),
-        "`khactl status` shows who has it now",
+        format!("no response within {} ms", waited.as_millis()),
+        "`khactl status` shows the current VIP holder and leader",
     )
     .not_ready()
 }

@@ -77,7 +77,7 @@ pub(super) async fn run(
             if !args.yes {
                 confirm(
                     "finalize the upgrade",
-                    "After this, only a restore leads back to the previous version",
+                    "After this, returning to the previous version requires a restore",
                     "finalize",
                 )?;
             }
@@ -114,7 +114,7 @@ async fn plan(agent: &Agent, target: &UpgradeTarget) -> Result<UpgradePlan, Fail
             "KHA3011",
             DOING,
             error.to_string(),
-            "use the khactl of the agent's version",
+            "install the same version of khactl and khad",
         )
     })
 }
@@ -127,7 +127,7 @@ fn refuse_blocked(plan: &UpgradePlan) -> Result<(), Failure> {
         "KHA2704",
         DOING,
         plan.blockers.join("\n"),
-        "fix that first; nothing was changed",
+        "fix the errors above and rerun the command; nothing was changed",
     ))
 }
 

@@ -85,7 +85,7 @@ fn incomplete() -> Failure {
         "KHA0907",
         DOING,
         "the agent stopped before the archive was complete",
-        "see whether khad runs (systemctl status khad), then run the command again",
+        "check that khad is running (systemctl status khad), then rerun the command",
     )
 }
 

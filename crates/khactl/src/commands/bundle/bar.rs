@@ -69,7 +69,7 @@ fn text(progress: &Progress<'_>) -> Option<String> {
     Some(match progress {
         Progress::Begins { file, done: 0, .. } => format!("bundle: {file}: started"),
         Progress::Begins { file, done, .. } => {
-            format!("bundle: {file}: goes on after {} MiB", done >> 20)
+            format!("bundle: {file}: resuming at {} MiB", done >> 20)
         }
         Progress::BrokenOff { file, reason } => format!("bundle: {file}: waiting: {reason}"),
         Progress::Verified { file, size } => {
@@ -101,7 +101,7 @@ mod tests {
             lines.map(Option::unwrap_or_default),
             [
                 "bundle: kubectl: started",
-                "bundle: kubectl: goes on after 5 MiB",
+                "bundle: kubectl: resuming at 5 MiB",
                 "bundle: kubectl: finished (36 MiB)"
             ]
         );

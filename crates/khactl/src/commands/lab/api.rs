@@ -56,7 +56,7 @@ impl Api {
         let open = self.open.take();
         let called = tokio::time::timeout(timeout, self.exchange(open, method, path, body))
             .await
-            .map_err(|_| format!("no answer in {} ms", timeout.as_millis()))?;
+            .map_err(|_| format!("no response within {} ms", timeout.as_millis()))?;
         let (open, answer) = called?;
         self.open = Some(open);
         Ok(answer)

@@ -82,7 +82,7 @@ pub(super) fn form(lab: &Lab) -> Result<(), Failure> {
                 "KHA0924",
                 format!("write {}", path.display()),
                 chain(&error),
-                "see whether the disk is full",
+                "check whether the disk is full",
             )
         })
     };
@@ -127,15 +127,15 @@ pub(super) fn how_to_use(lab: &Lab) -> String {
         "nodes,pods"
     };
     format!(
-        "\nthe API answers at https://{VIP}:{PORT}; from the machine outside the cluster:\n\
+        "\nthe API is available at https://{VIP}:{PORT}; from the machine outside the cluster:\n\
          \x20 {khactl} lab exec{name} client -- kubectl get {objects}\n\
-         the cluster, and the lab:\n\
+         show the status of the cluster and the lab:\n\
          \x20 {khactl} lab exec{name} cp1 -- khactl status\n\
          \x20 {khactl} lab status{name}\n\
-         cut a host's power and give it back:\n\
+         power a host off and on:\n\
          \x20 {khactl} lab kill{name} cp1\n\
          \x20 {khactl} lab start{name} cp1\n\
-         take everything down:\n\
+         delete the lab:\n\
          \x20 {khactl} lab down{name}"
     )
 }
@@ -161,7 +161,7 @@ fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
             "KHA0924",
             &doing,
             chain(&error),
-            "build all programs into one folder",
+            "build khactl, khad and khavip into one directory",
         )
     };
     let mut child = command
@@ -197,7 +197,7 @@ pub(super) fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, F
         .args(arguments)
         .stdin(Stdio::null())
         .output()
-        .map_err(|error| Failure::new("KHA0924", &doing, chain(&error), "build all programs"))?;
+        .map_err(|error| Failure::new("KHA0924", &doing, chain(&error), "build all binaries"))?;
     if answer.status.success() {
         return Ok(String::from_utf8_lossy(&answer.stdout).into_owned());
     }
@@ -210,11 +210,11 @@ fn unfinished(doing: &str, wrong: &str) -> Failure {
         "KHA0924",
         doing,
         if wrong.is_empty() {
-            "it ended without a word"
+            "the command failed without an error message"
         } else {
             wrong.strip_prefix("error: ").unwrap_or(wrong)
         },
-        "khactl lab exec HOST -- khactl status, and there the agent's log: \
+        "run `khactl lab exec HOST -- khactl status`, and check the agent's log on that host: \
          /var/log/khactl/khad.log",
     )
 }
@@ -285,7 +285,7 @@ fn programs_dir() -> Result<PathBuf, Failure> {
             "KHA0924",
             "find khad and khavip",
             wrong,
-            "put khactl, khad and khavip into one folder",
+            "put khactl, khad and khavip in one directory",
         )
     };
     let program = std::env::current_exe().map_err(|error| unknown(chain(&error)))?;

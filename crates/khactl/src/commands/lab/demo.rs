@@ -60,7 +60,7 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
     if !report.lost.is_empty() {
         return Err(Failure::new(
             "KHA0928",
-            "compare what was acknowledged with what is there",
+            "verify the acknowledged writes",
             format!("{} acknowledged writes are lost", report.lost.len()),
             "keep the lab as it is and report this as a bug",
         ));
@@ -135,7 +135,7 @@ fn fall<T>(
     moments: &mut Vec<(String, u64)>,
     while_down: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let doing = failed("cut a host's power");
+    let doing = failed("power off a host");
     say(&format!("killing {host}, which {role}"))?;
     moments.push((format!("{host} killed ({role})"), now_us()));
     lab.kill(host).map_err(&doing)?;
@@ -209,7 +209,7 @@ fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure
         .map_err(|_| unusable(String::from_utf8_lossy(&answer.stderr).into_owned()))?;
     let lost = verdict["lost"]
         .as_array()
-        .ok_or_else(|| unusable("it gave no verdict".into()))?
+        .ok_or_else(|| unusable("`khactl lab verify` returned no result".into()))?
         .iter()
         .filter_map(|name| name.as_str().map(ToOwned::to_owned))
         .collect();
@@ -239,7 +239,7 @@ fn render(report: &Report) -> String {
         .as_ref()
         .map(|scaling| format!("\n{scaling}"));
     format!(
-        "\n{}\n\noutage: the longest time between two successes; counts: good / failed\n\
+        "\n{}\n\noutage: the longest time between two successes; counts: succeeded / failed\n\
          {} writes acknowledged, {} lost{}",
         table(
             &[

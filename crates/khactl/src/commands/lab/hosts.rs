@@ -85,7 +85,7 @@ pub(super) fn exec(args: &LabExecArgs) -> Result<ExitCode, Failure> {
             "KHA0920",
             "run a command in the lab",
             chain(&error),
-            "see whether nsenter and setpriv (util-linux) are installed",
+            "check that nsenter and setpriv (util-linux) are installed",
         )
     })?;
     // A signal's death has no code; 1 says failed.

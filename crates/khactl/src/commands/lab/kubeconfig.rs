@@ -51,7 +51,7 @@ pub(super) fn read(path: &Path) -> Result<Access, Failure> {
             "KHA0926",
             format!("read {}", path.display()),
             wrong,
-            "write it anew: khactl kubeconfig",
+            "create a new one with `khactl kubeconfig`",
         )
     };
     let text = std::fs::read_to_string(path).map_err(|error| unusable(chain(&error)))?;
@@ -68,7 +68,7 @@ fn parse(text: &str) -> Result<Access, String> {
     let server = cluster
         .server
         .strip_prefix("https://")
-        .ok_or("its server is no https:// address")?
+        .ok_or("its server is not an https:// URL")?
         .trim_end_matches('/')
         .to_owned();
     let mut roots = RootCertStore::empty();

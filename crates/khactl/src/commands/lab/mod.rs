@@ -58,7 +58,7 @@ fn up(args: &LabUpArgs) -> Result<(), Failure> {
         true,
     )?;
     if args.idle {
-        return line("the hosts are up, their agents idle");
+        return line("the hosts are up and their agents are idle");
     }
     cluster::form(&lab)?;
     line(&cluster::how_to_use(&lab))

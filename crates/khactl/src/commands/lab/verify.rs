@@ -75,7 +75,7 @@ fn acknowledged(args: &LabVerifyArgs) -> Result<BTreeSet<String>, Failure> {
             "KHA0903",
             format!("read {}", args.written.display()),
             chain(&error),
-            "it must be what khactl lab write printed",
+            "pass a file with the output of `khactl lab write`",
         )
     })?;
     Ok(text
@@ -104,7 +104,7 @@ async fn list(api: &mut Api) -> Result<BTreeSet<String>, Failure> {
                 "KHA0927",
                 "list the ConfigMaps",
                 wrong,
-                "see whether the API answers: kubectl get --raw /readyz",
+                "check that the API responds: kubectl get --raw /readyz",
             )
             .not_ready());
         }

@@ -29,7 +29,7 @@ pub(super) fn wait<T>(
             return Err(Failure::new(
                 "KHA0929",
                 format!("wait until {what}"),
-                format!("it did not come about in {} s", within.as_secs()),
+                format!("timed out after {} s", within.as_secs()),
                 "khactl lab exec cp1 -- khactl status shows what is wrong",
             )
             .not_ready());

@@ -7,6 +7,7 @@ use khactl_model::facts::{ComponentState, MishapsFact};
 use khactl_model::status::{ClusterStatus, OperationStatus, Problem};
 
 use super::backup;
+use crate::failure::code_suffix;
 use crate::output::table;
 use crate::timespan;
 
@@ -35,7 +36,7 @@ pub(super) fn render(status: &ClusterStatus, now: Timestamp) -> String {
 fn head(status: &ClusterStatus) -> String {
     let leader = match &status.leader {
         Some(leader) => format!("led by {leader} (term {})", status.term),
-        None => format!("without a leader, as {} sees it", status.seen_by),
+        None => format!("no leader (as seen by {})", status.seen_by),
     };
     let vip = &status.vip;
     let holder = match &vip.holder {
@@ -60,7 +61,7 @@ fn head(status: &ClusterStatus) -> String {
     let lease = match (vip.lease_ms, vip.bears.as_str()) {
         (0, _) => String::new(),
         (ms, "") => format!(", lease {ms} ms"),
-        (ms, bears) => format!(", lease {ms} ms, the hosts bear {bears}"),
+        (ms, bears) => format!(", lease {ms} ms, supported profile: {bears}"),
     };
     format!(
         "{cluster}\nvip      {} port {} {holder}{fencing}{lease}",
@@ -72,7 +73,7 @@ fn head(status: &ClusterStatus) -> String {
 fn waiting(status: &ClusterStatus) -> String {
     match status.waiting.as_str() {
         "" => String::new(),
-        why => format!("membership waits: {why}"),
+        why => format!("membership change pending: {why}"),
     }
 }
 
@@ -130,7 +131,7 @@ fn components(status: &ClusterStatus) -> String {
             component.detail.replace('\n', "; "),
         ]
     });
-    table(&["HOST", "COMPONENT", "STATE", "PID", "ENDED", ""], rows)
+    table(&["HOST", "COMPONENT", "STATE", "PID", "EXITS", ""], rows)
 }
 
 /// The last words of what ends again and again, or waits to be started again.
@@ -145,8 +146,8 @@ fn crashes(status: &ClusterStatus) -> String {
                 return None;
             }
             let times = match crash.ends {
-                1 => "ended soon after its start".to_owned(),
-                ends => format!("ended {ends} times in a row soon after its start"),
+                1 => "exited shortly after starting".to_owned(),
+                ends => format!("exited {ends} times in a row shortly after starting"),
             };
             let mut text = format!(
                 "{} on {} {times}: {}",
@@ -231,7 +232,7 @@ fn certificates(status: &ClusterStatus, now: Timestamp) -> String {
     if rows.peek().is_none() {
         return String::new();
     }
-    table(&["HOST", "CERTIFICATE", "ENDS IN"], rows)
+    table(&["HOST", "CERTIFICATE", "EXPIRES IN"], rows)
 }
 
 fn problems(problems: &[Problem]) -> String {
@@ -250,10 +251,7 @@ fn labelled(label: &str, problems: &[Problem]) -> String {
                 host => format!("{host}: "),
             };
             let text = problem.text.replace('\n', "\n  ");
-            let code = match problem.code.as_str() {
-                "" => String::new(),
-                code => format!(" ({code})"),
-            };
+            let code = code_suffix(&problem.text, &problem.code);
             match problem.advice.as_str() {
                 "" => format!("{label}: {host}{text}{code}"),
                 advice => format!("{label}: {host}{text}{code}\n  try: {advice}"),
@@ -413,7 +411,7 @@ mod tests {
         status.components[0].crash = Some(crash(1));
         status.components[1].crash = Some(crash(4));
         insta::assert_snapshot!(crashes(&status), @r"
-        kube-apiserver on cp3 ended 4 times in a row soon after its start: exit code 1
+        kube-apiserver on cp3 exited 4 times in a row shortly after starting: exit code 1
           probable cause: its port is taken: bind: address already in use (KHA3121)
           | I1123 starting
           | bind: address already in use
