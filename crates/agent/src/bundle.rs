@@ -28,8 +28,8 @@ pub(crate) use pull::spawn;
 const RESERVE_BYTES: u64 = 256 << 20;
 
 /// What helps where khad is [`kept_out`].
-pub(crate) const IMPORT_HERE: &str = "import it on this host too: `khactl bundle import --store` may write where khad only reads; or have the spec name a \
-     folder below /var/lib/khactl";
+pub(crate) const IMPORT_HERE: &str = "import the bundle on this host too (`khactl bundle import --store` can write where khad cannot), or set a directory \
+ under /var/lib/khactl in the spec";
 
 /// What a spec says of its bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,7 +115,7 @@ pub(crate) async fn missing(node: &Node) -> Option<String> {
     }
     let problem = node.bundle_problem.borrow();
     Some(problem.as_ref().map_or_else(
-        || "it comes from the other hosts".to_owned(),
+        || "it is being fetched from the other hosts".to_owned(),
         |problem| problem.text.clone(),
     ))
 }
@@ -136,7 +136,7 @@ pub(crate) async fn obstacle(asked: &CheckBundleRequest) -> Option<String> {
     let above = path.ancestors().find(|above| above.exists())?;
     let free = khactl_host::network::disk_space(above).map_or(0, |space| space.free);
     let why = if asked.arch != khactl_host::bundle::host_arch() {
-        format!("the other host's is for {}", asked.arch)
+        format!("the other host's bundle is for {}", asked.arch)
     } else if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
         "the directory holds other files".to_owned()
     } else if free < asked.bytes.saturating_add(RESERVE_BYTES) {
@@ -150,7 +150,9 @@ pub(crate) async fn obstacle(asked: &CheckBundleRequest) -> Option<String> {
     } else {
         kept_out(path)?
     };
-    Some(format!("it lacks {directory} and cannot fetch it: {why}"))
+    Some(format!(
+        "it does not have {directory} and cannot fetch it: {why}"
+    ))
 }
 
 #[cfg(test)]

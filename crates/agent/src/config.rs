@@ -40,7 +40,7 @@ pub struct Config {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The file is there and cannot be read.
-    #[error("reading {path}: give khad a readable file, or none")]
+    #[error("reading {path}: make the file readable, or remove it")]
     Read {
         /// The file.
         path: PathBuf,
@@ -58,7 +58,8 @@ pub enum ConfigError {
     },
     /// No usable host name.
     #[error(
-        "this host's name is `{name}`, which is no DNS label: lower-case letters, digits and hyphens, 63 at most; write another one as hostName into /etc/khactl/khad.yaml"
+        "the host name `{name}` is not a DNS label (at most 63 lowercase letters, digits and hyphens); set hostName in \
+         /etc/khactl/khad.yaml"
     )]
     HostName {
         /// What it is.

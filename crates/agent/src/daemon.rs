@@ -30,7 +30,7 @@ pub fn main() -> anyhow::Result<()> {
         .init();
     rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
-        .map_err(|_| anyhow::anyhow!("another TLS provider is installed already"))?;
+        .map_err(|_| anyhow::anyhow!("another TLS provider is already installed"))?;
     let machine = rustix::system::uname()
         .nodename()
         .to_string_lossy()
@@ -57,11 +57,12 @@ pub fn main() -> anyhow::Result<()> {
 }
 
 async fn run(config: Config, configured: Option<std::net::IpAddr>) -> anyhow::Result<()> {
-    let mut terminate = signal(SignalKind::terminate()).context("catching SIGTERM")?;
-    let mut interrupt = signal(SignalKind::interrupt()).context("catching SIGINT")?;
+    let mut terminate =
+        signal(SignalKind::terminate()).context("installing the SIGTERM handler")?;
+    let mut interrupt = signal(SignalKind::interrupt()).context("installing the SIGINT handler")?;
     let processes = Processes::open(&config.data("state"), &config.log_dir)
         .await
-        .context("looking for components that run")?;
+        .context("looking for running components")?;
     let (start, start_requests) = tokio::sync::mpsc::channel(1);
     let agent = Agent::new(config, processes, start);
     agent.store.prepare().await?;
@@ -102,7 +103,7 @@ async fn run(config: Config, configured: Option<std::net::IpAddr>) -> anyhow::Re
         match commands::begin_anew()? {}
     }
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
-    tracing::info!("ending: components and the VIP are left as they are");
+    tracing::info!("exiting; the components and the VIP are not affected");
     member::stop(&agent).await;
     Ok(())
 }

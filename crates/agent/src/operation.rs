@@ -149,7 +149,7 @@ fn no_host(doing: &str, name: &str) -> Refused {
         "KHA2020",
         doing,
         format!("there is no host {name}"),
-        "`khactl status` shows those there are",
+        "`khactl status` lists the hosts",
     )
 }
 
@@ -167,10 +167,10 @@ async fn one_at_a_time<'a>(
     if let Ok(one) = agent.operation.try_lock() {
         return Ok(one);
     }
-    let other = "another init, join or recover is under way on this host";
+    let other = "another init, join or recover is in progress on this host";
     let deadline = khactl_sys::clock::boottime() + STEP_TIMEOUT;
     while khactl_sys::clock::boottime() < deadline {
-        let shows = format!("{other}: `khactl status` shows how far it is");
+        let shows = format!("{other}: `khactl status` shows its progress");
         progress.waiting("check", &shows).await;
         if let Ok(one) = tokio::time::timeout(WAITING_EVERY, agent.operation.lock()).await {
             return Ok(one);
@@ -180,7 +180,7 @@ async fn one_at_a_time<'a>(
         "KHA2060",
         doing,
         other,
-        "wait until it has ended: `khactl status` shows what it waits for",
+        "wait until it has finished; `khactl status` shows what it is waiting for",
     )
     .late())
 }
@@ -189,8 +189,8 @@ async fn one_at_a_time<'a>(
 fn count_warning(hosts: usize) -> Option<String> {
     (hosts.is_multiple_of(2)).then(|| {
         format!(
-            "{hosts} hosts bear the loss of {} only, no more than {} would: add one more host or a witness \
-             (`khactl token create --role witness`)",
+            "{hosts} hosts tolerate the loss of only {}, the same as {} would: add one more host or a witness (`khactl \
+             token create --role witness`)",
             (hosts - 1) / 2,
             hosts - 1
         )
@@ -218,10 +218,10 @@ async fn applied(
                 "KHA2064",
                 doing,
                 format!(
-                    "this host's log did not get there within {} s",
+                    "this host's Raft log did not catch up within {} s",
                     within.as_secs()
                 ),
-                "see that the other hosts reach this one at port 9443, then run the command again",
+                "check that the other hosts can reach this host on port 9443, then run the command again",
             )
             .late());
         }

@@ -51,8 +51,8 @@ pub(crate) fn own_address(agent: &Agent, doing: &str) -> Result<IpAddr, Refused>
         Refused::new(
             "KHA1101",
             doing,
-            "this host's own address is not known: it has no default route",
-            "write advertiseAddress into /etc/khactl/khad.yaml, then `systemctl restart khad`",
+            "cannot determine this host's address: it has no default route",
+            "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
         )
     })
 }
@@ -120,7 +120,7 @@ async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<scheduling_
         let delay = Delay::of(vip).filter(|delay| delay.round_trip_us > 0)?;
         Some(scheduling_delay::Measured {
             delay,
-            refused: (!vip.realtime).then(|| "khavip did not get it".to_owned()),
+            refused: (!vip.realtime).then(|| "khavip could not obtain it".to_owned()),
             answered: true,
         })
     });
@@ -224,7 +224,7 @@ async fn check(agent: &Agent, spec: Option<&ValidSpec>, file: &str, ports: Ports
     if member {
         findings.push(fine(
             "ports",
-            "this host is a member: its ports are its own",
+            "this host is a member, so its own components use the ports",
         ));
     } else {
         findings.extend(free_ports(agent, spec, ports).await);
@@ -281,8 +281,8 @@ fn address(agent: &Agent) -> Finding {
         return blocking(
             "address",
             "KHA1101",
-            "this host's own address is not known: it has no default route",
-            "write advertiseAddress into /etc/khactl/khad.yaml, then `systemctl restart khad`",
+            "cannot determine this host's address: it has no default route",
+            "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
         );
     };
     let interfaces = match network::interfaces() {
@@ -300,7 +300,7 @@ fn address(agent: &Agent) -> Finding {
             "address",
             "KHA1102",
             format!("no interface of this host has {address}"),
-            "write an address of this host as advertiseAddress into /etc/khactl/khad.yaml, then `systemctl restart khad`",
+            "set advertiseAddress in /etc/khactl/khad.yaml to an address of this host, then run `systemctl restart khad`",
         ),
     }
 }
@@ -316,13 +316,13 @@ fn disk(agent: &Agent) -> Vec<Finding> {
                 space.free >> 20,
                 DISK_LEAST >> 20
             ),
-            "free space there, or move --data-dir",
+            "free disk space there, or change --data-dir",
         )],
         Ok(space) if space.free < DISK_GOOD => vec![Finding {
             level: Level::Warning.into(),
             check: "disk".into(),
             finding: format!("only {} MiB are free for data", space.free >> 20),
-            cure: "give it some GiB: etcd alone may grow to 2 GiB".into(),
+            cure: "provide several GiB: etcd alone can grow to 2 GiB".into(),
             code: "KHA1104".into(),
         }],
         Ok(space) => vec![fine("disk", format!("{} GiB free", space.free >> 30))],
@@ -330,7 +330,7 @@ fn disk(agent: &Agent) -> Vec<Finding> {
             "disk",
             "KHA1103",
             chain(&error),
-            "see that the folder can be read",
+            "check that the directory is readable",
         )],
     }
 }
@@ -374,17 +374,17 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
                     "ports",
                     &Code::PortTaken.to_string(),
                     format!(
-                        "port {port} is needed for {whom}, and {holder} listens there on every address, the VIP too"
+                        "port {port} is needed for {whom}, but {holder} listens on it on all addresses, including the VIP"
                     ),
-                    "if that is the API server, as kubeadm sets it up, give the balancer a port of its own: balancer.port: \
+                    "if that is the API server (kubeadm's default), use a different port for the balancer: balancer.port: \
                      8443",
                 ));
             }
             Ok(Some(holder)) => findings.push(blocking(
                 "ports",
                 "KHA1105",
-                format!("port {port} is needed for {whom} and taken by {holder}"),
-                "stop it, or give it another port",
+                format!("port {port} is needed for {whom}, but is in use by {holder}"),
+                "stop that process, or move it to another port",
             )),
             Err(error) => findings.push(blocking(
                 "ports",
@@ -395,7 +395,7 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
         }
     }
     if findings.is_empty() {
-        findings.push(fine("ports", "all that are needed are free"));
+        findings.push(fine("ports", "all required ports are free"));
     }
     findings
 }
@@ -428,7 +428,7 @@ fn on_host(agent: &Agent, spec: &ValidSpec, file: &str) -> Vec<Finding> {
         },
     );
     if problems.is_empty() {
-        return vec![fine("spec", "valid, and it fits this host")];
+        return vec![fine("spec", "valid for this host")];
     }
     let name = if file.is_empty() {
         "cluster.yaml"

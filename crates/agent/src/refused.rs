@@ -68,7 +68,7 @@ impl Refused {
                 code: "KHA3010".into(),
                 doing: doing.to_owned(),
                 wrong: status.message().to_owned(),
-                advice: "see whether the other host is up and reachable at port 9443".into(),
+                advice: "check that the other host is up and reachable on port 9443".into(),
             },
         }
     }
@@ -118,7 +118,7 @@ pub(crate) fn host_refused(doing: &str, error: &khactl_host::HostError) -> Refus
         "KHA3061",
         doing,
         chain(error),
-        "mend what is named; the agent tries again by itself",
+        "fix the error above; the agent retries automatically",
     )
 }
 

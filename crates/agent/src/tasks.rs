@@ -60,7 +60,7 @@ impl Tasks {
         if tokio::time::timeout(within, all).await.is_err() {
             tracing::warn!(
                 left = set.len(),
-                "tasks did not end in time and are dropped"
+                "tasks did not stop in time and were aborted"
             );
         }
     }
@@ -73,7 +73,7 @@ struct EndOnPanic(&'static str);
 impl Drop for EndOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            tracing::error!(task = self.0, "a task of khad panicked; khad ends");
+            tracing::error!(task = self.0, "a task of khad panicked; khad is exiting");
             std::process::exit(70);
         }
     }
@@ -81,6 +81,6 @@ impl Drop for EndOnPanic {
 
 fn report(ended: Result<&'static str, tokio::task::JoinError>) {
     if let Err(error) = ended {
-        tracing::error!(%error, "a task of khad ended in a panic");
+        tracing::error!(%error, "a task of khad panicked");
     }
 }

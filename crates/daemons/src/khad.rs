@@ -5,28 +5,28 @@ use std::path::PathBuf;
 
 /// The agent of a khactl control-plane host
 ///
-/// It runs in the foreground on each control-plane host, usually by systemd, and is idle until khactl tells it to init or to
-/// join. It keeps the cluster's record with the other hosts' agents, and starts, watches and restarts this host's components:
-/// etcd, kube-apiserver, kube-controller-manager, kube-scheduler and khavip. They outlive it: it may be stopped, restarted
-/// and upgraded at any time.
+/// khad runs in the foreground on each control-plane host, usually under systemd, and is idle until you run `khactl init` or
+/// `khactl join`. It replicates the cluster state with the other agents, and supervises this host's components: etcd,
+/// kube-apiserver, kube-controller-manager, kube-scheduler and khavip. The components keep running without khad, so you can
+/// stop, restart or upgrade it at any time.
 ///
-/// The command line wins over the configuration's file, and that over the defaults.
+/// Command-line flags override the configuration file, which overrides the defaults.
 #[derive(Debug, Clone, clap::Parser)]
 #[command(name = "khad", version)]
 pub struct Arguments {
-    /// The configuration, which need not exist: dataDir, runDir, hostName and advertiseAddress
+    /// Optional configuration file with dataDir, runDir, hostName and advertiseAddress
     #[arg(long, value_name = "FILE", default_value = "/etc/khactl/khad.yaml")]
     pub config: PathBuf,
-    /// Where this host's state lives [default: /var/lib/khactl]
+    /// Directory for this host's state [default: /var/lib/khactl]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Sockets and what may be lost at a reboot; a tmpfs [default: /run/khactl]
+    /// Directory on tmpfs for sockets and runtime state [default: /run/khactl]
     #[arg(long, value_name = "DIR")]
     pub run_dir: Option<PathBuf>,
-    /// This host's name, a DNS label [default: the machine's up to its first dot, in lower case]
+    /// This host's name, a DNS label [default: the short hostname, in lowercase]
     #[arg(long, value_name = "NAME")]
     pub host_name: Option<String>,
-    /// This host's own address [default: the one that its default route uses]
+    /// This host's address [default: the source address of the default route]
     #[arg(long, value_name = "IP")]
     pub advertise_address: Option<IpAddr>,
     /// Instead of running in the foreground.
@@ -37,18 +37,18 @@ pub struct Arguments {
 /// What khad does at once and ends.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum Once {
-    /// What `khactl reset` runs where no khad does: takes away everything that khactl made on this host
+    /// Remove everything that khactl created on this host; `khactl reset` runs this when khad is not running
     Reset {
-        /// Also if this host is a member of a cluster, as far as its disk tells
+        /// Proceed even if the local state shows that this host is a member of a cluster
         #[arg(long)]
         force: bool,
-        /// Take the components' logs away too
+        /// Also remove the components' logs
         #[arg(long)]
         logs: bool,
     },
-    /// For the host's shutdown, after `khavip hand-over`: ends its components in order, whether a khad runs or not
+    /// Stop this host's components gracefully at shutdown, after `khavip hand-over`
     ///
-    /// Controllers, API server, etcd, khavip: by the khad that runs or, where none does, by itself. It returns when they have
-    /// ended; the next khad starts them again. khactl-shutdown.service runs it.
+    /// Stops the controllers, the API server, etcd and khavip, in that order, whether or not khad is running. Returns when they
+    /// have exited; khad restarts them the next time it starts. khactl-shutdown.service runs this command.
     EndComponents,
 }

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-/// Holds a control plane's floating address and balances its connections
+/// Holds a control plane's virtual IP address (VIP) and balances its connections
 ///
-/// khad starts khavip and tells it what to do. With those of the other hosts it keeps a majority lease, whose holder has the
-/// floating address (VIP); on every host it balances the connections to the VIP and to loopback over all healthy API servers.
+/// khad starts and configures khavip. The khavip processes of all hosts maintain a majority lease, whose holder has the VIP.
+/// On every host, khavip balances connections to the VIP and to loopback across all healthy API servers.
 #[derive(Debug, Clone, clap::Parser)]
 #[command(name = "khavip", version)]
 pub struct Arguments {
@@ -18,45 +18,45 @@ pub struct Arguments {
 /// What khavip does.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum Command {
-    /// Runs in the foreground until SIGTERM, which hands the VIP over; khad calls it
+    /// Run in the foreground until SIGTERM, then transfer the VIP; called by khad
     Run {
-        /// A folder on tmpfs, for what must not survive a reboot
+        /// Directory on tmpfs for state that must not survive a reboot
         #[arg(long, value_name = "DIR", default_value = "/run/khactl")]
         run_dir: PathBuf,
-        /// The Unix socket that khad speaks to
+        /// Unix socket that khad connects to
         #[arg(long, value_name = "PATH", default_value = "/run/khactl/khavip.sock")]
         socket: PathBuf,
     },
-    /// Gives back at once what a khavip held that died; khad calls it, which has proof of that
+    /// Immediately release what a dead khavip held; called by khad after it has confirmed the exit
     ///
-    /// It reads from its standard input what the dead one was last fed.
+    /// Reads the last configuration of the dead khavip from standard input.
     Release {
-        /// The dead one's folder
+        /// Run directory of the dead khavip
         #[arg(long, value_name = "DIR", default_value = "/run/khactl")]
         run_dir: PathBuf,
     },
-    /// Gives the VIP up in order while the network is still up: for the host's shutdown
+    /// Release the VIP gracefully at shutdown, while the network is still up
     ///
-    /// It returns once this host does not hold the VIP.
+    /// Returns when this host no longer holds the VIP.
     HandOver {
-        /// The Unix socket of the khavip that runs
+        /// Unix socket of the running khavip
         #[arg(long, value_name = "PATH", default_value = "/run/khactl/khavip.sock")]
         socket: PathBuf,
-        /// For so many seconds this host does not try to take the VIP again
+        /// Seconds to wait before this host tries to acquire the VIP again
         #[arg(long, value_name = "SECONDS", default_value_t = 120)]
         rest: u64,
     },
-    /// What in the kernel lets the VIP's packets pass on this host
+    /// Manage the kernel gate that filters VIP traffic on this host
     Gate {
         /// What to do with it.
         #[command(subcommand)]
         command: GateCommand,
     },
-    /// Names the other machines that answer for an address of this host, or of its network
+    /// List other machines that respond for an address of this host or its network
     ///
-    /// A hardware address on each line; none if nobody does. It asks by ARP, or neighbour discovery, and changes nothing.
+    /// Prints one MAC address per line, or nothing if no machine responds. Uses ARP or neighbor discovery, and changes nothing.
     WhoHas {
-        /// The address
+        /// IP address to probe
         address: IpAddr,
     },
 }
@@ -64,15 +64,15 @@ pub enum Command {
 /// What khavip does with the gate of a host.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum GateCommand {
-    /// Says in one line what kind of gate this host bears, and why no better one; changes nothing
+    /// Print the best gate that this host supports, and why a better one is unavailable; changes nothing
     ///
-    /// The line is "bpf", or "nft: REASON", or "none: REASON".
+    /// The output is one line: "bpf", "nft: REASON" or "none: REASON".
     Check,
-    /// Takes it away, and the VIP before it, on a host that leaves the cluster for good
+    /// Remove the VIP and then the gate from a host that is leaving the cluster permanently
     ///
-    /// The host's ARP settings are put back too.
+    /// Also restores the host's ARP settings.
     Remove {
-        /// The folder of the khavip that made it, which must have ended
+        /// Run directory of the khavip that created the gate; that process must have exited
         #[arg(long, value_name = "DIR", default_value = "/run/khactl")]
         run_dir: PathBuf,
     },

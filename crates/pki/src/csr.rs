@@ -35,7 +35,7 @@ impl CheckedRequest {
         let (rest, request) = X509CertificationRequest::from_der(&contents)
             .map_err(|_| refused("it is not a PKCS#10 request"))?;
         if !rest.is_empty() {
-            return Err(refused("something follows it"));
+            return Err(refused("it has trailing data"));
         }
         let spki = &request.certification_request_info.subject_pki;
         let curve = spki
@@ -49,7 +49,7 @@ impl CheckedRequest {
         // Signatures and points are whole bytes; a stray count of unused bits would pass unnoticed.
         if request.signature_value.unused_bits != 0 || spki.subject_public_key.unused_bits != 0 {
             return Err(refused(
-                "its key or its signature is not a number of whole bytes",
+                "its key or its signature is not a whole number of bytes",
             ));
         }
         request

@@ -11,7 +11,7 @@ pub(crate) type Cause = Box<dyn StdError + Send + Sync>;
 pub enum PkiError {
     /// No key came out of the crypto library.
     #[error(
-        "generate a key for {what}: the crypto library refused; check that the kernel's random source works"
+        "generate a key for {what}: the crypto library failed; check that the kernel's random source works"
     )]
     GenerateKey {
         /// Whose key.
@@ -20,7 +20,7 @@ pub enum PkiError {
         source: Cause,
     },
     /// A certificate could not be made.
-    #[error("make the certificate {what}: check that its names and addresses are valid")]
+    #[error("create the certificate {what}: check that its names and addresses are valid")]
     MakeCertificate {
         /// The certificate's common name.
         what: String,
@@ -29,7 +29,7 @@ pub enum PkiError {
     },
     /// An authority's certificate and key cannot be read.
     #[error(
-        "load the authority {authority}: its certificate or key cannot be read; restore the cluster's state"
+        "load the CA {authority}: its certificate or key cannot be read; restore the cluster's state"
     )]
     LoadAuthority {
         /// Its name.
@@ -39,7 +39,7 @@ pub enum PkiError {
     },
     /// An authority's certificate is for another key.
     #[error(
-        "load the authority {authority}: its key is not the one in its certificate; restore the cluster's state"
+        "load the CA {authority}: its key does not match its certificate; restore the cluster's state"
     )]
     AuthorityKeyMismatch {
         /// Its name.
@@ -47,7 +47,7 @@ pub enum PkiError {
     },
     /// There is no authority of this name.
     #[error(
-        "find the authority {name:?}: there is none of this name; use an agent of the same version on every host"
+        "find the CA {name:?}: there is no CA with this name; run the same version of khad on every host"
     )]
     UnknownAuthority {
         /// The name asked for.
@@ -55,7 +55,7 @@ pub enum PkiError {
     },
     /// There is no leaf of this name.
     #[error(
-        "find the kind of certificate {name:?}: there is none; use an agent of the same version on every host"
+        "find the certificate type {name:?}: there is no such type; run the same version of khad on every host"
     )]
     UnknownLeafKind {
         /// The name asked for.
@@ -63,7 +63,7 @@ pub enum PkiError {
     },
     /// An authority was asked for another's leaf.
     #[error(
-        "sign {what} with the authority {authority}: it belongs to {belongs_to}; this is a defect of khactl"
+        "sign {what} with the CA {authority}: it belongs to {belongs_to}; this is a bug in khactl"
     )]
     WrongAuthority {
         /// The leaf's common name.
@@ -74,14 +74,14 @@ pub enum PkiError {
         belongs_to: &'static str,
     },
     /// A request is no request, or not one that is signed here.
-    #[error("check a certificate request: {reason}; make a new key and request with khactl")]
+    #[error("check a certificate request: {reason}; create a new key and request with khactl")]
     BadRequest {
         /// What is wrong with it.
         reason: &'static str,
     },
     /// A host's key cannot be read.
     #[error(
-        "load the key of {what}: it cannot be read; remove it, and a new one is made and signed"
+        "load the key of {what}: it cannot be read; remove it, and a new key and certificate will be created"
     )]
     LoadKey {
         /// Whose key.
@@ -90,29 +90,29 @@ pub enum PkiError {
         source: Cause,
     },
     /// A certificate cannot be read.
-    #[error("read a certificate: {reason}; remove it, and a new one is signed")]
+    #[error("read a certificate: {reason}; remove it, and a new one will be issued")]
     ReadCertificate {
         /// What is wrong with it.
         reason: &'static str,
     },
     /// The sealing key has the wrong length.
     #[error(
-        "read the sealing key: it has {bytes} bytes, and 32 belong there; restore it from another host"
+        "read the sealing key: it has {bytes} bytes, but must have 32; restore it from another host"
     )]
     SealingKeyLength {
         /// Its length.
         bytes: usize,
     },
     /// A secret could not be encrypted.
-    #[error("seal {what}: the crypto library refused")]
+    #[error("seal {what}: the crypto library failed")]
     Seal {
         /// The secret's name.
         what: String,
     },
     /// A sealed secret does not open.
     #[error(
-        "unseal {what}: the sealing key of this host does not open it, or it was altered; \
-         restore the sealing key from another host"
+        "unseal {what}: this host's sealing key cannot decrypt it, or it was altered; restore the sealing key from \
+         another host"
     )]
     Unseal {
         /// The secret's name.
@@ -120,7 +120,8 @@ pub enum PkiError {
     },
     /// Names for a certificate that cannot stand in one.
     #[error(
-        "make the certificate {what}: {name:?} cannot stand in a certificate; check apiServer.extraSans and host names"
+        "create the certificate {what}: {name:?} is not a valid name in a certificate; check apiServer.extraSans and host \
+         names"
     )]
     BadName {
         /// The certificate's common name.

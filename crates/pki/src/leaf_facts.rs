@@ -80,7 +80,7 @@ impl LeafFacts {
         let (rest, certificate) =
             X509Certificate::from_der(der).map_err(|_| refused("it is not X.509"))?;
         if !rest.is_empty() {
-            return Err(refused("something follows it"));
+            return Err(refused("it has trailing data"));
         }
         let names = certificate
             .subject_alternative_name()

@@ -19,14 +19,14 @@ pub struct Pin([u8; 32]);
 
 /// The text is no pin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a pin is sha256: and 64 hexadecimal digits")]
+#[error("a pin must be sha256: followed by 64 hexadecimal digits")]
 pub struct NotAPin;
 
 /// Why a presented chain is not trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum PinRefusal {
     /// No leaf, or too many certificates.
-    #[error("the other side presented {count} certificates, and a leaf with its authority are two")]
+    #[error("the peer presented {count} certificates; expected two, its own and its CA's")]
     Length {
         /// How many came.
         count: usize,
@@ -39,8 +39,8 @@ pub enum PinRefusal {
     },
     /// None of the authorities has the pinned key.
     #[error(
-        "the authority that the other side presented has the pin {presented}, and the token's is {pinned}: \
-         this is another cluster, or somebody stands between; make a new token on a host of the right cluster"
+        "the peer's CA has the pin {presented}, but the token has {pinned}: this is another cluster, or the connection is \
+         intercepted; create a new token on a host of the intended cluster"
     )]
     OtherAuthority {
         /// The pin of the last certificate of the chain.
@@ -49,14 +49,15 @@ pub enum PinRefusal {
         pinned: Pin,
     },
     /// The pinned certificate may not sign others.
-    #[error("the pinned certificate is not an authority's")]
+    #[error("the pinned certificate is not a CA certificate")]
     NotAnAuthority,
     /// The leaf was signed by another key.
-    #[error("the other side's certificate is not signed by the pinned authority")]
+    #[error("the peer's certificate is not signed by the pinned CA")]
     NotSigned,
     /// The leaf or the authority is not valid now.
     #[error(
-        "the other side's certificate is valid from {not_before} to {not_after} (Unix seconds), and it is {now}; check both clocks"
+        "the peer's certificate is valid from {not_before} to {not_after} (Unix seconds), but the time is {now}; check \
+         both clocks"
     )]
     NotValidNow {
         /// Unix seconds.
@@ -67,7 +68,7 @@ pub enum PinRefusal {
         now: i64,
     },
     /// The leaf is a client's.
-    #[error("the other side's certificate is not a server's")]
+    #[error("the peer's certificate is not a server certificate")]
     NotAServer,
 }
 

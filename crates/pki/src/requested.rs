@@ -31,7 +31,7 @@ impl RequestedIdentity {
         let (_, block) =
             x509_parser::pem::parse_x509_pem(pem).map_err(|_| refused("it is not PEM"))?;
         if pem.windows(10).filter(|text| text == b"-----BEGIN").count() != 1 {
-            return Err(refused("something follows it"));
+            return Err(refused("it has trailing data"));
         }
         let (_, request) = X509CertificationRequest::from_der(&block.contents)
             .map_err(|_| refused("it is not a PKCS#10 request"))?;

@@ -32,7 +32,7 @@ pub struct JoinToken {
 pub enum TokenRefusal {
     /// Not three parts.
     #[error(
-        "read the token: it has {parts} parts between dots, and ID.SECRET.PIN are three; copy it whole"
+        "read the token: it has {parts} dot-separated parts, but must have three (ID.SECRET.PIN); copy the whole token"
     )]
     Parts {
         /// How many there are.
@@ -40,12 +40,12 @@ pub enum TokenRefusal {
     },
     /// The first part.
     #[error(
-        "read the token: its first part is not six lower-case letters and digits; copy it whole"
+        "read the token: its first part is not six lowercase letters and digits; copy the whole token"
     )]
     Id,
     /// The second part.
     #[error(
-        "read the token: its second part has {chars} characters, and 32 hexadecimal digits belong there; copy it whole"
+        "read the token: its second part has {chars} characters, but must be 32 hexadecimal digits; copy the whole token"
     )]
     Secret {
         /// Its length.
@@ -53,7 +53,7 @@ pub enum TokenRefusal {
     },
     /// The third part.
     #[error(
-        "read the token: its third part has {chars} characters, and 64 hexadecimal digits belong there; copy it whole"
+        "read the token: its third part has {chars} characters, but must be 64 hexadecimal digits; copy the whole token"
     )]
     Pin {
         /// Its length.

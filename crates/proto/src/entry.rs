@@ -34,11 +34,11 @@ pub enum EntryError {
     },
     /// No command that this agent knows.
     #[error(
-        "reading a log entry: it holds a command that this khad does not know; upgrade khad on this host"
+        "reading a log entry: it contains a command that this khad does not know; upgrade khad on this host"
     )]
     Unknown,
     /// A field does not hold what it should.
-    #[error("reading a log entry: field {field} holds `{value}`")]
+    #[error("reading a log entry: field {field} has the invalid value `{value}`")]
     Field {
         /// The field's name.
         field: &'static str,

@@ -8,11 +8,11 @@ pub(crate) const FORMAT: u8 = 1;
 /// Why a record was not read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CodecError {
-    #[error("it has format version {found}, this agent reads {FORMAT} at the most")]
+    #[error("it has format version {found}, and this agent reads up to {FORMAT}")]
     Newer { found: u8 },
     #[error("it is empty")]
     Empty,
-    #[error("it does not parse")]
+    #[error("it cannot be parsed")]
     Malformed(#[source] prost::DecodeError),
     #[error("it has no {0}")]
     Missing(&'static str),

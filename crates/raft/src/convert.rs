@@ -71,7 +71,7 @@ fn membership_to(membership: &Membership) -> v1::RaftMembership {
 
 fn membership_from(message: v1::RaftMembership) -> Result<Membership, CodecError> {
     if message.members.len() > MAX_MEMBERS || message.configs.len() > 2 {
-        return Err(CodecError::Invalid("it names too many members".to_owned()));
+        return Err(CodecError::Invalid("it lists too many members".to_owned()));
     }
     let mut nodes = BTreeMap::new();
     for member in message.members {

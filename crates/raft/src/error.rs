@@ -10,15 +10,15 @@ use crate::Peer;
 #[non_exhaustive]
 pub enum Error {
     /// The settings contradict each other.
-    #[error("cannot start consensus: {reason}; correct spec.raft")]
+    #[error("cannot start Raft: {reason}; correct spec.raft")]
     Config {
         /// Which setting and why.
         reason: String,
     },
     /// The store does not open.
     #[error(
-        "cannot open the consensus store {}; check that the disk has room, that no other khad \
-         runs, and that the folder belongs to root", path.display()
+        "cannot open the Raft store {}; check that the disk has free space, that no other khad is running, and that the \
+         directory is owned by root", path.display()
     )]
     Open {
         /// The store's folder.
@@ -50,7 +50,7 @@ pub enum Error {
     },
     /// A newer agent wrote what is on disk.
     #[error(
-        "the consensus store {} holds {what} of a newer agent: {reason}; upgrade khad on this host",
+        "the Raft store {} contains {what} written by a newer agent: {reason}; upgrade khad on this host",
         path.display()
     )]
     Newer {
@@ -72,7 +72,7 @@ pub enum Error {
         reason: String,
     },
     /// openraft did not start on what the store holds.
-    #[error("cannot start consensus on the store {}", path.display())]
+    #[error("cannot start Raft with the store {}", path.display())]
     Start {
         /// The store's folder.
         path: PathBuf,
@@ -80,15 +80,15 @@ pub enum Error {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// Only the leader can do this.
-    #[error("this host does not lead the agents; {}", ask(leader.as_ref()))]
+    #[error("this host is not the Raft leader; {}", ask(leader.as_ref()))]
     NotLeader {
         /// Who does, if known.
         leader: Option<Peer>,
     },
     /// No majority answered in time.
     #[error(
-        "no majority of the agents answered within {} ms; what was proposed may still take \
-         effect later; check the other hosts and the network between them", waited.as_millis()
+        "a majority of the agents did not respond within {} ms; the change may still take effect later; check the other \
+         hosts and the network between them", waited.as_millis()
     )]
     NoQuorum {
         /// How long was waited.
@@ -96,8 +96,8 @@ pub enum Error {
     },
     /// Leadership was lost between proposal and answer.
     #[error(
-        "the leader changed while a proposal was under way: it may or may not have taken effect; \
-         look at the state before proposing again"
+        "the leader changed while a change was in progress: it may or may not have taken effect; check the cluster state \
+         before you retry"
     )]
     OutcomeUnknown,
     /// Too little room to write safely.
@@ -122,7 +122,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// A proposal is longer than the log takes.
-    #[error("a proposal of {size} bytes is too long: {limit} at the most")]
+    #[error("a proposal of {size} bytes is too large: the limit is {limit}")]
     TooLarge {
         /// Its length, bytes.
         size: usize,
@@ -130,30 +130,29 @@ pub enum Error {
         limit: usize,
     },
     /// The machine would not understand the proposal.
-    #[error("the proposal was refused: {reason}")]
+    #[error("the proposal was rejected: {reason}")]
     Refused {
         /// The machine's reason.
         reason: String,
     },
     /// A change of members is under way.
-    #[error("another change of the agents' group is under way; wait for it, then try again")]
+    #[error("another Raft membership change is in progress; wait for it, then try again")]
     ChangeInProgress,
     /// Members cannot be changed this way.
-    #[error("the agents' group was not changed: {reason}")]
+    #[error("the Raft membership was not changed: {reason}")]
     Change {
         /// Why not.
         reason: String,
     },
     /// The id is no member.
-    #[error("host {id} is not in the agents' group")]
+    #[error("host {id} is not a Raft member")]
     UnknownMember {
         /// The id asked for.
         id: u64,
     },
     /// A member has not copied the log yet.
     #[error(
-        "host {id} has not caught up within {} ms: it lacks {behind} entries; check that it runs \
-         and is reachable", waited.as_millis()
+        "host {id} has not caught up within {} ms: it lacks {behind} entries; check that it is running and reachable", waited.as_millis()
     )]
     Behind {
         /// The member.
@@ -165,8 +164,7 @@ pub enum Error {
     },
     /// Leadership did not arrive where it was sent.
     #[error(
-        "leadership did not pass to host {id} within {} ms; the group elects by itself, look at \
-         the status", waited.as_millis()
+        "leadership was not transferred to host {id} within {} ms; a leader is elected automatically, see `khactl status`", waited.as_millis()
     )]
     Transfer {
         /// The intended leader.
@@ -176,7 +174,7 @@ pub enum Error {
     },
     /// The group was founded before, by or with others.
     #[error(
-        "the agents' group exists already, with {members}; join it instead of founding it anew"
+        "the Raft group already exists, with {members}; join it instead of bootstrapping a new one"
     )]
     Founded {
         /// Its members.
@@ -184,15 +182,14 @@ pub enum Error {
     },
     /// Consensus has stopped on this host and starts again only with the agent.
     #[error(
-        "consensus has stopped on this host: {reason}; nothing acknowledged is lost; cure the \
-         cause and restart khad"
+        "Raft has stopped on this host: {reason}; no acknowledged change is lost; fix the cause and restart khad"
     )]
     Stopped {
         /// The storage error, or that it was shut down.
         reason: String,
     },
     /// The store is still in use after shutdown.
-    #[error("the consensus store {} did not close within {} ms", path.display(), waited.as_millis())]
+    #[error("the Raft store {} did not close within {} ms", path.display(), waited.as_millis())]
     Close {
         /// The store's folder.
         path: PathBuf,

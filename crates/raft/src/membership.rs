@@ -35,7 +35,7 @@ impl Raft {
         let added = self.inner.member.raft.add_learner(peer.id, node, false);
         self.in_time(added).await?.map_err(write_error)?;
         self.seen(|status| status.member(peer.id).is_some()).await?;
-        tracing::info!(%peer, "added a learner to the agents' group");
+        tracing::info!(%peer, "added a learner to the Raft group");
         Ok(())
     }
 
@@ -53,7 +53,7 @@ impl Raft {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
             .await?;
         self.seen(|status| status.is_voter(id)).await?;
-        tracing::info!(id, "gave a learner its vote in the agents' group");
+        tracing::info!(id, "promoted a Raft learner to voter");
         Ok(())
     }
 
@@ -78,7 +78,7 @@ impl Raft {
                 .await?;
         }
         self.seen(|status| status.member(id).is_none()).await?;
-        tracing::info!(id, "removed a member from the agents' group");
+        tracing::info!(id, "removed a member from the Raft group");
         Ok(())
     }
 
@@ -93,7 +93,7 @@ impl Raft {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), true)
             .await?;
         self.seen(|status| !status.changing).await?;
-        tracing::info!("completed a change of the agents' group that was left half way");
+        tracing::info!("completed an interrupted Raft membership change");
         Ok(())
     }
 

@@ -340,7 +340,7 @@ impl RaftNetworkV2<Types> for Link {
             }
         })?;
         let theirs = response.vote.ok_or_else(|| {
-            StreamingError::Network(NetworkError::from_string("the answer has no vote"))
+            StreamingError::Network(NetworkError::from_string("the response has no vote"))
         })?;
         let theirs = convert::vote_from(theirs);
         if theirs == vote {

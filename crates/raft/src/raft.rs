@@ -326,7 +326,7 @@ impl Raft {
     pub async fn shutdown(&self) -> Result<(), Error> {
         let member = &self.inner.member;
         if let Err(error) = member.raft.shutdown().await {
-            tracing::warn!(error = %codec::chain(&error), "consensus ended with an error");
+            tracing::warn!(error = %codec::chain(&error), "Raft stopped with an error");
         }
         self.inner
             .tasks

@@ -94,14 +94,10 @@ impl Raft {
             })?;
         if !matches!(told, AppendEntriesResponse::Success) {
             return Err(Error::Change {
-                reason: "one of the others leads, or has begun to".to_owned(),
+                reason: "another host is the leader, or is becoming the leader".to_owned(),
             });
         }
-        tracing::warn!(
-            id,
-            term,
-            "this host goes on alone, without the others' vote"
-        );
+        tracing::warn!(id, term, "recovering with this host as the only voter");
         let leads = |status: &crate::Status| status.is_leader && status.voters == [me.clone()];
         match self.wait(self.patience(), leads).await? {
             Some(_) => Ok(()),

@@ -61,7 +61,7 @@ impl Service {
         let config = &self.member.config;
         if route.cluster != config.cluster {
             return Err(Status::permission_denied(format!(
-                "this agent belongs to cluster {}, the request to cluster {}",
+                "this agent belongs to cluster {}, but the request is for cluster {}",
                 config.cluster, route.cluster
             )));
         }
@@ -95,7 +95,7 @@ impl Service {
         match self.member.silence.remaining(khactl_sys::clock::boottime()) {
             None => Ok(()),
             Some(left) => Err(Status::unavailable(format!(
-                "this agent has just started and keeps out of elections for another {} ms",
+                "this agent has just started and does not take part in elections for another {} ms",
                 left.as_millis()
             ))),
         }
@@ -116,7 +116,7 @@ impl Service {
     fn entries(&self, sent: &[Bytes], previous: Option<LogId>) -> Result<Vec<Entry>, Status> {
         if sent.len() as u64 > MAX_ENTRIES_PER_APPEND {
             return Err(Status::invalid_argument(format!(
-                "{} entries in one append, {MAX_ENTRIES_PER_APPEND} at the most",
+                "{} entries in one append exceed the limit of {MAX_ENTRIES_PER_APPEND}",
                 sent.len()
             )));
         }
@@ -133,7 +133,7 @@ impl Service {
             };
             if !follows {
                 return Err(Status::invalid_argument(format!(
-                    "entry {id} does not follow its previous one"
+                    "entry {id} does not follow the previous entry"
                 )));
             }
             if let EntryPayload::Normal(command) = &entry.payload {
@@ -168,7 +168,7 @@ impl Service {
         }
         if head.size > MAX_SNAPSHOT_BYTES {
             return Err(Status::invalid_argument(format!(
-                "a snapshot of {} bytes, {MAX_SNAPSHOT_BYTES} at the most",
+                "a snapshot of {} bytes exceeds the limit of {MAX_SNAPSHOT_BYTES}",
                 head.size
             )));
         }
@@ -221,7 +221,7 @@ impl Service {
 fn refuse(error: &CodecError) -> Status {
     match error {
         CodecError::Newer { .. } => Status::failed_precondition(format!(
-            "the message was refused: {}; upgrade khad on this host",
+            "the message was rejected: {}; upgrade khad on this host",
             codec::chain(error)
         )),
         _ => Status::invalid_argument(codec::chain(error)),
@@ -230,7 +230,7 @@ fn refuse(error: &CodecError) -> Status {
 
 fn stopped(error: &dyn std::error::Error) -> Status {
     Status::unavailable(format!(
-        "consensus has stopped on this host: {}",
+        "Raft has stopped on this host: {}",
         codec::chain(error)
     ))
 }

@@ -177,7 +177,7 @@ impl Store {
                 return Err(Error::Damaged {
                     path: self.path.clone(),
                     what,
-                    reason: format!("expected is entry {}", expected.unwrap_or(index)),
+                    reason: format!("expected entry {}", expected.unwrap_or(index)),
                 });
             }
             if let openraft::EntryPayload::Normal(command) = &entry.payload {

@@ -114,7 +114,7 @@ impl Writer {
 }
 
 fn gone() -> io::Error {
-    io::Error::new(io::ErrorKind::BrokenPipe, "the store's writer has ended")
+    io::Error::new(io::ErrorKind::BrokenPipe, "the store's writer has stopped")
 }
 
 struct Thread {
@@ -179,7 +179,7 @@ impl Thread {
                 io::ErrorKind::Other
             };
             let path = self.store.path().display();
-            tracing::error!(store = %path, error = %text, "a write failed; consensus stops");
+            tracing::error!(store = %path, error = %text, "a write failed; Raft is stopping");
             self.failed = Some((kind, format!("writing to {path} failed: {text}")));
         }
         self.outcome()

@@ -74,7 +74,7 @@ impl Contents {
                 return Err(conflict(
                     doing,
                     &text,
-                    "put the file back, and run the command on a control-plane host",
+                    "restore the file, and run the command on a control-plane host",
                 ));
             }
             warnings.push(text);
@@ -292,10 +292,14 @@ pub(crate) fn refuse_different_files(doing: &str, wanted: &[ArgumentFile]) -> Re
     {
         if std::fs::read(&file.path).is_ok_and(|present| present != **content) {
             let text = format!(
-                "{} (--{} of {}) exists here with other content",
+                "{} (--{} of {}) already exists on this host with different content",
                 file.path, file.flag, file.component
             );
-            return Err(conflict(doing, &text, "move it away; nothing was changed"));
+            return Err(conflict(
+                doing,
+                &text,
+                "move the file elsewhere; nothing was changed",
+            ));
         }
     }
     Ok(())

@@ -54,7 +54,7 @@ pub(crate) async fn run(
     let mut outcome = Err(Refused::new(
         NO_BACKUP,
         DOING,
-        "this host can read no target",
+        "this host cannot read any backup target",
         "",
     ));
     for place in places.iter().filter(|place| place.readable) {
@@ -88,7 +88,7 @@ pub(crate) async fn run(
     tracing::info!(
         result = result.as_str(),
         record.text,
-        "a backup drill has ended"
+        "a backup drill has finished"
     );
     let actor = format!("host:{}", node.member.host_name);
     node.propose(&actor, Command::RecordDrill(record.clone()))

@@ -115,7 +115,8 @@ fn require_version(etcd: &str) -> Result<(), Refused> {
         khactl_plan::problem::BACKUP_FAILING,
         DOING,
         format!("it requires etcd 3.5.16 or later, and the bundle has {etcd:?}"),
-        "set spec.backup.continuous to false; full backups are still taken, but restoring one needs that etcd too",
+        "set spec.backup.continuous to false; full backups are still taken, but restoring one also requires that etcd \
+         version",
     ))
 }
 

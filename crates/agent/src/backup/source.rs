@@ -64,11 +64,12 @@ pub(crate) async fn verify(
                 .point
                 .is_some_and(|point| !matches!(point, Point::Latest)) =>
         {
-            let advice = "name the directory or bucket that holds the archive and its segments";
+            let advice =
+                "specify the directory or bucket that contains the archive and its segments";
             return Err(Refused::new(
                 "KHA2508",
                 DOING,
-                "a single archive holds only the moment at which it was taken",
+                "a single archive can be restored only to the time at which it was taken",
                 advice,
             ));
         }
@@ -160,7 +161,7 @@ async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String,
                 "the source holds backups of several clusters: {}",
                 found.join(", ")
             ),
-            "name one with `--cluster ID`; `khactl backup list SOURCE` shows them",
+            "select one with `--cluster ID`; `khactl backup list SOURCE` shows them",
         )),
     }
 }
@@ -219,7 +220,7 @@ pub(crate) fn other_cluster(found: &str, wanted: &str) -> Refused {
     Refused::new(
         "KHA2521",
         DOING,
-        format!("the backup is of another cluster: {found}, and not {wanted}"),
+        format!("the backup belongs to another cluster: {found}, not {wanted}"),
         "use a backup of this cluster, or restore the other one on a clean host; nothing was changed",
     )
 }

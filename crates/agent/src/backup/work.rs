@@ -43,7 +43,7 @@ pub(crate) fn require_room(doing: &str, path: &Path, needed: u64) -> Result<(), 
         return Ok(());
     }
     let wrong = format!(
-        "{} MiB of disk space are needed in {}, and {} MiB can be spared",
+        "{} MiB of disk space are needed in {}, and {} MiB are available",
         needed.div_ceil(1 << 20),
         path.display(),
         room >> 20

@@ -63,7 +63,7 @@ pub(crate) fn advisory(config: &Config, state: &ClusterState, host: &str) -> Opt
         code: UPGRADE_LEFTOVERS.to_owned(),
         host: host.to_owned(),
         text: format!("upgrades have left {}", kept.join(", ")),
-        advice: "delete them once you no longer need to go back; a safety backup holds the cluster's keys unencrypted".to_owned(),
+        advice: "delete them once you no longer need to roll back; a safety backup contains the cluster's keys unencrypted".to_owned(),
     })
 }
 

@@ -87,7 +87,7 @@ async fn provide(
     {
         if wanted.manifest().await.is_none() {
             fetch(node, &wanted).await?;
-            tracing::info!(folder = %wanted.folder.display(), "the bundle is there");
+            tracing::info!(folder = %wanted.folder.display(), "the bundle is available");
             node.changed.notify_one();
         }
     }
@@ -136,7 +136,7 @@ fn tell(node: &Node, problem: Option<Problem>) {
 /// Asks one member after the other, the leader first, as it has the spec's bundle if anybody has.
 async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), Refused> {
     if let Some(why) = kept_out(&wanted.folder) {
-        let wrong = format!("{} is not there, and {why}", wanted.folder.display());
+        let wrong = format!("{} does not exist, and {why}", wanted.folder.display());
         return Err(Refused::new("KHA3071", DOING, wrong, IMPORT_HERE));
     }
     // All of it would come, and not be put over somebody's files.
@@ -144,20 +144,20 @@ async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), Refused> {
         return Err(Refused::new(
             "KHA3071",
             DOING,
-            format!("{} is there, and has no manifest", wanted.folder.display()),
-            "remove that folder: this host fetches the bundle then by itself",
+            format!("{} exists but has no manifest", wanted.folder.display()),
+            "remove that directory; this host then fetches the bundle automatically",
         ));
     }
     // Whoever imports one writes to the same files on the way.
     let store = Store::new(wanted.folder.parent().unwrap_or(&wanted.folder));
     let reserved = blocking(move || store.reserve()).await;
     let refused = |why: String| {
-        let advice = "this host looks again by itself, every few seconds";
+        let advice = "this host retries automatically every few seconds";
         Refused::new("KHA3071", DOING, why, advice)
     };
     let Some(_alone) = reserved.map_err(refused)? else {
         return Err(refused(format!(
-            "somebody imports a bundle beside {}",
+            "another bundle import is in progress next to {}",
             wanted.folder.display()
         )));
     };
@@ -185,8 +185,8 @@ async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), Refused> {
     Err(Refused::new(
         "KHA3071",
         DOING,
-        format!("{} is not there. {why}", wanted.folder.display()),
-        "import it on one host with `khactl bundle import`; the others fetch it by themselves",
+        format!("{} does not exist. {why}", wanted.folder.display()),
+        "import the bundle on one host with `khactl bundle import`; the other hosts fetch it automatically",
     ))
 }
 
@@ -207,12 +207,12 @@ async fn fetch_from(node: &Node, wanted: &Wanted, address: SocketAddr) -> Result
         .into_inner()
         .manifest;
     if text.is_empty() {
-        return Err("it has none".to_owned());
+        return Err("it has no bundle".to_owned());
     }
     let manifest = Manifest::parse(&text)?;
     if manifest.kubernetes != wanted.kubernetes {
         return Err(format!(
-            "its bundle is of Kubernetes {}, and {} is wanted",
+            "its bundle contains Kubernetes {}, but {} is required",
             manifest.kubernetes, wanted.kubernetes
         ));
     }
@@ -253,15 +253,17 @@ async fn pull(
     };
     let asked = tokio::time::timeout(CHUNK_TIMEOUT, client.pull(ask)).await;
     let mut stream = asked
-        .map_err(|_| "it does not answer".to_owned())?
+        .map_err(|_| "it does not respond".to_owned())?
         .map_err(|status| Refused::of_call(DOING, &status).wrong)?
         .into_inner();
     while have < size {
         let chunk = tokio::time::timeout(CHUNK_TIMEOUT, stream.message())
             .await
-            .map_err(|_| format!("{program} stood still after {have} of {size} bytes"))?
-            .map_err(|status| format!("{program} broke off: {}", status.message()))?
-            .ok_or_else(|| format!("{program} ended after {have} of {size} bytes"))?;
+            .map_err(|_| format!("the download of {program} stalled after {have} of {size} bytes"))?
+            .map_err(|status| format!("the download of {program} failed: {}", status.message()))?
+            .ok_or_else(|| {
+                format!("the download of {program} ended after {have} of {size} bytes")
+            })?;
         have += chunk.data.len() as u64;
         file = blocking(move || append(file, &chunk.data, have)).await?;
     }

@@ -49,7 +49,7 @@ pub(crate) async fn reset(config: Config, force: bool, logs: bool) -> anyhow::Re
             "advice": refused.advice,
         } }),
     };
-    writeln!(std::io::stdout(), "{told}").context("telling how it ended")
+    writeln!(std::io::stdout(), "{told}").context("writing the result")
 }
 
 async fn clean(config: &Config, force: bool, logs: bool) -> Result<(), Refused> {
@@ -93,8 +93,8 @@ fn runs_elsewhere() -> Refused {
     Refused::new(
         "KHA2097",
         CLEANING,
-        "khad runs on this host, and its socket is not the one that was asked",
-        "name it: `--socket` with the khad.sock in khad's own runDir; or end khad before: `systemctl stop khad`",
+        "khad is running on this host with a different socket",
+        "pass `--socket` with the khad.sock in khad's runDir, or stop khad first with `systemctl stop khad`",
     )
 }
 
@@ -103,18 +103,18 @@ fn failed(error: &dyn std::error::Error) -> Refused {
         "KHA2093",
         CLEANING,
         crate::refused::chain(error),
-        "mend what is named, then run it again",
+        "fix the error above, then run the command again",
     )
 }
 
 /// `khad end-components`: the khad that runs does it, so that nothing is started beside it and the Leases of what ends are
 /// given back; this one where none runs, or where that one ended over it.
 pub(crate) async fn end_components(config: Config) -> anyhow::Result<()> {
-    std::fs::create_dir_all(&config.run_dir).context("making the run folder")?;
+    std::fs::create_dir_all(&config.run_dir).context("creating the run directory")?;
     let asked = match UnixSocket::bind(&config.socket()) {
         Ok(socket) => return end_here(&config, socket).await,
         Err(NetError::AlreadyRunning { .. }) => ask_to_end(config.socket()).await,
-        Err(error) => Err(error).context("keeping others from starting a khad"),
+        Err(error) => Err(error).context("locking khad's socket"),
     };
     let Err(failure) = asked else {
         return Ok(());
@@ -142,12 +142,12 @@ async fn socket_left(config: &Config) -> Result<UnixSocket, NetError> {
 async fn end_here(config: &Config, socket: UnixSocket) -> anyhow::Result<()> {
     let processes = Processes::open(&config.data("state"), &config.log_dir)
         .await
-        .context("looking for components that run")?;
+        .context("looking for running components")?;
     // Whatever their cluster: the host goes down with all of them.
     processes
         .adopt_all("")
         .await
-        .context("taking hold of components that run")?;
+        .context("adopting running components")?;
     let ended = shutdown::end_components(&processes).await;
     drop(socket);
     ended?;
@@ -163,20 +163,20 @@ async fn ask_to_end(socket: PathBuf) -> anyhow::Result<()> {
     let channel = Endpoint::from_static("http://khad")
         .connect_with_connector(connector)
         .await
-        .context("talking to the khad that runs")?;
+        .context("connecting to the running khad")?;
     let request = time::within(END_DEADLINE, EndComponentsRequest {});
     match AdminClient::new(channel).end_components(request).await {
         Ok(_) => Ok(()),
-        Err(status) => bail!("the khad that runs: {}", status.message()),
+        Err(status) => bail!("the running khad returned an error: {}", status.message()),
     }
 }
 
 /// Puts a new khad into the place of this process, with the same arguments: whoever supervises it goes on doing so.
 /// Returns only if that fails.
 pub(crate) fn begin_anew() -> anyhow::Result<Infallible> {
-    let program = std::env::current_exe().context("looking for khad's own program")?;
+    let program = std::env::current_exe().context("locating the khad binary")?;
     let error = Command::new(&program)
         .args(std::env::args_os().skip(1))
         .exec();
-    Err(error).with_context(|| format!("starting {} again", program.display()))
+    Err(error).with_context(|| format!("restarting {}", program.display()))
 }

@@ -108,7 +108,7 @@ pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve root", async move {
         if let Err(error) = socket.serve(routes, stopping).await {
-            tracing::error!(error = %chain(&error), "serving the Unix socket ended");
+            tracing::error!(error = %chain(&error), "the Unix socket server stopped");
         }
     });
 }
@@ -135,7 +135,7 @@ async fn adopt(agent: &Agent, cluster_id: &str) -> Result<(), Refused> {
     let adopted = agent.processes.adopt_all(cluster_id).await;
     adopted
         .map(drop)
-        .map_err(|error| crate::refused::host_refused("find the components that run", &error))
+        .map_err(|error| crate::refused::host_refused("find running components", &error))
 }
 
 /// Starts as whatever the disk says that this host is. `configured` is `advertiseAddress`, if it is set.
@@ -387,7 +387,7 @@ fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve agents", async move {
         if let Err(error) = listener.serve(routes, stopping).await {
-            tracing::error!(error = %chain(&error), "serving the agents' port ended");
+            tracing::error!(error = %chain(&error), "the server on the agent port stopped");
         }
     });
 }
@@ -453,7 +453,7 @@ fn watch_consensus(agent: &Arc<Agent>, node: &Arc<Node>) {
     agent.tasks.spawn("watch consensus", async move {
         tokio::select! {
             why = node.raft.stopped() => {
-                tracing::error!(%why, "consensus stopped; khad ends and must be started again");
+                tracing::error!(%why, "Raft stopped; khad is exiting and must be restarted");
                 std::process::exit(70);
             }
             () = stopping => {}
@@ -471,7 +471,7 @@ pub(super) async fn stop(agent: &Agent) {
     if let Some(node) = agent.node()
         && let Err(error) = node.raft.shutdown().await
     {
-        tracing::warn!(error = %chain(&error), "the store did not close in time");
+        tracing::warn!(error = %chain(&error), "the Raft store did not close in time");
     }
 }
 

@@ -56,7 +56,7 @@ async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: Refused
                     match khactl_raft::set_aside(&agent.config.data("raft")) {
                         Ok(()) => break,
                         Err(error) => {
-                            tracing::error!(error = %chain(&error), "the store was not set aside");
+                            tracing::error!(error = %chain(&error), "the Raft store could not be quarantined");
                         }
                     }
                 }

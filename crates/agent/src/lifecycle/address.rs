@@ -45,7 +45,7 @@ pub(crate) fn changed(recorded: IpAddr, configured: Option<IpAddr>) -> Option<Ip
         .collect();
     let next = next_address(recorded, configured, network::default_address(), &assigned);
     if let Some(ignored) = configured.filter(|address| *address != recorded && next.is_none()) {
-        tracing::warn!(%recorded, configured = %ignored, "this host moves only when it has the configured address and no longer the recorded one");
+        tracing::warn!(%recorded, configured = %ignored, "this host changes its address only when it has the configured address and no longer has the recorded one");
     }
     next
 }
@@ -86,11 +86,11 @@ async fn complete(agent: &Agent, node: &Node) {
             return;
         }
         if logged.replace(refused.wrong.clone()).as_ref() != Some(&refused.wrong) {
-            tracing::info!(%refused, "the move is waiting for etcd");
+            tracing::info!(%refused, "the address change is waiting for etcd");
         }
         time::pause(RETRY).await;
     }
-    tracing::info!(address = %node.member.address, "this host has moved");
+    tracing::info!(address = %node.member.address, "this host has moved to its new address");
 }
 
 /// The host's loop starts nothing while there is such a problem.
@@ -148,7 +148,8 @@ async fn record(agent: &Agent, node: &Node) -> Result<(), Refused> {
             "KHA3270",
             DOING,
             "no leader has confirmed it",
-            "check that a majority of the hosts runs khad 0.2.0 or later; if the others are lost for good, run `khactl recover` here",
+            "check that a majority of the hosts runs khad 0.2.0 or later; if the others are permanently lost, run `khactl \
+             recover` on this host",
         )),
     }
 }
@@ -211,7 +212,7 @@ pub(crate) async fn accept(node: &Node, host_name: &str, address: IpAddr) -> Res
         };
         match tokio::join!(answers(old), answers(new)) {
             (true, _) => {
-                let wrong = format!("{host_name} still answers at {old}");
+                let wrong = format!("{host_name} still responds at {old}");
                 return refused(
                     wrong,
                     "if this machine is a copy of that host, run `khactl reset --force` on the copy",

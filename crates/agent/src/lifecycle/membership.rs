@@ -52,7 +52,7 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
         None => Ok(name),
         Some(host) => Err(Refused::new(
             REMOVED,
-            "answer another agent",
+            "handle a request from another agent",
             format!(
                 "{} was removed from cluster {} at {}",
                 host.name,
@@ -67,14 +67,18 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
 
 /// A restore on a clean host has replaced the hosts of the earlier cluster. Only these are told to leave.
 fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> Refused {
-    let (doing, cluster) = ("answer another agent", &node.member.cluster_name);
+    let (doing, cluster) = (
+        "handle a request from another agent",
+        &node.member.cluster_name,
+    );
     let at = time::utc_text(restored_at_ms.max(node.restored_at_ms));
     if restored_at_ms < node.restored_at_ms {
         let wrong = format!("cluster {cluster} was restored without {name} at {at}");
         return Refused::new(REMOVED, doing, wrong, AGAIN);
     }
-    let wrong = format!("this is a host that cluster {cluster} had before it was restored at {at}");
-    Refused::new("KHA3020", doing, wrong, "switch the former host off")
+    let wrong =
+        format!("this host belonged to cluster {cluster} before the cluster was restored at {at}");
+    Refused::new("KHA3020", doing, wrong, "shut down the former host")
 }
 
 /// Asks through a quorum, or hears from any of the others that this host is none of theirs any more.
@@ -105,24 +109,26 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let stopping = agent.tasks.stopping();
     let (agent, node) = (Arc::clone(agent), Arc::clone(node));
     let tasks = Arc::clone(&agent);
-    tasks.tasks.spawn("watch this host's standing", async move {
-        let watch = async {
-            let mut asked = 0_usize;
-            for turn in 0_usize.. {
-                if let Some(why) = node.membership.removed() {
-                    post_removal::clean_up(&agent, RemovalRecord::of(&node.member, why)).await;
-                } else if turn.is_multiple_of(ASK_ANYWAY) || is_in_doubt(&node) {
-                    ask(&node, asked).await;
-                    asked += 1;
+    tasks
+        .tasks
+        .spawn("watch this host's membership", async move {
+            let watch = async {
+                let mut asked = 0_usize;
+                for turn in 0_usize.. {
+                    if let Some(why) = node.membership.removed() {
+                        post_removal::clean_up(&agent, RemovalRecord::of(&node.member, why)).await;
+                    } else if turn.is_multiple_of(ASK_ANYWAY) || is_in_doubt(&node) {
+                        ask(&node, asked).await;
+                        asked += 1;
+                    }
+                    time::pause(ASK_EVERY).await;
                 }
-                time::pause(ASK_EVERY).await;
+            };
+            tokio::select! {
+                () = watch => {}
+                () = stopping => {}
             }
-        };
-        tokio::select! {
-            () = watch => {}
-            () = stopping => {}
-        }
-    });
+        });
 }
 
 /// A host that is not in consensus any more hears of no leader.

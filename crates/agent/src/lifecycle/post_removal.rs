@@ -43,10 +43,10 @@ pub(crate) fn refuse(agent: &Agent, doing: &str) -> Result<(), Refused> {
             "KHA2092",
             doing,
             format!(
-                "this host was one of cluster {}, and what it had of that is still here",
+                "this host was a member of cluster {} and still has data from it",
                 removal.cluster_name()
             ),
-            "take it away first: `khactl reset`",
+            "run `khactl reset` first",
         )),
     }
 }
@@ -60,7 +60,7 @@ pub(crate) async fn clean_up(agent: &Agent, removal: RemovalRecord) {
             match &outcome {
                 Ok(()) => tracing::info!(
                     cluster = removal.cluster_name(),
-                    "nothing of the cluster runs here any more, and its keys are gone"
+                    "all components on this host are stopped, and the cluster's keys are deleted"
                 ),
                 Err(refused) => {
                     tracing::warn!(code = refused.code, "{refused}");
@@ -90,7 +90,7 @@ async fn conclude(agent: &Agent, removal: &RemovalRecord) -> Result<(), Refused>
                 .processes
                 .stop(name, GRACE)
                 .await
-                .map_err(|error| host_refused("end a removed host's component", &error))?;
+                .map_err(|error| host_refused("stop a removed host's component", &error))?;
         }
     }
     if !agent.post_removal.is_concluded() {
@@ -134,9 +134,9 @@ async fn remove_gate(khavip: &Path, run_dir: &Path) -> Result<(), Refused> {
     let failed = |wrong: String| {
         Refused::new(
             "KHA3022",
-            "take away what khavip left in the kernel",
+            "remove khavip's kernel state",
             wrong,
-            "mend what is named; it is tried again. By hand: `khavip gate remove`",
+            "fix the error above; khad retries automatically. To clean up manually, run `khavip gate remove`",
         )
     };
     let run = Command::new(khavip)
@@ -154,7 +154,7 @@ async fn remove_gate(khavip: &Path, run_dir: &Path) -> Result<(), Refused> {
             Err(failed(said.lines().last().unwrap_or_default().to_owned()))
         }
         Ok(Err(error)) => Err(failed(format!("{}: {}", khavip.display(), chain(&error)))),
-        Err(_) => Err(failed(format!("{} did not end", khavip.display()))),
+        Err(_) => Err(failed(format!("{} did not stop", khavip.display()))),
     }
 }
 

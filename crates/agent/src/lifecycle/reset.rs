@@ -81,7 +81,7 @@ pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), Refused> {
     }
     let removed = membership::was_removed(&node).await.map_err(|refused| {
         nobody_tells(&format!(
-            "this host is one of cluster {}, whose majority does not answer ({})",
+            "this host is a member of cluster {}, and a majority of its hosts does not respond ({})",
             node.member.cluster_name, refused.wrong
         ))
     })?;
@@ -95,12 +95,12 @@ pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), Refused> {
         "KHA2090",
         DOING,
         format!(
-            "{name} is one of {hosts} hosts of cluster {}, which works. Cleaned now, it stays a member that never \
-             answers: the {rest} that are left bear the loss of {} more, and no host of its name can join",
+            "{name} is one of {hosts} hosts of the running cluster {}. After a reset it would remain an unreachable \
+             member: the other {rest} could tolerate {} more host failures, and no host with its name could join",
             node.member.cluster_name,
             rest.saturating_sub(hosts / 2 + 1)
         ),
-        "`khactl leave` first; or say `--force`, and `khactl remove` it on another host afterwards",
+        "run `khactl leave` first; or use `--force`, then run `khactl remove` for this host on another host",
     ))
 }
 
@@ -123,7 +123,7 @@ pub(crate) async fn judge_offline(config: &Config, force: bool) -> Result<(), Re
         return Ok(());
     }
     Err(nobody_tells(
-        "this host is a member of a cluster, and khad does not run",
+        "this host is a member of a cluster, and khad is not running",
     ))
 }
 
@@ -131,9 +131,9 @@ fn nobody_tells(why: &str) -> Refused {
     Refused::new(
         "KHA2091",
         DOING,
-        format!("{why}: nobody can tell whether the others count on it"),
-        "`khactl leave` or `khactl reset` once khad runs and reaches them; or say `--force` if the cluster is gone, or \
-         this host was removed",
+        format!("{why}: cannot determine whether the other hosts need it for quorum"),
+        "run `khactl leave` or `khactl reset` once khad is running and can reach them; or use `--force` if the cluster no \
+         longer exists or this host was removed",
     )
 }
 
@@ -219,7 +219,7 @@ pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), 
     }
     remove(&mark).await?;
     remove(&state).await?;
-    tracing::info!("this host is as it was before it became one of a cluster");
+    tracing::info!("this host has been reset");
     Ok(())
 }
 
@@ -277,8 +277,8 @@ fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), Refused> {
 /// What stays, for people, whether or not the logs go.
 pub(crate) fn kept(config: &Config, logs: bool) -> Vec<String> {
     let mut kept = vec![
-        "/etc/khactl: what was put there".to_owned(),
-        "the users khactl-*, who cannot log in".to_owned(),
+        "/etc/khactl: your configuration files".to_owned(),
+        "the khactl-* user accounts, which cannot log in".to_owned(),
     ];
     if !logs {
         let folder = config.log_dir.display();
@@ -326,7 +326,7 @@ fn failed(error: &HostError) -> Refused {
         "KHA2093",
         DOING,
         chain(error),
-        "mend what is named, then run it again: it goes on where it stopped",
+        "fix the error above, then run the command again to resume",
     )
 }
 

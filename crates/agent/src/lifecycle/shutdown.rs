@@ -62,7 +62,10 @@ pub(crate) async fn shut_down(agent: &Agent) -> Result<(), Refused> {
         agent.shutting_down.store(true, Ordering::Relaxed);
         node.changed.notify_one();
         let drained = tokio::time::timeout(DRAIN, drain(&node)).await.is_ok();
-        tracing::info!(drained, "this host's API server gets nothing new");
+        tracing::info!(
+            drained,
+            "this host's API server receives no new connections"
+        );
     }
     end_components(&agent.processes).await
 }
@@ -99,7 +102,7 @@ pub(crate) async fn end_components(processes: &Processes) -> Result<(), Refused>
             .map(|name| processes.stop(name, grace));
         for ended in join_all(ends).await {
             if let Err(error) = ended {
-                let refused = host_refused("end this host's components", &error);
+                let refused = host_refused("stop this host's components", &error);
                 tracing::warn!(code = refused.code, "{refused}");
                 outcome = Err(refused);
             }

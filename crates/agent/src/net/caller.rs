@@ -47,7 +47,7 @@ pub fn require_host<T>(request: &Request<T>) -> Result<String, Status> {
         other => Err(denied(
             &other,
             "a control-plane host's certificate",
-            "Only agents call this; people use khactl",
+            "Only agents can make this call; use khactl instead",
         )),
     }
 }

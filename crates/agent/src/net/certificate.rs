@@ -27,7 +27,7 @@ pub struct TlsFiles {
 
 impl TlsFiles {
     fn authority(&self) -> Result<Vec<CertificateDer<'static>>, NetError> {
-        certificates(&self.ca_pem, "authority")
+        certificates(&self.ca_pem, "CA certificate")
     }
 
     fn trusted(&self) -> Result<Arc<RootCertStore>, NetError> {
@@ -35,7 +35,7 @@ impl TlsFiles {
         for certificate in self.authority()? {
             trusted
                 .add(certificate)
-                .map_err(|e| NetError::identity("authority")(e.into()))?;
+                .map_err(|e| NetError::identity("CA certificate")(e.into()))?;
         }
         Ok(Arc::new(trusted))
     }
@@ -51,7 +51,7 @@ impl TlsFiles {
         let key = PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes())
             .map_err(|e| NetError::identity("key")(e.into()))?;
         let key = CertifiedKey::from_der(chain, key, &provider())
-            .map_err(|e| NetError::identity("key of the certificate")(e.into()))?;
+            .map_err(|e| NetError::identity("certificate's key")(e.into()))?;
         Ok(Arc::new(key))
     }
 }
@@ -61,7 +61,9 @@ fn certificates(pem: &str, what: &'static str) -> Result<Vec<CertificateDer<'sta
         .collect::<Result<_, _>>()
         .map_err(|e| NetError::identity(what)(e.into()))?;
     if found.is_empty() {
-        return Err(NetError::identity(what)("it holds no certificate".into()));
+        return Err(NetError::identity(what)(
+            "it contains no certificate".into(),
+        ));
     }
     Ok(found)
 }
@@ -118,7 +120,7 @@ impl LiveCertificate {
         let verifier = WebPkiClientVerifier::builder_with_provider(self.authority(), provider())
             .allow_unauthenticated()
             .build()
-            .map_err(|e| NetError::identity("authority")(e.into()))?;
+            .map_err(|e| NetError::identity("CA certificate")(e.into()))?;
         let mut config = ServerConfig::builder_with_details(provider(), clock())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(|e| NetError::identity("protocol version")(e.into()))?

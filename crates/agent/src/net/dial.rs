@@ -15,13 +15,15 @@ use tokio_rustls::client::TlsStream;
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
     /// The text is no endpoint.
-    #[error("read the endpoint {endpoint}: it is not HOST:PORT; write it like 10.77.0.11:9443")]
+    #[error(
+        "parse the endpoint {endpoint}: it is not HOST:PORT; use a form such as 10.77.0.11:9443"
+    )]
     Endpoint {
         /// What was given.
         endpoint: String,
     },
     /// The name has no address.
-    #[error("look up {endpoint}: the name has no address; check it, or give the IP address")]
+    #[error("look up {endpoint}: the name has no address; check it, or use the IP address")]
     Resolve {
         /// What was given.
         endpoint: String,
@@ -30,15 +32,16 @@ pub enum DialError {
         source: Option<io::Error>,
     },
     /// The host answers, the port does not.
-    #[error("connect to {address}: refused; check that khad runs there and serves a cluster")]
+    #[error(
+        "connect to {address}: refused; check that khad is running on that host and is a member of a cluster"
+    )]
     Refused {
         /// Whom.
         address: SocketAddr,
     },
     /// No answer at all, or a handshake that does not end.
     #[error(
-        "connect to {address}: no answer within {} ms; check the host and the firewalls \
-         between for 9443/tcp",
+        "connect to {address}: no response within {} ms; check that the host is up and that firewalls allow 9443/tcp",
         after.as_millis()
     )]
     TimedOut {
@@ -57,37 +60,41 @@ pub enum DialError {
         source: io::Error,
     },
     /// Something else than an agent listens there.
-    #[error("connect to {address}: what answers does not speak TLS; is it khad's port (9443)?")]
+    #[error(
+        "connect to {address}: the server does not use TLS; check that this is khad's port (9443)"
+    )]
     NotTls {
         /// Whom.
         address: SocketAddr,
     },
     /// The authority is not the pinned one.
     #[error(
-        "connect to {address}: its authority is not the one the token was made by; take a \
-         fresh token from the right cluster, and if it is the right one, suspect the network"
+        "connect to {address}: the server's CA does not match the token; create a new token on the intended cluster, and \
+         if the error persists, check whether the connection is intercepted"
     )]
     WrongPin {
         /// Whom.
         address: SocketAddr,
     },
     /// The certificate's key is not the expected one.
-    #[error("connect to {address}: another host answers there; check that the address is its own")]
+    #[error(
+        "connect to {address}: a different host responds at this address; check for an address conflict"
+    )]
     WrongKey {
         /// Whom.
         address: SocketAddr,
     },
     /// The certificate is not valid at this host's time.
     #[error(
-        "connect to {address}: its certificate is not valid at this host's time; compare both \
-         clocks, then renew the certificate"
+        "connect to {address}: the server's certificate is expired or not yet valid; compare both clocks, then renew the \
+         certificate"
     )]
     Dates {
         /// Whom.
         address: SocketAddr,
     },
     /// The handshake failed otherwise.
-    #[error("connect to {address}: the TLS handshake failed; look into khad's log there")]
+    #[error("connect to {address}: the TLS handshake failed; see khad's log on that host")]
     Handshake {
         /// Whom.
         address: SocketAddr,
@@ -160,9 +167,9 @@ fn no_handshake(address: SocketAddr, source: io::Error) -> DialError {
 /// What a judge found, on its way through rustls.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 pub(super) enum Mismatch {
-    #[error("no authority with the pinned key vouches for the certificate")]
+    #[error("the certificate is not signed by a CA with the pinned key")]
     Pin,
-    #[error("the certificate has another key than the expected one")]
+    #[error("the certificate does not have the expected key")]
     Key,
 }
 

@@ -8,11 +8,10 @@ use std::path::PathBuf;
 pub enum NetError {
     /// A file's text is not what it should be.
     #[error(
-        "load the agent's TLS identity: the {what} is not usable; \
-         have the certificate issued again"
+        "load the agent's TLS identity: the {what} is not usable; the certificate must be reissued"
     )]
     Identity {
-        /// "authority", "certificate", "key" or what rustls was told.
+        /// "CA certificate", "certificate", "key" or what rustls was told.
         what: &'static str,
         /// The parser's or rustls' reason.
         #[source]
@@ -20,14 +19,14 @@ pub enum NetError {
     },
     /// The port is in use.
     #[error(
-        "listen on {address}: another program has this port; find it with `ss -ltnp` and stop it"
+        "listen on {address}: another process is using this port; find it with `ss -ltnp` and stop it"
     )]
     PortTaken {
         /// Where the agent wanted to listen.
         address: SocketAddr,
     },
     /// The address cannot be listened on for another reason.
-    #[error("listen on {address}: the system refuses; check that this host has the address")]
+    #[error("listen on {address}: cannot bind; check that this host has the address")]
     Listen {
         /// Where the agent wanted to listen.
         address: SocketAddr,
@@ -45,7 +44,7 @@ pub enum NetError {
         path: PathBuf,
     },
     /// The Unix socket cannot be made.
-    #[error("{doing} {}: the system refuses; check the folder and its owner", path.display())]
+    #[error("cannot {doing} {}; check the directory and its owner", path.display())]
     Socket {
         /// "lock", "make", "remove the stale" …
         doing: &'static str,
@@ -56,7 +55,7 @@ pub enum NetError {
         source: std::io::Error,
     },
     /// gRPC gave up serving.
-    #[error("serve requests on {at}: the server ended; restart khad")]
+    #[error("serve requests on {at}: the server stopped; restart khad")]
     Serve {
         /// The address or path.
         at: String,

@@ -127,7 +127,7 @@ async fn accept(
                     if oldest_first.len() >= HANDSHAKES_MAX
                         && let Some(oldest) = oldest_first.pop_front()
                     {
-                        tracing::debug!("too many handshakes at once: the oldest is given up");
+                        tracing::debug!("too many concurrent handshakes; dropping the oldest");
                         oldest.abort();
                     }
                     let task = welcome(
@@ -162,11 +162,11 @@ async fn welcome(
     let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
-            tracing::debug!(%peer, %error, "handshake refused");
+            tracing::debug!(%peer, %error, "handshake rejected");
             return;
         }
         Err(_) => {
-            tracing::debug!(%peer, "handshake not finished in time");
+            tracing::debug!(%peer, "handshake timed out");
             return;
         }
     };
@@ -178,7 +178,7 @@ async fn welcome(
         _ => (Identity::None, None),
     };
     let Some(place) = places.take(&identity) else {
-        tracing::warn!(%peer, %identity, "too many open connections: this one is closed");
+        tracing::warn!(%peer, %identity, "too many open connections; closing the new connection");
         return;
     };
     let leaf = stream

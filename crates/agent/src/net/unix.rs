@@ -66,7 +66,7 @@ impl UnixSocket {
         };
         let lock = lock(path)?;
         remove_stale(path)?;
-        let listener = listen(path).map_err(failed("make the socket"))?;
+        let listener = listen(path).map_err(failed("create the socket"))?;
         let guard = SocketGuard {
             path: path.to_owned(),
             _lock: lock,
@@ -128,13 +128,13 @@ fn remove_stale(path: &Path) -> Result<(), NetError> {
     };
     match std::fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(source) => return Err(failed("look at", source)),
+        Err(source) => return Err(failed("inspect", source)),
         Ok(found) if !found.file_type().is_socket() => {
             let source = io::Error::new(
                 io::ErrorKind::AlreadyExists,
-                "there is something that is no socket",
+                "the path exists and is not a socket",
             );
-            return Err(failed("make the socket", source));
+            return Err(failed("create the socket", source));
         }
         Ok(_) => {}
     }
@@ -143,7 +143,7 @@ fn remove_stale(path: &Path) -> Result<(), NetError> {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
             std::fs::remove_file(path).map_err(|e| failed("remove the stale socket", e))
         }
-        Err(source) => Err(failed("look who answers on", source)),
+        Err(source) => Err(failed("probe the socket", source)),
     }
 }
 
@@ -176,19 +176,16 @@ async fn accept(listener: UnixListener, ready: mpsc::Sender<Connection<UnixStrea
         let uid = match stream.peer_cred() {
             Ok(peer) => peer.uid(),
             Err(error) => {
-                tracing::debug!(%error, "a local connection without credentials is closed");
+                tracing::debug!(%error, "closing a local connection without credentials");
                 continue;
             }
         };
         let Some(identity) = Identity::of_uid(uid) else {
-            tracing::warn!(
-                uid,
-                "a local connection of another user than root is closed"
-            );
+            tracing::warn!(uid, "closing a local connection from a non-root user");
             continue;
         };
         let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
-            tracing::warn!("too many open local connections: this one is closed");
+            tracing::warn!("too many open local connections; closing the new connection");
             continue;
         };
         let caller = Caller {

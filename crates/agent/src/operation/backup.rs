@@ -73,7 +73,7 @@ pub(crate) async fn create(
         _ if request.unencrypted => None,
         Some(keys) => Some(create::recipients(keys)?),
         None => {
-            let advice = "name an age public key with `--recipient`, or ask for a local plain file with `--unencrypted`";
+            let advice = "specify an age public key with `--recipient`, or write an unencrypted local file with `--unencrypted`";
             return Err(Refused::new(
                 "KHA2524",
                 doing,
@@ -122,7 +122,7 @@ impl Write for Streamed {
             ..Default::default()
         }));
         sent.map(|()| data.len())
-            .map_err(|_| io::Error::other("the caller has gone"))
+            .map_err(|_| io::Error::other("the client disconnected"))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -196,13 +196,13 @@ pub(crate) async fn drill(
             "KHA2530",
             doing,
             record.text,
-            "fix the cause, run `khactl backup create`, and drill again",
+            "fix the cause, run `khactl backup create`, and run the drill again",
         )),
         DrillResult::Skipped => Err(Refused::new(
             drill::SKIPPED,
             doing,
             record.text,
-            "free memory or disk space, or drill on another host",
+            "free memory or disk space, or run the drill on another host",
         )),
     }
 }
@@ -235,7 +235,7 @@ pub(crate) async fn set_credentials(
         .as_ref()
         .and_then(|backup| backup.targets.get(name));
     if !crate::config::is_dns_label(name) {
-        return refuse(format!("{name:?} cannot be the name of a target"));
+        return refuse(format!("{name:?} is not a valid target name"));
     }
     if !text.is_empty() {
         if matches!(known, Some(TargetSpec::Directory(_))) {
@@ -246,7 +246,7 @@ pub(crate) async fn set_credentials(
                 "KHA2526",
                 doing,
                 "the credentials are larger than 16 KiB",
-                "use a file that holds nothing else",
+                "use a file that contains only the credentials",
             ));
         }
         targets::parse_credentials(text)?;

@@ -17,7 +17,7 @@ use crate::pki::issue;
 use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 
-const DOING: &str = "make the authorities of a new cluster";
+const DOING: &str = "create the CAs of a new cluster";
 const BYTES_MAX: u64 = 1 << 20;
 
 /// Everything that `CreateCluster` holds and that must not change between two tries.
@@ -89,8 +89,9 @@ impl Bootstrap {
             return Err(Refused::new(
                 "KHA2061",
                 DOING,
-                "an init or a restore with another source, spec, host name or address was begun here and is not complete",
-                "run it again with those it was begun with, or begin anew: `khactl reset`",
+                "an init or a restore with another source, spec, host name or address was started on this host and is not \
+                 complete",
+                "run it again with the original settings, or start over with `khactl reset`",
             ));
         }
         let bootstrap = Self::make(agent, spec, seed, host_name, address).await?;
@@ -156,6 +157,6 @@ fn disk(error: &khactl_host::HostError) -> Refused {
         "KHA3042",
         DOING,
         chain(error),
-        "see that the disk has room and the folder belongs to root",
+        "check that the disk has free space and that the directory is owned by root",
     )
 }

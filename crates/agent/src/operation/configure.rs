@@ -62,10 +62,10 @@ pub(crate) async fn apply(
             "KHA2302",
             DOING,
             format!(
-                "revision {revision} is in force, and the spec was made from {}",
+                "revision {revision} is active, but the spec is based on revision {}",
                 request.based_on
             ),
-            "look at what has changed: `khactl config history`, `khactl config diff -f`",
+            "review the changes with `khactl config history` and `khactl config diff -f`",
         ));
     }
     let encrypts = state.manages_encryption();
@@ -85,8 +85,8 @@ pub(crate) async fn apply(
     let mut notes = notes(&state, &next, restarts);
     notes.extend(vip_notes(&present, &next));
     notes.extend((!encrypts && next.security.encrypt_secrets).then(|| {
-"turning encryption on restarts each API server three times, which interrupts the API if there is only one; \
-`khactl encryption status` shows how far it is".to_owned()
+"turning encryption on restarts each API server three times, which interrupts the API if there is only one; `khactl \
+ encryption status` shows the progress".to_owned()
 }));
     notes.extend(kept_on.then(|| {
         "spec.security.encryptSecrets stays true: encryption cannot be turned off".to_owned()
@@ -170,7 +170,7 @@ fn refuse(changes: &[SpecChange]) -> Result<(), Refused> {
         .iter()
         .map(|(change, refusal)| {
             format!(
-                "{}: it stays {}: {} ({})",
+                "{}: must remain {}: {} ({})",
                 change.path,
                 or_absent(&change.before),
                 refusal.reason,
@@ -182,7 +182,7 @@ fn refuse(changes: &[SpecChange]) -> Result<(), Refused> {
         code,
         DOING,
         lines.join("\n"),
-        "write these fields as `khactl config show` has them; nothing was changed",
+        "set these fields to the values in `khactl config show`; nothing was changed",
     ))
 }
 
@@ -192,13 +192,15 @@ fn or_absent(text: &str) -> &str {
 
 /// What is allowed and yet hardly meant.
 fn notes(state: &ClusterState, next: &ValidSpec, restarts: bool) -> Vec<String> {
-    let turns = "components whose arguments, environment or files change are restarted on one host after the other: \
-                 `khactl status` shows how far it is";
+    let turns = "components whose arguments, environment or files change are restarted one host at a time; `khactl status` shows the \
+     progress";
     next.vip
         .preference
         .iter()
         .filter(|name| !state.hosts.contains_key(*name))
-        .map(|name| format!("spec.vip.preference names {name}, which is no host of this cluster"))
+        .map(|name| {
+            format!("spec.vip.preference lists {name}, which is not a host of this cluster")
+        })
         .chain(idle_weights(next))
         .chain(restarts.then(|| turns.to_owned()))
         .collect()
@@ -259,8 +261,8 @@ fn idle_weights(next: &ValidSpec) -> Option<String> {
     let idle =
         next.balancer.method == BalanceMethod::RoundRobin && !next.balancer.weights.is_empty();
     idle.then(|| {
-        "spec.balancer.weights changes nothing while spec.balancer.method is round-robin: \
-         weighted-round-robin, least-connections and source-hash look at it"
+        "spec.balancer.weights has no effect while spec.balancer.method is round-robin: only weighted-round-robin, \
+         least-connections and source-hash use weights"
             .to_owned()
     })
 }

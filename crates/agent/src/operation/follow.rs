@@ -197,7 +197,7 @@ impl<'a> Follower<'a> {
             return why.to_owned();
         }
         if status.leader.as_ref() != Some(&status.seen_by) {
-            return "no leader answers this host: a majority of the agents must run and reach each other at 9443/tcp".to_owned();
+            return "this host cannot reach a leader: a majority of the agents must be running and reach each other on 9443/tcp".to_owned();
         }
         let own = status.operations.iter().find(|known| known.id == self.id);
         let reasons = own
@@ -205,7 +205,10 @@ impl<'a> Follower<'a> {
             .into_iter()
             .chain([&status.waiting]);
         let known = reasons.into_iter().find(|why| !why.is_empty());
-        known.map_or_else(|| "the leader is taking this step".to_owned(), Clone::clone)
+        known.map_or_else(
+            || "the leader is running this step".to_owned(),
+            Clone::clone,
+        )
     }
 }
 
@@ -224,7 +227,7 @@ fn aborted(record: &Operation) -> Refused {
         "KHA2086",
         DOING,
         format!("it was aborted {}", step.map_or("", |step| &step.text)),
-        "`khactl operation list` shows it; run the command again to start anew",
+        "`khactl operation list` shows it; run the command again to start over",
     )
 }
 

@@ -255,6 +255,6 @@ fn text(directory: &Path, name: &str) -> Result<Zeroizing<String>, Refused> {
 }
 
 fn unusable(wrong: impl Display) -> Refused {
-    let advice = "name /etc/kubernetes of a control-plane node, or a complete copy of it; nothing was changed";
+    let advice = "specify /etc/kubernetes of a control-plane node, or a complete copy of it; nothing was changed";
     Refused::new("KHA2529", DOING, wrong, advice)
 }

@@ -36,7 +36,7 @@ use crate::state::member::{Member, RaftTimes};
 use crate::state::node::{Node, raft_refused};
 use crate::state::{features, manifests};
 
-const DOING: &str = "make this host the first of a cluster";
+const DOING: &str = "initialize a cluster";
 /// A group of one elects itself within a second.
 pub(super) const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -98,7 +98,7 @@ pub(crate) async fn run(
 pub(super) async fn resume_consensus(node: &Node) -> Result<(), Refused> {
     if node.member.is_founder() && node.state().cluster.is_none() {
         let initialized = node.raft.initialize(&me(node)).await;
-        initialized.map_err(|error| raft_refused("start consensus", &error))?;
+        initialized.map_err(|error| raft_refused("start Raft", &error))?;
     }
     Ok(())
 }
@@ -167,11 +167,11 @@ pub(super) fn what_next(node: &Node, spec: &ValidSpec) -> String {
     };
     let clients = match spec.control_plane.mode {
         Mode::Managed => "`(umask 077; khactl kubeconfig > admin.conf)`",
-        Mode::External => "let the clients call it there",
+        Mode::External => "point clients at that address",
     };
     format!(
-        "the API answers at {answers}. Next: {clients}; on a member `khactl token create`, and on each further host \
-         `khactl join {} --token TOKEN`. One host alone bears no fault: three bear one",
+        "the API is available at {answers}. Next: {clients}; run `khactl token create` on a member, and `khactl join {} \
+         --token TOKEN` on each additional host. A single host tolerates no failures; three hosts tolerate one",
         std::net::SocketAddr::new(node.member.address, khactl_model::AGENT_PORT),
     )
 }
@@ -235,10 +235,10 @@ fn may_resume(
             "KHA2061",
             DOING,
             format!(
-                "an init of cluster {} with another spec was begun here and is not complete",
+                "an init of cluster {} with another spec was started on this host and is not complete",
                 cluster.name
             ),
-            "run it again with the spec it was begun with, or begin anew: `khactl reset`, then this again",
+            "run it again with the original spec, or run `khactl reset` first to start over",
         ))
     }
 }
@@ -281,7 +281,7 @@ pub(super) async fn found(
     node.raft
         .initialize(&me(&node))
         .await
-        .map_err(|error| raft_refused("start consensus", &error))?;
+        .map_err(|error| raft_refused("start Raft", &error))?;
     progress.finish("consensus").await;
 
     progress.begin(INIT_ON_RECORD).await;

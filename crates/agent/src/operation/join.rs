@@ -149,7 +149,7 @@ async fn enter(
                 dial_code(&error),
                 DOING,
                 chain(&error),
-                "check the address, that khad runs there, and that the token is this cluster's",
+                "check the address, that khad is running on that host, and that the token belongs to this cluster",
             )
         })?;
     let mut client = EnrolClient::new(channel);
@@ -281,6 +281,6 @@ fn keys(error: &khactl_pki::PkiError) -> Refused {
         "KHA3044",
         DOING,
         chain(error),
-        "report this as a bug if it comes again",
+        "report this as a bug if it persists",
     )
 }

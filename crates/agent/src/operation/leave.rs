@@ -72,7 +72,7 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, Refused> {
             "KHA2080",
             DOING,
             format!("{name} is the last host of the cluster"),
-            "let another host join first; or end the cluster and lose its data: `khactl reset`",
+            "join another host first; or run `khactl reset` to destroy the cluster and its data",
         ));
     }
     let ask = Ask {
@@ -104,8 +104,8 @@ async fn conclude(agent: &Agent, progress: &Progress<'_>) -> Result<(), Refused>
     let cluster = agent.post_removal.known();
     progress
         .done(&format!(
-            "{} has left cluster {}, and its keys are gone from here. `khactl reset` takes away the rest; then it may \
-             join again",
+            "{} has left cluster {}, and the cluster's keys are deleted from this host. Run `khactl reset` to remove the \
+             remaining data; the host can then join again",
             agent.config.host_name,
             cluster.as_ref().map_or("", RemovalRecord::cluster_name)
         ))

@@ -82,7 +82,7 @@ pub(crate) async fn run(
         .flat_map(|known| &known.steps);
     for step in steps.filter(|step| step.name == SKIP) {
         let text = format!(
-            "{} was skipped: it has no room for a second copy of the database",
+            "{} was skipped: it has no disk space for a second copy of the database",
             step.text
         );
         progress.warn(SKIP, &text).await;

@@ -92,7 +92,7 @@ fn package_refused(doing: &str, error: &PackageError) -> Refused {
             "KHA2401",
             doing,
             error,
-            "use a khactl of khad's version; nothing was changed",
+            "use the same version of khactl as khad; nothing was changed",
         ),
     }
 }
@@ -103,7 +103,7 @@ fn check_name(doing: &str, name: &str) -> Result<(), Refused> {
     let (wrong, advice) = if name.starts_with(RESERVED_PREFIX) {
         (
             format!("names that begin with {RESERVED_PREFIX} are reserved for khactl's own sets"),
-            "choose another name; add-ons are configured and switched off under spec.addons",
+            "choose another name; add-ons are configured and disabled under spec.addons",
         )
     } else if name.len() > 63
         || !name.starts_with(|c: char| c.is_ascii_alphanumeric())

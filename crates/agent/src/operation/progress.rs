@@ -142,7 +142,7 @@ impl<'a> StepDeadline<'a> {
                 "KHA2063",
                 format!("wait for {}", self.step),
                 missing,
-                "fix the cause above; the operation resumes by itself, and the same command follows it again",
+                "fix the cause above; the operation resumes automatically, and you can run the same command to follow it",
             )
             .late());
         }

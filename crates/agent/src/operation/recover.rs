@@ -36,7 +36,7 @@ use crate::state::etcd_client;
 use crate::state::node::{Node, raft_refused};
 use crate::time;
 
-const DOING: &str = "let this host go on alone";
+const DOING: &str = "recover the cluster from this host";
 /// It is all on this host.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// A host that lives answers a connect in far less.
@@ -63,7 +63,7 @@ pub(crate) async fn run(
             "KHA3050",
             DOING,
             "this host is not a member of a cluster",
-            "run it on a host that was one of the cluster and still has its data",
+            "run the command on a host that was a member of the cluster and still has its data",
         )
     })?;
     // Others may have joined since an earlier one: a majority that is lost then is another loss.
@@ -94,10 +94,10 @@ pub(crate) async fn run(
     agent.store.set_unreported(None).await?;
     let next = SocketAddr::new(node.member.address, khactl_model::AGENT_PORT);
     let name = &node.member.host_name;
-    let joins = format!("`khactl reset`, then `khactl join {next} --token TOKEN`");
+    let joins = format!("run `khactl reset`, then `khactl join {next} --token TOKEN`");
     if node.host().is_some_and(|host| host.role == Role::Witness) {
         let text = format!(
-            "{name} has the data, and serves nobody: it is a witness. On another host {joins}"
+            "{name} has the data, but is a witness and does not serve the API. On another host, {joins}"
         );
         progress.done(&text).await;
         return Ok(());
@@ -107,7 +107,7 @@ pub(crate) async fn run(
     }
     let cluster = &node.member.cluster_name;
     let text = format!(
-        "{name} serves cluster {cluster} alone, and bears no fault. On each other host {joins}"
+        "{name} is now the only host of cluster {cluster}, which tolerates no failures. On each other host, {joins}"
     );
     progress.done(&text).await;
     Ok(())
@@ -176,8 +176,9 @@ async fn judge(node: &Node) -> Result<(), Refused> {
             "KHA2094",
             DOING,
             format!("cluster {} has a majority", node.member.cluster_name),
-            "take single hosts out by `khactl remove HOST`. If that is refused or never ends, because etcd or the lease has lost its \
-             majority for good: `khactl reset --force` on every other host that still runs, then this again",
+            "remove individual hosts with `khactl remove HOST`. If that fails or never finishes because etcd or the lease \
+             has permanently lost its majority, run `khactl reset --force` on every other running host, then run this \
+             command again",
         ));
     }
     let runs_etcd = node.state().runs_etcd();
@@ -207,13 +208,13 @@ async fn refuse_living(node: &Node, living: &[String]) -> Result<(), Refused> {
         "KHA2095",
         DOING,
         format!(
-            "{}: what it goes on with, this host would not know. The last entry in this host's log is of term {term}, number {index}{etcd}",
+            "{}: this host would miss any changes made there. The last entry in this host's log has term {term}, index \
+             {index}{etcd}",
             living.join(", "),
         ),
-        "bring a majority back, and nothing needs to be recovered. If those hosts are lost for good: go on with the one of \
-         the living whose etcd has the highest index, or if that is equal or unknown, whose last entry has the highest term and \
-         then number. Then `khactl reset --force` the others, \
-         or switch them off; nothing was changed",
+        "bring a majority of the hosts back; no recovery is needed then. If those hosts are permanently lost, recover on \
+         the surviving host with the highest etcd index or, if that is equal or unknown, with the highest term and then \
+         index of its last log entry. Run `khactl reset --force` on the others, or shut them down; nothing was changed",
     ))
 }
 

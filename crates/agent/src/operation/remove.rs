@@ -43,15 +43,15 @@ pub(crate) async fn run(
             "KHA3050",
             DOING,
             "this host is not a member of a cluster",
-            "run the command on a host that stays",
+            "run the command on a host that remains in the cluster",
         )
     })?;
     if *name == node.member.host_name {
         return Err(Refused::new(
             "KHA2083",
             DOING,
-            format!("{name} is this very host"),
-            "run the command on a host that stays, or `khactl leave` here",
+            format!("{name} is the local host"),
+            "run the command on a host that remains in the cluster, or run `khactl leave` on this host",
         ));
     }
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
@@ -98,7 +98,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, Re
         .get(host_name)
         .ok_or_else(|| no_host(DOING, host_name))?;
     if host.removal.is_none() {
-        ask.refuse(leader_loop::judge(node, "judge a removal", |cx| {
+        ask.refuse(leader_loop::judge(node, "validate a removal", |cx| {
             judge_removal(cx, host.id)
         })?)?;
     }
@@ -139,14 +139,15 @@ impl Ask {
             Verdict::BearsLess(numbers) => Err(Refused::new(
                 "KHA2085",
                 self.doing(),
-                format!("without {host_name} the cluster bears less: {numbers}"),
-                "let another host join first; or say `--force` if that is what you want",
+                format!("removing {host_name} reduces fault tolerance: {numbers}"),
+                "join another host first, or use `--force` to proceed anyway",
             )),
             Verdict::Stops(numbers) => Err(Refused::new(
                 "KHA2084",
                 self.doing(),
-                format!("without {host_name} {numbers}"),
-                "let the other hosts run first, or let another one join. If etcd has lost its majority for good: docs/troubleshooting.md, A lost quorum",
+                format!("without {host_name}, {numbers}"),
+                "start the other hosts first, or join another one. If etcd has permanently lost its majority, see \
+                 docs/troubleshooting.md, A lost quorum",
             )),
         }
     }
@@ -184,7 +185,7 @@ fn removed_earlier(state: &ClusterState, name: &str) -> Option<u64> {
 
 fn what_is(name: &str, left: usize) -> String {
     format!(
-        "{name} is removed, {left} hosts are left. Its machine is refused from now on; to use it again, \
-         `khactl reset` there"
+        "{name} is removed, {left} hosts are left. The cluster now rejects that machine; to reuse it, run `khactl reset` \
+         on it"
     )
 }

@@ -94,7 +94,8 @@ pub(crate) async fn begin(
             judge_restart(cx, component, &request.host)
         })? {
             RestartVerdict::Unsafe(why) => {
-                let advice = "nothing was restarted; wait until `khactl status` shows all hosts ready and no operation, or name a single host with `--host`";
+                let advice = "nothing was restarted; wait until `khactl status` shows all hosts ready and no operation, or select a \
+                 single host with `--host`";
                 return Err(Refused::new("KHA2351", DOING, why, advice));
             }
             RestartVerdict::Interrupts(why) if !request.accept_interruption => {
@@ -121,7 +122,7 @@ fn component_of(request: &v1::RestartRequest) -> Result<ComponentName, Refused> 
             "KHA2350",
             DOING,
             format!("there is no component {:?}", request.component),
-            format!("name one of {known}"),
+            format!("use one of {known}"),
         )
     })
 }

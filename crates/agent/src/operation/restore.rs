@@ -171,7 +171,7 @@ fn bucket(
         _ if !access.credentials.is_empty() => targets::parse_credentials(&access.credentials)?,
         Some((node, (name, bucket))) => targets::credentials(node, name, bucket)?,
         None => {
-            let advice = "name a file with them by `--s3-credentials FILE`";
+            let advice = "specify a credentials file with `--s3-credentials FILE`";
             return Err(Refused::new(
                 "KHA2526",
                 DOING,
@@ -204,7 +204,7 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Refus
         && !(theirs.minor..=theirs.minor + 1).contains(&ours.minor)
     {
         let wrong = format!(
-            "the backup is of Kubernetes {theirs}, which {ours} cannot be relied on to read"
+            "the backup is from Kubernetes {theirs}, whose data {ours} may not be able to read"
         );
         return Err(Refused::new(
             "KHA2523",

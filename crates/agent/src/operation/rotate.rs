@@ -128,7 +128,7 @@ pub(crate) async fn resume(
             "KHA2713",
             DOING,
             "no rotation is in progress",
-            "begin one with `khactl certs rotate-ca NAME`",
+            "start one with `khactl certs rotate-ca NAME`",
         )
     })?;
     // A command that is repeated after a lost connection must not confirm the next pause.
@@ -232,7 +232,7 @@ fn named(state: &ClusterState, spec: &ValidSpec, wanted: &[String]) -> Result<Ve
         let name = unknown.map_or("", String::as_str);
         let advice = match Key::parse(name) {
             Some(Key::Encryption) if state.runs_etcd() => "set spec.security.encryptSecrets, and wait until `khactl encryption status` says on".to_owned(),
-            _ => format!("name `all`, or some of {}", names(&keys)),
+            _ => format!("specify `all`, or one or more of {}", names(&keys)),
         };
         return Err(Refused::new(
             "KHA2710",
@@ -259,7 +259,8 @@ async fn check(
     let mut found = obstacles(spec, keys);
     found.extend(unhealthy(&cluster_status::of_cluster(node).await));
     if !found.is_empty() {
-        let advice = "fix that first, and remove a host that is lost for good; nothing was changed";
+        let advice =
+            "fix that first, and remove any host that is permanently lost; nothing was changed";
         return Err(Refused::new("KHA2711", DOING, found.join("\n"), advice));
     }
     let outsiders = state.outsiders_with_sealing_key();

@@ -16,7 +16,7 @@ use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::time::now_s;
 
-const DOING: &str = "make the authorities of a new cluster";
+const DOING: &str = "create the CAs of a new cluster";
 const PREPARE: &str = "prepare";
 
 /// The identity and the keys.

@@ -84,7 +84,7 @@ pub(crate) async fn roll_back(
     actor: &str,
     sender: &ProgressSender,
 ) -> Result<(), Refused> {
-    let (doing, progress) = ("roll the upgrade back", Progress::new(sender));
+    let (doing, progress) = ("roll back the upgrade", Progress::new(sender));
     node.barrier().await.map_err(|r| r.while_doing(doing))?;
     let state = node.state();
     let upgrade = state.upgrades.current.as_ref();
@@ -205,7 +205,8 @@ async fn follow(
         reached.and_then(|plane| plane.kubernetes_version),
     ) {
         (Some(upgrade), _) => format!(
-            "Kubernetes {} is emulating {}; commit with `khactl upgrade finalize`, or go back with `khactl upgrade rollback`",
+            "Kubernetes {} is emulating {}; commit with `khactl upgrade finalize`, or roll back with `khactl upgrade \
+             rollback`",
             upgrade.to.kubernetes,
             minor_of(&upgrade.from.kubernetes)
         ),

@@ -44,7 +44,7 @@ pub(crate) async fn create(
             "KHA2043",
             CREATE,
             "a worker token is a Kubernetes Secret, which any host can use any number of times until it expires",
-            "leave out --uses and --host; use a short --ttl, or revoke the token after the join",
+            "omit --uses and --host; use a short --ttl, or revoke the token after the join",
         ));
     }
     require_api(node, CREATE, "a worker token").await?;
@@ -129,7 +129,7 @@ async fn await_objects(node: &Node) -> Result<Option<Problem>, Refused> {
                     open.state == ObjectState::Failed,
                 )
             }
-            Ok(_) => ("the leader's answer cannot be read".to_owned(), true),
+            Ok(_) => ("the leader's response cannot be read".to_owned(), true),
             Err(refused) => (refused.wrong.clone(), false),
         };
         if is_final || time::boot_ms() >= deadline {
@@ -159,7 +159,7 @@ pub(crate) async fn add_to_list(node: &Node, list: &mut v1::ListTokensResponse) 
         token::list(&api).await.map_err(|error| error.to_string())
     };
     let read = tokio::time::timeout(LIST_TIMEOUT, read).await;
-    match read.unwrap_or_else(|_| Err("the API does not answer".to_owned())) {
+    match read.unwrap_or_else(|_| Err("the API does not respond".to_owned())) {
         Ok(tokens) => list
             .tokens
             .extend(tokens.into_iter().map(|token| v1::Token {

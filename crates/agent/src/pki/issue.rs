@@ -34,9 +34,9 @@ pub(crate) fn entropy<const N: usize>() -> Result<[u8; N], Refused> {
     khactl_sys::entropy::fill(&mut bytes).map_err(|error| {
         Refused::new(
             "KHA3045",
-            "ask the kernel for random bytes",
+            "read random bytes from the kernel",
             error,
-            "try again; a kernel that has none is still starting",
+            "try again after the kernel has initialized its random number generator",
         )
     })?;
     Ok(bytes)
@@ -143,14 +143,18 @@ pub(crate) fn sign(
         Refused::new(
             "KHA3046",
             &doing,
-            "there is no such leaf",
+            "there is no such certificate type",
             "run the same version of khad on all hosts",
         )
     })?;
-    let host = state
-        .hosts
-        .get(host_name)
-        .ok_or_else(|| Refused::new("KHA2020", &doing, "there is no such host", "let it join"))?;
+    let host = state.hosts.get(host_name).ok_or_else(|| {
+        Refused::new(
+            "KHA2020",
+            &doing,
+            "there is no such host",
+            "join the host to the cluster first",
+        )
+    })?;
     let entitled = kind != LeafKind::AdminIdentity
         && (host.role == Role::ControlPlane || kind.is_for_witness())
         && (state.runs_etcd() || kind.issuer() == AuthorityName::Agents);
@@ -162,7 +166,7 @@ pub(crate) fn sign(
                 "a {} host of this cluster is not entitled to it",
                 host.role.as_str()
             ),
-            "nothing to do: no khad asks for it",
+            "no action is needed: khad never sends this request",
         ));
     }
     let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
@@ -171,8 +175,8 @@ pub(crate) fn sign(
         return Err(Refused::new(
             "KHA3049",
             &doing,
-            "the request is by another key than the one that the host was admitted with",
-            "nothing to do: no khad asks for it",
+            "the request uses a different key than the one that the host joined with",
+            "no action is needed: khad never sends this request",
         ));
     }
     let authority = authority(state, sealing, kind.issuer())?;
@@ -210,9 +214,7 @@ pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<S
         .sign(time::within(SIGN_TIMEOUT, request))
         .await
         .map(|answer| answer.into_inner().certificate_pem)
-        .map_err(|status| {
-            Refused::of_call(&format!("have the certificate `{leaf}` issued"), &status)
-        })
+        .map_err(|status| Refused::of_call(&format!("request the certificate `{leaf}`"), &status))
 }
 
 pub(super) fn authority(
@@ -226,7 +228,7 @@ pub(super) fn authority(
         .ok_or_else(|| no_authority(name.as_str()))?;
     let key = authority_key(state, sealing, name.as_str())?;
     Authority::load(name, &known.certificate_pem, &key)
-        .map_err(|error| pki_refused("open an authority", &error))
+        .map_err(|error| pki_refused("load a CA", &error))
 }
 
 /// An authority's private key, unsealed.
@@ -307,7 +309,7 @@ pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> Refused {
         "KHA3044",
         doing,
         chain(error),
-        "run the same version of khad on all hosts; report this as a bug if they are",
+        "run the same version of khad on all hosts; if they already match, report this as a bug",
     )
 }
 
@@ -315,8 +317,8 @@ pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> Refused {
 pub(crate) fn no_authority(name: &str) -> Refused {
     Refused::new(
         "KHA3048",
-        "use the cluster's authorities",
-        format!("the cluster state holds no {name} yet"),
+        "use the cluster's CAs",
+        format!("the cluster state has no {name} yet"),
         "wait until this host has caught up with the others, then try again",
     )
 }

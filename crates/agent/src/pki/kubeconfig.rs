@@ -14,7 +14,7 @@ use crate::refused::Refused;
 use crate::state::node::Node;
 use crate::time::now_s;
 
-pub(crate) const DOING: &str = "make a kubeconfig";
+pub(crate) const DOING: &str = "create a kubeconfig";
 /// The group that RBAC cannot restrict.
 pub(super) const MASTERS: &str = "system:masters";
 const ADMIN: &str = "kubernetes-admin";
@@ -46,9 +46,10 @@ pub(crate) fn for_person(
         return Err(Refused::new(
             "KHA2051",
             DOING,
-            "something else runs the API servers of this cluster: khactl has neither their authority nor a user there",
+            "khactl does not run this cluster's API servers, so it has neither their CA nor a user",
             format!(
-                "take the kubeconfig of what runs them (kubeadm: /etc/kubernetes/admin.conf) and write \"server: {server}\" in it"
+                "use the kubeconfig of the tool that runs them (kubeadm: /etc/kubernetes/admin.conf) and set \"server: \
+                 {server}\" in it"
             ),
         ));
     }
@@ -124,7 +125,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Refu
             "KHA2052",
             DOING,
             "the lifetime is out of range",
-            "give `--ttl` between 1s and 8760h",
+            "set `--ttl` to between 1s and 8760h",
         ));
     }
     let group = Some(group.as_str()).filter(|group| !group.is_empty());
@@ -196,7 +197,7 @@ fn read(node: &Node, file: &str) -> Result<String, Refused> {
             "KHA3047",
             DOING,
             format!("{}: {error}", path.display()),
-            "ask a control-plane host; a witness keeps no administrator's certificate",
+            "run the command on a control-plane host; a witness has no administrator certificate",
         )
     })
 }

@@ -175,8 +175,8 @@ async fn look(
             return Err(Refused::new(
                 "KHA3014",
                 DOING,
-                "the agents have no leader, who signs it",
-                "see `khactl status` for what is wrong with the agents",
+                "the agents have no leader to sign it",
+                "run `khactl status` to check the agents",
             ));
         }
         _ => issue::signed(node, leaf, csr_pem).await?,
@@ -193,7 +193,7 @@ async fn look(
     tracing::info!(
         before = time::wall_text(facts.not_after_s * 1000),
         now = time::wall_text(not_after_s * 1000),
-        "the agent's certificate was renewed: it ends later"
+        "the agent's certificate was renewed"
     );
     Ok(not_after_s)
 }
@@ -223,7 +223,7 @@ async fn take(
             "KHA3040",
             DOING,
             chain(&error),
-            "report this as a bug if it comes again",
+            "report this as a bug if it persists",
         )
     })?;
     Ok(new.not_after_s)
@@ -250,12 +250,12 @@ fn untimely(doing: &str, new: &LeafFacts, now_s: i64) -> Refused {
         "KHA3064",
         doing,
         format!(
-            "the one that was signed lives from {} to {}, and it is {} here",
+            "the new certificate is valid from {} to {}, but this host's time is {}",
             time::wall_text(new.not_before_s * 1000),
             time::wall_text(new.not_after_s * 1000),
             time::wall_text(now_s * 1000)
         ),
-        "compare this host's clock with the leader's; the agent tries again by itself",
+        "compare this host's clock with the leader's; the agent retries automatically",
     )
 }
 
@@ -273,11 +273,11 @@ fn require_a_time_of_the_cluster(authority: &LeafFacts, now_s: i64) -> Result<()
         "KHA3064",
         DOING,
         format!(
-            "it is {} here, and the cluster has been there since {}",
+            "this host's time is {}, but the cluster's CA is valid only from {}",
             time::wall_text(now_s * 1000),
             time::wall_text(authority.not_before_s * 1000)
         ),
-        "set this host's clock, by NTP; the agent goes on with the certificate that it has",
+        "synchronize this host's clock with NTP; the agent keeps using its current certificate",
     ))
 }
 
@@ -316,7 +316,7 @@ fn problem(host: &str, refused: &Refused) -> Problem {
         code: "KHA3063".to_owned(),
         host: host.to_owned(),
         text: format!(
-            "the agent's own certificate is to be renewed, and is not yet: {} ({})",
+            "the agent's own certificate is due for renewal, but has not been renewed: {} ({})",
             refused.wrong, refused.code
         ),
         advice: refused.advice.clone(),

@@ -49,8 +49,8 @@ pub(super) async fn fetch_sealing_keys(
         return Err(Refused::new(
             NO_SEALING_KEY,
             "fetch the new sealing key",
-            "no host that answers has the new sealing key",
-            "start the host on which the rotation was begun, or abort the rotation with `khactl operation abort`",
+            "no reachable host has the new sealing key",
+            "start the host on which the rotation was started, or abort the rotation with `khactl operation abort`",
         ));
     }
     Ok(())

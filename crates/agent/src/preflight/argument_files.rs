@@ -100,7 +100,7 @@ async fn ask(node: &Node, host: &Host, files: &BTreeSet<FileUse>) -> Result<Insp
         Err(status) if status.code() == tonic::Code::Unimplemented => {
             Err("its khad is older than 0.2.0".to_owned())
         }
-        Err(_) => Err("it does not answer".to_owned()),
+        Err(_) => Err("it does not respond".to_owned()),
     }
 }
 

@@ -52,8 +52,9 @@ fn on_the_way(folder: &str, kept_out: Option<&str>) -> Finding {
     Finding {
         level: Level::Info.into(),
         check: "bundle".into(),
-        finding: format!("the bundle {folder} is not on this host, and comes from the members"),
-        cure: "nothing: this host fetches it when it joins, from a member that has it; or `khactl bundle import` here before"
+        finding: format!("the bundle {folder} is not on this host, and will be fetched from a member"),
+        cure: "no action is needed: this host fetches the bundle when it joins; you can also run `khactl bundle import` here \
+         first"
             .into(),
         code: WILL_COME.into(),
     }
@@ -68,7 +69,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
             "bundle",
             code,
             text,
-            "put the bundle of the spec's version there: `khactl bundle import`",
+            "import the bundle for the spec's version with `khactl bundle import`",
         )
     };
     let bundle = match Bundle::open(folder, digests).await {
@@ -85,7 +86,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         return vec![wrong(
             "KHA1107",
             format!(
-                "the spec asks for Kubernetes {declared}, and the bundle {folder} holds {holds}"
+                "the spec requires Kubernetes {declared}, but the bundle {folder} contains {holds}"
             ),
         )];
     }
@@ -106,9 +107,9 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
             "bundle",
             "KHA1113",
             format!(
-                "{path} is closed to the users that the components of the bundle {folder} run as"
+                "{path} is not accessible to the users that run the components of the bundle {folder}"
             ),
-            &format!("`chmod o+x {path}`, or a bundle in another folder"),
+            &format!("run `chmod o+x {path}`, or use a bundle in another directory"),
         ));
     }
     for program in [
@@ -130,7 +131,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
     if findings.is_empty() {
         findings.push(fine(
             "bundle",
-            format!("Kubernetes {holds}, every program as its digest says"),
+            format!("Kubernetes {holds}, all binaries match their digests"),
         ));
     }
     let versions = versions(folder, bundle.manifest());
@@ -147,7 +148,8 @@ async fn noexec(folder: &str, path: &Path) -> Option<Finding> {
                 "the bundle {folder} cannot be executed: {} is on a file system that is mounted noexec",
                 path.display()
             ),
-            "remount it with `exec`, or import the bundle elsewhere with `khactl bundle import --store DIR` and name it in the spec",
+            "remount it with `exec`, or import the bundle elsewhere with `khactl bundle import --store DIR` and set that \
+             path in the spec",
         )
     })
 }

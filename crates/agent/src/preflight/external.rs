@@ -37,7 +37,7 @@ pub(crate) async fn findings(spec: &ValidSpec, own: Option<IpAddr>) -> Vec<Findi
             level: Level::Blocking.into(),
             check: "authority".into(),
             finding: format!("spec.balancer.health.caFile: {wrong}"),
-            cure: "put the authority of the API servers' certificates there, as PEM, on every host"
+            cure: "put the API servers' CA certificate at that path, in PEM format, on every host"
                 .into(),
             code: "KHA1110".into(),
         });
@@ -51,14 +51,14 @@ pub(crate) async fn findings(spec: &ValidSpec, own: Option<IpAddr>) -> Vec<Findi
             Ok(()) => Finding {
                 level: Level::Ok.into(),
                 check: "backends".into(),
-                finding: format!("the API server at {address} answers"),
+                finding: format!("the API server at {address} responds"),
                 ..Finding::default()
             },
             Err(wrong) => Finding {
                 level: Level::Warning.into(),
                 check: "backends".into(),
-                finding: format!("the API server at {address} does not pass its check: {wrong}"),
-                cure: "nothing yet, if it comes up later: init ends when one of them answers"
+                finding: format!("the API server at {address} fails its health check: {wrong}"),
+                cure: "no action is needed if it starts later: init finishes when one API server responds"
                     .into(),
                 code: "KHA1111".into(),
             },
@@ -102,7 +102,7 @@ fn judged(address: SocketAddr, path: &str, pem: String) -> Result<Probe, HostErr
         ca_pem: pem.into_bytes(),
         identity: None,
     };
-    let tls = material.client_config("asking an API server", Alpn::HTTP_1)?;
+    let tls = material.client_config("checking an API server", Alpn::HTTP_1)?;
     Ok(Probe::https(address, path, tls))
 }
 
@@ -116,7 +116,7 @@ pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), 
         view.report.as_ref().and_then(|report| report.vip.clone())
     };
     let Some(vip) = vip else {
-        return Err("khavip does not answer yet".into());
+        return Err("khavip does not respond yet".into());
     };
     if !vip.backends.iter().any(|(_, healthy)| *healthy) {
         // khavip tells that they fail; why is quickly asked.
@@ -127,7 +127,7 @@ pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), 
             }
         }
         return Err(format!(
-            "no API server passes its check yet: {}",
+            "no API server passes its health check yet: {}",
             reasons.join("; ")
         ));
     }
@@ -153,8 +153,8 @@ pub(crate) async fn doubt(spec: &ValidSpec) -> Option<String> {
     for address in at_vip(spec) {
         if let Err(wrong) = ask(health, address, Some(pem.clone())).await {
             return Some(format!(
-                "clients that call the VIP by its address will refuse the certificate of the API server: {wrong}. Add {} \
-                 to its names (kubeadm: apiServer.certSANs)",
+                "clients that connect to the VIP by address will reject the API server's certificate: {wrong}. Add {} to \
+                 its SANs (kubeadm: apiServer.certSANs)",
                 address.ip()
             ));
         }

@@ -48,7 +48,7 @@ pub(crate) async fn refuse_unknown(
         let program = match verified {
             Ok(program) => program.path,
             Err(error) => {
-                tracing::warn!(%component, error = %chain(&error), "it is not asked for its arguments");
+                tracing::warn!(%component, error = %chain(&error), "skipping the argument check for this component");
                 continue;
             }
         };
@@ -78,7 +78,7 @@ pub(crate) async fn refuse_unknown(
         "KHA2331",
         doing,
         refused.join("\n"),
-        "correct them, or leave them out; nothing was changed",
+        "correct or remove these arguments; nothing was changed",
     ))
 }
 

@@ -22,7 +22,10 @@ pub(super) async fn finding(khavip: &Path) -> Finding {
         Ok(Ok(output)) if output.status.success() => {
             judge(String::from_utf8_lossy(&output.stdout).trim())
         }
-        _ => weak(&format!("{} gate check gave no answer", khavip.display())),
+        _ => weak(&format!(
+            "{} gate check returned no result",
+            khavip.display()
+        )),
     }
 }
 
@@ -32,17 +35,17 @@ fn judge(line: &str) -> Finding {
         None if line == "bpf" => Finding {
             level: Level::Ok.into(),
             check: "fencing".into(),
-            finding: "the kernel itself will hold the VIP's packets back after each lease".into(),
+            finding: "the kernel will block VIP traffic when the lease expires".into(),
             ..Finding::default()
         },
         Some(("nft", reason)) => Finding {
             finding: format!(
-                "fencing will be weaker than it could be: nftables count a timeout instead of a deadline, since {reason}"
+                "fencing will be weaker than it could be: nftables uses a timeout instead of a deadline, because {reason}"
             ),
             ..weak("")
         },
         Some(("none", reason)) => weak(reason),
-        _ => weak(&format!("khavip said {line:?}")),
+        _ => weak(&format!("unexpected output from khavip: {line:?}")),
     }
 }
 
@@ -51,7 +54,7 @@ fn weak(reason: &str) -> Finding {
         level: Level::Warning.into(),
         check: "fencing".into(),
         finding: format!(
-            "fencing will be weak: no gate of the kernel would hold the VIP's packets back if khavip stood still: {reason}"
+            "fencing will be weak: no kernel gate would block VIP traffic if khavip hung: {reason}"
         ),
         cure: "run khad as root on Linux 5.8 or newer, or install nftables on Linux 5.16 or newer"
             .into(),
@@ -68,12 +71,9 @@ mod tests {
         let best = judge("bpf");
         assert_eq!((best.level(), best.code.as_str()), (Level::Ok, ""));
         for (line, expected) in [
-            ("nft: no right", "since no right"),
-            (
-                "none: no right; and no nft",
-                "stood still: no right; and no nft",
-            ),
-            ("", "khavip said \"\""),
+            ("nft: no right", "because no right"),
+            ("none: no right; and no nft", "hung: no right; and no nft"),
+            ("", "from khavip: \"\""),
         ] {
             let found = judge(line);
             assert_eq!(
@@ -89,7 +89,7 @@ mod tests {
     async fn a_khavip_that_does_not_answer_is_a_finding_too() {
         let found = finding(Path::new("/nonexistent/khavip")).await;
         assert!(
-            found.finding.contains("gave no answer"),
+            found.finding.contains("returned no result"),
             "{}",
             found.finding
         );

@@ -47,7 +47,7 @@ pub(crate) async fn refuse_blind(
                 "KHA2332",
                 doing,
                 format!(
-                    "no API server passes the new check of spec.balancer.health, and {address} passes the present one\n{}",
+                    "no API server passes the new check in spec.balancer.health, but {address} passes the current one\n{}",
                     wrong.join("\n")
                 ),
                 "correct spec.balancer.health; nothing was changed",
@@ -79,7 +79,7 @@ async fn asked(
         identity: Some((identity.as_bytes().to_vec(), identity.as_bytes().to_vec())),
     };
     let tls = material
-        .client_config("asking an API server", Alpn::HTTP_1)
+        .client_config("checking an API server", Alpn::HTTP_1)
         .map_err(|error| chain(&error))?;
     let probe = Probe::https(address, &health.path, tls).without_redirects();
     match probe.run(TIMEOUT).await {

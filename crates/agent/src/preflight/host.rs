@@ -64,11 +64,8 @@ async fn disk(agent: &Agent) -> Finding {
         Err(error) => Finding {
             level: Level::Warning.into(),
             check: "fsync".into(),
-            finding: format!(
-                "how quick the disk is could not be measured: {}",
-                chain(&error)
-            ),
-            cure: "see that the data folder can be written, then try again".into(),
+            finding: format!("disk latency could not be measured: {}", chain(&error)),
+            cure: "check that the data directory is writable, then try again".into(),
             code: "KHA1119".into(),
         },
     }

@@ -101,7 +101,7 @@ async fn from_there(node: &Node, host: &Host) -> Result<Vec<PathFacts>, String> 
     let asked = time::within(ANSWER, TryPathsRequest {});
     let answer = node.peer(host.agent_address()).try_paths(asked).await;
     let json = answer
-        .map_err(|status| Refused::of_call("ask a host for its paths", &status).wrong)?
+        .map_err(|status| Refused::of_call("check network paths from another host", &status).wrong)?
         .into_inner()
         .json;
     let mut paths: Vec<PathFacts> =

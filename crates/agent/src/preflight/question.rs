@@ -26,18 +26,18 @@ impl TryFrom<PreflightRequest> for Question {
 
     fn try_from(request: PreflightRequest) -> Result<Self, Refused> {
         let refused = |wrong: String| {
-            let advice = format!("give the IP addresses of {PEERS_MAX} hosts at the most");
+            let advice = format!("specify the IP addresses of at most {PEERS_MAX} hosts");
             Refused::new("KHA1118", "check this host", wrong, advice)
         };
         if request.peers.len() > PEERS_MAX {
             return Err(refused(format!(
-                "{} hosts are to be tried",
+                "too many hosts to check: {}",
                 request.peers.len()
             )));
         }
         let peers = request.peers.iter().map(|peer| {
             let address = peer.parse::<IpAddr>();
-            address.map_err(|_| refused(format!("{peer:?} is no IP address")))
+            address.map_err(|_| refused(format!("{peer:?} is not an IP address")))
         });
         Ok(Self {
             peers: peers.collect::<Result<_, _>>()?,

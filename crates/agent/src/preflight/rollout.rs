@@ -110,7 +110,7 @@ pub(crate) async fn check(
     if encryption::writes_ahead(&before, &after) {
         warnings.push(
             "until every API server has restarted, those that have not cannot read what the others write; to avoid that, \
-             roll a new key out in last place first"
+             first roll out the new key as the last in the list"
                 .to_owned(),
         );
     }
@@ -177,7 +177,7 @@ fn configs(
                 "no host has a usable {}, so the keys that the running API servers use are unknown",
                 file.path
             ),
-            "put that file back until the rollout has finished; nothing was changed",
+            "restore that file and keep it until the rollout has finished; nothing was changed",
         ));
     }
     Ok(configs)
@@ -205,7 +205,7 @@ fn unchecked(doing: &str, hosts: &str) -> Refused {
         "KHA2334",
         doing,
         format!("a change to encryption must be checked on every host, and cannot be on {hosts}"),
-        "upgrade and start khad there, or remove a host that is lost for good; nothing was changed",
+        "upgrade and start khad there, or remove any host that is permanently lost; nothing was changed",
     )
 }
 

@@ -72,12 +72,12 @@ pub(super) fn finding(measured: &Measured, lease_ms: Option<u32>) -> Finding {
     } = measured;
     let bears = delay.profile().map_or("no profile", Profile::name);
     let round_trip = if *answered {
-        format!(" and a majority answers within {} us", delay.round_trip_us)
+        format!(" and a majority responds within {} us", delay.round_trip_us)
     } else {
         String::new()
     };
     let text = format!(
-        "a real-time thread wakes up {} us late at the worst{round_trip}: this host bears {bears}",
+        "a real-time thread wakes up at most {} us late{round_trip}: this host supports {bears}",
         delay.lateness_us
     );
     let short = lease_ms.is_some_and(|lease_ms| !delay.bears(lease_ms));
@@ -93,14 +93,14 @@ pub(super) fn finding(measured: &Measured, lease_ms: Option<u32>) -> Finding {
         }
         (Some(reason), _) => (
             format!("no real-time priority for the lease: {reason}; {text}"),
-            "give khad CAP_SYS_NICE and its cgroup a real-time budget, or a busy host may lose the VIP",
+            "give khad CAP_SYS_NICE and its cgroup a real-time budget; otherwise a busy host may lose the VIP",
         ),
         (None, true) => (
             format!(
                 "{text}, and the spec's lease is {} ms",
                 lease_ms.unwrap_or_default()
             ),
-            "find out what delays it, or take a slower profile in spec.vip.profile",
+            "find the cause of the latency, or set a slower profile in spec.vip.profile",
         ),
     };
     Finding {
@@ -131,13 +131,13 @@ mod tests {
     fn a_lease_that_is_borne_is_fine_and_one_that_is_not_is_warned_of() {
         let fine = finding(&measured(90, None), Some(60));
         assert_eq!(fine.level(), Level::Ok);
-        assert!(fine.finding.ends_with("bears fast"), "{}", fine.finding);
+        assert!(fine.finding.ends_with("supports fast"), "{}", fine.finding);
         let short = finding(&measured(40_000, None), Some(60));
         assert_eq!(
             (short.level(), short.code.as_str()),
             (Level::Warning, "KHA1191")
         );
-        assert!(short.finding.contains("bears lan"), "{}", short.finding);
+        assert!(short.finding.contains("supports lan"), "{}", short.finding);
         assert_eq!(finding(&measured(40_000, None), None).level(), Level::Ok);
     }
 
@@ -154,6 +154,6 @@ mod tests {
         assert!(measured.delay.lateness_us > 0 && !measured.answered);
         let measured = measure(Some(90_000)).await.expect("measured");
         let told = finding(&measured, Some(60)).finding;
-        assert!(told.contains("answers within 90000 us"), "{told}");
+        assert!(told.contains("responds within 90000 us"), "{told}");
     }
 }

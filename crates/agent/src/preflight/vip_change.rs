@@ -51,7 +51,8 @@ pub(crate) async fn check(
     if lines.is_empty() {
         return Ok(());
     }
-    let advice = "choose a free address in the hosts' network, and start, upgrade or remove hosts that do not answer; nothing was changed";
+    let advice = "choose a free address in the hosts' network, and start, upgrade or remove hosts that do not respond; nothing was \
+     changed";
     Err(Refused::new("KHA2311", doing, lines.join("\n"), advice))
 }
 
@@ -66,7 +67,7 @@ async fn ask(node: &Node, host: &Host, next: &ValidSpec) -> Vec<String> {
         Err(status) if status.code() == tonic::Code::Unimplemented => {
             vec!["its khad is older than 0.2.0".to_owned()]
         }
-        Err(_) => vec!["its khad does not answer".to_owned()],
+        Err(_) => vec!["its khad does not respond".to_owned()],
     }
 }
 

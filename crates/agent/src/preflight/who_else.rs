@@ -37,9 +37,9 @@ pub(super) async fn finding(own: Option<IpAddr>) -> Option<Finding> {
         "address",
         "KHA1138",
         format!(
-            "another machine has this host's address {address} too: {}",
+            "another machine also uses this host's address {address}: {}",
             others.join(", ")
         ),
-        "give one of the two another address; the switch knows at which port that hardware address is",
+        "change the address of one of the two machines; look up the MAC address on the switch to find the other machine",
     ))
 }

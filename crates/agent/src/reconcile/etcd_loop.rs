@@ -46,7 +46,7 @@ fn pid_of(agent: &Agent, name: ComponentName) -> Option<u32> {
 
 fn own_member(node: &Node, timeout: Duration) -> Result<EtcdClient, Refused> {
     let endpoint = node.host().map(|host| host.etcd_client_url());
-    etcd_client::connect_within(&node.config, endpoint.as_slice(), "ask etcd", timeout)
+    etcd_client::connect_within(&node.config, endpoint.as_slice(), "query etcd", timeout)
 }
 
 /// What is remembered of one etcd process.
@@ -153,7 +153,7 @@ async fn take_turns(agent: &Agent, node: &Node) {
         if let Some((operation, defrag)) = turn {
             let outcome = defragment(node, defrag.params.contains_key(COMPACT)).await;
             let error = outcome.err().map(|refused| refused.wrong);
-            tracing::info!(operation, ?error, "etcd's defragmentation has ended");
+            tracing::info!(operation, ?error, "etcd's defragmentation has finished");
             done = Some(operation);
             let result = Some(Defragmented { operation, error });
             node.etcd_view

@@ -43,7 +43,7 @@ impl EffectExecutor {
                 match attributes {
                     Ok(attributes) => files::ensure_dir(path, attributes)
                         .await
-                        .map_err(|error| host_refused("make a folder", &error)),
+                        .map_err(|error| host_refused("create a directory", &error)),
                     Err(refused) => Err(refused),
                 }
             }
@@ -84,7 +84,7 @@ impl EffectExecutor {
                 .processes
                 .end_hung(name, pid, Duration::from_millis(grace_ms), &why)
                 .await
-                .map_err(|error| host_refused("end a component that hangs", &error)),
+                .map_err(|error| host_refused("kill a hung component", &error)),
             Effect::SwitchEtcdData { generation } => {
                 etcd_data::switch(&self.agent.config, generation).await
             }
@@ -116,7 +116,7 @@ impl EffectExecutor {
             Some(name) => users::ensure(name)
                 .await
                 .map(|user| user.owner())
-                .map_err(|error| host_refused("make a component's user", &error)),
+                .map_err(|error| host_refused("create a component's user", &error)),
         }
     }
 
@@ -166,7 +166,7 @@ impl EffectExecutor {
         key_path: String,
         owner: Option<&'static str>,
     ) -> Result<(), Refused> {
-        let doing = format!("have the certificate `{leaf}` issued");
+        let doing = format!("request the certificate `{leaf}`");
         let key = LeafKey::generate(leaf).map_err(|e| issue::pki_refused(&doing, &e))?;
         let csr_pem = key
             .request(&self.node.member.host_name)
@@ -226,7 +226,7 @@ async fn ensure(
     if let Some(user) = &spec.user {
         users::ensure(user)
             .await
-            .map_err(|error| host_refused("make a component's user", &error))?;
+            .map_err(|error| host_refused("create a component's user", &error))?;
     }
     processes
         .ensure(khactl_host::process::ProcessSpec {

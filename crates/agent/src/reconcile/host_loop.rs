@@ -352,7 +352,7 @@ impl HostLoop {
                     }
                     Err(error) => {
                         self.node.membership.missed(&error);
-                        tracing::debug!(%error, "the leader did not take this host's report");
+                        tracing::debug!(%error, "the leader did not accept this host's report");
                     }
                 }
             }
@@ -473,7 +473,7 @@ fn kept_store(host: &str, path: &std::path::Path) -> Problem {
         code: khactl_plan::problem::REPLACED_DATA.to_owned(),
         host: host.to_owned(),
         text: format!(
-            "{} holds a Raft store that a repair set aside",
+            "{} contains a Raft store that a repair quarantined",
             path.display()
         ),
         advice: "delete it once you no longer need it to find the cause".to_owned(),
@@ -484,8 +484,8 @@ fn full_disk(host: &str) -> Problem {
     Problem {
         code: "KHA3016".to_owned(),
         host: host.to_owned(),
-        text: "the disk with the consensus store is full: this host takes no change of the cluster".to_owned(),
-        advice: "make room below the agent's data folder, /var/lib/khactl unless khad.yaml says otherwise".to_owned(),
+        text: "the disk with the Raft store is full: this host cannot accept cluster changes".to_owned(),
+        advice: "free disk space in khad's data directory (dataDir in khad.yaml, /var/lib/khactl by default)".to_owned(),
     }
 }
 

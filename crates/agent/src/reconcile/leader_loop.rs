@@ -102,7 +102,7 @@ impl LeaderLoop {
             .replicated(&status.matched, status.last_log, now_ms);
         if status.voters.len() > 1 && now_ms >= self.leads_until_ms && self.node.raft.is_full() {
             tracing::warn!(
-                "the disk is full, and nobody could change the cluster: another host is to lead"
+                "the disk is full, which blocks cluster changes; transferring leadership to another host"
             );
             // Where all are full they would hand it around for ever.
             self.leads_until_ms = now_ms + LEADS_FULL_MS;
@@ -113,7 +113,7 @@ impl LeaderLoop {
         if status.changing
             && let Err(error) = self.node.raft.complete_change().await
         {
-            tracing::info!(%error, "a change of the agents' members is not complete yet");
+            tracing::info!(%error, "a Raft membership change is not complete yet");
         }
         let state = self.node.state();
         let Some(spec) = self.spec.of(&state) else {
@@ -188,7 +188,7 @@ impl LeaderLoop {
                 Err(refused) => {
                     waiting = format!("{}: {}", refused.doing, refused.wrong);
                     if self.node.leader_view.borrow().waiting != waiting {
-                        tracing::info!(%refused, "a membership change waits");
+                        tracing::info!(%refused, "a membership change is waiting");
                     }
                     problems.push(problem("", &refused));
                     for why in operations.values_mut() {
@@ -238,7 +238,7 @@ impl LeaderLoop {
             .ok_or_else(|| {
                 Refused::new(
                     "KHA2020",
-                    "change the agents' membership",
+                    "change the Raft membership",
                     format!("there is no host with id {host_id}"),
                     "report this as a bug",
                 )
@@ -252,30 +252,30 @@ impl LeaderLoop {
                 .raft
                 .add_learner(&self.peer(host_id)?)
                 .await
-                .map_err(|e| raft_refused("add an agent as learner", &e)),
+                .map_err(|e| raft_refused("add an agent as a learner", &e)),
             Effect::RaftPromote { host_id } => self
                 .node
                 .raft
                 .promote(host_id)
                 .await
-                .map_err(|e| raft_refused("make an agent a voter", &e)),
+                .map_err(|e| raft_refused("promote an agent to voter", &e)),
             Effect::RaftRemove { host_id } => self
                 .node
                 .raft
                 .remove(host_id)
                 .await
-                .map_err(|e| raft_refused("take an agent out of consensus", &e)),
+                .map_err(|e| raft_refused("remove an agent from Raft", &e)),
             Effect::RaftTransfer { host_id } => self
                 .node
                 .raft
                 .transfer_leader(host_id)
                 .await
-                .map_err(|e| raft_refused("hand leadership over", &e)),
+                .map_err(|e| raft_refused("transfer leadership", &e)),
             Effect::EtcdRemove {
                 host_name,
                 member_id,
             } => {
-                let doing = format!("take the etcd member of {host_name} out");
+                let doing = format!("remove the etcd member of {host_name}");
                 self.etcd(&doing)?
                     .member_remove(member_id)
                     .await
@@ -296,7 +296,7 @@ impl LeaderLoop {
                 host_name,
                 member_id,
             } => {
-                let doing = format!("give the etcd member of {host_name} its vote");
+                let doing = format!("promote the etcd member of {host_name}");
                 self.etcd(&doing)?
                     .member_promote(member_id)
                     .await
@@ -349,10 +349,9 @@ impl LeaderLoop {
             let client = etcd_client::connect(&self.node.config, &wanted.0, doing)?;
             self.etcd = Some((wanted, client));
         }
-        self.etcd
-            .as_ref()
-            .map(|(_, client)| client)
-            .ok_or_else(|| Refused::new("KHA3062", doing, "there is no client", "try again"))
+        self.etcd.as_ref().map(|(_, client)| client).ok_or_else(|| {
+            Refused::new("KHA3062", doing, "no etcd client is available", "try again")
+        })
     }
 
     async fn etcd_members(&mut self) -> Option<Vec<EtcdMemberFact>> {
@@ -400,7 +399,7 @@ pub(crate) fn judge<T>(
         Refused::new(
             "KHA3048",
             doing,
-            "the cluster state holds no spec yet",
+            "the cluster state has no spec yet",
             "wait until this host has caught up with the others, then try again",
         )
     })?;

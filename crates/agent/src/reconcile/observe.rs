@@ -277,7 +277,7 @@ impl Observer {
                 _ => continue,
             };
             if wanted.is_ok_and(|wanted| wanted != found.sha256) {
-                tracing::warn!("{path} is damaged, and is written again");
+                tracing::warn!("{path} is damaged and will be rewritten");
                 files.remove(path);
             } else {
                 self.unsealed.insert(path.clone(), found.sha256.clone());
@@ -298,7 +298,7 @@ impl Observer {
                 .is_none_or(|(known, _)| *known != stamps)
             {
                 let read = read_leaf(place, state).inspect_err(|cause| {
-                    tracing::warn!("{}: {cause}; a new certificate is issued", place.cert);
+                    tracing::warn!("{}: {cause}; a new certificate will be issued", place.cert);
                 });
                 self.leaves.insert(place.cert.clone(), (stamps, read.ok()));
             }

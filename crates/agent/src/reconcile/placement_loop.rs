@@ -93,11 +93,11 @@ impl PlacementLoop {
                     from = wanted.from,
                     to = wanted.to,
                     reason = wanted.why,
-                    "the VIP is handed over"
+                    "transferring the VIP"
                 );
             }
-            Ok(false) => tracing::info!(from = wanted.from, "the VIP went by itself"),
-            Err(refused) => tracing::warn!(%refused, "the VIP was not handed over"),
+            Ok(false) => tracing::info!(from = wanted.from, "the VIP has already moved"),
+            Err(refused) => tracing::warn!(%refused, "the VIP transfer failed"),
         }
     }
 }

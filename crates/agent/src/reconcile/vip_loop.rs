@@ -190,11 +190,11 @@ impl VipLoop {
             return std::future::pending().await;
         };
         match outcome.await {
-            Ok(Ok(())) => tracing::info!(pid, "khavip ended; what it held was given up"),
+            Ok(Ok(())) => tracing::info!(pid, "khavip exited; its resources were released"),
             Ok(Err(error)) => {
-                tracing::warn!(pid, %error, "what a dead khavip held was not given up");
+                tracing::warn!(pid, %error, "the resources of the exited khavip could not be released");
             }
-            Err(_) => tracing::warn!(pid, "nobody could give up what a dead khavip held"),
+            Err(_) => tracing::warn!(pid, "the cleanup after khavip's exit returned no result"),
         }
         if let Some(release) = &mut self.release {
             release.outcome = None;
@@ -340,7 +340,7 @@ impl VipLoop {
             .map_err(|error| {
                 Refused::new(
                     "KHA3060",
-                    "feed khavip",
+                    "push the configuration to khavip",
                     chain(&error),
                     "see `khactl logs khavip`",
                 )

@@ -56,7 +56,7 @@ impl AdminService {
                 "KHA3050",
                 doing,
                 "this host is not a member of a cluster",
-                "make it one: `khactl init -f cluster.yaml`, or `khactl join HOST:9443 --token T`",
+                "run `khactl init -f cluster.yaml` or `khactl join HOST:9443 --token T`",
             )
         })
     }
@@ -76,7 +76,7 @@ impl AdminService {
         self.agent.tasks.spawn(name, async move {
             tokio::select! {
                 outcome = run => if let Err(refused) = outcome {
-                    tracing::warn!(%refused, "{name} ended");
+                    tracing::warn!(%refused, "{name} failed");
                     let _ = sender.send(Err(refused.into())).await;
                 },
                 () = stopping => {}
@@ -189,7 +189,7 @@ impl Admin for AdminService {
         let actor = self.actor(&request)?;
         let v1::ResetRequest { force, logs } = request.into_inner();
         reset::judge(&self.agent, force).await?;
-        tracing::info!(actor, force, logs, "asked to clean this host");
+        tracing::info!(actor, force, logs, "a reset of this host was requested");
         let kept = reset::begin(&self.agent, logs).await?;
         Ok(Response::new(v1::ResetResponse { kept }))
     }
@@ -200,14 +200,14 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::EndComponentsResponse>, Status> {
         require_local(&request)?;
         let actor = self.actor(&request)?;
-        tracing::info!(actor, "this host goes down: its components are ended");
+        tracing::info!(actor, "this host is shutting down; stopping its components");
         let (sender, mut receiver) = mpsc::channel(1);
         let agent = Arc::clone(&self.agent);
         // Seen through, also where whoever asked is killed over it: a host that is drained and not ended, or half ended,
         // would stay so, since nothing is started any more.
         self.agent
             .tasks
-            .spawn("end this host's components", async move {
+            .spawn("stop this host's components", async move {
                 let stopping = agent.tasks.stopping();
                 tokio::select! {
                     outcome = shutdown::shut_down(&agent) => drop(sender.send(outcome).await),
@@ -215,7 +215,7 @@ impl Admin for AdminService {
                 }
             });
         let outcome = receiver.recv().await;
-        outcome.ok_or_else(|| Status::unavailable("khad ends over it"))??;
+        outcome.ok_or_else(|| Status::unavailable("khad is shutting down"))??;
         Ok(Response::new(v1::EndComponentsResponse {}))
     }
 
@@ -299,8 +299,8 @@ impl Admin for AdminService {
             return Err(Refused::new(
                 "KHA2041",
                 doing,
-                format!("a life of {} ms", request.ttl_ms),
-                "give it between 1s and 168h",
+                format!("a TTL of {} ms is out of range", request.ttl_ms),
+                "set `--ttl` to between 1s and 168h",
             )
             .into());
         }
@@ -327,8 +327,8 @@ impl Admin for AdminService {
             return Err(Refused::new(
                 "KHA2042",
                 doing,
-                format!("{} uses", request.uses),
-                format!("give it between 1 and {USES_MAX}"),
+                format!("{} uses is out of range", request.uses),
+                format!("set `--uses` to between 1 and {USES_MAX}"),
             )
             .into());
         }
@@ -490,7 +490,7 @@ impl Admin for AdminService {
                 "KHA2020",
                 doing,
                 format!("there is no host {}", request.host),
-                "`khactl status` shows those there are",
+                "`khactl status` lists the hosts",
             )
             .into());
         };
@@ -509,9 +509,9 @@ impl Admin for AdminService {
         request: Request<v1::TransferRequest>,
     ) -> Result<Response<v1::TransferResponse>, Status> {
         let actor = self.actor(&request)?;
-        let node = self.node("hand the VIP over")?;
+        let node = self.node("transfer the VIP")?;
         let host = request.into_inner().host;
-        tracing::info!(actor, host, "asked to hand the VIP over");
+        tracing::info!(actor, host, "a VIP transfer was requested");
         Ok(Response::new(transfer::vip(&node, &host).await?))
     }
 
@@ -520,9 +520,9 @@ impl Admin for AdminService {
         request: Request<v1::TransferRequest>,
     ) -> Result<Response<v1::TransferResponse>, Status> {
         let actor = self.actor(&request)?;
-        let node = self.node("hand the leadership over")?;
+        let node = self.node("transfer leadership")?;
         let host = request.into_inner().host;
-        tracing::info!(actor, host, "asked to hand the leadership over");
+        tracing::info!(actor, host, "a leadership transfer was requested");
         Ok(Response::new(transfer::leader(&node, &host).await?))
     }
 
@@ -557,8 +557,8 @@ impl Admin for AdminService {
             Refused::new(
                 "KHA3052",
                 "show the balancer",
-                "this host's khavip does not answer",
-                "`khactl logs khavip` says why; `khactl status` whether it is to run",
+                "this host's khavip does not respond",
+                "see `khactl logs khavip`; `khactl status` shows whether it should be running",
             )
         })?;
         Ok(Response::new(balancer))

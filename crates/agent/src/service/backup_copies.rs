@@ -107,7 +107,7 @@ impl BackupCopies for BackupCopiesService {
         file.flush().await.map_err(failed)?;
         if received != first.size {
             return Err(Status::data_loss(format!(
-                "{received} bytes arrived, and {} were announced",
+                "received {received} bytes, but expected {}",
                 first.size
             )));
         }

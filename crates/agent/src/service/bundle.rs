@@ -17,7 +17,7 @@ use crate::lifecycle::membership::require_member;
 use crate::refused::{Refused, chain};
 use crate::state::node::Node;
 
-const DOING: &str = "give a bundle to another host";
+const DOING: &str = "send a bundle to another host";
 /// Far below what a message may have, and enough that a program takes some hundred.
 const CHUNK: usize = 256 * 1024;
 
@@ -74,12 +74,12 @@ impl Bundle for BundleService {
             .find(|_, text| digest::of_bytes(text) == request.digest)
             .await;
         let (wanted, text) =
-            found.ok_or_else(|| gone("this host has another bundle now, or none"))?;
+            found.ok_or_else(|| gone("this host's bundle has changed or was removed"))?;
         let manifest = Manifest::parse(&text).map_err(gone)?;
         let entry = manifest
             .programs
             .get(&request.program)
-            .ok_or_else(|| gone("its manifest does not list that program"))?;
+            .ok_or_else(|| gone("the bundle's manifest does not list that binary"))?;
         let path = wanted.folder.join(&entry.file);
         let file = open(&path, request.offset)
             .await
@@ -88,7 +88,7 @@ impl Bundle for BundleService {
             caller,
             program = request.program,
             offset = request.offset,
-            "gives a program of the bundle"
+            "sending a binary of the bundle"
         );
         Ok(Response::new(Box::pin(chunks(file))))
     }
@@ -123,6 +123,6 @@ fn gone(wrong: impl std::fmt::Display) -> Refused {
         "KHA3070",
         DOING,
         wrong,
-        "the host that asks goes on with another one by itself",
+        "the requesting host tries another host automatically",
     )
 }

@@ -41,15 +41,15 @@ impl EnrolService {
                 "KHA2030",
                 DOING,
                 format!("`{}` is not an IP address", request.address),
-                "write advertiseAddress into /etc/khactl/khad.yaml, then `systemctl restart khad`",
+                "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
             )
         })?;
         if !is_dns_label(&request.host_name) {
             return Err(Refused::new(
                 "KHA2034",
                 DOING,
-                "the host's name is no DNS label",
-                "write hostName into its /etc/khactl/khad.yaml: lower-case letters, digits and hyphens",
+                "the host's name is not a DNS label",
+                "set hostName in its /etc/khactl/khad.yaml, using lowercase letters, digits and hyphens",
             ));
         }
         // The token comes first: without it a caller learns nothing else.
@@ -62,7 +62,7 @@ impl EnrolService {
                 "KHA2010",
                 DOING,
                 "the token is not known to this cluster",
-                "make a new one on a member: `khactl token create`",
+                "create a new token on a member with `khactl token create`",
             ));
         }
         // This also keeps out a host that does not support the cluster's feature level.
@@ -71,7 +71,7 @@ impl EnrolService {
                 "KHA2031",
                 DOING,
                 format!(
-                    "the host runs khad {}, the cluster {}",
+                    "the host runs khad {}, but the cluster runs {}",
                     request.version,
                     env!("CARGO_PKG_VERSION")
                 ),
@@ -83,11 +83,11 @@ impl EnrolService {
                 "KHA2032",
                 DOING,
                 format!(
-                    "the clocks differ: {} on the host that joins, {} here",
+                    "the clocks differ: {} on the joining host, {} on this member",
                     time::wall_text(request.clock_ms),
                     time::wall_text(received_ms)
                 ),
-                "set both by NTP, then try again",
+                "synchronize both clocks with NTP, then try again",
             ));
         }
         let key_pin = issue::key_pin(&request.csr_pem)?;
@@ -113,7 +113,7 @@ impl EnrolService {
                     "KHA2033",
                     DOING,
                     format!(
-                        "{back}, the address that the host gave, does not lead back to it: {}",
+                        "the joining host is not reachable at its advertised address {back}: {}",
                         crate::refused::chain(&error)
                     ),
                     "check advertiseAddress in its /etc/khactl/khad.yaml, and that port 9443 is open between the hosts",

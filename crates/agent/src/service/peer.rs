@@ -50,9 +50,9 @@ impl PeerService {
         } else {
             Err(Refused::new(
                 "KHA3020",
-                "answer another agent",
+                "handle a request from another agent",
                 format!("{name} is not a host of this cluster"),
-                "let it join again",
+                "join the host to the cluster again",
             )
             .into())
         }
@@ -65,7 +65,7 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeResponse>, Status> {
-        let doing = "pass a change to the leader";
+        let doing = "forward a change to the leader";
         let caller = self.caller(&request)?;
         let mut entry = entry::decode(&request.into_inner().entry)
             .map_err(|error| Refused::new("KHA3011", doing, error, "upgrade khad"))?;
@@ -179,7 +179,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::BeginMaintenanceResponse>, Status> {
         let caller = self.caller(&request)?;
         let v1::BeginMaintenanceRequest { actor, work } = request.into_inner();
-        let work = work.ok_or_else(|| Status::unimplemented("unknown maintenance"))?;
+        let work = work.ok_or_else(|| Status::unimplemented("unknown maintenance action"))?;
         let operation = maintenance::begin(&self.node, &actor_of(&caller, actor), &work).await?;
         Ok(Response::new(v1::BeginMaintenanceResponse { operation }))
     }
@@ -302,7 +302,7 @@ impl Peer for PeerService {
             .is_none_or(|host| Some(&host.key_pin) != key_pin.as_ref())
         {
             return Err(Status::permission_denied(
-                "only a member's own key obtains the sealing keys",
+                "the sealing keys can be fetched only with a member's own key",
             ));
         }
         let keys = self.node.sealing().all().concat().into();
@@ -327,7 +327,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::HandOverVipResponse>, Status> {
         let caller = self.caller(&request)?;
         let successor_id = request.into_inner().successor_id;
-        tracing::info!(caller, successor_id, "asked to hand the VIP over");
+        tracing::info!(caller, successor_id, "a VIP transfer was requested");
         let held = transfer::own_hand_over(&self.node, successor_id).await?;
         Ok(Response::new(v1::HandOverVipResponse { held }))
     }
@@ -338,7 +338,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::TransferResponse>, Status> {
         let caller = self.caller(&request)?;
         let host = request.into_inner().host;
-        tracing::info!(caller, host, "asked to hand the leadership over");
+        tracing::info!(caller, host, "a leadership transfer was requested");
         Ok(Response::new(
             transfer::leader_here(&self.node, &host).await?,
         ))

@@ -45,7 +45,7 @@ pub(super) async fn complete(node: &Node, json: String) -> String {
         Ok(Ok(())) => return json,
         Err(_) if explained => return json,
         Ok(Err(error)) => error.to_string(),
-        Err(_) => format!("there was no answer within {} s", TIMEOUT.as_secs()),
+        Err(_) => format!("there was no response within {} s", TIMEOUT.as_secs()),
     };
     let advice = if cause.contains("webhook") {
         "bring the webhook's backend up, or delete its configuration: `kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations`"

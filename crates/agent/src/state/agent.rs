@@ -108,7 +108,7 @@ impl Agent {
                 "KHA3040",
                 "start as a member",
                 "khad is shutting down",
-                "run the command again once khad runs",
+                "run the command again once khad is running",
             ))
         })
     }

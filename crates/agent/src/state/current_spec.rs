@@ -66,7 +66,7 @@ impl CurrentSpec {
             code: khactl_plan::problem::SPEC_UNREADABLE.to_owned(),
             host: host.to_owned(),
             text: format!(
-                "khad {} cannot read spec revision {}, and supervises this host by revision {}",
+                "khad {} cannot read spec revision {}, and keeps using revision {} on this host",
                 env!("CARGO_PKG_VERSION"),
                 self.active,
                 self.fallback()?

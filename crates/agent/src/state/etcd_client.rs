@@ -60,7 +60,7 @@ pub(crate) fn connect_within(
         identity: Some((read("etcd-client.crt")?, read("etcd-client.key")?)),
     };
     let tls = material
-        .client_config("asking etcd", Alpn::H2)
+        .client_config("querying etcd", Alpn::H2)
         .map_err(|error| host_refused(doing, &error))?;
     EtcdClient::new(endpoints, &tls, timeout).map_err(|error| host_refused(doing, &error))
 }

@@ -64,7 +64,7 @@ async fn check_hosts(node: &Node, level: u32) -> Result<(), Refused> {
             below.join(", ")
         ),
         format!(
-            "{}; remove a host that is lost for good with `khactl remove`",
+            "{}; remove any permanently lost host with `khactl remove`",
             steps_to(&status, level)
         ),
     ))

@@ -20,7 +20,7 @@ pub(crate) async fn json(node: &Node) -> Option<String> {
     let mut leader = node.peer(node.leader_address()?);
     let request = time::within(LEADER_TIMEOUT, v1::StatusRequest {});
     let answer = leader.status(request).await.inspect_err(|error| {
-        tracing::debug!(%error, "the leader did not answer; using this host's view");
+        tracing::debug!(%error, "the leader did not respond; using this host's view");
     });
     let json = answer.ok()?.into_inner().json;
     Some(complete_level_0(&json).unwrap_or(json))

@@ -32,8 +32,8 @@ pub(crate) const IDENTITY: &str = "identity";
 /// The directory of the unencrypted backup that an upgrade takes if the spec has no backup targets.
 pub(crate) const SAFETY_BACKUP: &str = "safety-backup";
 const COPY: &str = "identity/copy";
-const REJOIN: &str = "put the file back; or run `khactl remove HOST --force` for this host on another one, then `khactl reset --force` \
-                      and `khactl join` here; without another host, restore a backup";
+const REJOIN: &str = "restore the file; or run `khactl remove HOST --force` for this host on another one, then `khactl reset --force` and \
+ `khactl join` here; without another host, restore a backup";
 /// Empty; it is there once the consensus store is.
 const HAS_STORE: &str = "state/has-store";
 /// The kind of this host's own operation, from its start until a command has reported its end.
@@ -71,7 +71,7 @@ impl LocalStore {
     pub async fn prepare(&self) -> Result<(), Refused> {
         files::ensure_dir(&self.run, Attributes::mode(0o755))
             .await
-            .map_err(|error| kept("make khactl's folders", &error))?;
+            .map_err(|error| kept("create khactl's directories", &error))?;
         for (below, mode) in [
             ("", 0o711),
             ("state", 0o700),
@@ -80,7 +80,7 @@ impl LocalStore {
         ] {
             files::ensure_dir(self.at(below), Attributes::owned(mode, own_user()))
                 .await
-                .map_err(|error| kept("make khactl's folders", &error))?;
+                .map_err(|error| kept("create khactl's directories", &error))?;
         }
         Ok(())
     }
@@ -179,7 +179,7 @@ impl LocalStore {
             Some(kind) => self.write(UNREPORTED, kind.as_str().into(), 0o600).await,
             None => files::remove(self.at(UNREPORTED))
                 .await
-                .map_err(|error| kept("note the end of an operation", &error)),
+                .map_err(|error| kept("record the end of an operation", &error)),
         }
     }
 
@@ -239,7 +239,7 @@ impl LocalStore {
                 None => "was missing",
                 Some(found) if found.sha256 != khactl_plan::sha256_hex(bytes) => {
                     let aside = files::rename(&path, self.at(&format!("{below}.damaged"))).await;
-                    aside.map_err(|error| kept("set a damaged file aside", &error))?;
+                    aside.map_err(|error| kept("quarantine a damaged file", &error))?;
                     "was damaged"
                 }
                 Some(found) if found.mode != mode || found.owner.uid != own_user().uid => {
@@ -259,7 +259,7 @@ impl LocalStore {
 
     async fn save_copy(&self, copy: &IdentityCopy) -> Result<(), Refused> {
         let made = files::ensure_dir(self.at(IDENTITY), Attributes::owned(0o700, own_user())).await;
-        made.map_err(|error| kept("make khactl's folders", &error))?;
+        made.map_err(|error| kept("create khactl's directories", &error))?;
         self.write_file(COPY, copy.encode(), 0o600).await
     }
 
@@ -346,7 +346,7 @@ impl LocalStore {
     async fn read(&self, below: &str) -> Result<Option<Vec<u8>>, Refused> {
         files::read(self.at(below), BYTES_MAX)
             .await
-            .map_err(|error| kept("read what this host keeps", &error))
+            .map_err(|error| kept("read this host's local state", &error))
     }
 
     async fn write(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), Refused> {
@@ -363,7 +363,7 @@ impl LocalStore {
     async fn write_file(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), Refused> {
         files::write(self.at(below), bytes, Attributes::owned(mode, own_user()))
             .await
-            .map_err(|error| kept("write what this host keeps", &error))
+            .map_err(|error| kept("write this host's local state", &error))
     }
 }
 
@@ -380,7 +380,7 @@ fn kept(doing: &str, error: &khactl_host::HostError) -> Refused {
         "KHA3042",
         doing,
         chain(error),
-        "see that the disk has room and the folder belongs to root",
+        "check that the disk has free space and that the directory is owned by root",
     )
 }
 

@@ -400,7 +400,7 @@ pub(crate) fn raft_refused(doing: &str, error: &khactl_raft::Error) -> Refused {
         code,
         doing,
         chain(error),
-        "see `khactl status` for what is wrong with the agents",
+        "run `khactl status` to check the agents",
     );
     refused.kind = kind;
     refused

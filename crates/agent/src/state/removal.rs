@@ -14,7 +14,7 @@ use crate::state::member::Member;
 pub(crate) const REMOVED: &str = "KHA3021";
 /// How a removed machine becomes a host again.
 pub(crate) const AGAIN: &str =
-    "if it is to be a host again: `khactl reset` there, then let it join with a new token";
+    "to add the host again, run `khactl reset` on it, then join it with a new token";
 
 /// Whether this host is still one of the cluster, as far as it was told.
 #[derive(Debug, Default)]
@@ -54,7 +54,11 @@ impl MembershipStatus {
         };
         let why = refusal.wrong;
         if self.removed.set(why.clone()).is_ok() {
-            tracing::error!(code = REMOVED, why, "this host was removed: it departs");
+            tracing::error!(
+                code = REMOVED,
+                why,
+                "this host was removed from the cluster; cleaning up"
+            );
         }
     }
 }
@@ -148,7 +152,7 @@ impl PostRemoval {
     pub fn hindered(&self) -> String {
         let state = self.state();
         if state.hindered.is_empty() {
-            return "the components end".to_owned();
+            return "the components are stopping".to_owned();
         }
         state.hindered.clone()
     }
@@ -172,7 +176,7 @@ mod tests {
     #[test]
     fn what_hinders_is_news_once_and_a_success_ends_it() {
         let post_removal = PostRemoval::default();
-        assert_eq!(post_removal.hindered(), "the components end");
+        assert_eq!(post_removal.hindered(), "the components are stopping");
         let failed = || Err(Refused::new("KHA3022", "try", "it is stuck", "wait"));
         assert!(post_removal.tried(&failed()));
         assert!(!post_removal.tried(&failed()));

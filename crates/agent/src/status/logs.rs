@@ -31,7 +31,7 @@ pub(crate) async fn read(config: &Config, request: &v1::LogsRequest) -> Result<L
             DOING,
             format!("there is no component `{}`", request.component),
             format!(
-                "name one of {}",
+                "use one of {}",
                 ComponentName::ALL.map(ComponentName::as_str).join(", ")
             ),
         ));

@@ -66,10 +66,10 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
             problems.push(Problem {
                 code: "KHA3001".into(),
                 host: host.name.clone(),
-                text: "its agent does not report".into(),
+                text: "its agent is not reporting".into(),
                 advice: format!(
-                    "see whether {} is up and whether it reaches the leader at port 9443; \
-                     `systemctl status khad` there. If it is lost for good: `khactl remove {}`",
+                    "check that {} is up and can reach the leader on port 9443, and run `systemctl status khad` there. If \
+                     it is permanently lost, run `khactl remove {}`",
                     host.address, host.name
                 ),
             });
@@ -116,8 +116,8 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         problems.push(Problem {
             code: "KHA3003".into(),
             host: String::new(),
-            text: "the agents have no leader: changes wait, what runs goes on".into(),
-            advice: "a majority of the hosts must be up and reach each other at port 9443".into(),
+            text: "the agents have no leader: the cluster cannot be changed, but components keep running".into(),
+            advice: "a majority of the hosts must be up and reach each other on port 9443".into(),
         });
     }
     if is_held_by_nobody(view) {
@@ -125,8 +125,9 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
             code: "KHA3023".into(),
             host: String::new(),
             text: "no host of this cluster holds the VIP".into(),
-            advice: "the hosts' reasons stand above; 127.0.0.1 goes on answering on each of them"
-                .into(),
+            advice:
+                "see each host's reason above; the API remains available at 127.0.0.1 on each host"
+                    .into(),
         });
     }
     let mut status = ClusterStatus {
@@ -191,7 +192,7 @@ fn not_serving(host: &Host, report: &HostReport) -> Option<Problem> {
             found.name, found.detail
         ),
         advice: format!(
-            "this is normal during a restart; if it lasts, see `khactl logs {} --host {}`",
+            "this is normal during a restart; if it persists, see `khactl logs {} --host {}`",
             found.name, host.name
         ),
     })
@@ -202,8 +203,8 @@ fn replication_stuck(host: &Host, behind: u64) -> Problem {
         code: khactl_plan::problem::REPLICATION_STUCK.into(),
         host: host.name.clone(),
         text: format!(
-            "replication is stuck: it lacks {behind} of the leader's log entries, so it follows no change of the cluster \
-             and counts toward no quorum"
+            "replication is stuck: the host lacks {behind} of the leader's log entries, so it receives no cluster changes \
+             and does not count toward quorum"
         ),
         advice: format!(
             "see `journalctl -u khad` on {}; upgrade khad there if it is older than the leader's, and check its disk and \
@@ -442,7 +443,8 @@ mod tests {
             panic!("{:?}", status.problems);
         };
         assert_eq!(problem.code, "KHA3004");
-        let text = "fencing is weak: no gate of the kernel holds the VIP's packets back: khavip may not load BPF programs";
+        let text =
+            "fencing is weak: no kernel gate blocks VIP traffic: khavip may not load BPF programs";
         assert_eq!(problem.text, text);
     }
 
@@ -475,7 +477,7 @@ mod tests {
             panic!("{:?}", status.problems);
         };
         assert_eq!(problem.code, "KHA3005");
-        assert!(problem.text.ends_with("it bears profile wan"));
+        assert!(problem.text.ends_with("supports profile wan"));
     }
 
     #[test]

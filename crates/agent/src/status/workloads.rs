@@ -189,7 +189,7 @@ pub(crate) fn kept(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {
     (!kept.is_empty()).then(|| Problem {
         code: "KHA3213".to_owned(),
         host: String::new(),
-        text: format!("{name} leaves unchanged what khactl did not create: {}", kept.join(", ")),
-        advice: "set spec.addons.takeOver to overwrite these objects, or delete them, or switch the add-on off".to_owned(),
+        text: format!("{name} does not modify objects that khactl did not create: {}", kept.join(", ")),
+        advice: "set spec.addons.takeOver to overwrite these objects, or delete them, or disable the add-on".to_owned(),
     })
 }

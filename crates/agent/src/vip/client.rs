@@ -44,10 +44,10 @@ pub(crate) struct LeaseKeys {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FeedError {
     /// A field of the feed does not convert.
-    #[error("feeding khavip: the {0} is not valid")]
+    #[error("configuring khavip: the {0} is not valid")]
     Field(&'static str),
     /// khavip did not take it.
-    #[error("feeding khavip at its socket: {}", .0.message())]
+    #[error("configuring khavip through its socket: {}", .0.message())]
     Call(#[source] Box<tonic::Status>),
 }
 
@@ -221,7 +221,7 @@ async fn with_stranger(said: String) -> String {
         return said;
     };
     match ports::holder(Protocol::Tcp, address).await {
-        Ok(Some(holder)) => format!("{said}: it is taken by {holder}"),
+        Ok(Some(holder)) => format!("{said}: it is in use by {holder}"),
         _ => said,
     }
 }

@@ -46,7 +46,7 @@ impl HealthCa {
 pub(crate) fn read(path: &str) -> Result<String, String> {
     // Opening something else, a pipe for example, could wait for ever.
     if std::fs::metadata(path).is_ok_and(|found| !found.is_file()) {
-        return Err(format!("{path} is no file"));
+        return Err(format!("{path} is not a file"));
     }
     let mut pem = String::new();
     std::fs::File::open(path)
@@ -58,8 +58,8 @@ pub(crate) fn read(path: &str) -> Result<String, String> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match certificates {
         Ok(certificates) if !certificates.is_empty() => Ok(pem),
-        Ok(_) => Err(format!("{path} holds no certificate in PEM")),
-        Err(error) => Err(format!("{path} is no PEM: {error}")),
+        Ok(_) => Err(format!("{path} contains no certificate in PEM format")),
+        Err(error) => Err(format!("{path} is not valid PEM: {error}")),
     }
 }
 

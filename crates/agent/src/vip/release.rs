@@ -71,10 +71,10 @@ impl LastWill {
         let will = Arc::clone(self);
         // A thread that cannot be started drops the sender, which the receiver tells.
         let _started = std::thread::Builder::new()
-            .name("khavip's end".to_owned())
+            .name("khavip's exit".to_owned())
             .spawn(move || {
                 if let Permit::Refused(reason) = fifo_thread_and_started(PRIORITY) {
-                    tracing::debug!(%reason, "a dead khavip is released at ordinary priority");
+                    tracing::debug!(%reason, "cleanup after khavip exits will run without real-time priority");
                 }
                 let _unheard = tell.send(will.carry_out(end));
             });
@@ -124,9 +124,9 @@ async fn release_dead(khavip: &Path, run_dir: &Path, feed: &[u8]) -> Outcome {
     };
     match tokio::time::timeout(TIMEOUT, ended).await {
         Ok(Ok(status)) if status.success() => Ok(()),
-        Ok(Ok(status)) => Err(io::Error::other(format!("it ended with {status}"))),
+        Ok(Ok(status)) => Err(io::Error::other(format!("it exited with {status}"))),
         Ok(Err(error)) => Err(error),
-        Err(_) => Err(io::Error::other("it did not end in time")),
+        Err(_) => Err(io::Error::other("it did not finish in time")),
     }
 }
 
@@ -170,6 +170,6 @@ mod tests {
         let error = release_dead(&program, folder.path(), &feed)
             .await
             .unwrap_err();
-        assert_eq!(error.to_string(), "it did not end in time");
+        assert_eq!(error.to_string(), "it did not finish in time");
     }
 }

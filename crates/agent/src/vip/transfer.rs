@@ -15,8 +15,8 @@ use crate::state::node::{Node, raft_refused};
 use crate::time;
 use crate::vip::client::VipClient;
 
-const VIP: &str = "hand the VIP over";
-const LEADER: &str = "hand the leadership over";
+const VIP: &str = "transfer the VIP";
+const LEADER: &str = "transfer leadership";
 
 /// Of one question to another agent about its khavip.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -55,15 +55,15 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
             "KHA2201",
             VIP,
             format!("{host_name} is a witness: it votes and never holds the VIP"),
-            "name a control-plane host",
+            "specify a control-plane host",
         ));
     }
     if !state.lease.members.contains(&target.id) {
         return Err(Refused::new(
             "KHA2202",
             VIP,
-            format!("{host_name} takes no part in the lease"),
-            "wait until `khactl status` shows it as a member of it",
+            format!("{host_name} is not a member of the lease"),
+            "wait until `khactl status` shows it as a member of the lease",
         ));
     }
     let mut tries = 0..TRIES;
@@ -84,8 +84,11 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
             return Err(Refused::new(
                 "KHA2203",
                 VIP,
-                format!("it moves by itself; {} had it last", holder.name),
-                "`khactl status` says why hosts cannot hold it; try again when one keeps it",
+                format!(
+                    "the VIP keeps moving between hosts; {} held it last",
+                    holder.name
+                ),
+                "`khactl status` shows why hosts cannot hold the VIP; try again when it is stable",
             ));
         }
     };
@@ -93,7 +96,7 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
     tracing::info!(
         from = holder.name,
         to = target.name,
-        "the VIP was handed over"
+        "the VIP was transferred"
     );
     Ok(v1::TransferResponse {
         moved: true,
@@ -112,7 +115,7 @@ fn target(state: &ClusterState, host_name: &str, doing: &str) -> Result<Host, Re
             "KHA2020",
             doing,
             format!("there is no host {host_name}"),
-            "`khactl status` shows those there are",
+            "`khactl status` lists the hosts",
         )
     })
 }
@@ -123,23 +126,23 @@ fn refuse_unfit(target: &Host, view: Option<&VipFact>) -> Result<(), Refused> {
         return Err(Refused::new(
             "KHA2204",
             VIP,
-            format!("the khavip of {name} does not answer"),
-            format!("see whether {name} is up; `khactl logs khavip --host {name}`"),
+            format!("khavip on {name} does not respond"),
+            format!("check that {name} is up, and see `khactl logs khavip --host {name}`"),
         ));
     };
     if view.fit && view.ready {
         return Ok(());
     }
     let why = match view.reason.as_str() {
-        "" if view.fit => "it waits out the silence after a start",
+        "" if view.fit => "its khavip has just started and is still in its quiet period",
         "" => "no backend of its balancer is healthy, or its interface is down",
         reason => reason,
     };
     Err(Refused::new(
         "KHA2205",
         VIP,
-        format!("{name} cannot hold it now: {why}"),
-        format!("mend that; `khactl logs khavip --host {name}` tells more"),
+        format!("{name} cannot hold the VIP now: {why}"),
+        format!("fix the cause; see `khactl logs khavip --host {name}` for details"),
     ))
 }
 
@@ -167,8 +170,8 @@ async fn holder(
             return Err(Refused::new(
                 "KHA2203",
                 VIP,
-                "no host that answers holds it",
-                "`khactl status` says for every host why it does not",
+                "no reachable host holds the VIP",
+                "`khactl status` shows why each host does not hold it",
             ));
         }
         time::pause(ASK_EVERY).await;
@@ -252,11 +255,11 @@ async fn await_holder(node: &Node, target: &Host) -> Result<(), Refused> {
         "KHA2207",
         VIP,
         format!(
-            "it was given up, and {} did not come to hold it in {} s",
+            "the VIP was released, but {} did not acquire it within {} s",
             target.name,
             VIP_TIMEOUT.as_secs()
         ),
-        "`khactl status` shows who holds it, and why that host does not",
+        "`khactl status` shows which host holds the VIP, and why the target does not",
     )
     .late())
 }
@@ -299,7 +302,7 @@ pub(crate) async fn leader_here(
         return Err(Refused::new(
             "KHA2211",
             LEADER,
-            format!("{host_name} has no vote among the agents"),
+            format!("{host_name} is not a Raft voter"),
             "wait until `khactl status` shows it as a voter",
         ));
     }
@@ -309,13 +312,13 @@ pub(crate) async fn leader_here(
             "KHA2212",
             LEADER,
             &error,
-            format!("see whether {host_name} is up and reachable; try again"),
+            format!("check that {host_name} is up and reachable, then try again"),
         )),
         Err(error @ Error::Transfer { .. }) => Err(Refused::new(
             "KHA2213",
             LEADER,
             &error,
-            "`khactl status` shows who leads now; try again",
+            "check the current leader with `khactl status`, then try again",
         )
         .late()),
         Err(error) => Err(raft_refused(LEADER, &error)),
@@ -349,6 +352,6 @@ pub(crate) async fn hand_leadership_over(node: &Node) {
     if let Some(successor) = successor
         && let Err(error) = node.raft.transfer_leader(successor.id).await
     {
-        tracing::warn!(error = %chain(&error), "leadership was not handed over");
+        tracing::warn!(error = %chain(&error), "leadership was not transferred");
     }
 }

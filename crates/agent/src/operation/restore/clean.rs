@@ -60,7 +60,8 @@ async fn create(
     let verified = verify(agent, None, request, progress).await?;
     if request.signer.is_empty() {
         let text = format!(
-            "no `--signer` was given, and anyone who knows the recipient can make an archive: compare its signer, {}, with your records",
+            "no `--signer` was given, and anyone who knows the recipient can create an archive: compare its signer, {}, \
+             with your records",
             verified.manifest.signer
         );
         progress.warn(VERIFY, &text).await;
@@ -99,7 +100,7 @@ async fn create(
     if !request.confirmed {
         let hosts = state.hosts.keys().cloned().collect::<Vec<_>>().join(", ");
         return Err(unconfirmed(format!(
-            "this host would become the only host of {restored}. Its former hosts ({hosts}) must be switched off for good"
+            "this host would become the only host of {restored}. Its former hosts ({hosts}) must be permanently shut down"
         )));
     }
     progress.finish(VERIFY).await;
@@ -165,10 +166,10 @@ async fn refuse_living(state: &ClusterState, own: IpAddr) -> Result<(), Refused>
         "KHA2522",
         DOING,
         format!(
-            "the cluster's former hosts are not all off: {}",
+            "some of the cluster's former hosts are still running: {}",
             living.join(", ")
         ),
-        "restore on one of them instead, or run `khactl reset --force` on them or switch them off; nothing was changed",
+        "restore on one of them instead, or run `khactl reset --force` on them or shut them down; nothing was changed",
     ))
 }
 

@@ -99,7 +99,7 @@ async fn begin(
     let spec = managed_spec(DOING, &node.state())?;
     create::require_control_plane(DOING, node)?;
     if !request.spec_yaml.is_empty() {
-        let advice = "leave `--file` out, and change the spec with `khactl config apply`";
+        let advice = "omit `--file`, and change the spec with `khactl config apply`";
         return Err(Refused::new(
             "KHA2527",
             DOING,

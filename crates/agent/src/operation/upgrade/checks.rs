@@ -27,7 +27,7 @@ use crate::time;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn unusable(wrong: impl std::fmt::Display) -> Refused {
-    let advice = "import the bundle on this host with `khactl bundle import`, and name the directory that it prints";
+    let advice = "import the bundle on this host with `khactl bundle import`, and specify the directory that it prints";
     Refused::new("KHA2700", DOING, wrong, advice)
 }
 

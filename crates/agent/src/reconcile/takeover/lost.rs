@@ -199,7 +199,7 @@ impl Watch {
                 }
                 Ok(None) => false,
                 Err(error) => {
-                    tracing::debug!(component = %watched.component, error, "the Lease was not read");
+                    tracing::debug!(component = %watched.component, error, "the Lease could not be read");
                     true
                 }
             };
@@ -248,13 +248,13 @@ async fn judge(
     let judged = match verdict {
         Verdict::Clear { resource_version } => resource_version,
         Verdict::Wait(refusal) => {
-            tracing::debug!(%component, host, holder, reason = %refusal, "a lost host's Lease is watched");
+            tracing::debug!(%component, host, holder, reason = %refusal, "watching a lost host's Lease");
             return true;
         }
         Verdict::Leave(refusal) => {
             let said = Some((holder.clone(), refusal.clone()));
             if leads && watched.said != said {
-                tracing::info!(%component, host, holder, reason = %refusal, "a lost host's Lease is left to run out");
+                tracing::info!(%component, host, holder, reason = %refusal, "a lost host's Lease is left to expire");
             }
             watched.said = said;
             return false;
@@ -266,7 +266,7 @@ async fn judge(
     }
     match watched.lease.clear(read, &judged).await {
         Ok(Cleared::Done) => {
-            tracing::info!(%component, host, holder, "a lost host's Lease was cleared: its fence has ended the holder");
+            tracing::info!(%component, host, holder, "a lost host's Lease was cleared: self-fencing has stopped the holder");
             false
         }
         Ok(Cleared::Conflict) => true,
@@ -284,7 +284,7 @@ async fn confirm(node: &Node, ground: &Ground<'_>) -> Result<(), String> {
         Ok(Ok(_)) if node.state().lease == ground.state.lease => Ok(()),
         Ok(Ok(_)) => Err("the lease's members have changed".to_owned()),
         Ok(Err(error)) => Err(chain(&error)),
-        Err(_) => Err("no majority of the agents has answered in time".to_owned()),
+        Err(_) => Err("a majority of the agents did not respond in time".to_owned()),
     }
 }
 

@@ -162,7 +162,7 @@ impl Own {
             Ok(Some(read)) => read,
             Ok(None) => return,
             Err(error) => {
-                tracing::debug!(component = %self.component, error, "the Lease was not read");
+                tracing::debug!(component = %self.component, error, "the Lease could not be read");
                 return;
             }
         };
@@ -203,14 +203,14 @@ impl Own {
             return;
         }
         let (component, pid) = (self.component, living.0);
-        let why = format!("{} leads in its place", read.lease.holder);
-        tracing::warn!(%component, pid, "{why}, and it has not noticed: it is ended");
+        let why = format!("{} has taken over as leader", read.lease.holder);
+        tracing::warn!(%component, pid, "{why}, and the component has not noticed; killing it");
         let processes = &self.agent.processes;
         if let Err(error) = processes
             .end_hung(component, pid, Duration::ZERO, &why)
             .await
         {
-            tracing::warn!(%component, pid, error = chain(&error), "it was not ended");
+            tracing::warn!(%component, pid, error = chain(&error), "the stale leader could not be killed");
         }
     }
 
@@ -228,24 +228,24 @@ impl Own {
             };
             match attempt {
                 Ok(Outcome::Cleared(holder)) => {
-                    tracing::info!(%component, pid = dead.0, holder, "its Lease was cleared: its process has ended");
+                    tracing::info!(%component, pid = dead.0, holder, "the component has exited; its Lease was cleared");
                     return;
                 }
                 Ok(Outcome::Left(refusal @ (Refusal::Free | Refusal::HeldByAnother { .. }))) => {
-                    tracing::debug!(%component, pid = dead.0, reason = %refusal, "its Lease is not the ended process'");
+                    tracing::debug!(%component, pid = dead.0, reason = %refusal, "the component's Lease is not held by the exited process");
                     return;
                 }
                 Ok(Outcome::Left(refusal)) => {
-                    tracing::info!(%component, pid = dead.0, reason = %refusal, "its Lease was left to run out");
+                    tracing::info!(%component, pid = dead.0, reason = %refusal, "the component's Lease was left to expire");
                     return;
                 }
                 Ok(Outcome::Changed) => {}
                 Err(error) if time::boot_ms() >= give_up_ms => {
-                    tracing::info!(%component, pid = dead.0, error, "its Lease was left to run out");
+                    tracing::info!(%component, pid = dead.0, error, "the component's Lease was left to expire");
                     return;
                 }
                 Err(error) => {
-                    tracing::debug!(%component, error, "its Lease was not cleared yet");
+                    tracing::debug!(%component, error, "the component's Lease was not cleared yet");
                     time::pause(AGAIN).await;
                 }
             }

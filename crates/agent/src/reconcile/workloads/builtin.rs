@@ -121,9 +121,9 @@ pub(crate) async fn store(
         code: "KHA3213".to_owned(),
         host: String::new(),
         text: format!(
-            "{name} leaves out what other sets declare: {}",
+            "{name} omits objects that other sets declare: {}",
             left_out.join(", ")
         ),
-        advice: "remove these objects from those sets, or switch the add-on off".to_owned(),
+        advice: "remove these objects from those sets, or disable the add-on".to_owned(),
     }))
 }

@@ -63,15 +63,15 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
     let mut problems = Vec::new();
     let weak = match vip.gate.kind.as_str() {
         "none" => Some((
-            "no gate of the kernel holds the VIP's packets back",
-            "a khavip that stands still keeps the VIP until the address' lifetime ends; mend what is named, or \
-             install nftables, then `pkill khavip`: the next one takes the best gate that it finds",
+            "no kernel gate blocks VIP traffic",
+            "if khavip hangs, the host keeps the VIP until the address lifetime expires; fix the cause above or install \
+             nftables, then run `pkill khavip`: it restarts with the best available gate",
         )),
         // G3
         "nft" => Some((
-            "nftables hold the VIP's packets back by a timeout instead of a deadline",
-            "a khavip that stands still while it sets the timeout keeps the VIP for longer by as much; mend what is \
-             named, then `pkill khavip`: the next one takes the best gate that it finds",
+            "nftables blocks VIP traffic after a timeout instead of at a deadline",
+            "if khavip stalls while setting the timeout, the host keeps the VIP that much longer; fix the cause above, \
+             then run `pkill khavip`: it restarts with the best available gate",
         )),
         _ => None,
     };
@@ -92,14 +92,14 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
             code: "KHA3005".into(),
             host: host.name.clone(),
             text: format!(
-                "a lease of {} ms is too short here: a majority answers within {} and the lease thread wakes up \
-                 {} late at the worst; it bears {bears}",
+                "a lease of {} ms is too short for this host: a majority responds within {} and the lease thread wakes up \
+                 at most {} late; the host supports {bears}",
                 view.lease_ms,
                 millis(delay.round_trip_us),
                 millis(delay.lateness_us)
             ),
-            advice: "see what delays the host or its network, or take the slower profile: `khactl config apply -f \
-                     cluster.yaml`"
+            advice: "find the cause of the host or network latency, or apply a slower profile with `khactl config apply -f \
+             cluster.yaml`"
                 .into(),
         });
     }
