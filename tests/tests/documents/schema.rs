@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 /// No field's name, and like none.
 const NO_FIELD: &str = "qqqqqqqqqqqqqqqq";
 /// How the program begins the list of a section's fields.
-const FIELDS_ARE: &str = "The fields here are ";
+const FIELDS_ARE: &str = "Valid fields are ";
 
 /// A place in a spec and what the schema says of it.
 pub(crate) struct Place<'s> {
