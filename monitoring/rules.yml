@@ -1,0 +1,201 @@
+# Prometheus alerts for khactl. docs/runbooks.md explains each; scripts/monitoring-lint checks and tests them.
+# Cluster-wide rules aggregate by the target label `cluster`, which is optional if Prometheus watches only one cluster.
+groups:
+  - name: khactl
+    rules:
+      - alert: KhactlHostDown
+        expr: up{job="khactl"} == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: A control-plane host is down
+          description: Prometheus cannot scrape the agent at {{ $labels.instance }}.
+          runbook_url: docs/runbooks.md#khactlhostdown
+
+      - alert: KhactlNoLeader
+        expr: max by (cluster) (khactl_raft_has_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The agents have no leader
+          description: No reachable agent has a Raft leader. Changes, repairs and certificate renewals have stopped.
+          runbook_url: docs/runbooks.md#khactlnoleader
+
+      # A change of leader shows on two hosts.
+      - alert: KhactlLeaderFlapping
+        expr: sum by (cluster) (changes(khactl_raft_is_leader[15m])) / 2 >= 5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The Raft leader changes often
+          description: The leader changed at least five times in 15 minutes.
+          runbook_url: docs/runbooks.md#khactlleaderflapping
+
+      - alert: KhactlPeerUnreachable
+        expr: |
+          count by (cluster) (khactl_peer_up == 0)
+          and on (cluster) khactl_vip_addresses > 0
+          unless on (cluster) up{job="khactl"} == 0
+          unless on (cluster) khactl_component_ready{component="khavip"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Running hosts cannot reach each other
+          description: Lease traffic on 9443/udp does not arrive between some hosts, so the VIP may not fail over.
+          runbook_url: docs/runbooks.md#khactlpeerunreachable
+
+      # khavip keeps the VIP without khad, so a host that is heard but not scraped may be the holder.
+      - alert: KhactlVipNotHeld
+        expr: |
+          max by (cluster) (khactl_vip_addresses) > 0
+          unless on (cluster) khactl_vip_held > 0
+          unless on (cluster) (min by (cluster) (khactl_peer_up) == 1 and on (cluster) up{job="khactl"} == 0)
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: No host holds the VIP
+          description: No reachable host holds the VIP, so clients cannot reach the Kubernetes API through it.
+          runbook_url: docs/runbooks.md#khactlvipnotheld
+
+      - alert: KhactlVipFlapping
+        expr: sum by (cluster) (increase(khactl_vip_acquisitions_total[15m])) >= 5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The VIP moves often
+          description: The VIP was acquired at least five times in 15 minutes. Each move breaks client connections.
+          runbook_url: docs/runbooks.md#khactlvipflapping
+
+      - alert: KhactlBalancerNearLimit
+        expr: khactl_balancer_connections / (khactl_balancer_connections_limit > 0) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A balancer is near its connection limit
+          description: The balancer at {{ $labels.instance }} uses more than 80% of its connection limit.
+          runbook_url: docs/runbooks.md#khactlbalancernearlimit
+
+      - alert: KhactlComponentCrashLooping
+        expr: increase(khactl_component_exits_total[15m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: A component keeps exiting
+          description: "{{ $labels.component }} at {{ $labels.instance }} exited unexpectedly at least three times in 15 minutes."
+          runbook_url: docs/runbooks.md#khactlcomponentcrashlooping
+
+      - alert: KhactlComponentNotReady
+        expr: |
+          khactl_component_ready == 0
+          unless increase(khactl_component_exits_total[15m]) >= 3
+          unless on (cluster) max by (cluster) (khactl_etcd_has_leader) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A component is not ready
+          description: "{{ $labels.component }} at {{ $labels.instance }} has not been ready for five minutes."
+          runbook_url: docs/runbooks.md#khactlcomponentnotready
+
+      # A member that does not answer has no etcd series, and counts as having no leader.
+      - alert: KhactlEtcdNoLeader
+        expr: |
+          max by (cluster) (khactl_etcd_has_leader or 0 * khactl_component_ready{component="etcd"}) == 0
+          unless on (cluster) max by (cluster) (khactl_raft_has_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: etcd has no leader
+          description: No reachable etcd member has a leader, so the Kubernetes API cannot write.
+          runbook_url: docs/runbooks.md#khactletcdnoleader
+
+      - alert: KhactlEtcdAlarm
+        expr: max by (cluster, alarm) (khactl_etcd_alarm) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: etcd has an alarm
+          description: etcd has raised {{ $labels.alarm }} and refuses writes.
+          runbook_url: docs/runbooks.md#khactletcdalarm
+
+      - alert: KhactlEtcdNearQuota
+        expr: |
+          max by (cluster) (khactl_etcd_db_size_bytes / (khactl_etcd_quota_bytes > 0)) > 0.8
+          unless on (cluster) khactl_etcd_alarm{alarm="NOSPACE"} == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: etcd is near its quota
+          description: The database of an etcd member exceeds 80% of its quota. At the quota, writes fail.
+          runbook_url: docs/runbooks.md#khactletcdnearquota
+
+      - alert: KhactlCertificateExpiring
+        expr: min by (cluster, certificate) (khactl_certificate_expiry_timestamp_seconds) - time() < 30 * 86400
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: A certificate expires soon
+          description: The certificate {{ $labels.certificate }} expires within 30 days, or has expired.
+          runbook_url: docs/runbooks.md#khactlcertificateexpiring
+
+      # Only the leader's journal counts: a partitioned host's can be old.
+      - alert: KhactlOperationStalled
+        expr: |
+          time() - min by (cluster, kind) (
+            khactl_operation_start_timestamp_seconds and on (cluster, instance) khactl_raft_is_leader == 1
+          ) > 2 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: An operation has not finished
+          description: The {{ $labels.kind }} operation started more than two hours ago, and is still running or paused.
+          runbook_url: docs/runbooks.md#khactloperationstalled
+
+      # Backup and drill rules take the newest value of all hosts, because a partitioned host's can be old.
+      - alert: KhactlBackupOverdue
+        expr: |
+          time() - max by (cluster) (khactl_backup_due_timestamp_seconds) > 15 * 60
+          and on (cluster) khactl_backup_enabled == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A full backup is overdue
+          description: A scheduled full backup is more than 15 minutes late.
+          runbook_url: docs/runbooks.md#khactlbackupoverdue
+
+      - alert: KhactlBackupShippingStalled
+        expr: |
+          time() - max by (cluster) (khactl_backup_shipped_timestamp_seconds) > 5 * 60
+          and on (cluster) khactl_backup_continuous == 1
+          and on (cluster) khactl_backup_enabled == 1
+          unless on (cluster) max by (cluster) (khactl_etcd_has_leader) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Continuous backup has stalled
+          description: No backup target has received the changes of the last ten minutes.
+          runbook_url: docs/runbooks.md#khactlbackupshippingstalled
+
+      - alert: KhactlDrillFailed
+        expr: |
+          max by (cluster) (
+            khactl_drill_last_timestamp_seconds and on (cluster, instance) khactl_drill_last_result{result="failed"} == 1
+          ) == max by (cluster) (khactl_drill_last_timestamp_seconds)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: The last restore drill failed
+          description: The last drill could not restore the newest backup.
+          runbook_url: docs/runbooks.md#khactldrillfailed
+
+      # Everything else that `khactl status` reports. The one-minute window bridges a change of leader.
+      - alert: KhactlProblem
+        expr: |
+          max by (cluster, code) (max_over_time(khactl_problems{code!~"KHA(3003|3131|3251|3253|3295|3296)"}[1m])) > 0
+          unless on (cluster, code) (
+            max_over_time(khactl_problems{code=~"KHA(30..|31..|3290|3297)"}[1m])
+            and on (cluster) ALERTS{alertstate="firing", alertname=~"Khactl(HostDown|NoLeader|EtcdNoLeader|EtcdAlarm|VipNotHeld|Component.+)"}
+          )
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has a problem
+          description: khactl status has reported {{ $labels.code }} for ten minutes.
+          runbook_url: docs/runbooks.md#khactlproblem
