@@ -84,7 +84,7 @@ fn take_in(shared: &Shared, backend: &Backend, asked: Duration, result: Result<(
             backend = %backend.address(),
             healthy,
             reason,
-            "the verdict on a backend turned"
+            "backend health changed"
         );
         if !healthy {
             shared.call_witnesses();

@@ -192,7 +192,7 @@ impl Backend {
         standing.reason = match result {
             Err(unready) => unready.why,
             Ok(()) if standing.health.is_healthy() => String::new(),
-            Ok(()) => "answers again, not often enough yet".to_owned(),
+            Ok(()) => "recovering: needs more successful checks".to_owned(),
         };
         turned
     }
@@ -209,7 +209,7 @@ impl Backend {
                 host = self.host(),
                 backend = %self.address,
                 why,
-                "a backend is tried last until it answers"
+                "backend deprioritized until it responds"
             );
         }
         self.doubt.notify_one();

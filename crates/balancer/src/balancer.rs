@@ -168,7 +168,7 @@ impl Shared {
             tracing::warn!(
                 wanted = current.limits.connections,
                 served = room.connections,
-                "the limit of open files bears fewer connections than `balancer.limits.connections` allows"
+                "the open file limit allows fewer connections than `balancer.limits.connections`"
             );
         }
         current.room = Some(room);
@@ -315,10 +315,10 @@ impl Shared {
             return;
         }
         if let Some(problem) = problem {
-            tracing::warn!(subject, problem, "the balancer is hindered");
+            tracing::warn!(subject, problem, "the balancer is degraded");
             problems.insert(subject.to_owned(), problem);
         } else {
-            tracing::info!(subject, "the balancer is hindered no more");
+            tracing::info!(subject, "the balancer recovered");
             problems.remove(subject);
         }
     }

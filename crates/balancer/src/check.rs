@@ -90,7 +90,7 @@ impl Check {
             .header(HOST, self.backend.address().to_string())
             .header(USER_AGENT, "khavip")
             .body(Empty::new())
-            .map_err(|cause| format!("the request cannot be made: {cause}"))?;
+            .map_err(|cause| format!("cannot build the request: {cause}"))?;
         let answer = kept
             .requests
             .send_request(request)
@@ -100,7 +100,7 @@ impl Check {
         let said = Limited::new(answer.into_body(), BODY_BYTES_MAX)
             .collect()
             .await
-            .map_err(|cause| format!("the answer broke off: {cause}"))?
+            .map_err(|cause| format!("reading the response failed: {cause}"))?
             .to_bytes();
         if status.is_success() {
             Ok(kept)

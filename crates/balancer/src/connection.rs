@@ -180,7 +180,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, arrival: Arrival, _place: Place, 
                     give_up();
                     return;
                 }
-                backend.suspect("a connection to it ended unanswered");
+                backend.suspect("a connection closed without a response");
                 if !said.may_be_repeated(shared.backends_speak_tls()) {
                     give_up();
                     return;
@@ -276,7 +276,7 @@ impl Opening<'_> {
                         // Half a greeting is waited for by the best of them.
                         if !doubted && (said.asks() || !speak_tls) {
                             doubted = true;
-                            backend.suspect("a client's first words are not answered");
+                            backend.suspect("no response to a client's first bytes");
                         }
                         if may_leave {
                             look.set(sleep(SLOW));

@@ -69,7 +69,7 @@ pub(crate) async fn dial(order: &[Choice]) -> Option<Link> {
                     // Those asked later had less time: they have not lost.
                     for &earlier in silent.iter().filter(|&&asked| asked < index) {
                         let slower = &order[earlier].backend;
-                        failed(slower, "another backend answered a connect sooner");
+                        failed(slower, "another backend accepted a connection first");
                     }
                     return Some(link);
                 }
@@ -80,7 +80,7 @@ pub(crate) async fn dial(order: &[Choice]) -> Option<Link> {
             },
             () = sleep(wait) => if not_asked.len() == 0 {
                 for &asked in &silent {
-                    failed(&order[asked].backend, "it did not answer a connect");
+                    failed(&order[asked].backend, "a connection attempt timed out");
                 }
                 return None;
             },

@@ -8,8 +8,7 @@ use std::net::SocketAddr;
 pub enum BalancerError {
     /// A listener could not be opened; it is tried again every second.
     #[error(
-        "listening on {address} failed: is another program listening there? \
-         (`ss -ltnp` shows it; trying again)"
+        "listening on {address} failed, retrying: check with `ss -ltnp` whether another process uses the port"
     )]
     Listen {
         /// Where to.
@@ -19,14 +18,14 @@ pub enum BalancerError {
         cause: io::Error,
     },
     /// The authorities of the health check are not usable.
-    #[error("the health check's authorities cannot be read: check `balancer.health.caFile`")]
+    #[error("cannot read the health check's CA certificates: check `balancer.health.caFile`")]
     Authorities {
         /// What is wrong with them.
         #[source]
         cause: io::Error,
     },
     /// The health check's path is not one.
-    #[error("the health check's path {path:?} is not a path: write one like /readyz")]
+    #[error("the health check's path {path:?} is not valid: use a path such as /readyz")]
     Path {
         /// As it was given.
         path: String,

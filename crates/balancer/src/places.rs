@@ -124,12 +124,12 @@ fn tell_crowd(shared: &Shared, waits: bool) {
 
 fn crowd(room: Room) -> String {
     let why = if room.by_descriptors {
-        "by this process's limit of open files (`balancer.limits.connections` allows more)"
+        "by the limit on open files (`balancer.limits.connections` allows more)"
     } else {
         "by `balancer.limits.connections`"
     };
     let most = room.connections;
-    format!("{most} connections can be open {why}, and hardly a place is free: more clients wait")
+    format!("connections are limited to {most} {why}, and nearly all are in use: new clients wait")
 }
 
 #[cfg(test)]

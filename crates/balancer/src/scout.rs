@@ -60,7 +60,7 @@ impl Scout {
         let silent = self.left.heard() == self.heard && !Arc::ptr_eq(&self.left, by);
         if silent && took <= self.waited * 2 {
             self.left
-                .suspect("another backend answered a client sooner");
+                .suspect("another backend responded to a client first");
         }
     }
 }

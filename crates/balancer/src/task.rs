@@ -303,7 +303,7 @@ async fn accept(
         match own.and_then(|own| AsyncFd::with_interest(own, Interest::READABLE)) {
             Ok(listener) => break listener,
             Err(error) => {
-                tracing::error!(%address, %error, "this thread accepts no clients yet");
+                tracing::error!(%address, %error, "this thread cannot accept connections yet; retrying");
                 sleep(RETRY).await;
             }
         }
@@ -330,7 +330,7 @@ async fn accept(
             // A client that gave up while it waited is no reason to pause; a lack of descriptors is.
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionAborted => {}
             Err(error) => {
-                tracing::warn!(%address, %error, "a client cannot be accepted");
+                tracing::warn!(%address, %error, "cannot accept a connection");
                 sleep(RETRY).await;
             }
         }

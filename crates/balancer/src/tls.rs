@@ -57,7 +57,7 @@ fn roots(ca_pem: &[u8]) -> Result<RootCertStore, BalancerError> {
     if roots.is_empty() {
         return Err(unusable(io::Error::new(
             io::ErrorKind::InvalidData,
-            "no certificate in it",
+            "it contains no certificate",
         )));
     }
     Ok(roots)

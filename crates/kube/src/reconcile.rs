@@ -283,7 +283,7 @@ fn read(pass: &Pass<'_>, lines: &mut Option<Lines>, index: usize) -> Result<Valu
     let body = lines
         .object(index)
         .map_err(|error| unreadable(error.to_string()))?;
-    body.ok_or_else(|| unreadable("it ends early".to_owned()))
+    body.ok_or_else(|| unreadable("it is truncated".to_owned()))
 }
 
 async fn is_autoscaled(api: &Api, live: &Live, object: &ObjectRef) -> Result<bool, ApiError> {

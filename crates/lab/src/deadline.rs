@@ -38,7 +38,10 @@ mod tests {
     #[test]
     fn a_condition_that_never_holds_ends_at_its_deadline() {
         let error = until::<()>("pigs fly", Duration::from_millis(5), || Ok(None)).unwrap_err();
-        assert_eq!(error.to_string(), "waited 5 ms in vain until pigs fly");
+        assert_eq!(
+            error.to_string(),
+            "timed out after 5 ms waiting until pigs fly"
+        );
     }
 
     #[test]

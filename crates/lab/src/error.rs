@@ -15,19 +15,21 @@ pub type Result<T> = std::result::Result<T, LabError>;
 #[non_exhaustive]
 pub enum LabError {
     /// The name does not fit into namespace names.
-    #[error("{name:?} is no name for a lab: use one to twelve of a-z and 0-9, a letter first")]
+    #[error(
+        "{name:?} is not a valid lab name: use 1 to 12 characters from a-z and 0-9, starting with a letter"
+    )]
     Name {
         /// The name given.
         name: String,
     },
     /// The network has no room, or there is nothing to start.
-    #[error("a lab of {hosts} hosts is not possible: ask for 1 to {HOSTS_MAX}")]
+    #[error("a lab must have 1 to {HOSTS_MAX} hosts, not {hosts}")]
     HostCount {
         /// The number given.
         hosts: usize,
     },
     /// The network has no room for the workers.
-    #[error("a lab of {workers} workers is not possible: ask for at most {WORKERS_MAX}")]
+    #[error("a lab supports at most {WORKERS_MAX} workers, not {workers}")]
     WorkerCount {
         /// The number given.
         workers: usize,
@@ -65,7 +67,7 @@ pub enum LabError {
     },
     /// Another process uses a lab of this name.
     #[error(
-        "the lab {name} belongs to the running process {pid}: choose another name, or end that process"
+        "the lab {name} belongs to the running process {pid}: choose another name, or stop that process"
     )]
     InUse {
         /// The lab's name.
@@ -106,7 +108,7 @@ pub enum LabError {
         log: String,
     },
     /// A condition did not come true in time.
-    #[error("waited {within_ms} ms in vain until {what}")]
+    #[error("timed out after {within_ms} ms waiting until {what}")]
     Deadline {
         /// The condition.
         what: String,
@@ -115,7 +117,7 @@ pub enum LabError {
     },
     /// A program cannot be started.
     #[error(
-        "cannot run {program}: is its package installed? (scripts/setup installs what a lab needs)"
+        "cannot run {program}: check that it is installed (scripts/setup installs the lab's dependencies)"
     )]
     Spawn {
         /// The program.
@@ -144,7 +146,7 @@ pub enum LabError {
         source: io::Error,
     },
     /// A thread of the oracle did not start.
-    #[error("cannot start the thread {thread} of the oracle")]
+    #[error("cannot start the VIP oracle's thread {thread}")]
     OracleStart {
         /// The thread.
         thread: String,
@@ -153,13 +155,13 @@ pub enum LabError {
         source: io::Error,
     },
     /// The oracle has not seen everything: what it says would be worth nothing.
-    #[error("the oracle is blind: {failure}; start it again on a machine that is less busy")]
+    #[error("the VIP oracle's capture is incomplete: {failure}; rerun on a less busy machine")]
     Oracle {
         /// Why.
         failure: String,
     },
     /// The state file of a lab is not what this version writes.
-    #[error("cannot read {path}: take the lab down and up again", path = path.display())]
+    #[error("cannot read {path}: run `khactl lab down`, then `khactl lab up`", path = path.display())]
     State {
         /// The file.
         path: PathBuf,

@@ -139,7 +139,7 @@ impl FirstProcess {
     /// SIGSTOP or SIGCONT to every process of the host, until all have followed it.
     pub(crate) fn signal_everything(&self, signal: Signal) -> Result<()> {
         deadline::until(
-            "all processes of the host have stopped or gone on",
+            "all processes of the host are paused or resumed",
             SETTLE,
             || {
                 let all = self.everything();

@@ -173,7 +173,7 @@ impl Oracle {
             .spawn(body)
             .map_err(failed)?;
         self.threads.push(thread);
-        let ended = || io::Error::other("the thread ended");
+        let ended = || io::Error::other("the thread exited");
         self.realtime = ready.recv().map_err(|_| failed(ended()))?.map_err(failed)?;
         Ok(())
     }
@@ -215,9 +215,7 @@ fn hear(
     }
     match capture.dropped()? {
         0 => Ok(()),
-        dropped => Err(io::Error::other(format!(
-            "{dropped} frames came faster than they were read"
-        ))),
+        dropped => Err(io::Error::other(format!("{dropped} frames were dropped"))),
     }
 }
 

@@ -24,16 +24,16 @@ pub enum ConfigurationError {
     #[error("a lease configuration needs at least one member")]
     NoMembers,
     /// More than [`MEMBERS_MAX`].
-    #[error("{count} hosts cannot share one lease: at most 9 can")]
+    #[error("a lease supports at most 9 hosts, not {count}")]
     TooManyMembers {
         /// How many were given.
         count: usize,
     },
     /// Host id 0 is "no host".
-    #[error("host id 0 cannot be a member of the lease")]
+    #[error("host ID 0 cannot be a member of the lease")]
     HostZero,
     /// The same host twice.
-    #[error("host {id} is a member of the lease twice")]
+    #[error("host {id} is listed twice in the lease configuration")]
     Twice {
         /// The host.
         id: u64,

@@ -42,25 +42,25 @@ pub struct Datagram {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// Truncated or oversized.
-    #[error("a lease datagram has 168 bytes, this one has {length}")]
+    #[error("a lease datagram must have 168 bytes, not {length}")]
     Length {
         /// What it has.
         length: usize,
     },
     /// From another release of the protocol.
-    #[error("lease protocol version {version} is not known here: upgrade the older host")]
+    #[error("unsupported lease protocol version {version}: upgrade the older host")]
     Version {
         /// The version found.
         version: u8,
     },
     /// No such message.
-    #[error("lease message kind {kind} is not known")]
+    #[error("unknown lease message kind {kind}")]
     Kind {
         /// The kind found.
         kind: u8,
     },
     /// No such reason of a nack.
-    #[error("lease refusal reason {reason} is not known")]
+    #[error("unknown lease refusal reason {reason}")]
     Reason {
         /// The reason found.
         reason: u8,

@@ -115,7 +115,7 @@ impl Control {
         leftover.clear()?;
         // Without the right to do so there are none of this program's making either.
         if let Err(error) = Netlink::open().and_then(|mut netlink| clear_neighbours(&mut netlink)) {
-            tracing::warn!(%error, "neighbour entries that were left behind cannot be removed");
+            tracing::warn!(%error, "cannot remove leftover neighbor entries");
         }
         Ok(Self {
             run_dir,
@@ -137,7 +137,11 @@ impl Control {
             fed.digest.to_vec()
         };
         if state.digest != digest {
-            tracing::info!(epoch = fed.epoch, members = fed.members.len(), "fed anew");
+            tracing::info!(
+                epoch = fed.epoch,
+                members = fed.members.len(),
+                "received a new configuration"
+            );
         }
         state.digest = digest;
         state.wanted = Some(wanted);
@@ -175,7 +179,7 @@ impl Control {
         };
         let held = parting.is_some();
         if held && tokio::time::timeout(HAND_OVER, gone).await.is_err() {
-            tracing::warn!("the VIP is still here after it was handed over");
+            tracing::warn!("the VIP is still configured after the handover");
         }
         held
     }
@@ -363,7 +367,7 @@ impl Control {
         let _parting = instance.is_address_wanted().then(|| self.part(&instance));
         let ended = tokio::task::spawn_blocking(|| instance.shutdown()).await;
         if let Err(error) = ended {
-            tracing::error!(%error, "ending the lease failed");
+            tracing::error!(%error, "stopping the lease thread failed");
         }
     }
 
@@ -411,9 +415,9 @@ impl Control {
         }
         if state.held != holding {
             let news = if holding {
-                "the VIP came"
+                "acquired the VIP"
             } else {
-                "the VIP left"
+                "no longer holding the VIP"
             };
             tracing::info!(epoch = instance.status().epoch, news);
         }
@@ -422,11 +426,12 @@ impl Control {
         if fence.fired > state.fired {
             tracing::warn!(
                 silent_ms = fence.fired_after / NS_PER_MS,
-                "no majority of the lease's members answered: this host's controller-manager and scheduler were ended"
+                "self-fencing: no majority of the lease members answered, so this host's \
+                 controller-manager and scheduler were killed"
             );
         }
         state.fired = fence.fired;
-        let unkept = "the thread that keeps the VIP's address has ended";
+        let unkept = "the thread that manages the VIP address exited";
         let failure = instance.status().failure;
         let reason = failure.or(instance.is_unkept().then(|| unkept.to_owned()))?;
         Some(VipError::LeaseEnded { reason })
@@ -442,7 +447,7 @@ impl Control {
         };
         let mut unfit = Vec::new();
         if !rest.is_zero() {
-            unfit.push("this host was told to stand back for a while".to_owned());
+            unfit.push("this host is in the hold-off period after a VIP handover".to_owned());
         }
         let targets = &instance.purpose.targets;
         if targets.is_empty() || instance.displaced {
@@ -490,6 +495,6 @@ pub(crate) fn place(vips: &[Vip]) -> Result<Vec<Target>, VipError> {
 
 fn note(problems: &mut Vec<Problem>, error: &VipError) {
     let problem = Problem::from(error);
-    tracing::warn!(problem = problem.text, "khavip is hindered");
+    tracing::warn!(problem = problem.text, "khavip is degraded");
     problems.push(problem);
 }

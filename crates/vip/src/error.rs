@@ -8,7 +8,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum VipError {
     /// A feed that cannot be meant.
-    #[error("the feed's {field} is refused: {reason}")]
+    #[error("invalid {field} in the configuration from khad: {reason}")]
     Feed {
         /// Which field.
         field: &'static str,
@@ -17,8 +17,7 @@ pub enum VipError {
     },
     /// The named interface is not there.
     #[error(
-        "the VIP {vip} belongs on interface {interface}, which this host does not have: \
-         create it or correct `vip.interface`"
+        "interface {interface} for the VIP {vip} does not exist on this host: create it or correct `vip.interface`"
     )]
     NoInterface {
         /// The VIP.
@@ -28,15 +27,18 @@ pub enum VipError {
     },
     /// No interface is in the VIP's network.
     #[error(
-        "no interface of this host has an address in the network of the VIP {vip}: \
-         give it one, or name the interface in `vip.interface`"
+        "no interface of this host has an address in the network of the VIP {vip}: add such an \
+         address, or set `vip.interface`"
     )]
     NoNetwork {
         /// The VIP.
         vip: String,
     },
     /// The interface cannot carry announcements.
-    #[error("interface {interface} for the VIP {vip} has no Ethernet address: name another one")]
+    #[error(
+        "interface {interface} for the VIP {vip} has no Ethernet address: set `vip.interface` to an \
+        Ethernet interface"
+    )]
     NoEthernet {
         /// The VIP.
         vip: String,
@@ -45,8 +47,8 @@ pub enum VipError {
     },
     /// A process cannot be held.
     #[error(
-        "{component} (process {pid}) cannot be ended if no majority answers, since it has no descriptor here: another \
-         host leads in its place only once its Lease has run out"
+        "self-fencing cannot kill {component} (process {pid}): if this host loses quorum, another \
+         host takes over only after the component's Lease expires"
     )]
     Fence {
         /// Which component.
@@ -58,7 +60,7 @@ pub enum VipError {
         cause: io::Error,
     },
     /// The address could not be put on its interface.
-    #[error("the VIP {address} cannot be added to its interface: does khavip run as root?")]
+    #[error("the VIP {address} cannot be added to its interface")]
     Add {
         /// The VIP.
         address: IpAddr,
@@ -67,7 +69,7 @@ pub enum VipError {
         cause: io::Error,
     },
     /// The kernel refused to talk about addresses.
-    #[error("{doing} failed: does khavip run as root (CAP_NET_ADMIN, CAP_NET_RAW)?")]
+    #[error("{doing} failed (khavip needs CAP_NET_ADMIN and CAP_NET_RAW)")]
     Netlink {
         /// What was being done.
         doing: &'static str,
@@ -77,7 +79,7 @@ pub enum VipError {
     },
     /// A kernel setting could not be changed.
     #[error(
-        "{} cannot be set, so that other interfaces may answer ARP for the VIP: set it by hand",
+        "cannot set {}, so other interfaces may answer ARP requests for the VIP: set it manually",
         path.display()
     )]
     Setting {
@@ -88,7 +90,7 @@ pub enum VipError {
         cause: io::Error,
     },
     /// A kernel setting could not be given its former value.
-    #[error("{} cannot be put back to what it was: set it by hand", path.display())]
+    #[error("cannot restore the previous value of {}: set it manually", path.display())]
     SettingLeft {
         /// The setting's file.
         path: PathBuf,
@@ -98,8 +100,7 @@ pub enum VipError {
     },
     /// The kernel does not let this process have BPF programs.
     #[error(
-        "khavip may not load BPF programs for the gate: \
-         run it with CAP_BPF and CAP_NET_ADMIN, as root has them"
+        "khavip is not permitted to load the gate's BPF programs: run it as root, or with CAP_BPF and CAP_NET_ADMIN"
     )]
     BpfNotPermitted {
         /// What the kernel said.
@@ -108,7 +109,7 @@ pub enum VipError {
     },
     /// The kernel does not take the gate's programs.
     #[error(
-        "this kernel refuses the gate's BPF programs{}: Linux 5.8 or later is needed",
+        "the kernel rejected the gate's BPF programs{}: Linux 5.8 or later is required",
         said(verdict)
     )]
     BpfRefused {
@@ -120,8 +121,8 @@ pub enum VipError {
     },
     /// The gate's programs do not do what they are for.
     #[error(
-        "the gate's BPF programs let packets of the VIP {vip} pass at the wrong time: \
-         is khavip in a time namespace?"
+        "the gate's BPF programs let packets of the VIP {vip} pass at the wrong time: check that \
+         khavip does not run in a time namespace"
     )]
     BpfMisjudges {
         /// Whose packets.
@@ -129,8 +130,8 @@ pub enum VipError {
     },
     /// The programs are loaded, but the interface does not take them.
     #[error(
-        "the gate's BPF programs cannot be attached to the VIP's interface: does the kernel have \
-         `clsact` and `cls_bpf`, and is preference 1 free (`tc filter show dev IF ingress`)?"
+        "cannot attach the gate's BPF programs to the VIP's interface: check that the kernel has \
+         `clsact` and `cls_bpf`, and that preference 1 is free (`tc filter show dev IF ingress`)"
     )]
     BpfNotAttached {
         /// What the kernel said.
@@ -138,32 +139,34 @@ pub enum VipError {
         cause: io::Error,
     },
     /// The program `nft` is not there.
-    #[error("there is no program `nft` to make the gate of nftables: install nftables")]
+    #[error("the nftables gate needs the `nft` binary: install nftables")]
     NftMissing,
     /// nftables do not let this process have a table.
-    #[error("khavip may not make a table of nftables for the gate (CAP_NET_ADMIN): {reason}")]
+    #[error(
+        "khavip is not permitted to create the gate's nftables table (CAP_NET_ADMIN): {reason}"
+    )]
     NftNotPermitted {
         /// What `nft` said.
         reason: String,
     },
     /// `nft` does not take the gate's rules.
     #[error(
-        "nftables refuse the gate's rules: {reason}; Linux 5.16 or later is needed, \
-         with `netdev` chains at ingress and egress"
+        "nftables rejected the gate's rules: {reason}; Linux 5.16 or later is required, with \
+         `netdev` chains at ingress and egress"
     )]
     NftRefused {
         /// What `nft` said.
         reason: String,
     },
     /// `nft` or the kernel's nftables could not be spoken to.
-    #[error("speaking to nftables for the gate failed")]
+    #[error("an nftables operation for the gate failed")]
     Nft {
         /// What went wrong.
         #[source]
         cause: io::Error,
     },
     /// A gate that stands could not be closed, or not be taken away.
-    #[error("a gate that khavip left behind cannot be {doing}: does this run as root?")]
+    #[error("a leftover gate cannot be {doing} (this requires root)")]
     GateLeft {
         /// What was being done.
         doing: &'static str,
@@ -172,7 +175,7 @@ pub enum VipError {
         cause: io::Error,
     },
     /// A file that remembers what is to be cleared away: the VIP, settings.
-    #[error("{} cannot be read or written: is the run folder there, and root's?", path.display())]
+    #[error("cannot access {}: check that the run directory exists and is owned by root", path.display())]
     Leftover {
         /// The file.
         path: PathBuf,
@@ -187,7 +190,7 @@ pub enum VipError {
         path: PathBuf,
     },
     /// The lock or the socket could not be made.
-    #[error("{} cannot be made: is the run folder there, and root's?", path.display())]
+    #[error("cannot create {}: check that the run directory exists and is owned by root", path.display())]
     RunFile {
         /// The file.
         path: PathBuf,
@@ -197,7 +200,7 @@ pub enum VipError {
     },
     /// The lease thread did not start.
     #[error(
-        "the lease cannot be started at {bind}: is the address this host's own, and the port free?"
+        "cannot start the lease on {bind}: check that this host has the address and that the port is free"
     )]
     Lease {
         /// Where its datagrams arrive.
@@ -207,14 +210,16 @@ pub enum VipError {
         cause: io::Error,
     },
     /// What a dead khavip held could not be given back.
-    #[error("giving back what a dead khavip held failed: its lease ends by itself instead")]
+    #[error(
+        "cannot release the lease of the previous khavip process, so the lease expires instead"
+    )]
     Release {
         /// What the kernel said.
         #[source]
         cause: io::Error,
     },
     /// The khavip that runs did not take a hand-over, or there is none.
-    #[error("handing the VIP over at {} failed; where no khavip runs there is nothing to hand over", path.display())]
+    #[error("the VIP handover request to {} failed (no handover is needed if khavip is not running)", path.display())]
     HandOver {
         /// Its socket.
         path: PathBuf,
@@ -223,13 +228,13 @@ pub enum VipError {
         cause: Box<dyn std::error::Error + Send + Sync>,
     },
     /// The lease thread ended by itself.
-    #[error("the lease thread ended: {reason}; khavip ends too, so that it is started afresh")]
+    #[error("the lease thread exited: {reason}; khavip exits so that it is restarted")]
     LeaseEnded {
         /// What it said.
         reason: String,
     },
     /// The balancer ended by itself.
-    #[error("the balancer ended by itself; khavip ends too, so that it is started afresh")]
+    #[error("the balancer exited unexpectedly; khavip exits so that it is restarted")]
     BalancerEnded,
     /// The Unix socket's server ended.
     #[error("serving {} failed", path.display())]

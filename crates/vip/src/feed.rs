@@ -101,7 +101,7 @@ fn lease(fed: &v1::VipFeedRequest) -> Result<WantedLease, VipError> {
         if member.id == 0 || names.contains_key(&member.id) {
             return Err(refused(
                 "members",
-                format!("the id {} is zero or there twice", member.id),
+                format!("the ID {} is zero or a duplicate", member.id),
             ));
         }
         names.insert(member.id, host("members", &member.host)?);
@@ -115,7 +115,7 @@ fn lease(fed: &v1::VipFeedRequest) -> Result<WantedLease, VipError> {
     }
     let addresses: BTreeSet<SocketAddr> = members.iter().map(|m| m.address).collect();
     if addresses.len() < members.len() {
-        return Err(refused("members", "an address is there twice"));
+        return Err(refused("members", "an address is listed twice"));
     }
     Ok(WantedLease {
         cluster: fed
@@ -154,7 +154,7 @@ fn fenced(processes: &[v1::VipFenced]) -> Result<BTreeMap<ProcessId, String>, Vi
     for process in processes {
         let name = &process.component;
         if name.is_empty() || name.len() > COMPONENT_BYTES_MAX {
-            return Err(refused("fenced", "a component has no name, or a long one"));
+            return Err(refused("fenced", "a component name is empty or too long"));
         }
         // 1 is whoever started all others.
         if process.pid <= 1 || process.pid == std::process::id() || process.start_ticks == 0 {
@@ -170,7 +170,7 @@ fn fenced(processes: &[v1::VipFenced]) -> Result<BTreeMap<ProcessId, String>, Vi
         if fenced.insert(id, name.clone()).is_some() {
             return Err(refused(
                 "fenced",
-                format!("process {} is there twice", process.pid),
+                format!("process {} is listed twice", process.pid),
             ));
         }
     }
@@ -192,7 +192,10 @@ fn vips(addresses: &[v1::VipAddress]) -> Result<Vec<Vip>, VipError> {
             return Err(unreadable());
         }
         if vips.iter().any(|vip| vip.address.is_ipv4() == ip.is_ipv4()) {
-            return Err(refused("addresses", "more than one of a family"));
+            return Err(refused(
+                "addresses",
+                "more than one address of an IP family",
+            ));
         }
         vips.push(Vip {
             address: ip,
@@ -211,7 +214,7 @@ fn interface(name: &str) -> Result<Selector, VipError> {
     if name.len() > INTERFACE_BYTES_MAX || name.contains(['/', '\0']) || name.starts_with('.') {
         return Err(refused(
             "addresses",
-            format!("{name:?} is no interface's name"),
+            format!("{name:?} is not a valid interface name"),
         ));
     }
     Ok(Selector::Named(name.to_owned()))
@@ -225,7 +228,7 @@ fn own_address(fed: &v1::VipFeedRequest) -> Option<IpAddr> {
 
 fn host(field: &'static str, name: &str) -> Result<String, VipError> {
     if name.len() > HOST_BYTES_MAX {
-        return Err(refused(field, "a host's name is longer than 253 bytes"));
+        return Err(refused(field, "a host name is longer than 253 bytes"));
     }
     Ok(name.to_owned())
 }
@@ -235,7 +238,10 @@ fn socket(field: &'static str, text: &str) -> Result<SocketAddr, VipError> {
         .parse()
         .map_err(|_| refused(field, format!("{text:?} is not IP:PORT")))?;
     if address.port() == 0 || address.ip().is_unspecified() {
-        return Err(refused(field, format!("{text:?} is nobody's address")));
+        return Err(refused(
+            field,
+            format!("{text:?} has an unspecified address or port 0"),
+        ));
     }
     Ok(address)
 }

@@ -175,7 +175,7 @@ impl Instance {
             tracing::info!(
                 fit = self.is_fit(),
                 reason = unfit.join("; "),
-                "whether this host can serve has changed"
+                "this host's eligibility for the VIP changed"
             );
             self.lease.fit(fitness);
         }
@@ -239,7 +239,10 @@ impl Instance {
     /// Hands the lease over (rule P9) and ends the threads. Waits for both.
     pub(crate) fn shutdown(self) {
         if !self.lease.shutdown(SHUTDOWN) {
-            tracing::warn!("the lease thread did not end in time; the VIP ends with its lifetime");
+            tracing::warn!(
+                "the lease thread did not stop in time; the VIP is removed when its address lifetime \
+                expires"
+            );
         }
         drop(self.keeper);
     }

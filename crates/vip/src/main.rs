@@ -68,7 +68,7 @@ fn carry_out(command: Command) -> Result<(), VipError> {
                 .take(FEED_BYTES_MAX)
                 .read_to_end(&mut feed)
                 .map_err(|cause| VipError::Runtime {
-                    doing: "reading the feed from standard input",
+                    doing: "reading the configuration from standard input",
                     cause,
                 })?;
             release(&run_dir, &feed)
@@ -84,7 +84,7 @@ fn carry_out(command: Command) -> Result<(), VipError> {
         },
         Command::WhoHas { address } => {
             let others = who_has(address).map_err(|cause| VipError::Netlink {
-                doing: "asking who else has the address",
+                doing: "probing for an address conflict",
                 cause,
             })?;
             others.iter().try_for_each(|mac| print(mac))

@@ -29,7 +29,8 @@ impl Problem {
     /// Another machine has the VIP.
     pub(crate) fn in_use(conflict: &str) -> Self {
         let text = format!(
-            "{conflict}, which is none of the cluster's hosts that this one hears at 9443/udp: take it away there, or choose another VIP"
+            "{conflict}, which is not a cluster host that this host can reach on 9443/udp: remove \
+             the address from that machine, or choose another VIP"
         );
         Self::new(IN_USE, text)
     }

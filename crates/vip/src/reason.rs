@@ -20,7 +20,7 @@ impl Situation<'_> {
     /// Empty if this host holds.
     pub(crate) fn reason(&self) -> String {
         if !self.fed {
-            return "khad has not fed khavip since it started".to_owned();
+            return "khavip has not received a configuration from khad since it started".to_owned();
         }
         let Some(wanted) = self.wanted else {
             return "the lease has no members yet".to_owned();
@@ -38,7 +38,7 @@ impl Situation<'_> {
         match members.iter().find(|member| member.id == wanted.host_id) {
             None => return "this host is not a member of the lease".to_owned(),
             Some(member) if !member.proposer => {
-                return "this host is a witness, which never holds it".to_owned();
+                return "this host is a witness, which never holds the VIP".to_owned();
             }
             Some(_) => {}
         }
@@ -49,7 +49,7 @@ impl Situation<'_> {
             return if unfit.is_empty() {
                 format!("{name} holds it")
             } else {
-                format!("{name} holds it, and this host could not: {unfit}")
+                format!("{name} holds it, and this host is not eligible: {unfit}")
             };
         }
         if !unfit.is_empty() {
@@ -60,14 +60,15 @@ impl Situation<'_> {
         }
         if !lease.past_silence {
             let after = match lease.counters.jumps {
-                0 => "a start".to_owned(),
+                0 => "startup".to_owned(),
                 jumps => format!(
-                    "a jump of the clock, {jumps} since khavip started: the host slept, or its clock is set too fast"
+                    "a clock jump, {jumps} since khavip started: the host was suspended, or its \
+                     clock is slewed too fast"
                 ),
             };
             let tenths = lease.silence_left_ns.div_ceil(100_000_000);
             return format!(
-                "waiting out the silence after {after} ({}.{} s left)",
+                "waiting for earlier leases to expire after {after} ({}.{} s left)",
                 tenths / 10,
                 tenths % 10
             );
@@ -80,11 +81,11 @@ impl Situation<'_> {
         let there = heard.count() + 1;
         if there <= members.len() / 2 {
             return format!(
-                "no majority of the lease's members is there: {there} of {} with this host",
+                "no majority of the lease members is reachable: {there} of {}, including this host",
                 members.len()
             );
         }
-        "nobody holds it: this host asks for it when its turn comes".to_owned()
+        "no host holds the VIP: this host is waiting to request the lease".to_owned()
     }
 }
 
@@ -162,7 +163,7 @@ mod tests {
                 &other,
                 &["no healthy backend", "eth0 has no carrier"]
             ),
-            "cp2 holds it, and this host could not: no healthy backend; eth0 has no carrier"
+            "cp2 holds it, and this host is not eligible: no healthy backend; eth0 has no carrier"
         );
     }
 
@@ -184,15 +185,15 @@ mod tests {
         };
         assert_eq!(
             of(&wanted(), &silent, &[]),
-            "waiting out the silence after a start (1.2 s left)"
+            "waiting for earlier leases to expire after startup (1.2 s left)"
         );
         let mut jumped = silent;
         jumped.counters.jumps = 3;
-        assert!(of(&wanted(), &jumped, &[]).contains("after a jump of the clock, 3 since"));
+        assert!(of(&wanted(), &jumped, &[]).contains("after a clock jump, 3 since"));
         let mut alone = idle();
         alone.read_boottime_ns = 20_000_000_000;
         assert!(of(&wanted(), &alone, &[]).contains("1 of 3"));
-        assert!(of(&wanted(), &idle(), &[]).starts_with("nobody holds it"));
+        assert!(of(&wanted(), &idle(), &[]).starts_with("no host holds the VIP"));
     }
 
     #[test]
@@ -209,7 +210,7 @@ mod tests {
             lease: None,
             unfit: &[],
         };
-        assert!(nothing.reason().contains("not fed"));
+        assert!(nothing.reason().contains("not received a configuration"));
         let no_members = Situation {
             fed: true,
             ..nothing

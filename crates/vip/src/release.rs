@@ -34,7 +34,7 @@ pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
         return Ok(());
     };
     let netlink = |cause| VipError::Netlink {
-        doing: "removing the VIP of a dead khavip",
+        doing: "removing the VIP of the previous khavip process",
         cause,
     };
     // An interface that is gone has no address either.
@@ -54,7 +54,7 @@ pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
         .map_err(|cause| VipError::Release { cause })?;
     match released {
         DeadRelease::Released(ballot) => tracing::info!(?ballot, "released"),
-        DeadRelease::NothingInUse => tracing::info!("the dead khavip held nothing"),
+        DeadRelease::NothingInUse => tracing::info!("the previous khavip process held no lease"),
     }
     Ok(())
 }
@@ -66,7 +66,7 @@ pub fn remove_gate(run_dir: &Path) -> Result<(), VipError> {
     let _closed = Gate::leftover()?;
     Leftover::new(run_dir).clear()?;
     let neighbours = |cause| VipError::Netlink {
-        doing: "removing the peers' neighbour entries",
+        doing: "removing the peers' neighbor entries",
         cause,
     };
     let mut netlink = Netlink::open().map_err(neighbours)?;

@@ -92,7 +92,7 @@ async fn serve(
             let _closed = closed.await;
         });
     tokio::pin!(server);
-    tracing::info!(socket = %options.socket.display(), "waiting to be fed");
+    tracing::info!(socket = %options.socket.display(), "waiting for the configuration from khad");
     let ended = tokio::select! {
         result = &mut server => result.map_err(|cause| VipError::Serve {
             path: options.socket.clone(),
@@ -101,7 +101,7 @@ async fn serve(
         failure = control.tend() => Err(failure),
         _ = balancers_end => Err(VipError::BalancerEnded),
         () = asked_to_end(&mut terminate) => {
-            tracing::info!("asked to end: handing the VIP over");
+            tracing::info!("shutting down: handing over the VIP");
             Ok(())
         }
     };
@@ -120,7 +120,7 @@ struct Terminate {
 fn terminate() -> Result<Terminate, VipError> {
     let of = |kind| {
         signal(kind).map_err(|cause| VipError::Runtime {
-            doing: "waiting for signals",
+            doing: "installing signal handlers",
             cause,
         })
     };
@@ -249,7 +249,7 @@ fn raise_descriptor_limit() -> u64 {
     let raised = setrlimit(Resource::Nofile, to(DESCRIPTORS))
         .or_else(|_| setrlimit(Resource::Nofile, to(hard)));
     if let Err(error) = raised {
-        tracing::warn!(%error, "the limit of open files cannot be raised");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
@@ -257,7 +257,7 @@ fn raise_descriptor_limit() -> u64 {
 /// The kernel's boot id as 16 bytes.
 pub(crate) fn boot_id() -> Result<[u8; 16], VipError> {
     let failed = |cause| VipError::Runtime {
-        doing: "reading the kernel's boot id",
+        doing: "reading the kernel's boot ID",
         cause,
     };
     let text = khactl_sys::boot::id().map_err(failed)?;

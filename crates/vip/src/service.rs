@@ -130,7 +130,7 @@ fn fence(status: &LeaseStatus, snapshot: &Snapshot) -> v1::VipFence {
             String::new()
         } else {
             format!(
-                "no majority of the lease's members answered for {} ms",
+                "no majority of the lease members answered for {} ms",
                 fence.fired_after / NS_PER_MS
             )
         },

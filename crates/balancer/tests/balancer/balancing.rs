@@ -63,7 +63,7 @@ async fn a_refused_connect_tries_the_next_backend_at_once() {
     // Once: from then on it comes last.
     assert_eq!(status.backends[0].connects_failed, 1);
     assert_eq!(status.backends[1].connections_total, 4);
-    assert!(status.problems[0].contains("is not a path"), "{status:?}");
+    assert!(status.problems[0].contains("is not valid"), "{status:?}");
 }
 
 #[tokio::test]

@@ -69,7 +69,7 @@ impl LabHost {
                 .all(|process| !process.is_running())
                 .then_some(()))
         };
-        match deadline::until("processes end", grace, ended) {
+        match deadline::until("the processes exit", grace, ended) {
             Err(LabError::Deadline { .. }) => Ok(()),
             other => other,
         }

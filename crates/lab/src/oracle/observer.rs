@@ -37,7 +37,7 @@ impl Observer {
     pub(super) fn plug_in(lab: &Lab) -> Result<Self> {
         let layout = observer_of(lab.name());
         let mac = mac_of(&layout.mac).ok_or_else(|| LabError::Oracle {
-            failure: format!("{} is no hardware address", layout.mac),
+            failure: format!("{} is not a MAC address", layout.mac),
         })?;
         let observer = Self {
             asker: Asker {

@@ -105,7 +105,7 @@ impl Drop for Hand {
 
 fn work(hold: &Hold, mut netlink: Netlink, prepared: &[(Request, Request)]) {
     if let Permit::Refused(reason) = fifo_thread(PRIORITY) {
-        tracing::debug!(%reason, "the address is put in place at ordinary priority");
+        tracing::debug!(%reason, "the netlink worker runs without real-time priority");
     }
     loop {
         // Looked at first: what was wished before the end is carried out.

@@ -54,7 +54,7 @@ impl Leftover {
 
 fn remove_everywhere(addresses: &[IpAddr]) -> Result<Vec<IpAddr>, VipError> {
     let failed = |cause| VipError::Netlink {
-        doing: "removing a VIP that was left behind",
+        doing: "removing a leftover VIP",
         cause,
     };
     let mut netlink = Netlink::open().map_err(failed)?;
@@ -66,7 +66,7 @@ fn remove_everywhere(addresses: &[IpAddr]) -> Result<Vec<IpAddr>, VipError> {
                 Err(gone) if gone.kind() == io::ErrorKind::AddrNotAvailable => continue,
                 removed => removed.map_err(failed)?,
             }
-            tracing::info!(vip = %found.address, "removed a VIP that was left behind");
+            tracing::info!(vip = %found.address, "removed a leftover VIP");
             removed.push(found.address);
         }
     }

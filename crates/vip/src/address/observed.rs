@@ -32,7 +32,7 @@ impl Observed {
         for target in targets {
             let (index, interface) = (target.index, &target.interface);
             if self.gone.contains(&index) {
-                hindrances.push(format!("{interface} is gone"));
+                hindrances.push(format!("{interface} no longer exists"));
             } else if self.without_carrier.contains(&index) {
                 hindrances.push(format!("{interface} has no carrier"));
             }
@@ -44,7 +44,7 @@ impl Observed {
         let asking = targets.iter().filter(|target| unasked(&target.address));
         hindrances.extend(asking.map(|target| {
             format!(
-                "asking whether another machine has the VIP {}",
+                "checking whether another machine has the VIP {}",
                 target.address
             )
         }));
@@ -114,7 +114,7 @@ mod tests {
         observed.without_carrier.insert(7);
         assert_eq!(observed.hindrances(&targets), ["eth0 has no carrier"]);
         observed.gone.insert(7);
-        assert_eq!(observed.hindrances(&targets), ["eth0 is gone"]);
+        assert_eq!(observed.hindrances(&targets), ["eth0 no longer exists"]);
         observed = Observed::default();
         observed
             .verdicts
@@ -125,7 +125,7 @@ mod tests {
             observed.hindrances(&targets),
             [
                 "the VIP fd00::100 is in use by 02:00:00:00:00:09",
-                "asking whether another machine has the VIP 10.0.0.100"
+                "checking whether another machine has the VIP 10.0.0.100"
             ]
         );
         observed.contested.insert(targets[1].address);

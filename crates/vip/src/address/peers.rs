@@ -170,7 +170,7 @@ impl Peers {
         if learned || now >= self.next_set {
             self.next_set = now + SET_AGAIN;
             if let Err(error) = self.set(now, netlink) {
-                tracing::warn!(%error, "the peers' neighbour entries cannot be kept");
+                tracing::warn!(%error, "cannot maintain the peers' neighbor entries");
             }
         }
     }
@@ -221,7 +221,7 @@ impl Peers {
             }
             self.proofs.insert(datagram.sender, proof);
             if self.proved.len() < PROVED_MAX && self.proved.insert((datagram.sender, mac)) {
-                tracing::info!(peer = %from, mac = %shown(mac), "where a peer of the lease is");
+                tracing::info!(peer = %from, mac = %shown(mac), "learned the MAC address of a lease peer");
             }
             learned |= before.is_none_or(|before| before.mac != mac || before.is_old(now));
         }
@@ -283,7 +283,7 @@ fn forget(netlink: &mut Netlink, index: u32, address: IpAddr) {
     match netlink.carry_out(&Request::remove_neighbour(index, address)) {
         // Gone already, perhaps with its interface.
         Ok(()) => {}
-        Err(error) => tracing::debug!(%address, %error, "a neighbour entry was not removed"),
+        Err(error) => tracing::debug!(%address, %error, "cannot remove a neighbor entry"),
     }
 }
 

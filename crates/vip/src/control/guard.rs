@@ -41,8 +41,8 @@ pub(super) async fn is_guarded(
             return false;
         }
         if boottime() >= deadline {
-            let problem = "the lease thread does not take over what it is to guard";
-            tracing::warn!(problem, "khavip is hindered");
+            let problem = "the lease thread did not enable self-fencing in time";
+            tracing::warn!(problem, "khavip is degraded");
             state.problems.push(Problem::other(problem));
             return false;
         }
@@ -68,7 +68,7 @@ fn end_unguarded(processes: &BTreeMap<ProcessId, String>) -> Result<(), VipError
         tracing::warn!(
             component,
             pid = id.pid,
-            "ended: no lease thread guards it, and others may count on its end"
+            "killed the component: it must not run without self-fencing"
         );
     }
     Ok(())

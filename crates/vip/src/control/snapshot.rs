@@ -62,9 +62,7 @@ impl Control {
         problems.extend(balancer.problems.iter().map(Problem::other));
         let present = Netlink::open().and_then(|mut netlink| netlink.addresses());
         if let Err(error) = &present {
-            problems.push(Problem::other(format!(
-                "addresses cannot be listed: {error}"
-            )));
+            problems.push(Problem::other(format!("cannot list addresses: {error}")));
         }
         let present = present.unwrap_or_default();
         let instance = state.instance.as_ref();
@@ -74,7 +72,7 @@ impl Control {
         if let Some(lease) = &lease {
             if let Some(refused) = &lease.refused_feed {
                 problems.push(Problem::other(format!(
-                    "the lease refuses what it was fed: {refused}"
+                    "the lease thread rejected its configuration: {refused}"
                 )));
             }
             if let Some(problem) = on_disk(&self.run_dir) {
@@ -82,7 +80,7 @@ impl Control {
             }
             for denied in &lease.denied {
                 problems.push(Problem::other(format!(
-                    "the lease may be held up by other work: {denied}"
+                    "other workloads may delay the lease thread: {denied}"
                 )));
             }
         }
@@ -158,7 +156,7 @@ fn on_disk(run_dir: &Path) -> Option<String> {
     let found = statfs(run_dir).ok()?;
     (!IN_MEMORY.contains(&found.f_type)).then(|| {
         format!(
-            "{} is not on tmpfs: the lease waits for a disk, and its record may outlive a restart of the machine",
+            "{} is not on tmpfs: disk I/O can delay the lease, and its state file may survive a reboot",
             run_dir.display()
         )
     })

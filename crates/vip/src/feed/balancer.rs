@@ -52,7 +52,7 @@ pub(super) fn config(
         if listeners.contains(&address) || backends.iter().any(|b| b.address == address) {
             return Err(refused(
                 "balancer.backends",
-                format!("{address} is there twice, or is the balancer itself"),
+                format!("{address} is listed twice, or is the balancer's own address"),
             ));
         }
         backends.push(BackendConfig {
@@ -73,7 +73,7 @@ pub(super) fn config(
             other => {
                 return Err(refused(
                     "balancer.method",
-                    format!("{other:?} is no way to balance that this khavip knows"),
+                    format!("{other:?} is not a balancing method that this khavip supports"),
                 ));
             }
         },

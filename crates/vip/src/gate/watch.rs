@@ -82,7 +82,7 @@ impl GateWatch {
             down: None,
         };
         if watch.interfaces.is_empty() {
-            "no interface carries a VIP".clone_into(&mut watch.status.reason);
+            "no interface is configured for a VIP".clone_into(&mut watch.status.reason);
             return (watch, Gate::without());
         }
         let gate = watch.stand_bpf().unwrap_or_else(|bpf| {
@@ -95,9 +95,9 @@ impl GateWatch {
         });
         let GateStatus { kind, reason, .. } = &watch.status;
         match kind {
-            GateKind::Bpf => tracing::info!("the gate stands"),
-            GateKind::Nft => tracing::warn!(reason, "the gate is made of nftables"),
-            GateKind::None => tracing::warn!(reason, "there is no gate"),
+            GateKind::Bpf => tracing::info!("the BPF gate is installed"),
+            GateKind::Nft => tracing::warn!(reason, "using the nftables gate"),
+            GateKind::None => tracing::warn!(reason, "no gate is installed"),
         }
         (watch, gate)
     }
@@ -137,7 +137,7 @@ impl GateWatch {
             Ok(put_back) => {
                 if put_back {
                     tracing::warn!(
-                        "somebody took the gate away, or came before it; it stands again"
+                        "the gate was removed or preceded by another filter; reinstalled it"
                     );
                 }
                 self.down = None;
@@ -145,7 +145,7 @@ impl GateWatch {
             }
             Err(error) => {
                 let reason = chain(&error);
-                tracing::warn!(reason, "the gate cannot be put back");
+                tracing::warn!(reason, "cannot reinstall the gate");
                 self.down = Some(GateStatus {
                     kind: GateKind::None,
                     reason,
@@ -261,7 +261,7 @@ fn try_out(bpf: &BpfGate) -> Result<(), VipError> {
         Ok(attached) => attached.map_err(attach_failed),
         // Nowhere to try it without disturbing anybody: what was loaded is believed.
         Err(error) => {
-            tracing::debug!(%error, "there is no network to try the gate in");
+            tracing::debug!(%error, "cannot create a network namespace to test the gate");
             Ok(())
         }
     }

@@ -145,7 +145,7 @@ pub(super) fn live(parts: Parts) {
 fn permit(permit: Permit, board: &Board) -> bool {
     let granted = permit.is_granted();
     if let Permit::Refused(reason) = permit {
-        tracing::warn!(%reason, "the lease runs with less than it asks for");
+        tracing::warn!(%reason, "the lease thread runs without some real-time settings");
         board.deny(reason);
     }
     granted
@@ -163,7 +163,7 @@ impl Worker {
         mut snapshot: Snapshot,
     ) -> Result<(), Fatal> {
         let mut effects = Effects::new();
-        let timer = Timer::new().map_err(|error| ("make its timer", error))?;
+        let timer = Timer::new().map_err(|error| ("create its timer", error))?;
         let mut lease = Lease::start(identity, boottime_ns(), record, &mut effects);
         self.carry_out(&mut lease, &effects, None)?;
         let mut listens = true;
@@ -398,7 +398,7 @@ impl Worker {
                 Effect::Record => {
                     self.record_file
                         .write(&lease.record())
-                        .map_err(|error| ("write its record", error))?;
+                        .map_err(|error| ("write its state file", error))?;
                 }
                 Effect::OpenGate(until) => {
                     // Whether one that failed is open all the same, nobody can tell.

@@ -139,7 +139,7 @@ fn without_bpf_a_stopped_holder_is_silent_by_nftables() {
         (kind.as_str(), interfaces.as_slice()),
         ("nft", ["eth0".to_owned()].as_slice())
     );
-    assert!(reason.contains("may not load BPF programs"), "{reason}");
+    assert!(reason.contains("not permitted to load"), "{reason}");
     network.host(1).signal(Signal::STOP);
     is_silent_though_the_address_stands(&mut network);
     network.host(1).signal(Signal::CONT);
@@ -151,8 +151,8 @@ fn without_any_gate_a_stopped_holder_goes_on_answering_and_the_status_has_said_s
     let mut network = holding_under("gnon", &NO_GATE);
     let (kind, reason, interfaces) = gate(&mut network);
     assert_eq!((kind.as_str(), interfaces.len()), ("none", 0));
-    assert!(reason.contains("may not load BPF programs"), "{reason}");
-    assert!(reason.contains("no program `nft`"), "{reason}");
+    assert!(reason.contains("not permitted to load"), "{reason}");
+    assert!(reason.contains("needs the `nft` binary"), "{reason}");
     network.host(1).signal(Signal::STOP);
     pin_address(&mut network);
     // Far beyond the lease of 400 ms.
@@ -223,10 +223,13 @@ fn a_check_says_what_the_host_bears_and_leaves_nothing() {
     };
     assert_eq!(check(&[]), "bpf\n");
     let weaker = check(&NO_BPF);
-    assert!(weaker.starts_with("nft: khavip may not load"), "{weaker}");
+    assert!(
+        weaker.starts_with("nft: khavip is not permitted"),
+        "{weaker}"
+    );
     let none = check(&NO_GATE);
-    assert!(none.starts_with("none: khavip may not load"), "{none}");
-    assert!(none.contains("no program `nft`"), "{none}");
+    assert!(none.starts_with("none: khavip is not permitted"), "{none}");
+    assert!(none.contains("needs the `nft` binary"), "{none}");
     let forbidden = check(&["setpriv", "--bounding-set", "-bpf,-sys_admin,-net_admin"]);
-    assert!(forbidden.contains("may not make a table"), "{forbidden}");
+    assert!(forbidden.contains("not permitted to create"), "{forbidden}");
 }

@@ -68,7 +68,7 @@ fn nftables_close_and_open_like_bpf_and_the_status_says_why_they_have_to() {
     let (watch, mut gate) = segment.stand_weaker("eth0");
     assert_eq!(watch.status().kind, GateKind::Nft);
     let reason = &watch.status().reason;
-    assert!(reason.contains("may not load BPF programs"), "{reason}");
+    assert!(reason.contains("not permitted to load"), "{reason}");
     assert_eq!(segment.vips(), [NONE; 2], "from the start");
     for own in OWN {
         assert_eq!(segment.ask("c", "h", own), ALL, "{own}");
@@ -223,7 +223,7 @@ fn a_check_says_what_the_host_bears_and_leaves_nothing_at_any_interface() {
     });
     assert_eq!(weaker.kind, GateKind::Nft);
     assert!(
-        weaker.reason.contains("may not load BPF programs"),
+        weaker.reason.contains("not permitted to load"),
         "{}",
         weaker.reason
     );

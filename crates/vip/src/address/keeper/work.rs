@@ -146,7 +146,7 @@ impl Work {
                     }
                 }
                 Err(error) => {
-                    tracing::error!(%error, "the keeper of the address cannot wait for news");
+                    tracing::error!(%error, "the address thread cannot poll for events");
                     break;
                 }
             }
@@ -196,7 +196,7 @@ impl Work {
             }
             if let Err(error) = renewed {
                 tracing::warn!(vip = %target.address, interface = target.interface, %error,
-                    "the lifetime of the VIP's address was not renewed");
+                    "cannot renew the lifetime of the VIP address");
                 result = Err((place, error));
             }
         }
@@ -218,7 +218,7 @@ impl Work {
         }
         let addresses = match self.requests.addresses() {
             Ok(addresses) => addresses,
-            Err(error) => return tracing::warn!(%error, "addresses cannot be listed"),
+            Err(error) => return tracing::warn!(%error, "cannot list addresses"),
         };
         let is_first = |at: &&Target| precedes_own_address(at.index, at.address, &addresses);
         let Some(target) = self.targets.iter().find(is_first) else {
@@ -226,7 +226,7 @@ impl Work {
         };
         let remove = Request::remove(target.index, target.address);
         if self.requests.carry_out(&remove).is_ok() {
-            tracing::info!(vip = %target.address, "moving the VIP behind the host's own address");
+            tracing::info!(vip = %target.address, "re-adding the VIP so that the host's address is primary");
             self.moved.insert(target.address);
             self.mend();
         }
@@ -257,7 +257,7 @@ impl Work {
                 }
                 self.peers = peers;
             }
-            Err(error) => tracing::warn!(%error, "the lease's peers cannot be listened to"),
+            Err(error) => tracing::warn!(%error, "cannot listen for the lease peers' packets"),
         }
     }
 
@@ -343,7 +343,7 @@ impl Work {
             Ok(Some(news)) => news,
             Ok(None) => {
                 if let Err(error) = self.look() {
-                    tracing::warn!(%error, "interfaces cannot be listed");
+                    tracing::warn!(%error, "cannot list interfaces");
                 }
                 self.moved.clear();
                 self.mend();
@@ -351,7 +351,7 @@ impl Work {
                 return;
             }
             Err(error) => {
-                tracing::warn!(%error, "news of addresses cannot be read");
+                tracing::warn!(%error, "cannot read address notifications");
                 return;
             }
         };
@@ -367,7 +367,7 @@ impl Work {
                     let mut targets = self.targets.iter();
                     let ours = targets.any(|t| (t.index, t.address) == (gone.index, gone.address));
                     if ours && !self.moved.remove(&gone.address) && self.hold.is_wanted() {
-                        tracing::warn!(vip = %gone.address, "somebody removed the VIP; it comes back");
+                        tracing::warn!(vip = %gone.address, "the VIP was removed externally; adding it again");
                         // `ip address flush` fails if the VIP is back at once. The next renewal adds it.
                         if !self.is_flushed(&gone) {
                             self.mend();
