@@ -5,14 +5,14 @@ version: 1.0.0
 readme: README.md
 authors:
   - The khactl developers
-description: Rolls khactl out, so that hosts become one highly available Kubernetes control plane.
+description: Deploys a highly available Kubernetes control plane with khactl.
 license:
   - Apache-2.0
 tags:
   - kubernetes
   - high_availability
   - infrastructure
-repository: https://example.invalid/khactl
 dependencies: {}
 build_ignore:
+  - .ansible-lint
   - tests

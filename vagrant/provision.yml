@@ -1,7 +1,7 @@
 ---
 # What Vagrant runs once all machines are up: the collection's own playbook, and kubectl for the client. The collection
 # must be installed: ansible-galaxy collection install --force ../ansible
-- name: Make the hosts one control plane
+- name: Deploy the control plane
   ansible.builtin.import_playbook: khactl.cluster.site
 
 - name: Get a kubeconfig
@@ -9,7 +9,7 @@
   gather_facts: false
   become: true
   tasks:
-    - name: Ask the first host for it
+    - name: Create it on the first host
       ansible.builtin.command:
         argv: [khactl, kubeconfig]
       register: kubeconfig
@@ -17,12 +17,12 @@
       run_once: true
       no_log: true
 
-- name: Give the client kubectl
+- name: Install kubectl on the client
   hosts: clients
   gather_facts: false
   become: true
   tasks:
-    - name: Bring the program out of the bundle
+    - name: Copy kubectl from the bundle
       ansible.builtin.copy:
         src: "{{ khactl_bundle_source }}/kubectl"
         dest: /usr/local/bin/kubectl
@@ -30,7 +30,7 @@
         group: root
         mode: "0755"
 
-    - name: Make a folder for the kubeconfig
+    - name: Create the kubeconfig directory
       ansible.builtin.file:
         path: /home/vagrant/.kube
         state: directory

@@ -1,7 +1,7 @@
 ---
 # Lets the inventory's new hosts join the cluster that its other hosts are. It founds none and changes no spec. With --limit, name
 # a member too: the new ones join by it.
-- name: Let new hosts join
+- name: Join new hosts
   hosts: khactl_hosts
   gather_facts: false
   become: true

@@ -10,7 +10,7 @@
     # sudo may leave out /usr/local/bin, where the tarball installs.
     PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
   tasks:
-    - name: Ask each host for its cluster
+    - name: Query each host's cluster status
       khactl.cluster.sh:
         cmd: khactl -o json status
       register: khactl_status
@@ -19,7 +19,7 @@
       check_mode: false
       ignore_unreachable: true
 
-    - name: Note which hosts can take a backup
+    - name: Record which hosts can take a backup
       ansible.builtin.set_fact:
         khactl_can_back_up: "{{ khactl_seen.cluster | default('') == khactl_cluster_name and khactl_own_etcd | length > 0 }}"
       vars:
@@ -34,7 +34,7 @@
           {{ ansible_play_hosts | map('extract', hostvars) | selectattr('khactl_can_back_up') | map(attribute='inventory_hostname') | first | default('') }}
       run_once: true
 
-    - name: Refuse without a healthy member
+    - name: Require a healthy member
       ansible.builtin.assert:
         that: khactl_backup_host | length > 0
         fail_msg: "no reachable host is a member of {{ khactl_cluster_name }} with a ready etcd: see `khactl status`"

@@ -6,19 +6,19 @@
 #
 # In plays that reach for the host that goes an unreachable one is no error, so these have no any_errors_fatal, which would
 # make it one again.
-- name: Know which host is to go
+- name: Identify the host to remove
   hosts: khactl_hosts
   gather_facts: false
   any_errors_fatal: true
   tasks:
-    - name: Refuse without a host's name
+    - name: Require the host's name
       ansible.builtin.assert:
         that: khactl_leaving | default('') in groups['khactl_hosts']
-        fail_msg: "which host is to go? Say -e khactl_leaving=NAME with one of {{ groups['khactl_hosts'] | join(', ') }}"
+        fail_msg: "specify the host to remove: pass -e khactl_leaving=NAME with one of {{ groups['khactl_hosts'] | join(', ') }}"
         quiet: true
       run_once: true
 
-- name: Begin on the hosts that stay
+- name: Prepare the remaining hosts
   hosts: "khactl_hosts:!{{ khactl_leaving | default('none') }}"
   gather_facts: false
   become: true
@@ -28,18 +28,18 @@
     PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
   tasks:
     # One that is down would end the run when the others have given it their turn.
-    - name: Reach every host
+    - name: Connect to every host
       khactl.cluster.sh:
         cmd: ":"
       changed_when: false
       check_mode: false
 
-    - name: Take the turn
+    - name: Acquire the lock
       ansible.builtin.include_role:
         name: khactl.cluster.khactl
         tasks_from: take_turn
 
-    - name: Ask for the cluster
+    - name: Query the cluster status
       khactl.cluster.sh: &status
         cmd: khactl -o json status
       register: khactl_ours
@@ -48,16 +48,16 @@
       check_mode: false
       run_once: true
 
-- name: Let the host leave in order
+- name: Remove the host gracefully
   hosts: "{{ khactl_leaving | default('none') }}"
   gather_facts: false
   become: true
   ignore_unreachable: true
   environment: *environment
   tasks:
-    - name: Leave, or say why not
+    - name: Leave the cluster and report errors
       block:
-        - name: Ask the host for its cluster
+        - name: Query the host's cluster status
           khactl.cluster.sh: *status
           register: khactl_its
           changed_when: false
@@ -68,7 +68,7 @@
         - name: Refuse a host of another cluster
           ansible.builtin.assert:
             that: khactl_cluster_ids | length < 2
-            fail_msg: "{{ khactl_leaving }} is a host of another cluster than the others: {{ khactl_cluster_ids | join(' and ') }}. Nothing was changed"
+            fail_msg: "{{ khactl_leaving }} belongs to a different cluster than the other hosts: {{ khactl_cluster_ids | join(' and ') }}. Nothing was changed"
             quiet: true
           vars:
             khactl_other: "{{ (groups['khactl_hosts'] | difference([khactl_leaving]) + [khactl_leaving]) | first }}"
@@ -76,7 +76,7 @@
             khactl_cluster_ids: "{{ khactl_asked | selectattr('rc', 'defined') | selectattr('rc', 'equalto', 0) | map(attribute='stdout') | map('from_json')
               | map(attribute='cluster_id', default='') | select | unique }}"
 
-        - name: Leave
+        - name: Leave the cluster
           ansible.builtin.command:
             cmd: "khactl leave --yes{{ ' --force' if khactl_force | default(false) | bool else '' }}"
           register: khactl_left
@@ -88,7 +88,7 @@
             khactl_left.rc != 0 and ('KHA208' in khactl_left.stderr or 'KHA' not in khactl_left.stderr)
             and not (khactl_left.rc == 2 and khactl_left.stderr == '')
       rescue:
-        - name: End the turn on the hosts that stay
+        - name: Release the lock on the remaining hosts
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: end_turn
@@ -96,11 +96,11 @@
           loop_control:
             loop_var: khactl_turn_at
 
-        - name: Say why it does not leave
+        - name: Show why the host could not leave
           ansible.builtin.fail:
             msg: "{{ ansible_failed_result.stderr_lines | default([ansible_failed_result.msg], true) }}"
 
-- name: Let the others forget it
+- name: Remove the host from the membership
   hosts: "khactl_hosts:!{{ khactl_leaving | default('none') }}"
   gather_facts: false
   become: true
@@ -109,19 +109,19 @@
   vars:
     khactl_name: "{{ hostvars[khactl_leaving].khactl_host_name | default(hostvars[khactl_leaving].inventory_hostname_short) }}"
   tasks:
-    - name: Remove it if it is there still
+    - name: Remove the host if it is still a member
       block:
-        - name: Ask who is a member
+        - name: List the members
           khactl.cluster.sh: *status
           register: khactl_status
           changed_when: false
           check_mode: false
           run_once: true
 
-        - name: Refuse a host that the cluster may have by another name
+        - name: Refuse a host that may be a member under another name
           ansible.builtin.assert:
             that: khactl_name in khactl_members or khactl_members | difference(khactl_named) | length == 0
-            fail_msg: "the cluster has no host {{ khactl_name }}, and has {{ khactl_members | join(', ') }}: set khactl_host_name to what it is there"
+            fail_msg: "the cluster has no host {{ khactl_name }}; its hosts are {{ khactl_members | join(', ') }}: set khactl_host_name to the right one"
             quiet: true
           vars:
             khactl_members: "{{ (khactl_status.stdout | from_json).hosts | map(attribute='name') | list }}"
@@ -137,14 +137,14 @@
           run_once: true
           when: khactl_name in (khactl_status.stdout | from_json).hosts | map(attribute='name')
       always:
-        - name: End the turn
+        - name: Release the lock
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: end_turn
 
-    - name: Say what is left to do
+    - name: Show the next step
       ansible.builtin.debug:
-        msg: "take {{ khactl_leaving }} out of the inventory: the playbooks khactl.cluster.site and khactl.cluster.add_host would let it join again"
+        msg: "remove {{ khactl_leaving }} from the inventory, or the playbooks khactl.cluster.site and khactl.cluster.add_host will join it again"
       run_once: true
 
 - name: Clean the host
@@ -154,7 +154,7 @@
   ignore_unreachable: true
   environment: *environment
   tasks:
-    - name: Clean it
+    - name: Run the cleanup tasks
       ansible.builtin.include_role:
         name: khactl.cluster.khactl
         tasks_from: clean

@@ -2,7 +2,7 @@
 # Ends the whole cluster and takes away everything that khactl made on its hosts. There is no way back, so it wants the
 # cluster's name: -e khactl_really=prod. Packages stay, and bundles that Ansible did not bring; logs too with
 # -e khactl_keep_logs=true. If one host is not reached, none is cleaned: --limit '!cp3' leaves it out.
-- name: End a cluster and clean its hosts
+- name: Delete the cluster and clean its hosts
   hosts: khactl_hosts
   gather_facts: false
   become: true
@@ -11,15 +11,15 @@
     # sudo may leave out /usr/local/bin, where the tarball installs.
     PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
   tasks:
-    - name: Refuse without the cluster's name
+    - name: Require the cluster's name as confirmation
       ansible.builtin.assert:
         that: khactl_really | default('') == khactl_cluster_name
-        fail_msg: "this ends the cluster and deletes its data for good: say -e khactl_really={{ khactl_cluster_name }} if that is what you want"
+        fail_msg: "this permanently deletes the cluster and its data: confirm with -e khactl_really={{ khactl_cluster_name }}"
         quiet: true
       run_once: true
 
     # An inventory that was copied may have another cluster's addresses.
-    - name: Reach every host, and ask for its cluster
+    - name: Query each host's cluster status
       khactl.cluster.sh:
         cmd: khactl -o json status
       register: khactl_status
@@ -27,17 +27,17 @@
       failed_when: false
       check_mode: false
 
-    - name: Refuse to end another cluster
+    - name: Refuse to delete another cluster
       ansible.builtin.assert:
         that: khactl_found_cluster in ['', khactl_really]
-        fail_msg: "{{ inventory_hostname }} is a host of the cluster {{ khactl_found_cluster }}, and not of {{ khactl_really }}"
+        fail_msg: "{{ inventory_hostname }} belongs to the cluster {{ khactl_found_cluster }}, not to {{ khactl_really }}"
         quiet: true
       vars:
         khactl_found_cluster: "{{ (khactl_status.stdout | from_json).cluster | default('') if khactl_status.rc | default(1) == 0 else '' }}"
 
-    - name: Reset the hosts, one person at a time
+    - name: Reset the hosts while holding the lock
       block:
-        - name: Take the turn
+        - name: Acquire the lock
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: take_turn
@@ -49,7 +49,7 @@
           vars:
             khactl_ends: true
       always:
-        - name: End the turn
+        - name: Release the lock
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: end_turn

@@ -10,15 +10,15 @@
     # sudo may leave out /usr/local/bin, where the tarball installs.
     PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
   tasks:
-    - name: Refuse without the cluster's name
+    - name: Require the cluster's name as confirmation
       ansible.builtin.assert:
         that: khactl_really | default('') == khactl_cluster_name
-        fail_msg: "this replaces the data of a running cluster; on clean hosts, the old hosts must be off for good. Confirm with
+        fail_msg: "this replaces the data of a running cluster; on clean hosts, the old hosts must be permanently off. Confirm with
           -e khactl_really={{ khactl_cluster_name }}"
         quiet: true
       run_once: true
 
-    - name: Refuse without exactly one source
+    - name: Require exactly one source
       ansible.builtin.assert:
         that: (khactl_restore_archive is defined) != (khactl_restore_source is defined)
         fail_msg: "set either khactl_restore_archive (a file on the control node) or khactl_restore_source (a path on the host, or s3://BUCKET/PREFIX)"

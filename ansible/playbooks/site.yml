@@ -1,6 +1,6 @@
 ---
 # From bare hosts to a cluster, and from any state between. Run again it changes nothing.
-- name: Make the hosts one control plane
+- name: Deploy the control plane
   hosts: khactl_hosts
   gather_facts: false
   become: true

@@ -2,7 +2,7 @@
 # Brings khactl_package to the hosts, one after the other; the next one only when all of the cluster is well. An upgrade
 # stops no component; khavip is replaced after it has handed the VIP over. The turn is one for all hosts, from the
 # first to the last.
-- name: Begin
+- name: Prepare the upgrade
   hosts: khactl_hosts
   gather_facts: false
   become: true
@@ -11,35 +11,35 @@
     # sudo may leave out /usr/local/bin, where the tarball installs.
     PATH: /usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
   tasks:
-    - name: Refuse to upgrade to no version
+    - name: Require a target version
       ansible.builtin.include_role:
         name: khactl.cluster.khactl
         tasks_from: version
 
     # One that is down would end the run when the others have given it their turn.
-    - name: Reach every host
+    - name: Connect to every host
       khactl.cluster.sh:
         cmd: ":"
       changed_when: false
       check_mode: false
 
-    - name: Take the turn
+    - name: Acquire the lock
       ansible.builtin.include_role:
         name: khactl.cluster.khactl
         tasks_from: take_turn
 
     # A host that was removed, or is new, gets the version with which it joins.
-    - name: Ask which hosts are members
+    - name: Find the cluster members
       ansible.builtin.include_role:
         name: khactl.cluster.khactl
         tasks_from: ask
 
-    - name: Say who is left as it is
+    - name: Show the hosts that are skipped
       ansible.builtin.debug:
-        msg: "{{ inventory_hostname }} is no member of a cluster, and is left as it is: the playbook khactl.cluster.site brings khactl there"
+        msg: "{{ inventory_hostname }} is not a cluster member and is skipped: use the playbook khactl.cluster.site to install khactl on it"
       when: khactl_has.member | length == 0
 
-- name: Upgrade the agents one by one
+- name: Upgrade the agents one at a time
   hosts: khactl_hosts
   gather_facts: false
   become: true
@@ -47,15 +47,15 @@
   any_errors_fatal: true
   environment: *environment
   tasks:
-    - name: Upgrade one
+    - name: Upgrade the agent
       when: khactl_has.member | length > 0
       block:
-        - name: Keep the turn on every host
+        - name: Renew the lock on every host
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: keep_turn
 
-        - name: Ask this host's own agent
+        - name: Query the local agent
           khactl.cluster.sh:
             cmd: khactl status
           register: khactl_own
@@ -70,7 +70,7 @@
 
         # One that does not answer, perhaps by an earlier package, can only gain: it would never get a better one if it had to
         # be well before.
-        - name: See that all is well before
+        - name: Verify cluster health before the upgrade
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: healthy
@@ -81,18 +81,18 @@
             name: khactl.cluster.khactl
             tasks_from: package
 
-        - name: Run an agent that had ended
+        - name: Start the agent if it is stopped
           ansible.builtin.systemd_service:
             name: khad.service
             state: started
           when: khactl_own.rc != 0
 
-        - name: See that all is well after
+        - name: Verify cluster health after the upgrade
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: healthy
       rescue:
-        - name: End the turn on every host
+        - name: Release the lock on every host
           ansible.builtin.include_role:
             name: khactl.cluster.khactl
             tasks_from: end_turn
@@ -100,17 +100,17 @@
           loop_control:
             loop_var: khactl_turn_at
 
-        - name: Stop here
+        - name: Stop at the first failure
           ansible.builtin.fail:
-            msg: "{{ inventory_hostname }} is not upgraded, or the cluster is not well with it; the hosts after it were left as they are:
+            msg: "the upgrade of {{ inventory_hostname }} failed, or the cluster is unhealthy; the remaining hosts are unchanged:
               {{ ansible_failed_result.msg | default('see above', true) }}"
 
-- name: End
+- name: Finish the upgrade
   hosts: khactl_hosts
   gather_facts: false
   become: true
   tasks:
-    - name: End the turn
+    - name: Release the lock
       ansible.builtin.include_role:
         name: khactl.cluster.khactl
         tasks_from: end_turn

@@ -65,9 +65,9 @@ class Bundle(unittest.TestCase):
 
     def test_what_is_no_bundle_is_told(self):
         for path, words in [
-            (self.folder / "nowhere", "there is no"),
-            (self.folder, "there is no"),
-            (self.packed(("etcd", b"x"), ("manifest.json", TEXT)), "does not begin with manifest.json"),
+            (self.folder / "nowhere", "does not exist"),
+            (self.folder, "does not exist"),
+            (self.packed(("etcd", b"x"), ("manifest.json", TEXT)), "first entry is not manifest.json"),
         ]:
             self.only(self.judged(_bundle.bundle_facts(path)), words)
         for text in (b"", b"{", b"[]", b'{"kubernetes": "v1.20.2"}'):
@@ -81,15 +81,15 @@ class Bundle(unittest.TestCase):
     def test_a_wrong_digest_or_version_is_refused(self):
         told = _bundle.bundle_facts(self.packed(("manifest.json", TEXT)))
         self.only(self.judged(told, digest=OTHER), "its digest is %s" % DIGEST)
-        self.only(self.judged(told, kubernetes="v1.21.0"), "asks for v1.21.0")
-        self.only(self.judged(told, kubernetes=""), "asks for none")
-        self.only(self.judged({}, digest="abc"), "no SHA-256")
+        self.only(self.judged(told, kubernetes="v1.21.0"), "khactl_kubernetes_version is v1.21.0")
+        self.only(self.judged(told, kubernetes=""), "khactl_kubernetes_version is none")
+        self.only(self.judged({}, digest="abc"), "not a SHA-256")
 
     def test_a_host_that_it_does_not_fit_is_named(self):
         told = _bundle.bundle_facts(self.packed(("manifest.json", TEXT)))
-        self.only(self.judged(told, hosts(arch="arm64")), "cp3 has a processor arm64")
-        self.only(self.judged(told, hosts(manifest=OTHER)), "cp3 has another bundle")
-        self.only(self.judged({}, hosts(manifest=OTHER), digest=DIGEST), "cp3 has another bundle")
+        self.only(self.judged(told, hosts(arch="arm64")), "cp3 has the architecture arm64")
+        self.only(self.judged(told, hosts(manifest=OTHER)), "cp3 already has a different bundle")
+        self.only(self.judged({}, hosts(manifest=OTHER), digest=DIGEST), "cp3 already has a different bundle")
         self.assertEqual(self.judged(told, hosts(manifest=DIGEST)), [])
         self.assertEqual(self.judged({}, hosts(manifest=OTHER)), [])
 

@@ -40,13 +40,13 @@ class Inventory(unittest.TestCase):
             self.assertEqual(judged(hosts(count)), ([], []))
 
     def test_even_numbers_and_one_are_warned_about(self):
-        self.assertIn("BEAR THE LOSS OF NONE", judged(hosts(2))[1][0])
-        self.assertIn("4 HOSTS BEAR THE LOSS OF 1", judged(hosts(4))[1][0])
+        self.assertIn("tolerate the loss of none", judged(hosts(2))[1][0])
+        self.assertIn("4 hosts tolerate the loss of 1", judged(hosts(4))[1][0])
         self.assertIn("no failover", judged(hosts(1))[1][0])
 
     def test_hosts_that_the_run_leaves_out_count(self):
         self.assertEqual(judged(hosts(2), cluster=["cp1", "cp2", "cp3"]), ([], []))
-        self.assertIn("4 HOSTS BEAR THE LOSS OF 1", judged(hosts(3), cluster=["cp1", "cp2", "cp3", "cp4"])[1][0])
+        self.assertIn("4 hosts tolerate the loss of 1", judged(hosts(3), cluster=["cp1", "cp2", "cp3", "cp4"])[1][0])
 
     def test_duplicates_are_named_with_both_hosts(self):
         self.only(judged(hosts(3, address="10.77.0.11"))[0], "cp1 and cp3 have the same address 10.77.0.11")
@@ -54,25 +54,25 @@ class Inventory(unittest.TestCase):
 
     def test_a_vip_outside_the_network_or_on_a_host_is_refused(self):
         self.only(judged(hosts(3, address="10.99.0.13"))[0], "not in the network of cp3")
-        self.only(judged(hosts(3, address="10.77.0.100"))[0], "own address of cp3")
+        self.only(judged(hosts(3, address="10.77.0.100"))[0], "address of the host cp3")
 
     def test_a_vip_must_be_one(self):
         self.only(judged(hosts(3), ["10.77.0.100"])[0], "lacks its network's prefix length")
-        self.only(judged(hosts(3), ["nonsense/24"])[0], "no address")
-        self.only(judged(hosts(3), [])[0], "there must be")
+        self.only(judged(hosts(3), ["nonsense/24"])[0], "not an address")
+        self.only(judged(hosts(3), [])[0], "a VIP is required")
 
     def test_an_endpoint_makes_the_vip_optional(self):
         self.assertEqual(judged(hosts(3), [], endpoint="api.example.org")[0], [])
 
     def test_names_and_addresses_must_be_such(self):
-        self.only(judged(hosts(3, name="CP_3"))[0], "cannot be a host's name")
-        self.only(judged(hosts(3, address="cp3.example"))[0], "is no IP address")
+        self.only(judged(hosts(3, name="CP_3"))[0], "not a valid host name")
+        self.only(judged(hosts(3, address="cp3.example"))[0], "is not an IP address")
 
     def test_someone_must_run_the_control_plane(self):
         self.only(judged(hosts(1, role="witness"))[0], "every host is a witness")
 
     def test_ten_hosts_are_too_many(self):
-        self.assertIn("9 at the most", judged(hosts(10))[0][0])
+        self.assertIn("at most 9", judged(hosts(10))[0][0])
 
 
 if __name__ == "__main__":

@@ -34,7 +34,7 @@ class Preflight(unittest.TestCase):
     def test_what_the_run_itself_mends_blocks_nothing(self):
         found = judged(json.dumps({"findings": FOUND, "blocking": 1}), ["KHA1106"])
         self.assertEqual(found["blocking"], [])
-        self.assertIn("mended  bundle: it is | missing (KHA1106); this run brings it", found["shown"])
+        self.assertIn("pending bundle: it is | missing (KHA1106); this run provides it", found["shown"])
 
     def test_an_agent_that_does_not_answer_blocks(self):
         self.assertEqual(judged("", stderr="no such program\n")["blocking"], ["no such program"])

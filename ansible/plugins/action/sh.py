@@ -29,7 +29,7 @@ class ActionModule(ActionBase):
         """Ansible's own signature."""
         result = super().run(tmp, task_vars)
         if set(self._task.args) != {"cmd"}:
-            raise AnsibleActionFail("khactl.cluster.sh takes cmd, and nothing else")
+            raise AnsibleActionFail("khactl.cluster.sh accepts only the parameter cmd")
         if self._task.check_mode:
             return {**result, "skipped": True}
         # Whether errors would come apart from the rest depends on the connection's terminal.
@@ -39,5 +39,5 @@ class ActionModule(ActionBase):
         stdout = re.split(re.escape(BEGINS) + r"\r?\n", ended["stdout"], maxsplit=1)[-1]
         result.update(rc=ended["rc"], stdout=stdout, stdout_lines=stdout.splitlines(), changed=True)
         if result["rc"] != 0:
-            result.update(failed=True, msg="the script ended with %d" % result["rc"])
+            result.update(failed=True, msg="the script exited with code %d" % result["rc"])
         return result

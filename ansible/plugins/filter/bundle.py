@@ -13,12 +13,12 @@ DOCUMENTATION = r"""
 name: bundle_facts
 author: The khactl developers
 version_added: "1.0.0"
-short_description: What a bundle on the machine that runs Ansible says of itself
+short_description: Read the manifest of a bundle on the control node
 description:
-  - Reads the manifest and nothing else. Whether the programs are those of the manifest, the import on the host verifies.
+  - Reads only the manifest. The import on the host verifies the binaries against it.
 options:
   _input:
-    description: The path of a bundle's file, as C(khactl bundle create) makes it, or of a bundle's folder.
+    description: The path of an archive from C(khactl bundle create), or of a bundle directory.
     type: str
     required: true
 """
@@ -32,7 +32,7 @@ EXAMPLES = r"""
 RETURN = r"""
 _value:
   description:
-    - C(problem), empty unless it is no bundle; C(folder), whether it is a folder; C(digest), C(kubernetes), C(etcd) and C(arch).
+    - C(problem), empty for a valid bundle; C(folder), whether it is a directory; C(digest), C(kubernetes), C(etcd) and C(arch).
   type: dict
 """
 
@@ -52,7 +52,7 @@ def _manifest_of_file(path):
     with tarfile.open(path, "r|gz") as archive:
         first = archive.next()
         if first is None or first.name != MANIFEST or not first.isreg():
-            raise ValueError("it does not begin with %s, as a bundle does" % MANIFEST)
+            raise ValueError("its first entry is not %s" % MANIFEST)
         return archive.extractfile(first).read(MANIFEST_BYTES_MAX + 1)
 
 
@@ -61,19 +61,19 @@ def bundle_facts(path):
     path = os.path.expanduser(str(path))
     folder = os.path.isdir(path)
     if not os.path.isabs(path):
-        return {"problem": "%s is no absolute path: Ansible would look for it beside the playbook" % path, "folder": folder}
+        return {"problem": "%s is not an absolute path: specify the full path on the control node" % path, "folder": folder}
     try:
         text = _manifest_of_folder(path) if folder else _manifest_of_file(path)
         if len(text) > MANIFEST_BYTES_MAX:
-            raise ValueError("its manifest is too long to be one")
+            raise ValueError("its manifest is too large")
         manifest = json.loads(text)
         words = {field: str(manifest[field]) for field in ("kubernetes", "etcd", "arch")}
     except FileNotFoundError as error:
-        return {"problem": "there is no %s on the machine that runs Ansible" % error.filename, "folder": folder}
+        return {"problem": "%s does not exist on the control node" % error.filename, "folder": folder}
     except (OSError, EOFError, tarfile.TarError, zlib.error, ValueError) as error:
         return {"problem": str(error) or type(error).__name__, "folder": folder}
     except (KeyError, TypeError):
-        return {"problem": "its manifest does not say kubernetes, etcd and arch", "folder": folder}
+        return {"problem": "its manifest must contain kubernetes, etcd and arch", "folder": folder}
     words.update(problem="", folder=folder, digest=hashlib.sha256(text).hexdigest())
     return words
 
@@ -84,12 +84,12 @@ def _judge_source(told, kubernetes, digest, problems):
         return
     if digest and told["digest"] != digest:
         problems.append(
-            "khactl_bundle_source: its digest is %s, and khactl_bundle_digest asks for %s: it is another bundle, or an altered one"
+            "khactl_bundle_source: its digest is %s, but khactl_bundle_digest is %s: it is a different or altered bundle"
             % (told["digest"], digest)
         )
     if told["kubernetes"] != kubernetes:
         problems.append(
-            "khactl_bundle_source: it holds Kubernetes %s, and khactl_kubernetes_version asks for %s"
+            "khactl_bundle_source: it contains Kubernetes %s, but khactl_kubernetes_version is %s"
             % (told["kubernetes"], kubernetes or "none")
         )
 
@@ -100,7 +100,7 @@ def bundle_problems(hosts, told, kubernetes, digest):
     problems = []
     digest = str(digest).lower()
     if digest and not DIGEST.fullmatch(digest):
-        problems.append("khactl_bundle_digest: %r is no SHA-256 in 64 hexadecimal digits: `khactl bundle create` prints it" % digest)
+        problems.append("khactl_bundle_digest: %r is not a SHA-256 digest of 64 hexadecimal digits: `khactl bundle create` prints it" % digest)
         return problems
     if told:
         _judge_source(told, kubernetes, digest, problems)
@@ -109,11 +109,11 @@ def bundle_problems(hosts, told, kubernetes, digest):
     wanted = digest or (told or {}).get("digest", "")
     for host in hosts:
         if told and host["arch"] != told["arch"]:
-            problems.append("%s has a processor %s, and the bundle is for %s" % (host["inventory_name"], host["arch"], told["arch"]))
+            problems.append("%s has the architecture %s, but the bundle is for %s" % (host["inventory_name"], host["arch"], told["arch"]))
         if wanted and host["manifest"] and host["manifest"] != wanted:
             problems.append(
-                "%s has another bundle there already, with the digest %s and not %s: give this one a folder of its own (khactl_bundle), "
-                "for programs may run from that one" % (host["inventory_name"], host["manifest"], wanted)
+                "%s already has a different bundle at that path (digest %s, expected %s): set khactl_bundle to another directory, "
+                "because components may be running from this one" % (host["inventory_name"], host["manifest"], wanted)
             )
     return problems
 

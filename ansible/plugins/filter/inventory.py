@@ -9,9 +9,9 @@ DOCUMENTATION = r"""
 name: inventory_problems
 author: The khactl developers
 version_added: "1.0.0"
-short_description: What is wrong with the hosts of a cluster and its floating address
+short_description: Validate the hosts and the VIP of a cluster
 description:
-  - Judges names, addresses and numbers, and asks nobody.
+  - Validates names, addresses and the host count without contacting any host.
 options:
   _input:
     description: One dictionary per host with name, address and role.
@@ -19,30 +19,30 @@ options:
     elements: dict
     required: true
   vip_addresses:
-    description: The floating addresses with their prefix lengths.
+    description: The virtual IP addresses (VIPs) with their prefix lengths.
     type: list
     elements: str
     required: true
   cluster:
-    description: The names of all hosts that the cluster will have, with those that the run leaves out.
+    description: The names of all hosts that the cluster will have, including those that the run excludes.
     type: list
     elements: str
     required: true
   endpoint:
-    description: The API's name or address. With it, the floating address is optional.
+    description: The API's name or address. With it, the VIP is optional.
     type: str
     default: ""
 """
 
 EXAMPLES = r"""
-- name: Judge an inventory
+- name: Validate an inventory
   ansible.builtin.set_fact:
     judged: "{{ hosts | khactl.cluster.inventory_problems(['10.77.0.100/24'], groups['khactl_hosts']) }}"
 """
 
 RETURN = r"""
 _value:
-  description: The lists C(problems), which forbid a roll-out, and C(warnings), which do not.
+  description: The lists C(problems), which block a rollout, and C(warnings), which do not.
   type: dict
 """
 
@@ -67,7 +67,7 @@ def _addresses(hosts, problems):
             found[host["inventory_name"]] = ipaddress.ip_address(str(host["address"]))
         except ValueError:
             problems.append(
-                "%s: its address %r is no IP address: set khactl_address, or ansible_host"
+                "%s: its address %r is not an IP address: set khactl_address, or ansible_host"
                 % (host["inventory_name"], host["address"])
             )
     return found
@@ -77,7 +77,7 @@ def _judge_vip(text, addresses, problems):
     try:
         vip = ipaddress.ip_interface(str(text))
     except ValueError:
-        problems.append("khactl_vip_addresses: %r is no address with a prefix length" % text)
+        problems.append("khactl_vip_addresses: %r is not an address with a prefix length" % text)
         return
     if "/" not in str(text):
         problems.append("khactl_vip_addresses: %s lacks its network's prefix length, such as /24" % text)
@@ -86,7 +86,7 @@ def _judge_vip(text, addresses, problems):
         if address.version != vip.version:
             continue
         if address == vip.ip:
-            problems.append("khactl_vip_addresses: %s is the own address of %s: use a free one" % (vip.ip, name))
+            problems.append("khactl_vip_addresses: %s is the address of the host %s: use a free address" % (vip.ip, name))
         elif address not in vip.network:
             problems.append(
                 "khactl_vip_addresses: %s is not in the network of %s, whose address is %s: the VIP moves within one network"
@@ -101,11 +101,11 @@ def inventory_problems(hosts, vip_addresses, cluster, endpoint=""):
     if not hosts:
         problems.append("the play has no host")
     if count > HOSTS_MAX:
-        problems.append("%d hosts, and a cluster takes %d at the most" % (count, HOSTS_MAX))
+        problems.append("the inventory has %d hosts, but a cluster supports at most %d" % (count, HOSTS_MAX))
     for host in hosts:
         if not LABEL.fullmatch(str(host["name"])):
             problems.append(
-                "%s: %r cannot be a host's name: lower-case letters, digits and hyphens; set khactl_host_name"
+                "%s: %r is not a valid host name: set khactl_host_name to lowercase letters, digits and hyphens"
                 % (host["inventory_name"], host["name"])
             )
     for name, of in _twice(hosts, "name").items():
@@ -116,17 +116,17 @@ def inventory_problems(hosts, vip_addresses, cluster, endpoint=""):
         problems.append("every host is a witness: at least one must run the control plane")
     addresses = _addresses(hosts, problems)
     if not vip_addresses and not endpoint:
-        problems.append("khactl_vip_addresses: there must be a floating address, unless khactl_endpoint is set")
+        problems.append("khactl_vip_addresses: a VIP is required unless khactl_endpoint is set")
     for vip in vip_addresses:
         _judge_vip(vip, addresses, problems)
 
     if count == 1:
-        warnings.append("ONE HOST: there is no failover")
+        warnings.append("a cluster of one host has no failover")
     elif count and count % 2 == 0:
         bears = (count - 1) // 2
         warnings.append(
-            "%d HOSTS BEAR THE LOSS OF %s, as %d would: an even number adds no safety, and each host more is one more that "
-            "can fail; a witness (khactl_role) makes it odd" % (count, bears or "NONE", count - 1)
+            "%d hosts tolerate the loss of %s, the same as %d: an even number of hosts adds no fault "
+            "tolerance; add a witness (khactl_role) to make the number odd" % (count, bears or "none", count - 1)
         )
     return {"problems": problems, "warnings": warnings}
 

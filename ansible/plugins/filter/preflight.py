@@ -8,35 +8,35 @@ DOCUMENTATION = r"""
 name: preflight_judged
 author: The khactl developers
 version_added: "1.0.0"
-short_description: The findings of khactl preflight as lines, and which of them forbid to go on
+short_description: Format the findings of khactl preflight and select the blocking ones
 description:
-  - Takes the result of C(khactl -o json preflight), and asks nobody.
+  - Parses the result of C(khactl -o json preflight) without contacting any host.
 options:
   _input:
     description: The registered result, with C(stdout) and C(stderr).
     type: dict
     required: true
   expected:
-    description: Codes of findings that the roll-out itself mends, such as a bundle that is on its way.
+    description: Codes of findings that the rollout itself fixes, such as a bundle that it copies later.
     type: list
     elements: str
     required: true
 """
 
 EXAMPLES = r"""
-- name: Judge what was found
+- name: Evaluate the preflight results
   ansible.builtin.set_fact:
     judged: "{{ found | khactl.cluster.preflight_judged([]) }}"
 """
 
 RETURN = r"""
 _value:
-  description: The lists C(shown), one line for each finding, what is wrong first, and C(blocking), the lines that forbid to go on.
+  description: The lists C(shown), one line for each finding, problems first, and C(blocking), the lines that block the rollout.
   type: dict
 """
 
 # What is wrong comes first; a screen full of what is well would hide it.
-WORDS = {"blocking": "BLOCKS", "warning": "WARNING", "expected": "mended", "info": "info", "ok": "ok"}
+WORDS = {"blocking": "BLOCKS", "warning": "WARNING", "expected": "pending", "info": "info", "ok": "ok"}
 ORDER = list(WORDS)
 
 
@@ -45,7 +45,7 @@ def _line(level, finding):
     if finding.get("code"):
         text += " (%s)" % finding["code"]
     if level == "expected":
-        text += "; this run brings it"
+        text += "; this run provides it"
     elif finding.get("cure"):
         text += "; try: %s" % finding["cure"]
     return "%-7s %s" % (WORDS[level], " | ".join(text.splitlines()))

@@ -1,11 +1,11 @@
 ---
 argument_specs:
   main:
-    short_description: Makes the hosts of a play one control plane
+    short_description: Deploys a highly available control plane on the hosts of a play
     description:
-      - Checks the inventory and every host before it changes anything, installs khactl, founds the cluster on the first host
-        unless one of them is a member already, lets the others join with tokens that live for minutes, and waits until
-        all are ready. Run again it changes nothing; interrupted and run again it goes on.
+      - Validates the inventory and every host before any change, installs khactl, bootstraps the cluster on the first host
+        unless a host is already a member, joins the other hosts with short-lived tokens, and waits until
+        all are ready. A repeated run changes nothing, and an interrupted run resumes.
     options:
       khactl_cluster_name:
         type: str
@@ -15,7 +15,7 @@ argument_specs:
         type: list
         elements: str
         default: []
-        description: The floating address with its network's prefix length; one per family at the most. Required unless khactl_endpoint is set.
+        description: The virtual IP addresses (VIPs) with their prefix lengths, at most one per IP family. Required unless khactl_endpoint is set.
       khactl_endpoint:
         type: str
         default: ""
@@ -27,60 +27,60 @@ argument_specs:
       khactl_kubernetes_version:
         type: str
         default: ""
-        description: The Kubernetes version that the bundle holds. Needed unless the spec says mode external.
+        description: The Kubernetes version in the bundle. Required except in external mode.
       khactl_bundle:
         type: str
-        description: The bundle's folder, the same on every host. Default, /var/lib/khactl/bundles and the version.
+        description: The bundle's directory, the same on every host. Defaults to /var/lib/khactl/bundles/VERSION.
       khactl_bundle_source:
         type: str
         default: ""
         description:
-          - The bundle on the machine that runs Ansible, a file of khactl bundle create or a folder. It is brought to one host, and
-            the others fetch it from there. Empty, it is fetched (khactl_etcd_version), or a host has it already.
+          - The bundle on the control node, either an archive from khactl bundle create or a directory. It is copied to one host, and
+            the others fetch it from there. If empty, the bundle is downloaded (khactl_etcd_version) or must already be on a host.
       khactl_bundle_digest:
         type: str
         default: ""
         description:
-          - The digest that khactl bundle create printed, in 64 hexadecimal digits. Any other bundle is refused. One that is made on a host
-            (khactl_etcd_version) is compared there, before a cluster is founded.
+          - The digest that khactl bundle create printed, as 64 hexadecimal digits. Any other bundle is rejected. A bundle that is created on a host
+            (khactl_etcd_version) is verified there before the cluster is bootstrapped.
       khactl_etcd_version:
         type: str
         default: ""
         description:
-          - The etcd of a bundle that is made on one host out of what is published, such as v3.5.30. That host needs the Internet or
-            a mirror, the others neither. Unused where khactl_bundle_source is set.
+          - The etcd version, such as v3.5.30, for a bundle that one host creates from upstream releases. Only that host needs access to the Internet or
+            a mirror. Ignored if khactl_bundle_source is set.
       khactl_bundle_mirror:
         type: str
         default: ""
-        description: Where to fetch from instead of the release sites, a URL with upstream's paths or a folder on that host.
+        description: A mirror to use instead of the release sites, either a URL with upstream's paths or a directory on that host.
       khactl_bundle_proxy:
         type: str
         default: ""
-        description: The proxy for it, such as http://proxy.example.org:3128.
+        description: The proxy for the downloads, such as http://proxy.example.org:3128.
       khactl_package: &package
         type: str
         default: ""
         description:
-          - The package on the machine that runs Ansible, a .deb or the tarball of a release, under its own name, which tells version and processor.
-            Empty, the hosts have khactl installed already, or get it from a repository (khactl_package_name). A host that is a member
-            keeps what it has; the playbook khactl.cluster.upgrade_agent upgrades it.
+          - The package on the control node, a .deb or a release tarball. Keep its original file name, which contains the version and architecture.
+            If empty, khactl must already be installed or come from a repository (khactl_package_name). Cluster members
+            keep their installed version; use the playbook khactl.cluster.upgrade_agent to upgrade them.
       khactl_package_name: &package_name
         type: str
         default: ""
-        description: The package's name for the hosts' own apt, with a version such as khactl=0.2.0, which an upgrade needs.
+        description: The package's name in the hosts' apt repositories. An upgrade requires a version, such as khactl=0.2.0.
       khactl_address:
         type: str
-        description: The host's own address, by which the others reach it. Default, ansible_host.
+        description: The IP address at which the other hosts reach this host. Defaults to ansible_host.
       khactl_host_name:
         type: str
-        description: The host's name in the cluster. Default, its name in the inventory.
+        description: The host's name in the cluster. Defaults to its name in the inventory.
       khactl_role:
         type: str
         default: control-plane
         choices:
           - control-plane
           - witness
-        description: What the host becomes. A witness votes and runs no API server; the first host cannot be one.
+        description: The host's role. A witness votes but runs no API server; the first host cannot be a witness.
       khactl_security:
         type: dict
         default: {}
@@ -88,58 +88,58 @@ argument_specs:
       khactl_spec:
         type: dict
         default: {}
-        description: What else the cluster's spec holds, laid over what the other variables say, field by field.
+        description: Additional spec fields, merged field by field over the values from the other variables.
       khactl_apply_config:
         type: bool
         default: true
-        description: Whether a spec that differs from the one in force is put in force. What cannot change is refused.
+        description: Whether to apply a spec that differs from the active one. Changes to immutable fields are rejected.
       khactl_found:
         type: bool
         default: true
-        description: Whether a cluster may be founded where none of the hosts is a member.
+        description: Whether to bootstrap a cluster if none of the hosts is a member.
       khactl_found_limited:
         type: bool
         default: false
         description:
-          - Whether that may be done by a run that leaves hosts of the inventory out (--limit). They may be a cluster already, with the same
-            floating address.
+          - Whether a run that excludes inventory hosts (--limit) may bootstrap a cluster. The excluded hosts may already form a cluster with the same
+            VIP.
       khactl_token_ttl:
         type: str
         default: 10m
-        description: How long a token for one host may be used.
+        description: The lifetime of each host's join token.
       khactl_timeout_seconds: &timeout_seconds
         type: int
         default: 300
-        description: How long an init, a join and the readiness of all hosts may take each.
+        description: The time limit for each of init, join and the wait for all hosts to be ready.
       khactl_turn_minutes: &turn_minutes
         type: int
         default: 30
         description:
-          - After so many minutes the turn of somebody else who did not end it counts as given up. A run renews its own between its steps, so
-            this must be longer than the longest of them.
+          - The number of minutes after which another run's lock is considered stale. A run renews its lock between steps, so
+            this value must exceed the duration of the longest step.
 
   # Playbooks call what follows by tasks_from. With .yml behind the name nothing would be checked. The first that a playbook calls has
   # what it needs later on too, so that a wrong value is told before anything is changed.
   version:
-    short_description: Refuses an upgrade of the agents to no version
+    short_description: Requires a target version for an agent upgrade
     options:
       khactl_package: *package
       khactl_package_name: *package_name
       khactl_timeout_seconds: *timeout_seconds
       khactl_turn_minutes: *turn_minutes
   take_turn:
-    short_description: Keeps everybody else's runs from the hosts
+    short_description: Locks the hosts against concurrent runs
     options:
       khactl_turn_minutes: *turn_minutes
       khactl_keep_logs: &keep_logs
         type: bool
         default: false
-        description: Whether the components' logs stay on a host that is removed or reset.
+        description: Whether to keep the components' logs on a host that is removed or reset.
   clean:
-    short_description: Takes away what khactl made on a host, and what was brought there
+    short_description: Removes the files that khactl and this role created on a host
     options:
       khactl_keep_logs: *keep_logs
       khactl_ends:
         type: bool
         default: false
-        description: Whether the host is cleaned although a cluster may count on it.
+        description: Whether to clean the host even if a cluster may still depend on it.

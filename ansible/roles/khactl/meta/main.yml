@@ -2,7 +2,7 @@
 galaxy_info:
   role_name: khactl
   author: The khactl developers
-  description: Makes hosts one highly available Kubernetes control plane, or members of one that is there.
+  description: Deploys a highly available Kubernetes control plane, or joins hosts to an existing one.
   license: Apache-2.0
   min_ansible_version: "2.15"
   platforms:

@@ -1,5 +1,5 @@
 ---
-- name: Ask each host what it is and has
+- name: Inspect each host
   khactl.cluster.sh:
     cmd: "{{ lookup('ansible.builtin.file', role_path ~ '/files/look') }}"
   environment:
@@ -9,7 +9,7 @@
   changed_when: false
   check_mode: false
 
-- name: Note what each host is and has
+- name: Record each host's state
   ansible.builtin.set_fact:
     khactl_has: "{{ khactl_told | combine({'inventory_name': inventory_hostname, 'arch': khactl_arches[khactl_told.machine] | default(khactl_told.machine)}) }}"
   vars:

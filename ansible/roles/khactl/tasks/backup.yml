@@ -1,6 +1,6 @@
 ---
 # The SSH user owns the temporary directory, because fetching as root reads the whole file into memory.
-- name: Make a temporary directory
+- name: Create a temporary directory
   ansible.builtin.tempfile:
     state: directory
     path: /var/tmp
@@ -15,7 +15,7 @@
     khactl_backup_result: "{{ khactl_backup_created.stdout | from_json }}"
     khactl_backup_local: "{{ khactl_backup_into }}/{{ khactl_cluster_name }}-{{ khactl_backup_result.created_at | replace(':', '') }}.tar.zst.age"
   block:
-    - name: Make the directory on the control node
+    - name: Create the directory on the control node
       ansible.builtin.file:
         path: "{{ khactl_backup_into }}"
         state: directory
@@ -32,13 +32,13 @@
       register: khactl_backup_created
       changed_when: true
 
-    - name: Let the SSH user read it
+    - name: Make the archive readable by the SSH user
       ansible.builtin.file:
         path: "{{ khactl_backup_remote }}"
         owner: "{{ khactl_backup_work.uid }}"
         follow: false
 
-    - name: Fetch it
+    - name: Fetch the archive
       ansible.builtin.fetch:
         src: "{{ khactl_backup_remote }}"
         dest: "{{ khactl_backup_local }}"

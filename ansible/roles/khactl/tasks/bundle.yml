@@ -1,6 +1,6 @@
 ---
 # On one host alone: the others fetch it from there, as a step of their join.
-- name: Make a folder for what is brought
+- name: Create the directory for the bundle
   ansible.builtin.file:
     path: /opt/khactl/release
     state: directory
@@ -12,7 +12,7 @@
     - khactl_has.manifest | length == 0
 
 # Before it is there, so that an interrupted run has noted it too. A bundle that somebody else put there is theirs.
-- name: Note for a reset which bundle was brought
+- name: Record the bundle's path for a later reset
   ansible.builtin.file:
     src: "{{ khactl_bundle }}"
     path: /opt/khactl/release/.bundle
@@ -23,7 +23,7 @@
     - khactl_bundle_brought
     - khactl_has.manifest | length == 0
 
-- name: Bring the bundle's folder
+- name: Copy the bundle directory
   ansible.builtin.copy:
     src: "{{ khactl_bundle_source }}/"
     dest: "{{ khactl_bundle }}/"
@@ -35,14 +35,14 @@
     - khactl_bundle_told.folder | default(false)
     - not ansible_check_mode
 
-- name: Take a bundle's file in
+- name: Install the bundle from an archive
   when:
     - khactl_bundle_brought
     - not khactl_bundle_told.folder | default(false)
     - khactl_has.manifest | length == 0
     - not ansible_check_mode
   block:
-    - name: Bring the file
+    - name: Copy the archive
       ansible.builtin.copy:
         src: "{{ khactl_bundle_source }}"
         dest: "{{ khactl_bundle_file }}"
@@ -54,7 +54,7 @@
     # Interrupted and run again it goes on with what has come. The proxy's password would be in sudo's log if it were in the
     # environment. Without one nothing is read: where there is nothing to say, Ansible leaves the terminal of ssh there, which says
     # nothing for ever.
-    - name: Make the file of what is published
+    - name: Create the archive from upstream releases
       ansible.builtin.command:
         argv: "{{ khactl_by_proxy + khactl_bundle_create + khactl_from_mirror }}"
         stdin: "{{ khactl_bundle_proxy }}"
@@ -68,7 +68,7 @@
       no_log: true
       when: khactl_bundle_source | length == 0
 
-    - name: Show why there is no bundle
+    - name: Show why the bundle could not be created
       ansible.builtin.assert:
         that: khactl_bundle_made.rc == 0
         fail_msg: "{{ khactl_bundle_made.stderr_lines | default([khactl_bundle_made.msg], true) }}"
@@ -76,13 +76,13 @@
       when: khactl_bundle_made is not skipped
 
     # It verifies every program before any of them has its place.
-    - name: Import the file
+    - name: Import the archive
       ansible.builtin.command:
         argv: "{{ khactl_bundle_import + (['--digest', khactl_bundle_digest] if khactl_bundle_digest | length > 0 else []) }}"
       changed_when: true
 
 # Also that of a run which was interrupted after the import.
-- name: Remove the bundle's file
+- name: Remove the bundle archive
   ansible.builtin.file:
     path: "{{ khactl_bundle_file }}"
     state: absent

@@ -1,9 +1,9 @@
 ---
 # Nothing here changes a host.
-- name: Reach every host, and look at what there is
+- name: Connect to every host and inspect it
   ansible.builtin.include_tasks: ask.yml
 
-- name: Note what each host is to be
+- name: Record each host's desired settings
   ansible.builtin.set_fact:
     khactl_self:
       inventory_name: "{{ inventory_hostname }}"
@@ -11,31 +11,31 @@
       address: "{{ khactl_address }}"
       role: "{{ khactl_role }}"
 
-- name: Judge the inventory
+- name: Validate the inventory
   ansible.builtin.set_fact:
     khactl_judged: "{{ khactl_hosts_wanted | khactl.cluster.inventory_problems(khactl_vip_addresses, khactl_cluster_hosts, khactl_any_endpoint) }}"
   vars:
     khactl_any_endpoint: "{{ khactl_spec.endpoint | default(khactl_endpoint) }}"
   run_once: true
 
-- name: Warn of what is allowed and unwise
+- name: Show inventory warnings
   ansible.builtin.debug:
     msg: "WARNING: {{ item }}"
   loop: "{{ khactl_judged.warnings }}"
   run_once: true
 
-- name: Refuse what cannot work
+- name: Refuse an invalid inventory
   ansible.builtin.assert:
     that: khactl_judged.problems | length == 0
     fail_msg: "{{ khactl_judged.problems }}"
     quiet: true
   run_once: true
 
-- name: Check the package that is to be installed
+- name: Check the package to install
   ansible.builtin.include_tasks: version.yml
   when: khactl_package | length > 0
 
-- name: Check who is a member, and with which khactl
+- name: Check the members and their khactl versions
   ansible.builtin.include_tasks: members.yml
 
 - name: Compare the inventory with the cluster's Kubernetes version and bundle
@@ -51,21 +51,21 @@
     quiet: true
 
 # Apt would refuse it when the hosts have their configuration already. A member keeps what it has.
-- name: Refuse a package for another processor
+- name: Refuse a package for another architecture
   ansible.builtin.assert:
     that: khactl_package_arch in ['', khactl_has.arch]
-    fail_msg: "{{ inventory_hostname }} has a processor {{ khactl_has.arch }}, and khactl_package is for {{ khactl_package_arch }}"
+    fail_msg: "{{ inventory_hostname }} has the architecture {{ khactl_has.arch }}, but khactl_package is for {{ khactl_package_arch }}"
     quiet: true
   when: khactl_has.member | length == 0
 
-- name: Judge the bundle
+- name: Validate the bundle
   ansible.builtin.set_fact:
     khactl_bundle_wrong: "{{ khactl_bundles | khactl.cluster.bundle_problems(khactl_bundle_told, khactl_kubernetes_version, khactl_bundle_digest) }}"
   vars:
     khactl_bundles: "{{ ansible_play_hosts | map('extract', hostvars, 'khactl_has') | list }}"
   run_once: true
 
-- name: Refuse a bundle that cannot be run
+- name: Refuse an unusable bundle
   ansible.builtin.assert:
     that: khactl_bundle_wrong | length == 0
     fail_msg: "{{ khactl_bundle_wrong }}"

@@ -1,7 +1,7 @@
 ---
 # Takes away what khactl made on a host, and what was brought there to install from. An agent that is no member says so
 # (KHA3050); where khactl is not installed it is the shell that does (127).
-- name: Look whether there is something to clean
+- name: Check whether the host needs cleaning
   khactl.cluster.sh:
     cmd: khactl -o json status
   register: khactl_status
@@ -22,7 +22,7 @@
     - "'KHA3050' not in khactl_status.stdout"
 
 # Without an agent that could be asked it would be cleaned again by every run.
-- name: Start the agent that did not run
+- name: Start the agent if it is stopped
   ansible.builtin.systemd_service:
     name: khad.service
     state: started
@@ -30,7 +30,7 @@
 
 # The bundle too, if it was: the files that its manifest names, and no others, since the folder may be somebody's. Folders that are
 # not empty stay.
-- name: Remove what was brought
+- name: Remove the copied files
   ansible.builtin.shell:
     cmd: |
       set -eu

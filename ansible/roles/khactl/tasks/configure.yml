@@ -1,6 +1,6 @@
 ---
 # A cluster that was just founded has this spec already, and says so.
-- name: Compare the spec with the one in force
+- name: Compare the spec with the active spec
   ansible.builtin.command:
     argv: [khactl, -o, json, config, diff, -f, "{{ khactl_spec_seen }}"]
     stdin: "{{ khactl_spec_text }}"
@@ -20,7 +20,7 @@
     quiet: true
   when: khactl_difference is not skipped
 
-- name: Put the new spec in force
+- name: Apply the new spec
   ansible.builtin.command:
     argv: [khactl, config, apply, -f, /etc/khactl/cluster.yaml]
   changed_when: true

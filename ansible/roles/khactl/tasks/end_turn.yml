@@ -1,6 +1,6 @@
 ---
 # Of this host, or of the one that khactl_turn_at names. Another run's turn stays.
-- name: End the turn
+- name: Release the lock
   khactl.cluster.sh:
     cmd: "{{ lookup('ansible.builtin.file', role_path ~ '/files/turn') }}"
   environment:

@@ -1,6 +1,6 @@
 ---
 # Every host is asked, because this host's own agent may be the one that does not run.
-- name: Ask for the cluster's feature level
+- name: Read the cluster's feature level
   khactl.cluster.sh:
     cmd: "khactl -o json status | grep -Eq '^  \"feature_level\": [1-9]'"
   delegate_to: "{{ item }}"

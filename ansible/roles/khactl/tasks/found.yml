@@ -1,7 +1,7 @@
 ---
 # Run again it goes on where it stopped, so an interrupted one is simply repeated. The agent may have brought it to its end since it was
 # asked what it is at (KHA2002). Its end is waited for beside the joins: the others need not wait for the first API server.
-- name: Found the cluster, or go on with it
+- name: Bootstrap the cluster, or resume the bootstrap
   ansible.builtin.command:
     argv: [khactl, init, -f, /etc/khactl/cluster.yaml, --no-wait, --timeout, "{{ khactl_timeout_seconds }}s"]
   register: khactl_init

@@ -1,6 +1,6 @@
 ---
 # Before the package: its agent starts with the installation.
-- name: Make the folder of the configuration
+- name: Create the configuration directory
   ansible.builtin.file:
     path: /etc/khactl
     state: directory
@@ -22,7 +22,7 @@
   when: khactl_has.folder or not ansible_check_mode
 
 # Restarting it stops no component.
-- name: Restart an agent that runs with another configuration
+- name: Restart the agent if its configuration changed
   ansible.builtin.systemd_service:
     name: khad.service
     state: restarted

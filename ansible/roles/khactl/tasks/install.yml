@@ -1,5 +1,5 @@
 ---
-- name: Tell the agent who it is
+- name: Configure the agent's identity
   ansible.builtin.include_tasks: identity.yml
   when: not khactl_has.configured
 
@@ -8,10 +8,10 @@
   when: khactl_has.member | length == 0
 
 # On all of them at once, khavip would be replaced on all of them at once.
-- name: Say how a member is upgraded
+- name: Show how to upgrade a member
   ansible.builtin.debug:
-    msg: "{{ inventory_hostname }} is a member and keeps khactl {{ khactl_has.member }}: the playbook khactl.cluster.upgrade_agent brings
-      {{ khactl_version }} to one host after the other"
+    msg: "{{ inventory_hostname }} is a member and keeps khactl {{ khactl_has.member }}: the playbook khactl.cluster.upgrade_agent installs
+      {{ khactl_version }} one host at a time"
   when:
     - khactl_has.member | length > 0
     - khactl_version not in ['', khactl_has.member]
@@ -28,7 +28,7 @@
     - khactl_has.spec != khactl_spec_text | hash('sha256')
     - khactl_has.folder or not ansible_check_mode
 
-- name: Run the agent, and what hands over at the shutdown
+- name: Start the agent and the shutdown service
   ansible.builtin.systemd_service:
     name: "{{ item }}"
     enabled: true

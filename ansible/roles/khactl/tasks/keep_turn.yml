@@ -1,7 +1,7 @@
 ---
 # On all hosts, by a play that comes to one after the other: the turn would count as given up while the run is at work. Whether a host
 # is still there, the next step finds out.
-- name: Keep the turn
+- name: Renew the lock
   khactl.cluster.sh:
     cmd: touch --no-create /run/khactl-turn
   delegate_to: "{{ khactl_turn_at }}"

@@ -1,7 +1,7 @@
 ---
 # Who is a member already, and of what. One that is no member says so (KHA3050); any other refusal is waited out, and then told: the
 # agent may have just been started.
-- name: Ask each agent for its cluster
+- name: Query each agent's cluster status
   khactl.cluster.sh:
     cmd: khactl -o json status
   register: khactl_status
@@ -16,16 +16,16 @@
   when: khactl_has.runs or not ansible_check_mode
 
 # One that drops out there would not end the run, and might be the only member.
-- name: See that every host is still there
+- name: Verify that every host is still reachable
   ansible.builtin.assert:
     that: khactl_dropped | length == 0
-    fail_msg: "{{ khactl_dropped | join(', ') }} did not answer any more: run this again once it does"
+    fail_msg: "{{ khactl_dropped | join(', ') }} became unreachable: restore the connection, then rerun the playbook"
     quiet: true
   vars:
     khactl_dropped: "{{ ansible_play_hosts_all | difference(ansible_play_hosts) }}"
   run_once: true
 
-- name: Show what an agent has to say instead
+- name: Show the agent's error
   ansible.builtin.assert:
     that: khactl_status.rc | default(1) == 0 or 'KHA3050' in khactl_status.stdout | default('')
     # Lines, for an older Ansible takes one that is JSON for what it describes, and refuses that.
@@ -33,7 +33,7 @@
     quiet: true
   when: khactl_status is not skipped
 
-- name: Note what each agent says
+- name: Record each agent's status
   ansible.builtin.set_fact:
     khactl_is_member: "{{ khactl_seen.cluster | default('') | length > 0 }}"
     khactl_member_of: "{{ khactl_seen.cluster_id | default('') }}"
@@ -45,10 +45,10 @@
   vars:
     khactl_seen: "{{ (khactl_status.stdout | from_json) if khactl_status.rc | default(1) == 0 else {} }}"
 
-- name: Refuse a host that was removed and is not clean
+- name: Refuse a removed host that has not been reset
   ansible.builtin.assert:
     that: not khactl_was_removed
-    fail_msg: "{{ inventory_hostname }} was removed from its cluster: run `khactl reset` there, and then this again"
+    fail_msg: "{{ inventory_hostname }} was removed from its cluster: run `khactl reset` on it, then rerun the playbook"
     quiet: true
 
 - name: Refuse hosts of different clusters
@@ -61,7 +61,7 @@
       {{ ansible_play_hosts | map('extract', hostvars, 'khactl_member_of') | reject('equalto', '') | unique }}
   run_once: true
 
-- name: Choose the host that the others ask
+- name: Choose the host that the others join through
   ansible.builtin.set_fact:
     khactl_founder: "{{ (khactl_there + khactl_coming + khactl_able) | first }}"
   vars:
@@ -73,9 +73,9 @@
     khactl_able: "{{ khactl_hosts_wanted | selectattr('role', 'equalto', 'control-plane') | map(attribute='inventory_name') | list }}"
   run_once: true
 
-- name: Refuse to found a cluster where one was expected
+- name: Refuse to bootstrap when an existing cluster is expected
   ansible.builtin.assert:
     that: khactl_found | bool or hostvars[khactl_founder].khactl_is_member
-    fail_msg: "none of these hosts is a member of a cluster, and none may be founded (khactl_found): run the playbook khactl.cluster.site first"
+    fail_msg: "none of these hosts is a member of a cluster, and bootstrapping is disabled (khactl_found): run the playbook khactl.cluster.site first"
     quiet: true
   run_once: true

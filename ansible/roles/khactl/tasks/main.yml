@@ -1,59 +1,59 @@
 ---
-- name: Check the inventory and reach every host
+- name: Validate the inventory and connect to every host
   ansible.builtin.include_tasks: check.yml
 
-- name: Change the hosts, one person at a time
+- name: Change the hosts while holding the lock
   block:
-    - name: Take the turn
+    - name: Acquire the lock
       ansible.builtin.include_tasks: take_turn.yml
 
     # Who had the turn until now may have changed it.
-    - name: Look at what there is once more
+    - name: Inspect the hosts again
       ansible.builtin.include_tasks: ask.yml
 
     - name: Install
       ansible.builtin.include_tasks: install.yml
 
-    - name: Look at what there is
+    - name: Read the cluster membership
       ansible.builtin.include_tasks: look.yml
 
-    - name: Check every host
+    - name: Run the preflight checks
       ansible.builtin.include_tasks: preflight.yml
       when: not khactl_is_member
 
-    - name: Bring the bundle to the host that the others ask
+    - name: Copy the bundle to the host that the others join through
       ansible.builtin.include_tasks: bundle.yml
       when: inventory_hostname == khactl_founder
 
-    - name: Keep the turn
+    - name: Renew the lock
       khactl.cluster.sh:
         cmd: touch --no-create /run/khactl-turn
       changed_when: false
 
     # A founding that was interrupted goes on with the spec in force alone, and that may be what held it up.
-    - name: Correct the spec that an interrupted founding goes by
+    - name: Update the spec of an interrupted bootstrap
       ansible.builtin.include_tasks: configure.yml
       when:
         - khactl_apply_config | bool
         - "'init' in khactl_begun"
 
-    - name: Found the cluster
+    - name: Bootstrap the cluster
       ansible.builtin.include_tasks: found.yml
 
-    - name: Join the others
+    - name: Join the other hosts
       ansible.builtin.include_tasks: join.yml
 
-    - name: Keep the turn again
+    - name: Renew the lock again
       khactl.cluster.sh:
         cmd: touch --no-create /run/khactl-turn
       changed_when: false
 
-    - name: Put the spec in force
+    - name: Apply the spec
       ansible.builtin.include_tasks: configure.yml
       when: khactl_apply_config | bool
 
-    - name: See that all is well
+    - name: Verify cluster health
       ansible.builtin.include_tasks: verify.yml
   always:
-    - name: End the turn
+    - name: Release the lock
       ansible.builtin.include_tasks: end_turn.yml

@@ -1,5 +1,5 @@
 ---
-- name: Make a folder for what is installed from
+- name: Create the directory for the package
   ansible.builtin.file:
     path: /opt/khactl/release
     state: directory
@@ -12,7 +12,7 @@
 - name: Install from a Debian package
   when: khactl_package is search('\.deb$')
   block:
-    - name: Bring the package
+    - name: Copy the package
       ansible.builtin.copy:
         src: "{{ khactl_package }}"
         dest: "/opt/khactl/release/{{ khactl_package | basename }}"
@@ -26,7 +26,7 @@
     # A host that has what it depends on needs no mirror; on one that lacks some, the lists of what there is may be empty. A
     # machine that has just come up may be at its own upgrades.
     # Its file stays, so that the next run brings nothing; those of other versions are of no use.
-    - name: Install it, unless it is this very build that is installed
+    - name: Install the package unless this build is already installed
       ansible.builtin.shell:
         executable: /bin/bash
         cmd: |
@@ -48,7 +48,7 @@
       changed_when: khactl_deb_installed.stdout | length > 0
       check_mode: false
 
-- name: Install from the hosts' own repositories
+- name: Install from the hosts' repositories
   ansible.builtin.apt:
     name: "{{ khactl_package_name }}"
     install_recommends: false
@@ -64,7 +64,7 @@
     # Two builds may have the same version.
     khactl_installed_mark: "installed-{{ khactl_package_found.stat.checksum }}"
   block:
-    - name: Look which build it is
+    - name: Identify the build
       ansible.builtin.stat:
         path: "{{ khactl_package }}"
       delegate_to: localhost
@@ -73,7 +73,7 @@
       register: khactl_package_found
 
     # Again unless it was installed: an interrupted run may have left a part of it.
-    - name: Unpack it
+    - name: Unpack the tarball
       ansible.builtin.unarchive:
         src: "{{ khactl_package }}"
         dest: /opt/khactl/release
@@ -84,7 +84,7 @@
       when: not (ansible_check_mode and khactl_release is changed)
 
     # Its mark says that the script came to its end, and the program that no other version came after it.
-    - name: Look whether it is what is installed
+    - name: Compare it with the installed build
       ansible.builtin.command:
         argv: [sh, -c, 'test -e "$0" && cmp -s usr/bin/khad /usr/local/bin/khad', "{{ khactl_installed_mark }}"]
         chdir: "/opt/khactl/release/{{ khactl_version_folder }}"
@@ -110,7 +110,7 @@
         - khactl_tarball_installed is changed
         - not ansible_check_mode
 
-    - name: Remove the versions before it
+    - name: Remove earlier versions
       ansible.builtin.command:
         argv:
           - find

@@ -1,6 +1,6 @@
 ---
 # All but the founder get the bundle from it as they join, and each tries its way to all the others.
-- name: Let khactl check the host
+- name: Run khactl preflight
   ansible.builtin.command:
     argv: "{{ ['khactl', '-o', 'json', 'preflight', '-f', khactl_spec_seen] + khactl_preflight_join + khactl_preflight_peers }}"
     stdin: "{{ khactl_spec_text }}"
@@ -18,7 +18,7 @@
 
 # A bundle that is not there yet is no fault of a host that gets it by this run: one from the machine that runs Ansible or
 # from the release site, the others from that one.
-- name: Judge what it found
+- name: Evaluate the preflight results
   ansible.builtin.set_fact:
     khactl_found_here: "{{ khactl_preflight | khactl.cluster.preflight_judged(khactl_missing if khactl_has.manifest | length == 0 else khactl_half) }}"
   vars:
@@ -27,14 +27,14 @@
     khactl_half: "{{ ['KHA1108', 'KHA1109'] if khactl_is_asked and khactl_bundle_told.folder | default(false) else [] }}"
   when: khactl_preflight is not skipped
 
-- name: Show what it found
+- name: Show the preflight results
   ansible.builtin.debug:
     msg: "{{ khactl_found_here.shown }}"
   when: khactl_preflight is not skipped
 
-- name: Refuse a host that is not fit
+- name: Refuse a host that failed the preflight checks
   ansible.builtin.assert:
     that: khactl_found_here.blocking | length == 0
-    fail_msg: "{{ [inventory_hostname ~ ' is not fit, and nothing was founded or joined:'] + khactl_found_here.blocking }}"
+    fail_msg: "{{ [inventory_hostname ~ ' failed the preflight checks; no host was bootstrapped or joined:'] + khactl_found_here.blocking }}"
     quiet: true
   when: khactl_preflight is not skipped

@@ -1,10 +1,10 @@
 ---
-- name: Check the inventory and reach every host
+- name: Validate the inventory and connect to every host
   ansible.builtin.include_tasks: check.yml
 
 - name: Restore while holding the lock
   block:
-    - name: Take the lock
+    - name: Acquire the lock
       ansible.builtin.include_tasks: take_turn.yml
 
     # The previous holder of the lock may have changed the hosts.
@@ -15,7 +15,7 @@
     - name: Refuse the hosts of another cluster
       ansible.builtin.assert:
         that: khactl_found_cluster in ['', khactl_cluster_name]
-        fail_msg: "{{ inventory_hostname }} is a host of the cluster {{ khactl_found_cluster }}, and not of {{ khactl_cluster_name }}"
+        fail_msg: "{{ inventory_hostname }} belongs to the cluster {{ khactl_found_cluster }}, not to {{ khactl_cluster_name }}"
         quiet: true
       vars:
         khactl_found_cluster: "{{ (khactl_has.status or {}).cluster | default('') }}"
@@ -26,7 +26,7 @@
     - name: Choose the host that restores
       ansible.builtin.include_tasks: look.yml
 
-    - name: Bring the bundle to that host
+    - name: Copy the bundle to that host
       ansible.builtin.include_tasks: bundle.yml
       when: inventory_hostname == khactl_founder
 

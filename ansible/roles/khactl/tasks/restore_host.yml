@@ -9,7 +9,7 @@
       s3-ca-file: "{{ khactl_restore_s3_ca_file | default('') }}"
     khactl_restore_given: "{{ khactl_restore_files | dict2items | selectattr('value') | map(attribute='key') | list }}"
   block:
-    - name: Make a private directory
+    - name: Create a private directory
       ansible.builtin.file:
         path: "{{ khactl_secrets }}"
         state: directory
@@ -24,7 +24,7 @@
       loop: "{{ khactl_restore_given }}"
 
     # Through standard input: the copy module would stage them in the SSH user's home directory.
-    - name: Bring the key and the credentials
+    - name: Copy the key and the credentials
       ansible.builtin.command:
         argv: [install, -m, "0600", /dev/stdin, "{{ khactl_secrets }}/{{ item }}"]
         stdin: "{{ lookup('ansible.builtin.file', khactl_restore_files[item]) }}"
@@ -34,14 +34,14 @@
       changed_when: true
       no_log: true
 
-    - name: Make a directory for the archive
+    - name: Create a directory for the archive
       ansible.builtin.tempfile:
         state: directory
         path: /var/tmp
         prefix: khactl-restore-
       register: khactl_restore_work
 
-    - name: Bring the archive
+    - name: Copy the archive
       ansible.builtin.copy:
         src: "{{ khactl_restore_archive }}"
         dest: "{{ khactl_restore_work.path }}/archive"

@@ -3,12 +3,12 @@
 # host is first in their inventories or is down. The agents' journal cannot tell it: it begins with the cluster, and it
 # rightly lets several hosts join at once. A run that was interrupted left its turn behind: its owner takes it up again
 # once that run is not there any more, and for anybody else it ends after a while.
-- name: Note which run this is
+- name: Record this run's ID
   ansible.builtin.set_fact:
     khactl_turn_runs: "{{ lookup('ansible.builtin.pipe', 'sh ' ~ (role_path ~ '/files/runs') | quote).split() }}"
   run_once: true
 
-- name: Take the turn
+- name: Acquire the lock
   khactl.cluster.sh:
     cmd: "{{ lookup('ansible.builtin.file', role_path ~ '/files/turn') }}"
   environment:
@@ -22,20 +22,20 @@
   changed_when: false
   failed_when: false
 
-- name: Remember whose turn it is
+- name: Record the lock's state
   ansible.builtin.set_fact:
     khactl_has_turn: "{{ khactl_turn is not skipped and khactl_turn.rc | default(1) == 0 }}"
-    khactl_turn_refusal: "{{ khactl_turn.stdout | trim | default('it cannot be told whose turn it is', true) if khactl_turn.rc | default(0) != 0 else '' }}"
+    khactl_turn_refusal: "{{ khactl_turn.stdout | trim | default('cannot determine the lock holder', true) if khactl_turn.rc | default(0) != 0 else '' }}"
 
-- name: Note who refuses
+- name: Collect the lock errors
   ansible.builtin.set_fact:
     khactl_turn_refusals: "{{ ansible_play_hosts | map('extract', hostvars, 'khactl_turn_refusal') | reject('equalto', '') | list }}"
 
-- name: Give back what was taken elsewhere
+- name: Release the locks on the other hosts
   ansible.builtin.include_tasks: end_turn.yml
   when: khactl_turn_refusals | length > 0
 
-- name: Refuse a second run at the same time
+- name: Refuse a concurrent run
   ansible.builtin.assert:
     that: khactl_turn_refusals | length == 0
     fail_msg: "{{ khactl_turn_refusals | first | default('') }}"

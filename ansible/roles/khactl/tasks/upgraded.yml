@@ -11,7 +11,7 @@
   # spec.files can hold keys.
   no_log: true
 
-- name: Refuse another Kubernetes version or bundle than the cluster has
+- name: Refuse a Kubernetes version or bundle that differs from the cluster's
   ansible.builtin.assert:
     that:
       - khactl_wanted.kubernetesVersion | default('') == khactl_active.kubernetesVersion

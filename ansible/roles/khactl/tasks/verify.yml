@@ -20,7 +20,7 @@
   delay: 1
   when: not ansible_check_mode
 
-- name: Show what is not well
+- name: Show the cluster's problems
   ansible.builtin.debug:
     msg: "{{ item.code }} {{ item.host }}: {{ item.text }}; try: {{ item.advice }}"
   loop: "{{ (khactl_end.stdout | from_json).problems | default([]) if khactl_end.rc | default(1) == 0 else [] }}"
@@ -28,10 +28,10 @@
     label: "{{ item.code }}"
   run_once: true
 
-- name: Refuse to call it done
+- name: Fail if the cluster is not ready
   ansible.builtin.assert:
     that: khactl_end is not failed and khactl_end is reachable
-    fail_msg: "not all hosts are ready with one that holds the VIP after {{ khactl_timeout_seconds }} s: {{ khactl_end.stdout_lines
+    fail_msg: "not all hosts are ready, or no host holds the VIP, after {{ khactl_timeout_seconds }} s: {{ khactl_end.stdout_lines
       | default([], true) | join(' ') if khactl_end.rc | default(1) != 0 else 'see above, and `khactl status`' }}"
     quiet: true
   run_once: true

@@ -34,7 +34,7 @@
     - holds: "{{ khactl_node_names | select('equalto', khactl_host_name) | list | length == 1 }}"
       problem: "shares the name {{ khactl_host_name }} with another host: set khactl_host_name"
     - holds: "{{ khactl_node_facts.joined or khactl_node_facts.swaps == 0 or 'Swap' in khactl_node_ignore_preflight_errors }}"
-      problem: "has swap, with which the kubelet does not start: turn it off, or set failSwapOn to false in spec.addons.kubelet.config
+      problem: "has swap enabled, so the kubelet cannot start: turn it off, or set failSwapOn to false in spec.addons.kubelet.config
         and add Swap to khactl_node_ignore_preflight_errors"
   loop_control:
     label: "{{ item.holds }}"
