@@ -26,7 +26,7 @@ SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scrip
 KHACTL_WORKERS ?= 2
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
-help: ## this list
+help: ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 24
 
 setup:
@@ -43,12 +43,12 @@ build: rocksdb ## compile khad, khavip and khactl
 	@echo "build: khad, khavip, khactl"
 	@$(ENV); cargo build --locked --workspace --bins --test e2e_sizes
 
-package: rocksdb ## a .deb and a tarball of the release build, into the cache's folder packages
-	@echo "package: the release build (about ten minutes the first time)"
+package: rocksdb ## build the release .deb and tarball into packages/ in the cache
+	@echo "package: compiling the release build (about ten minutes the first time)"
 	@$(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl --bins
 	@packaging/build
 
-lab: build kube ## three hosts and two workers: kill the holder and the leader, see the outage, scale a Deployment
+lab: build kube ## start three hosts and two workers, kill the VIP holder and the leader, print the outage, scale a Deployment
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --workers $(KHACTL_WORKERS)
 
 test: rocksdb kube ## unit, property and root tests, and an end-to-end test of each capability (as root)
@@ -61,11 +61,11 @@ test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-
 test-long: rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
 	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test 'not ($(ROLLOUT) or $(UPGRADE))'
 
-test-upgrade: rocksdb kube ## a cluster of the released khactl, upgraded host by host and downgraded
+test-upgrade: rocksdb kube ## upgrade a cluster from the released khactl one host at a time, then downgrade it
 	@scripts/released
 	@scripts/test '$(UPGRADE)'
 
-test-rollout: rocksdb kube ## the packages, the playbooks and the quick start, on hosts with systemd
+test-rollout: rocksdb kube ## test the packages, the playbooks and the quick start on hosts with systemd
 	@scripts/released
 	@scripts/test '$(ROLLOUT)'
 
@@ -83,50 +83,50 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@echo "lint: docs"
 	@$(ENV); RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps --document-private-items --quiet
 	@scripts/book
-	@echo "lint: roll-out"
+	@echo "lint: rollout"
 	@scripts/ansible lint
 	@scripts/vagrant check
 
-verify: lint ## those and the tests that need no root
-	@echo "verify: tests that need no root"
+verify: lint ## run lint and the tests that do not need root
+	@echo "verify: tests that do not need root"
 	@$(ENV); $(NEXTEST) --profile ci -E '$(PLAIN)'
 
-fix: rocksdb ## write what verify only checks: format, the lints that can fix themselves, the reference in docs
+fix: rocksdb ## format the code, apply automatic lint fixes and regenerate docs/reference
 	@$(ENV); cargo clippy --fix --workspace --all-targets --allow-dirty --allow-staged
 	@$(ENV); cargo fmt --all
 
 	@$(ENV); KHACTL_WRITE_REFERENCE=1 cargo test --locked --quiet -p khactl-tests --test documents -- reference
 
-docs: setup ## the documents as a book, into the cache's folder book
+docs: setup ## build the documentation as a book into book/ in the cache
 	@scripts/setup docs
 	@scripts/book
 
-bench: build kube package bench-balancer ## the figures of the programs as they are released, side by side with the same components started by hand, the balancer's among them; tables into docs/benchmarks
+bench: build kube package bench-balancer ## benchmark the release build and its balancer against manually started components; writes docs/benchmarks
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench -- --into docs/benchmarks
-	@echo "bench: what clients have of an API server that is killed; bench-failover has all faults"
+	@echo "bench: client impact of a killed API server; bench-failover covers all faults"
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" KHACTL_BENCH_ROUNDS="$${KHACTL_BENCH_ROUNDS:-5}" \
 	  cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- --contenders khactl-lan,khactl-fast \
 	  --only apiserver-killed,apiserver-killed-loopback --fresh --journal "$$KHACTL_CACHE/bench-failover/bench.jsonl"
 
-bench-failover: build kube package ## twenty rounds of every fault beside keepalived and haproxy, about two hours; table and picture into docs/benchmarks
+bench-failover: build kube package ## compare failover with keepalived and haproxy, twenty rounds per fault (about two hours); writes docs/benchmarks
 	@scripts/setup failover
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- --into docs/benchmarks
 
-bench-load: build kube package ## does the VIP stay where it is on a busy machine with stalling disks: ten minutes for each profile
+bench-load: build kube package ## check that the VIP does not move under CPU load and disk stalls (ten minutes per profile)
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- load --into docs/benchmarks
 
-bench-balancer: build package ## the balancer, as it is released, beside haproxy over the same backends, about five minutes; table into docs/benchmarks
+bench-balancer: build package ## compare the balancer's release build with haproxy (about five minutes); writes docs/benchmarks
 	@scripts/setup balancer
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-balancer -- --into docs/benchmarks
 
-bench-backup: build kube package ## backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB, beside the same steps by hand
+bench-backup: build kube package ## measure backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB against the manual procedure
 	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
 
 test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases of Kubernetes (RELEASES), twenty minutes for each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
 	  KHACTL_WORKERS=0 KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
 
-soak: build kube ## the long runs: a thousand crashes, every step killed, every fault of the VIP twenty times
+soak: build kube ## long-running tests: a thousand crashes, a kill at every step, every VIP fault twenty times
 	@scripts/released
 	@KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 NEXTEST_PROFILE=soak scripts/test 'binary(/^(root|e2e)_/) or test(/^simulation::/)'
 
@@ -136,10 +136,10 @@ chaos: build kube ## random faults and commands under a writer and the VIP oracl
 sim: setup ## the lease's simulation, five million seeds (KHACTL_SIM_SEEDS, KHACTL_SIM_FIRST)
 	@$(ENV); KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-5000000} cargo nextest run --locked --profile soak -p khactl-lease --no-capture -E 'test(/^simulation::no_seed/)'
 
-machine-test: rocksdb ## what no container has, on Debian's own kernel by qemu: VLANs, bonds, cgroups that share out the processors, a kubelet on cgroup v2
+machine-test: rocksdb ## tests that need a Debian kernel in QEMU: VLANs, bonds, the cgroup CPU controller, a kubelet on cgroup v2
 	@scripts/setup vagrant
 	@scripts/machine test
 
-vagrant-test: package kube ## a host and a client by Vagrant and libvirt, really brought up; twenty minutes where the processor is emulated
+vagrant-test: package kube ## boot a host and a client with Vagrant and libvirt (twenty minutes with CPU emulation)
 	@scripts/setup vagrant
 	@scripts/vagrant test

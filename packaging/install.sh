@@ -10,7 +10,7 @@ cd "$(dirname "$0")"
 PREFIX=/usr/local
 UNITS=/etc/systemd/system
 
-[ "$(id -u)" = 0 ] || { echo "install: needs root" >&2; exit 1; }
+[ "$(id -u)" = 0 ] || { echo "install: must be run as root" >&2; exit 1; }
 systemd=false
 [ -d /run/systemd/system ] && systemd=true
 
@@ -35,20 +35,20 @@ if [ "${1:-}" = --remove ]; then
   fi
   files | while read -r _ to; do rm -f "$to"; done
   if $systemd; then systemctl daemon-reload; fi
-  echo "install: removed; components that run go on, and /etc/khactl, /var/lib/khactl, /var/log/khactl stay"
+  echo "install: removed; components keep running, and /etc/khactl, /var/lib/khactl and /var/log/khactl are kept"
   exit
 fi
 
 # These units win over the package's, and dpkg would go on telling and upgrading what does not run.
 if dpkg-query --search /usr/bin/khad >/dev/null 2>&1; then
-  echo "install: installed from the package here (/usr/bin/khad): first \`dpkg --remove khactl\`, and after this" \
-    "run ./install.sh again; what runs goes on" >&2
+  echo "install: khactl is already installed from the Debian package (/usr/bin/khad): run \`dpkg --remove khactl\`, then" \
+    "run ./install.sh again; components keep running" >&2
   exit 1
 fi
 
 # Before anything is replaced: a system may lack what they are linked with.
 usr/bin/khad --version >/dev/null && usr/bin/khavip --version >/dev/null ||
-  { echo "install: the programs do not run on this system, and nothing was changed: it needs glibc 2.34 and the libstdc++ of GCC 12, or newer ones" >&2; exit 1; }
+  { echo "install: the binaries do not run on this system: they need glibc 2.34 and the libstdc++ of GCC 12, or newer; nothing was changed" >&2; exit 1; }
 
 files | while read -r from to; do
   mkdir -p "$(dirname "$to")"
@@ -80,7 +80,7 @@ if $systemd; then
       esac
     done
   fi
-  echo "install: khad runs; next: khactl preflight"
+  echo "install: khad is running; next: khactl preflight"
 else
-  echo "install: there is no systemd: start $PREFIX/bin/khad by what there is, so that its children outlive it"
+  echo "install: systemd is not running: start $PREFIX/bin/khad with your init system, and let its child processes keep running when it stops"
 fi
