@@ -1,8 +1,8 @@
 //! A client that opens a fresh connection every 2 ms, sends a request on it and waits for the answer.
 //!
 //! It asks through, to the apiserver behind the address: a balancer takes connections also when there
-//! is nobody behind it. The request is plain HTTP on a TLS port, which the apiserver answers at once with
-//! one line; a TLS handshake would cost it more than everything that is measured. No try waits for another.
+//! is nobody behind it. The request is a TLS ClientHello, which the balancer treats like that of any client. It offers only TLS 1.0, so
+//! the API server answers at once with an alert: 500 complete handshakes a second would disturb the measurement. No try waits for another.
 //!
 //! It runs in a thread of this process inside the client's network, with real-time priority where the
 //! machine gives it: a probe that is late measures itself.
@@ -36,8 +36,10 @@ const TIMEOUT: Duration = Duration::from_millis(300);
 /// Above everything that has no real-time priority, below what the programs under test ask for.
 const PRIORITY: i32 = 2;
 
-const REQUEST: &[u8] = b"GET /livez HTTP/1.0\r\n\r\n";
-const ANSWER: &[u8] = b"HTTP/";
+/// The record and message headers, the version, the random bytes, no session, one cipher suite and no compression.
+const REQUEST: &[u8] = b"\x16\x03\x01\x00\x2d\x01\x00\x00\x29\x03\x01khactl-probe-khactl-probe-khactl\x00\x00\x02\x00\x2f\x01\x00";
+/// The start of an alert record.
+const ANSWER: &[u8] = b"\x15\x03";
 
 /// A running probe. Dropped, it ends.
 #[derive(Debug)]
@@ -196,7 +198,7 @@ async fn answered(target: SocketAddr) -> std::io::Result<()> {
     if answer == ANSWER {
         Ok(())
     } else {
-        Err(std::io::Error::other("an answer that is not HTTP"))
+        Err(std::io::Error::other("the answer is not a TLS alert"))
     }
 }
 
@@ -232,9 +234,9 @@ mod tests {
 
     #[test]
     fn only_a_try_that_was_answered_from_behind_the_address_succeeds() {
-        assert!(tried(b"HTTP/1.0 400 Bad Request\r\n\r\n").ok);
+        assert!(tried(b"\x15\x03\x01\x00\x02\x02\x46").ok);
         let closed = tried(b"");
         assert!(!closed.ok && !closed.error.is_empty());
-        assert!(!tried(b"\x15\x03\x01\x00\x02").ok);
+        assert!(!tried(b"HTTP/1.0 400 Bad Request\r\n\r\n").ok);
     }
 }

@@ -92,13 +92,25 @@ pub(crate) async fn findings(agent: &Agent, question: &Question) -> Vec<Finding>
         bundle::excuse(&mut all, spec, host_arch()).await;
     }
     // Apart from the measurement of delays, which the disk would be in the way of.
-    let (measured, paths, vip, twin) = tokio::join!(
+    let ((measured, fsync_p99_us), paths, vip, twin) = tokio::join!(
         host::measured(agent, spec),
         paths::tried(agent, spec, &question.peers),
         vip::findings(agent, spec, question.joins),
         who_else::finding(agent.config.advertise_address),
     );
     all.extend(measured);
+    let active = host::in_force(agent);
+    let plane = spec.or(active.as_ref()).map(|spec| &spec.control_plane);
+    if let Some(fsync_p99_us) =
+        fsync_p99_us.filter(|_| plane.is_none_or(|plane| plane.mode == Mode::Managed))
+    {
+        let profile = plane.map(|plane| plane.etcd.profile).unwrap_or_default();
+        all.push(judged(khactl_plan::etcd_timing::finding(
+            profile,
+            fsync_p99_us,
+            paths.round_trip_us,
+        )));
+    }
     all.extend(paths.findings);
     all.extend(vip);
     all.extend(twin);

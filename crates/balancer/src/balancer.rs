@@ -1,7 +1,7 @@
 //! The handle of the balancer: what others tell it and ask it, from any thread. It does no work
 //! itself; that is [`BalancerTask`]'s.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use tokio::sync::watch;
 
 use crate::backend::{Backend, BackendStatus, Choice};
 use crate::blame::Record;
+use crate::clients::Clients;
 use crate::config::{BalancerConfig, Limits, Method};
 use crate::connection::Client;
 use crate::parting::{Gone, Parting, Partings};
@@ -60,6 +61,7 @@ pub(crate) struct Shared {
     current: Mutex<Current>,
     problems: Mutex<BTreeMap<String, String>>,
     pub(crate) partings: Partings,
+    pub(crate) clients: Clients,
     /// Per listening address, the count of times that its connections were ended.
     listener_cuts: Mutex<BTreeMap<IpAddr, watch::Sender<u64>>>,
 }
@@ -68,6 +70,7 @@ pub(crate) struct Shared {
 struct Current {
     method: Method,
     backends_speak_tls: bool,
+    no_replay: bool,
     proxy_protocol: bool,
     limits: Limits,
     room: Option<Room>,
@@ -89,6 +92,7 @@ impl Balancer {
             current: Mutex::default(),
             problems: Mutex::default(),
             partings: Partings::default(),
+            clients: Clients::default(),
             listener_cuts: Mutex::default(),
         });
         let task = BalancerTask::new(shared.clone());
@@ -108,6 +112,11 @@ impl Balancer {
     /// True while at least one backend is healthy.
     pub fn any_healthy(&self) -> watch::Receiver<bool> {
         self.shared.any_healthy.subscribe()
+    }
+
+    /// The remote addresses of the open connections, except those that came by loopback. The receiver is notified when they change.
+    pub fn clients(&self) -> watch::Receiver<BTreeSet<SocketAddr>> {
+        self.shared.clients.subscribe()
     }
 
     /// Resets the connections that clients made to this local address: for when it has left the host, and nothing can
@@ -162,6 +171,7 @@ impl Shared {
         current.method = config.method;
         current.backends_speak_tls = config.health.scheme.is_tls();
         current.proxy_protocol = config.proxy_protocol;
+        current.no_replay = config.no_replay;
         current.limits = config.limits.clone();
         let room = room(current.limits.connections, self.bearable);
         if room.by_descriptors && current.room != Some(room) {
@@ -251,7 +261,13 @@ impl Shared {
         matches!(backend.try_write(&header), Ok(written) if written == header.len())
     }
 
-    /// Whether what is no TLS is refused by every backend.
+    /// Whether an unanswered TLS handshake may be sent to another backend.
+    pub(crate) fn replays_handshakes(&self) -> bool {
+        let current = self.current();
+        current.backends_speak_tls && !current.no_replay
+    }
+
+    /// Whether the backends are TLS servers.
     pub(crate) fn backends_speak_tls(&self) -> bool {
         self.current().backends_speak_tls
     }

@@ -20,6 +20,8 @@ pub struct BalancerConfig {
     /// Whether backends are told who their clients are, before anything else (PROXY protocol, version 2). They must
     /// understand it then, on every connection.
     pub proxy_protocol: bool,
+    /// Never send a client's TLS handshake to a second backend.
+    pub no_replay: bool,
 }
 
 /// What clients may take of this program.

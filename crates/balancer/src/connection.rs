@@ -110,6 +110,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, arrival: Arrival, _place: Place, 
     let Ok(mut client) = arrival.settle() else {
         return;
     };
+    let _listed = shared.clients.add(client.address, client.listener);
     let mut silence = Some(shared.await_first_word());
     let mut said = Said::default();
     let mut past = Past::default();
@@ -181,7 +182,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, arrival: Arrival, _place: Place, 
                     return;
                 }
                 backend.suspect("a connection closed without a response");
-                if !said.may_be_repeated(shared.backends_speak_tls()) {
+                if !said.may_be_repeated(shared.replays_handshakes()) {
                     give_up();
                     return;
                 }
@@ -263,7 +264,7 @@ impl Opening<'_> {
                     let now = monotonic();
                     let speak_tls = shared.backends_speak_tls();
                     let may_leave = said.asks()
-                        && said.may_be_repeated(speak_tls)
+                        && said.may_be_repeated(shared.replays_handshakes())
                         && !past.has_passed_by(backend);
                     if may_leave
                         && shared.another_is_well(backend, past)

@@ -9,6 +9,7 @@ mod backend;
 mod balancer;
 mod blame;
 mod check;
+mod clients;
 mod config;
 mod connection;
 mod dial;

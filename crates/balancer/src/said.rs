@@ -3,9 +3,8 @@
 //! A process that dies has a kernel that goes on connecting for some milliseconds, and then resets what it
 //! connected. To such a client nothing was answered, and to try another backend is better than to let it fail, as
 //! long as nothing can happen twice by it:
-//! - Backends that speak TLS (their checks do) can act on nothing before their own first message; bytes that are no
-//!   TLS they refuse. The exception is early data (RFC 8446, 2.3), which comes as a record of application data in
-//!   the client's first flight: where there is one, nothing is repeated.
+//! - A TLS server acts on nothing before its own first message, so handshake records can be replayed. Nothing else is: early
+//!   data (RFC 8446, 2.3) may have been processed, and a backend may also accept plaintext on its TLS port.
 //! - Of others nothing is known. They may have acted on the first byte, so only silence is repeated.
 //!
 //! Pure.
@@ -16,7 +15,9 @@ pub(crate) const SAID_BYTES_MAX: usize = 16 * 1024;
 /// Record types of TLS (RFC 8446, 5.1).
 const HANDSHAKE: u8 = 22;
 const ALERT: u8 = 21;
-const APPLICATION_DATA: u8 = 23;
+
+/// The first version byte of every TLS record.
+const MAJOR_VERSION: u8 = 3;
 
 /// The type, two bytes of version, two of length.
 const RECORD_HEADER_BYTES: usize = 5;
@@ -48,20 +49,17 @@ impl Said {
     }
 
     /// Whether all of it may be said to another backend after this one ended unanswering.
-    pub(crate) fn may_be_repeated(&self, backends_speak_tls: bool) -> bool {
+    pub(crate) fn may_be_repeated(&self, replays_handshakes: bool) -> bool {
         if self.passed == 0 {
             return true;
         }
-        self.room() > 0 && backends_speak_tls && !has_early_data(&self.bytes)
+        self.room() > 0 && replays_handshakes && is_only_handshake(&self.bytes)
     }
 }
 
-fn has_early_data(bytes: &[u8]) -> bool {
-    // What begins as no handshake is no TLS, and refused by who speaks it.
-    if bytes.first() != Some(&HANDSHAKE) {
-        return false;
-    }
-    records(bytes).any(|record| record.kind == APPLICATION_DATA)
+fn is_only_handshake(bytes: &[u8]) -> bool {
+    bytes.get(1).is_none_or(|version| *version == MAJOR_VERSION)
+        && records(bytes).all(|record| record.kind == HANDSHAKE)
 }
 
 fn is_whole_greeting(bytes: &[u8]) -> bool {
@@ -111,6 +109,8 @@ fn records(bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
 mod tests {
     use super::*;
 
+    const APPLICATION_DATA: u8 = 23;
+
     fn record(kind: u8, length: u8) -> Vec<u8> {
         let mut record = vec![kind, 3, 1, 0, length];
         record.extend(vec![APPLICATION_DATA; length.into()]);
@@ -141,7 +141,11 @@ mod tests {
         let hello = said(&[record(HANDSHAKE, 200)]);
         assert!(hello.may_be_repeated(true));
         assert!(!hello.may_be_repeated(false));
-        let in_two = said(&[record(HANDSHAKE, 100), record(HANDSHAKE, 7), vec![20, 3]]);
+        let in_two = said(&[
+            record(HANDSHAKE, 100),
+            record(HANDSHAKE, 7),
+            vec![HANDSHAKE, 3],
+        ]);
         assert!(in_two.may_be_repeated(true));
     }
 
@@ -154,10 +158,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_tls_may_be_repeated_to_who_refuses_it() {
-        let plain = said(&[b"GET /livez HTTP/1.0\r\n\r\n".to_vec()]);
-        assert!(plain.may_be_repeated(true));
-        assert!(!plain.may_be_repeated(false));
+    fn only_handshake_records_are_replayed() {
+        let request = b"POST /api HTTP/1.0\r\n\r\n".to_vec();
+        for bytes in [
+            request.clone(),
+            [record(HANDSHAKE, 200), request].concat(),
+            record(ALERT, 2),
+            vec![HANDSHAKE, b'x', 1, 0, 0],
+        ] {
+            assert!(
+                !said(std::slice::from_ref(&bytes)).may_be_repeated(true),
+                "{bytes:?}"
+            );
+        }
     }
 
     #[test]
@@ -211,7 +224,7 @@ mod tests {
             for byte in [0, HANDSHAKE, APPLICATION_DATA, 255] {
                 let mut bytes = vec![HANDSHAKE];
                 bytes.extend(vec![byte; length]);
-                let _either = (has_early_data(&bytes), is_whole_greeting(&bytes));
+                let _either = (is_only_handshake(&bytes), is_whole_greeting(&bytes));
             }
         }
     }

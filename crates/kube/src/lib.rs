@@ -8,6 +8,7 @@
 
 mod api;
 pub mod builtin;
+pub mod endpoints;
 pub mod health;
 pub mod manifest;
 pub mod node;

@@ -34,6 +34,9 @@ pub struct EtcdHealth {
     /// Under [`CORRUPT`]: the revision, the compacted revision and the hash of the member's keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash: Option<(i64, i64, u32)>,
+    /// 99 % of the member's recent log syncs took at most this long, in microseconds; absent until enough were measured.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fsync_p99_us: Option<u32>,
 }
 
 impl EtcdHealth {

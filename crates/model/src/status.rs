@@ -58,6 +58,22 @@ pub struct ClusterStatus {
     /// The CAs and other keys.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<KeyStatus>,
+    /// etcd's timing; absent in external mode.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_timing: Option<EtcdTiming>,
+}
+
+/// etcd's timing profile, and what the slowest host measures.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EtcdTiming {
+    /// `standard` or `fast`.
+    pub profile: String,
+    /// The fastest profile that every host supports; empty until all have been measured.
+    pub supports: String,
+    /// The highest 99th percentile of etcd's log syncs, in microseconds.
+    pub fsync_p99_us: u32,
+    /// The highest round-trip time to a majority, in microseconds.
+    pub round_trip_us: u32,
 }
 
 /// An upgrade that is neither finalized nor rolled back.

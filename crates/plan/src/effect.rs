@@ -215,6 +215,8 @@ pub struct VipFeed {
     pub health: Health,
     /// Whether backends are told who their clients are.
     pub proxy_protocol: bool,
+    /// Whether an unanswered TLS handshake is sent to another backend.
+    pub replay_handshake: bool,
     /// What clients may take.
     pub limits: Limits,
     /// Processes of this host that must not outlive its contact with a majority.

@@ -11,6 +11,8 @@ pub mod argument_files;
 pub mod backup;
 pub mod effect;
 pub mod encryption;
+pub mod endpoints;
+pub mod etcd_timing;
 pub mod features;
 pub mod keys;
 pub mod kubeadm;

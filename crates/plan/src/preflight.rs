@@ -42,7 +42,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn fine(check: &'static str, finding: impl Into<String>) -> Self {
+    pub(crate) fn fine(check: &'static str, finding: impl Into<String>) -> Self {
         Self {
             level: Level::Fine,
             check,
@@ -52,7 +52,7 @@ impl Finding {
         }
     }
 
-    fn new(
+    pub(crate) fn new(
         level: Level,
         check: &'static str,
         code: &'static str,

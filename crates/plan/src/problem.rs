@@ -92,3 +92,5 @@ pub const ROTATION_WAITS: &str = "KHA3304";
 pub const NOT_HARDENED: &str = "KHA3305";
 /// An advisory: a host keeps an unused bundle or a safety backup.
 pub const UPGRADE_LEFTOVERS: &str = "KHA3306";
+/// An advisory, or a finding of preflight: the hosts are too slow for etcd's `fast` profile.
+pub const ETCD_TOO_SLOW: &str = "KHA3400";

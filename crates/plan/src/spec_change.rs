@@ -44,6 +44,7 @@ const LIVE: &[&str] = &[
     "spec.balancer.health",
     "spec.balancer.proxyProtocol",
     "spec.balancer.limits",
+    "spec.balancer.replayHandshake",
     "spec.controlPlane.external.backends",
     "spec.controlPlane.apiServer.probes",
     "spec.controlPlane.controllerManager.probes",
@@ -63,7 +64,8 @@ const RENDERED: [&str; 3] = [
 ];
 
 /// What hosts take in their turn: their components are restarted with it.
-const ARGUMENTS: [&str; 14] = [
+const ARGUMENTS: [&str; 15] = [
+    "spec.controlPlane.etcd.profile",
     "spec.security.audit",
     "spec.security.profiling",
     "spec.security.controllerCertificates",
@@ -273,6 +275,7 @@ pub fn restarted_components(one: &ValidSpec, other: &ValidSpec) -> BTreeSet<Comp
             || files(*name)
             || security(*name)
             || one.leader_election(*name) != other.leader_election(*name)
+            || (*name == ComponentName::Etcd && one.etcd.profile != other.etcd.profile)
     });
     names
 }
@@ -335,6 +338,7 @@ pub fn with_arguments_of(spec: &ValidSpec, other: &ValidSpec) -> Option<ValidSpe
             component.insert("leaderElection".to_owned(), election);
         }
     }
+    plane["etcd"]["profile"] = serde_json::json!(other.control_plane.etcd.profile);
     let security = SecuritySpec {
         encrypt_secrets: spec.security.encrypt_secrets,
         service_account_key: spec.security.service_account_key,
@@ -372,6 +376,11 @@ fn fields(spec: &ValidSpec) -> BTreeMap<String, String> {
         serde_json::to_value(spec).expect("a spec has only text keys and finite numbers");
     // The stored text omits the section while it has its defaults, which would make all of its fields differ.
     tree["spec"]["security"] = serde_json::json!(spec.security);
+    tree["spec"]["balancer"]["replayHandshake"] = spec.balancer.replay_handshake.into();
+    if spec.control_plane.mode == Mode::Managed {
+        tree["spec"]["controlPlane"]["etcd"]["profile"] =
+            serde_json::json!(spec.control_plane.etcd.profile);
+    }
     collect("", &tree, &mut found);
     found
 }

@@ -4,6 +4,7 @@
 
 mod guard;
 mod snapshot;
+mod tenure;
 mod unadded;
 mod unreached;
 
@@ -27,6 +28,7 @@ use crate::feed::Wanted;
 use crate::gate::Gate;
 use crate::instance::{Instance, Purpose};
 use crate::lease::Fitness;
+use crate::orphans::Orphans;
 use crate::problem::Problem;
 
 use guard::is_guarded;
@@ -50,6 +52,7 @@ pub struct Control {
     run_dir: PathBuf,
     boot_id: [u8; 16],
     balancer: Balancer,
+    pub(crate) orphans: Orphans,
     leftover: Leftover,
     /// Rung when the instance was replaced, so that the loop watches the new one.
     attention: Notify,
@@ -63,6 +66,9 @@ struct State {
     instance: Option<Instance>,
     /// The address stood here when it was last looked at.
     held: bool,
+    /// The last host that was known to hold the VIP.
+    last_holder: Option<u64>,
+    takeover: Option<v1::VipTakeover>,
     /// How many processes the fence had ended when it was last looked at.
     fired: u64,
     /// No process lives that a fence before the present one may have armed.
@@ -120,6 +126,7 @@ impl Control {
         Ok(Self {
             run_dir,
             boot_id,
+            orphans: Orphans::new(&balancer),
             balancer,
             leftover,
             attention: Notify::new(),
@@ -289,6 +296,7 @@ impl Control {
         if state.instance.as_ref().map(|i| &i.purpose) != purpose.as_ref() {
             if let Some(instance) = state.instance.take() {
                 state.unguarded = Some(self.part_with_own().await);
+                self.orphans.lost();
                 self.end(instance).await;
                 state.held = false;
                 // It says nothing of another place.
@@ -408,8 +416,9 @@ impl Control {
     fn look(&self, state: &mut State) -> Option<VipError> {
         self.judge_fitness(state);
         self.part_with_unreached(state);
+        let holding = state.instance.as_ref()?.observed().borrow().holding;
+        self.follow_tenure(state, holding);
         let instance = state.instance.as_ref()?;
-        let holding = instance.observed().borrow().holding;
         if state.held && !holding {
             self.reset_clients(instance);
         }

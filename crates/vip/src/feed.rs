@@ -309,6 +309,7 @@ mod tests {
                     },
                 ],
                 proxy_protocol: true,
+                no_replay: false,
                 limits: Some(v1::VipLimits {
                     connections: 5_000,
                     half_open: 100,

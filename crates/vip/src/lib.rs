@@ -12,6 +12,7 @@ pub mod gate;
 pub mod hand_over;
 mod instance;
 pub mod lease;
+mod orphans;
 pub mod problem;
 mod reason;
 pub mod release;

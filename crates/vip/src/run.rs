@@ -10,6 +10,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use khactl_balancer::Balancer;
+use khactl_proto::v1::vip_clients_server::VipClientsServer;
 use khactl_proto::v1::vip_server::VipServer;
 use rustix::fs::{FlockOperation, flock};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -85,8 +86,11 @@ async fn serve(
     let (close, closed) = oneshot::channel::<()>();
     let service =
         VipServer::new(Service::new(control.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
+    let clients = VipClientsServer::new(Service::new(control.clone()))
+        .max_decoding_message_size(MESSAGE_BYTES_MAX);
     let server = tonic::transport::Server::builder()
         .add_service(service)
+        .add_service(clients)
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), async {
             // Closed by being dropped, too.
             let _closed = closed.await;
@@ -99,6 +103,7 @@ async fn serve(
             cause,
         }),
         failure = control.tend() => Err(failure),
+        never = control.orphans.reset() => match never {},
         _ = balancers_end => Err(VipError::BalancerEnded),
         () = asked_to_end(&mut terminate) => {
             tracing::info!("shutting down: handing over the VIP");

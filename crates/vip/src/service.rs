@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::BoxStream;
 use khactl_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -43,7 +45,12 @@ impl v1::vip_server::Vip for Service {
         &self,
         _request: Request<v1::VipStatusRequest>,
     ) -> Result<Response<v1::VipStatusResponse>, Status> {
-        Ok(Response::new(status(self.control.snapshot().await)))
+        let orphans = &self.control.orphans;
+        Ok(Response::new(v1::VipStatusResponse {
+            shared_clients: orphans.recorded() as u64,
+            reset_probes: orphans.probes(),
+            ..status(self.control.snapshot().await)
+        }))
     }
 
     async fn hand_over(
@@ -55,6 +62,32 @@ impl v1::vip_server::Vip for Service {
         let rest = request.rest_ms.map(|ms| Duration::from_millis(ms.into()));
         let held = self.control.hand_over(successor, rest).await;
         Ok(Response::new(v1::VipHandOverResponse { held }))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::vip_clients_server::VipClients for Service {
+    type WatchStream = BoxStream<'static, Result<v1::VipClientList, Status>>;
+
+    async fn watch(
+        &self,
+        _request: Request<v1::VipWatchClientsRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let lists = self.control.orphans.lists();
+        Ok(Response::new(lists.map(Ok).boxed()))
+    }
+
+    async fn remember(
+        &self,
+        request: Request<v1::VipClientList>,
+    ) -> Result<Response<v1::VipRememberResponse>, Status> {
+        if self.control.orphans.remember(request.get_ref()) {
+            Ok(Response::new(v1::VipRememberResponse {}))
+        } else {
+            Err(Status::invalid_argument(
+                "the list of clients is malformed or too long",
+            ))
+        }
     }
 }
 
@@ -205,5 +238,7 @@ fn status(mut snapshot: Snapshot) -> v1::VipStatusResponse {
             interfaces: gate.interfaces,
         }),
         fence,
+        takeover: snapshot.takeover,
+        ..v1::VipStatusResponse::default()
     }
 }

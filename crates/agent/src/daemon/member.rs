@@ -29,7 +29,7 @@ use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{address, membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket, require_admin};
 use crate::pki::renewal;
-use crate::reconcile::{etcd_loop, own_files, rotation};
+use crate::reconcile::{endpoints, etcd_loop, own_files, rotation};
 use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover, workloads};
 use crate::refused::{Refused, chain};
 use crate::service::admin::AdminService;
@@ -44,6 +44,7 @@ use crate::state::machine::ClusterMachine;
 use crate::state::member::Member;
 use crate::state::node::{Node, raft_refused};
 use crate::time::{boot_ms, pause};
+use crate::vip::clients;
 use crate::vip::transfer::hand_leadership_over;
 
 /// How long an orderly end may take.
@@ -320,6 +321,8 @@ fn start_loops(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>)
     own_files::spawn(agent, node);
     own_steps::spawn(agent, node);
     placement_loop::spawn(agent, node);
+    endpoints::spawn(agent, node);
+    clients::spawn(agent, node);
     workloads::spawn(agent, node);
     rotation::spawn(agent, node);
     bundle::spawn(agent, node);

@@ -44,10 +44,14 @@ pub(super) async fn seen(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Finding
     found.into_iter().map(judged).collect()
 }
 
-/// What must be measured, or waited for.
-pub(super) async fn measured(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Finding> {
+/// What must be measured, or waited for, and the 99th percentile of the disk's syncs in microseconds.
+pub(super) async fn measured(
+    agent: &Agent,
+    spec: Option<&ValidSpec>,
+) -> (Vec<Finding>, Option<u32>) {
     let others = others(agent, spec);
-    let (disk, told) = tokio::join!(disk(agent), gather::names(&agent.config.host_name, &others));
+    let ((disk, fsync_p99_us), told) =
+        tokio::join!(disk(agent), gather::names(&agent.config.host_name, &others));
     let own: BTreeSet<IpAddr> = network::interfaces()
         .unwrap_or_default()
         .into_iter()
@@ -55,11 +59,16 @@ pub(super) async fn measured(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Fin
         .map(|(address, _)| address)
         .collect();
     let names = names::judge(&told, &own).into_iter().map(judged);
-    std::iter::once(disk).chain(names).collect()
+    (std::iter::once(disk).chain(names).collect(), fsync_p99_us)
 }
 
-async fn disk(agent: &Agent) -> Finding {
-    match gather::disk_sync(&agent.config.data_dir).await {
+async fn disk(agent: &Agent) -> (Finding, Option<u32>) {
+    let measured = gather::disk_sync(&agent.config.data_dir).await;
+    let p99_us = measured
+        .as_ref()
+        .ok()
+        .map(|facts| facts.p99_us.try_into().unwrap_or(u32::MAX));
+    let finding = match measured {
         Ok(facts) => judged(disk_sync::judge(&facts)),
         Err(error) => Finding {
             level: Level::Warning.into(),
@@ -68,11 +77,12 @@ async fn disk(agent: &Agent) -> Finding {
             cure: "check that the data directory is writable, then try again".into(),
             code: "KHA1119".into(),
         },
-    }
+    };
+    (finding, p99_us)
 }
 
 /// The spec that this host's cluster goes by, if it is a member.
-fn in_force(agent: &Agent) -> Option<ValidSpec> {
+pub(super) fn in_force(agent: &Agent) -> Option<ValidSpec> {
     agent.node()?.state().readable_spec()
 }
 

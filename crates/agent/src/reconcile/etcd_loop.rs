@@ -2,9 +2,12 @@
 
 use khactl_host::HostError;
 use khactl_host::etcd::{EtcdClient, EtcdFailure};
+use khactl_host::metrics;
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{CORRUPT, Defragmented, EtcdAlarm, EtcdHealth};
 use khactl_model::state::COMPACT;
+use khactl_plan::etcd_timing::Syncs;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +28,9 @@ const READ_EVERY_MS: u64 = 10_000;
 const STALLED_MS: u64 = 600_000;
 /// Members can differ for a moment after the alarm, until all have applied it.
 const HASH_AFTER_MS: u64 = 2_000;
+/// etcd's sync times are read this often, and judged over so many readings.
+const SYNCS_EVERY_MS: u64 = 30_000;
+const SYNCS_KEPT: usize = 20;
 
 /// Starts the loops.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
@@ -59,6 +65,9 @@ struct Poller {
     stalled_since_ms: Option<u64>,
     corrupt_since_ms: Option<u64>,
     hash: Option<(i64, i64, u32)>,
+    /// Oldest first.
+    syncs: VecDeque<Syncs>,
+    syncs_due_ms: u64,
 }
 
 impl Poller {
@@ -83,6 +92,22 @@ impl Poller {
             });
             time::pause(LOOK_EVERY).await;
         }
+    }
+
+    async fn fsync_p99_us(&mut self, now_ms: u64) -> Option<u32> {
+        if now_ms >= self.syncs_due_ms {
+            self.syncs_due_ms = now_ms + SYNCS_EVERY_MS;
+            let scrape =
+                tokio::time::timeout(LOOK_EVERY, metrics::scrape(metrics::ETCD_PORT, None));
+            if let Ok(Ok(text)) = scrape.await {
+                self.syncs
+                    .push_back(Syncs::parse(&String::from_utf8_lossy(&text)));
+            }
+            if self.syncs.len() > SYNCS_KEPT {
+                self.syncs.pop_front();
+            }
+        }
+        self.syncs.back()?.p99_us_since(self.syncs.front()?)
     }
 
     async fn health(&mut self, node: &Node) -> Option<EtcdHealth> {
@@ -122,6 +147,7 @@ impl Poller {
             free_bytes: space.map_or(0, |space| space.free),
             alarms: alarms.collect(),
             hash: None,
+            fsync_p99_us: self.fsync_p99_us(now_ms).await,
         };
         health.alarms.sort();
         let since_ms = self.corrupt_since_ms.unwrap_or(now_ms);

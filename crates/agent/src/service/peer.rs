@@ -6,6 +6,7 @@ use khactl_proto::entry;
 use khactl_proto::v1::{self, peer_server::Peer};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
@@ -22,18 +23,21 @@ use crate::state::features;
 use crate::state::node::{Node, raft_refused};
 use crate::status::{cluster_status, logs, workloads};
 use crate::time;
+use crate::vip::client::VipClient;
 use crate::vip::transfer;
 
 /// Answers the other agents.
 #[derive(Debug)]
 pub(crate) struct PeerService {
     node: Arc<Node>,
+    khavip: VipClient,
 }
 
 impl PeerService {
     /// For that member.
     pub(crate) fn new(node: Arc<Node>) -> Self {
-        Self { node }
+        let khavip = VipClient::new(&node.config.vip_socket());
+        Self { node, khavip }
     }
 
     /// The caller's record; its certificate says who it is.
@@ -307,6 +311,29 @@ impl Peer for PeerService {
         }
         let keys = self.node.sealing().all().concat().into();
         Ok(Response::new(v1::SealingKeysResponse { keys }))
+    }
+
+    async fn share_clients(
+        &self,
+        request: Request<v1::VipClientList>,
+    ) -> Result<Response<v1::VipRememberResponse>, Status> {
+        let caller = self.caller(&request)?;
+        let list = request.into_inner();
+        if self
+            .node
+            .state()
+            .hosts
+            .get(&caller)
+            .is_none_or(|host| host.id != list.host_id)
+        {
+            return Err(Status::permission_denied(
+                "a host can share only its own clients",
+            ));
+        }
+        self.khavip
+            .clients()
+            .remember(time::within(Duration::from_secs(1), list))
+            .await
     }
 
     async fn announce_address(

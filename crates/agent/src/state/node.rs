@@ -72,6 +72,8 @@ pub struct Node {
     pub etcd_view: watch::Sender<EtcdView>,
     /// What khavip's loop last saw.
     pub vip_view: watch::Sender<VipView>,
+    /// The ids of the hosts that khavip has not heard for most of a second.
+    pub silent_hosts: watch::Sender<BTreeSet<u64>>,
     /// Why the bundle that the spec names is not on this host yet; none while it is there.
     pub bundle_problem: watch::Sender<Option<Problem>>,
     /// The directory of the bundle of the upgrade in progress, once this host has verified it.
@@ -131,6 +133,7 @@ impl Node {
             leader_view: watch::channel(LeaderView::default()).0,
             etcd_view: watch::Sender::default(),
             vip_view: watch::channel(VipView::default()).0,
+            silent_hosts: watch::Sender::default(),
             bundle_problem: watch::channel(None).0,
             next_bundle: watch::Sender::default(),
             rotation_task: watch::Sender::default(),

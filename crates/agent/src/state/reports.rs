@@ -174,6 +174,7 @@ fn told(report: &HostReport) -> HostReport {
     told.shipped_until_ms = None;
     if let Some(etcd) = &mut told.etcd {
         (etcd.index, etcd.db_bytes, etcd.used_bytes, etcd.free_bytes) = (0, 0, 0, 0);
+        etcd.fsync_p99_us = None;
     }
     for component in &mut told.components {
         component.ran_ms = 0;

@@ -69,6 +69,13 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
             .is_some_and(|key| ServiceAccountKeys::is_rsa(&key.public_pem));
         khactl_plan::keys::describe(&mut status, spec, &state, has_rsa);
         khactl_plan::upgrade::describe(&mut status, &state);
+        if state.runs_etcd() {
+            khactl_plan::etcd_timing::describe(
+                &mut status,
+                spec.control_plane.etcd.profile,
+                &reports,
+            );
+        }
     }
     let advisories = reports
         .values()

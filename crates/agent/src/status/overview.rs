@@ -174,6 +174,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         kubernetes_version: String::new(),
         upgrade: None,
         keys: Vec::new(),
+        etcd_timing: None,
     };
     status.advisories = khactl_plan::features::advisories(&status);
     status

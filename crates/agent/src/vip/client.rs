@@ -66,8 +66,13 @@ impl VipClient {
         Self { channel, fed: None }
     }
 
+    /// The service for the VIP's clients.
+    pub(crate) fn clients(&self) -> v1::vip_clients_client::VipClientsClient<Channel> {
+        v1::vip_clients_client::VipClientsClient::new(self.channel.clone())
+    }
+
     /// Its own words; `None`: it does not answer.
-    async fn ask(&self) -> Option<v1::VipStatusResponse> {
+    pub(crate) async fn ask(&self) -> Option<v1::VipStatusResponse> {
         let mut client = Client::new(self.channel.clone());
         let asked = client.status(time::within(TIMEOUT, v1::VipStatusRequest {}));
         // The request's own time is over when an answer begins, and khavip may stand still in the middle of one.
@@ -289,6 +294,7 @@ pub(crate) fn request(
                 })
                 .collect(),
             proxy_protocol: feed.proxy_protocol,
+            no_replay: !feed.replay_handshake,
             limits: Some(v1::VipLimits {
                 connections: feed.limits.connections,
                 half_open: feed.limits.half_open,

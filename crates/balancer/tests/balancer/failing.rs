@@ -174,13 +174,42 @@ async fn a_connection_that_a_backend_ends_unanswered_goes_on_with_the_next_one()
     let backends = vec![at(dying.address, "dying"), alive.config("alive")];
     let (balancer, _owner) = run(of_tls(unchecked(port, backends)));
     for _ in 0..4 {
-        assert_eq!(who(&mut connect(port).await).await.expect("name"), "alive");
+        assert!(is_echoed(port, HANDSHAKE).await);
     }
     let status = balancer.status();
     assert_eq!(status.backends[0].connections_unanswered, 1);
     assert!(status.backends[0].suspect, "{status:?}");
     assert_eq!(status.backends[1].connections_total, 4);
-    assert_eq!(status.backends[1].bytes_to_backend, 16);
+    assert_eq!(
+        status.backends[1].bytes_to_backend,
+        4 * HANDSHAKE.len() as u64
+    );
+}
+
+/// One TLS record with an empty handshake message.
+const HANDSHAKE: &[u8] = &[22, 3, 1, 0, 4, 1, 0, 0, 0];
+
+async fn is_echoed(port: u16, bytes: &[u8]) -> bool {
+    let mut client = connect(port).await;
+    client.write_all(bytes).await.expect("written");
+    let mut echo = vec![0; bytes.len()];
+    let read = timeout(PATIENCE, client.read_exact(&mut echo)).await;
+    read.expect("in time").is_ok() && echo == bytes
+}
+
+#[tokio::test]
+async fn plaintext_is_never_replayed_and_a_handshake_only_if_allowed() {
+    for (bytes, no_replay) in [(&b"POST / HTTP/1.0\r\n\r\n"[..], false), (HANDSHAKE, true)] {
+        let dying = Dying::start().await;
+        let alive = Server::start("alive", None).await;
+        let port = free_port().await;
+        let backends = vec![at(dying.address, "dying"), alive.config("alive")];
+        let mut settings = of_tls(unchecked(port, backends));
+        settings.no_replay = no_replay;
+        let (balancer, _owner) = run(settings);
+        assert!(!is_echoed(port, bytes).await);
+        assert_eq!(balancer.status().backends[1].connections_total, 0);
+    }
 }
 
 #[tokio::test]

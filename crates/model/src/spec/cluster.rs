@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Serialize, Serializer};
 
 use super::{
-    AddonsSpec, AddressPrefix, BalancerLimits, Cidrs, Endpoint, ExtraArgs, FileSpec,
+    AddonsSpec, AddressPrefix, BalancerLimits, Cidrs, Endpoint, EtcdProfile, ExtraArgs, FileSpec,
     LeaderElection, Probes,
 };
 use crate::component::ComponentName;
@@ -167,6 +167,10 @@ pub struct BalancerSpec {
     pub proxy_protocol: bool,
     /// Limits on client connections.
     pub limits: BalancerLimits,
+    /// Whether the balancer sends an unanswered TLS handshake to another API server. `false` requires feature level 1.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    #[cfg_attr(feature = "schema", schemars(extend("default" = true)))]
+    pub replay_handshake: bool,
 }
 
 /// `spec.balancer.method`
@@ -405,6 +409,10 @@ pub struct ComponentSpec {
     // `None` stands for the default, and for etcd, which has no such setting.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_election: Option<LeaderElection>,
+    /// Only etcd has a profile.
+    #[serde(skip_serializing_if = "EtcdProfile::is_default")]
+    #[cfg_attr(feature = "schema", schemars(skip))]
+    pub profile: EtcdProfile,
 }
 
 impl ComponentSpec {
@@ -488,6 +496,7 @@ impl Default for BalancerSpec {
             weights: BTreeMap::new(),
             proxy_protocol: false,
             limits: BalancerLimits::default(),
+            replay_handshake: true,
         }
     }
 }

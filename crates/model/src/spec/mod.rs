@@ -15,6 +15,7 @@ mod backup;
 mod cidrs;
 mod cluster;
 mod endpoint;
+mod etcd_profile;
 mod extra_args;
 mod fields;
 mod files;
@@ -53,6 +54,7 @@ pub use cluster::{
     Mode, NetworkSpec, Profile, RaftSpec, VipSpec,
 };
 pub use endpoint::Endpoint;
+pub use etcd_profile::EtcdProfile;
 pub use extra_args::ExtraArgs;
 pub use files::{FILE_SECRET, FileSpec};
 pub use host_check::{HostFactsForSpec, InterfaceFacts, check_on_host};

@@ -169,6 +169,7 @@ fn balancer(r: &mut Reader, spec: &Fields<'_>) -> BalancerSpec {
         "weights",
         "proxyProtocol",
         "limits",
+        "replayHandshake",
     ];
     let balancer = r.section(spec, "balancer", &known);
     let known = [
@@ -198,6 +199,12 @@ fn balancer(r: &mut Reader, spec: &Fields<'_>) -> BalancerSpec {
             scalars::flag,
         ),
         limits: limits(r, &balancer, &default.limits),
+        replay_handshake: r.value(
+            &balancer,
+            "replayHandshake",
+            default.replay_handshake,
+            scalars::flag,
+        ),
     }
 }
 
@@ -405,7 +412,7 @@ fn component(
     let known: &[&str] = if elects {
         &["extraArgs", "extraEnv", "probes", "leaderElection"]
     } else {
-        &["extraArgs", "extraEnv", "probes"]
+        &["extraArgs", "extraEnv", "probes", "profile"]
     };
     let section = r.section(plane, name, known);
     let extra_args = extra_args::arguments(r, &section);
@@ -416,6 +423,7 @@ fn component(
         leader_election::check_arguments(r, &section, |name| extra_args.get(name).cloned());
     }
     ComponentSpec {
+        profile: super::etcd_profile::read(r, &section, &extra_args),
         extra_args,
         extra_env: extra_args::environment(r, &section, component),
         probes: probe_reading::probes(r, &section, component),

@@ -39,7 +39,7 @@ pub(super) struct ProbeChoice {
     exec: Option<Exec>,
 }
 
-/// A [`ComponentSpec`] without `leaderElection`.
+/// A [`ComponentSpec`] with `profile` instead of `leaderElection`.
 pub(super) struct EtcdSpec;
 
 impl JsonSchema for EtcdSpec {
@@ -51,6 +51,10 @@ impl JsonSchema for EtcdSpec {
         let mut schema = ComponentSpec::json_schema(generator);
         if let Some(Value::Object(properties)) = schema.get_mut("properties") {
             properties.remove("leaderElection");
+            let description = "etcd's timing: `standard` (100 ms heartbeat, 1 s election timeout), or `fast` (25 ms, 250 ms), which \
+                               requires feature level 1.";
+            let profile = json!({"description": description, "type": "string", "enum": ["standard", "fast"], "default": "standard"});
+            properties.insert("profile".to_owned(), profile);
         }
         schema
     }

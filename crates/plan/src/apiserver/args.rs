@@ -10,6 +10,9 @@ use crate::flags::Flags;
 /// `balancer.health`, which all hosts take at once: another argument restarts an apiserver, and that would be all of them.
 const SHUTDOWN_DELAY: &str = "1500ms";
 
+/// On a planned stop, open watches are closed gradually within this time. Otherwise they keep the API server running until it is killed.
+const WATCH_GRACE: &str = "3s";
+
 /// An operator's argument, and one of ours beside which the API server does not take it.
 const RIVALS: [(&str, &str); 3] = [
     ("authorization-config", "authorization-mode"),
@@ -96,6 +99,18 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
     // Up to 1.23 the flag is there and 0 its only value; 1.24 removed it.
     if cx.kubernetes(ComponentName::KubeApiserver).minor < 24 {
         flags.set("insecure-port", "0");
+    }
+    // Level 0 keeps the arguments of khactl 0.1.0. `shutdown-send-retry-after` also limits the stop, but tells clients to wait 5 s
+    // instead of reconnecting at once, so it is only the fallback.
+    match cx.kubernetes(ComponentName::KubeApiserver).minor {
+        _ if cx.state.feature_level == 0 => {}
+        27.. => {
+            flags.set("shutdown-watch-termination-grace-period", WATCH_GRACE);
+        }
+        23..27 => {
+            flags.set("shutdown-send-retry-after", "true");
+        }
+        _ => {}
     }
     crate::audit::add_flags(cx, &mut flags);
     for (theirs, ours) in RIVALS {

@@ -1,7 +1,8 @@
-//! etcd's arguments, for 3.4 to 3.7. Its timing stays at its defaults; history is compacted by
-//! the apiserver, not by etcd.
+//! etcd's arguments, for 3.4 to 3.7. History is compacted by the API server, not by etcd.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use khactl_model::spec::EtcdProfile;
 
 use crate::cx::Cx;
 use crate::flags::Flags;
@@ -52,6 +53,14 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
         .set("experimental-initial-corrupt-check", "true")
         .set("experimental-corrupt-check-time", CORRUPT_CHECK_TIME)
         .set("snapshot-count", SNAPSHOT_COUNT);
+    let profile = cx.spec.control_plane.etcd.profile;
+    if profile != EtcdProfile::Standard {
+        flags
+            .set("heartbeat-interval", profile.heartbeat_ms().to_string())
+            .set("election-timeout", profile.election_ms().to_string())
+            // The default from 3.5 on. Without it, a follower that stalls briefly deposes a healthy leader.
+            .set("pre-vote", "true");
+    }
     // Level 0 keeps the arguments of khactl 0.1.0, so that neither an upgrade nor a downgrade restarts etcd.
     let release = cx.facts.etcd_version.as_deref().and_then(numbers);
     let release = release.filter(|_| cx.state.feature_level > 0);

@@ -37,6 +37,7 @@ pub fn vip_feed(cx: &Cx<'_>) -> VipFeed {
         backends: backends(cx),
         health: health(cx),
         proxy_protocol: spec.balancer.proxy_protocol,
+        replay_handshake: spec.balancer.replay_handshake,
         limits: Limits {
             connections: spec.balancer.limits.connections,
             half_open: spec.balancer.limits.half_open,

@@ -39,6 +39,8 @@ pub struct Snapshot {
     pub balancer: BalancerStatus,
     /// What hinders.
     pub problems: Vec<Problem>,
+    /// How this host last acquired the VIP.
+    pub takeover: Option<khactl_proto::v1::VipTakeover>,
 }
 
 /// One VIP on this host.
@@ -129,6 +131,7 @@ impl Control {
             unfit: &state.unfit,
         };
         Snapshot {
+            takeover: state.takeover,
             digest: state.wanted.as_ref().map(|_| state.digest.clone()),
             reason: situation.reason(),
             names: wanted

@@ -87,6 +87,7 @@ pub(super) fn config(
             None => Limits::default(),
         },
         proxy_protocol: fed.proxy_protocol,
+        no_replay: fed.no_replay,
     })
 }
 

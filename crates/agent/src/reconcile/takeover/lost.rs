@@ -120,6 +120,12 @@ impl Watch {
             return LISTEN_EVERY;
         };
         let told_ms = time::boot_ms();
+        let peers = fact.measured.peers.iter();
+        let silent = peers.filter(|peer| u64::from(peer.silent_ms) >= SUSPECT_MS);
+        let silent: BTreeSet<u64> = silent.map(|peer| peer.host_id).collect();
+        self.node
+            .silent_hosts
+            .send_if_modified(|known| std::mem::replace(known, silent.clone()) != silent);
         // Who runs nothing that leads has nothing to be cleared, and no reason to say anything either.
         let armed = self.node.fences.armed();
         let leads = |id: u64| {
@@ -127,13 +133,7 @@ impl Watch {
                 .get(&id)
                 .is_some_and(|told| !told.components.is_empty())
         };
-        let suspects: BTreeSet<u64> = fact
-            .measured
-            .peers
-            .iter()
-            .filter(|peer| u64::from(peer.silent_ms) >= SUSPECT_MS && leads(peer.host_id))
-            .map(|peer| peer.host_id)
-            .collect();
+        let suspects: BTreeSet<u64> = silent.into_iter().filter(|id| leads(*id)).collect();
         if suspects != self.suspects {
             self.suspects = suspects;
             self.suspected_ms = told_ms;

@@ -17,7 +17,7 @@ const CERTIFICATE_SOON: Duration = Duration::from_hours(24 * 30);
 
 pub(super) fn render(status: &ClusterStatus, now: Timestamp) -> String {
     let sections = [
-        head(status),
+        head(status) + &etcd_timing(status),
         hosts(status),
         without_vip(status),
         waiting(status),
@@ -68,6 +68,22 @@ fn head(status: &ClusterStatus) -> String {
         vip.addresses.join(", "),
         vip.port
     )
+}
+
+fn etcd_timing(status: &ClusterStatus) -> String {
+    let Some(timing) = &status.etcd_timing else {
+        return String::new();
+    };
+    let ms = |us: u32| f64::from(us) / 1_000.0;
+    let measured = match timing.supports.as_str() {
+        "" => String::new(),
+        supports => format!(
+            ", the hosts support {supports} (fsync p99 {:.0} ms, round trip {:.1} ms)",
+            ms(timing.fsync_p99_us),
+            ms(timing.round_trip_us)
+        ),
+    };
+    format!("\netcd     profile {}{measured}", timing.profile)
 }
 
 fn waiting(status: &ClusterStatus) -> String {

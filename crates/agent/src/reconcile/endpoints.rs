@@ -1,0 +1,206 @@
+//! Withdraws lost and draining API servers from the `kubernetes` Service. Every control-plane host does, so that it does not wait for
+//! the agents to elect a leader. The rules are in `khactl_plan::endpoints`.
+
+use futures::future::join_all;
+use khactl_host::etcd::KeyChange;
+use khactl_plan::endpoints::{Condition, conditions, lease_prefix, may_withdraw};
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+use crate::pki::api_client::api_at;
+use crate::refused::chain;
+use crate::state::agent::Agent;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::etcd_client;
+use crate::state::node::Node;
+use crate::time;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
+/// A write to a lost etcd leader waits 7 s, so the first attempts are given up early. Each further one gets this much more.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
+/// By then the lease has expired by itself.
+const GIVE_UP_MS: u64 = 30_000;
+/// An API server may have read the leases just before the deletion, and written the endpoints just after it.
+const RECHECK_MS: u64 = 1_000;
+const RETRY_EVERY: Duration = Duration::from_millis(100);
+
+pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
+    agent.tasks.spawn("kubernetes endpoints", async move {
+        tokio::select! {
+            () = run(&node) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+/// One API server's time out of service.
+#[derive(Debug, Default)]
+struct Outage {
+    since_ms: u64,
+    failures: u32,
+    lease_deleted: bool,
+    withdrawn_ms: Option<u64>,
+    done: bool,
+}
+
+struct Context<'a> {
+    node: &'a Node,
+    lease_prefix: String,
+    port: u16,
+    conditions: &'a BTreeMap<IpAddr, Condition>,
+}
+
+async fn run(node: &Node) {
+    let (mut vip, mut silent, mut applied) = (
+        node.vip_view.subscribe(),
+        node.silent_hosts.subscribe(),
+        node.raft.applied(),
+    );
+    let (mut spec, mut outages) = (CurrentSpec::default(), BTreeMap::<IpAddr, Outage>::new());
+    loop {
+        let state = node.state();
+        let backends = vip
+            .borrow_and_update()
+            .fact
+            .as_ref()
+            .map(|fact| fact.backends.clone());
+        let conditions = conditions(
+            &state,
+            &backends.unwrap_or_default(),
+            &silent.borrow_and_update(),
+        );
+        outages.retain(|address, _| {
+            conditions
+                .get(address)
+                .is_some_and(|now| *now != Condition::Serving)
+        });
+        let mut pending = false;
+        let acts = state.runs_etcd()
+            && conditions.contains_key(&node.member.address)
+            && conditions.values().any(|now| *now == Condition::Serving);
+        if let Some(spec) = spec.of(&state).filter(|_| acts)
+            && let Some(lease_prefix) = lease_prefix(&spec)
+        {
+            for (address, _) in conditions
+                .iter()
+                .filter(|(_, now)| **now != Condition::Serving)
+            {
+                outages.entry(*address).or_insert_with(|| Outage {
+                    since_ms: time::boot_ms(),
+                    ..Outage::default()
+                });
+            }
+            let port = spec.control_plane.api_server.port;
+            let context = Context {
+                node,
+                lease_prefix,
+                port,
+                conditions: &conditions,
+            };
+            let open = outages.iter_mut().filter(|(_, outage)| !outage.done);
+            pending = join_all(open.map(|(address, outage)| context.advance(*address, outage)))
+                .await
+                .contains(&true);
+        }
+        tokio::select! {
+            () = time::pause(RETRY_EVERY), if pending => {}
+            _ = vip.changed() => {}
+            _ = silent.changed() => {}
+            Ok(()) = applied.changed() => {}
+        }
+    }
+}
+
+impl Context<'_> {
+    /// Returns whether to try again soon.
+    async fn advance(&self, address: IpAddr, outage: &mut Outage) -> bool {
+        if outage
+            .withdrawn_ms
+            .is_some_and(|at_ms| time::boot_ms() < at_ms + RECHECK_MS)
+        {
+            return true;
+        }
+        if self.conditions[&address] == Condition::Suspect && !outage.lease_deleted {
+            let connect = timeout(
+                CONNECT_TIMEOUT,
+                TcpStream::connect(SocketAddr::new(address, self.port)),
+            );
+            if matches!(connect.await, Ok(Ok(_))) {
+                outage.since_ms = time::boot_ms();
+                return false;
+            }
+        }
+        let limit = ATTEMPT_TIMEOUT * (1 + outage.failures);
+        let attempt = timeout(limit, self.withdraw(address, outage)).await;
+        match attempt.unwrap_or_else(|_| Err("timed out".to_owned())) {
+            Ok(()) if outage.withdrawn_ms.is_some() => outage.done = true,
+            Ok(()) => {
+                tracing::info!(%address, "the API server is withdrawn from the kubernetes Service");
+                outage.withdrawn_ms = Some(time::boot_ms());
+            }
+            Err(error) => {
+                tracing::debug!(%address, error, "the API server is not withdrawn from the kubernetes Service yet");
+                outage.failures = (outage.failures + 1).min(8);
+                outage.done = time::boot_ms() > outage.since_ms + GIVE_UP_MS;
+            }
+        }
+        !outage.done
+    }
+
+    async fn withdraw(&self, address: IpAddr, outage: &mut Outage) -> Result<(), String> {
+        let own = self.node.host().map(|host| host.etcd_client_url());
+        let etcd = etcd_client::connect(
+            &self.node.config,
+            own.as_slice(),
+            "read the API servers' leases",
+        )
+        .map_err(|refused| refused.wrong)?;
+        let leases = etcd
+            .keys(&self.lease_prefix)
+            .await
+            .map_err(|error| chain(&error))?;
+        let leased: Vec<IpAddr> = leases.iter().filter_map(|key| key.parse().ok()).collect();
+        let allowed = |listed: &[IpAddr]| may_withdraw(address, listed, self.conditions);
+        if leased.contains(&address) {
+            // It has renewed its lease, so it is alive.
+            if outage.lease_deleted {
+                return Ok(());
+            }
+            if !allowed(&leased) {
+                return Err("no other API server has a lease".to_owned());
+            }
+            let key = format!("{}{address}", self.lease_prefix).into_bytes();
+            let deletion = KeyChange {
+                revision: 0,
+                key,
+                value: None,
+                lease: 0,
+            };
+            etcd.write(vec![deletion])
+                .await
+                .map_err(|error| chain(&error))?;
+        }
+        outage.lease_deleted = true;
+        let serving = self
+            .conditions
+            .iter()
+            .filter(|(_, now)| **now == Condition::Serving);
+        let server = serving
+            .map(|(address, _)| *address)
+            .max_by_key(|address| *address == self.node.member.address);
+        let server = SocketAddr::new(server.unwrap_or(self.node.member.address), self.port);
+        let api = api_at(self.node, server)
+            .await
+            .map_err(|refused| refused.wrong)?;
+        match khactl_kube::endpoints::withdraw(&api, address, allowed).await {
+            Ok(true) => Ok(()),
+            Ok(false) => Err("it is the last endpoint".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Which API servers to withdraw from the `kubernetes` Service (docs/client-failover.md).
+//!
+//! The API servers build its endpoints from leases in etcd, each of which its owner renews every 10 s. khactl withdraws a server once
+//! per outage, by deleting its lease first. One that is in fact alive adds itself again, and is then left alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use khactl_model::spec::ValidSpec;
+use khactl_model::state::{ClusterState, Host, Role};
+
+/// Why an API server may have to be withdrawn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Condition {
+    /// Nothing speaks against it.
+    Serving,
+    /// It is about to be stopped.
+    Draining,
+    /// Its host is silent or it fails its health checks. It is withdrawn only if it accepts no connection either.
+    Suspect,
+}
+
+/// The key prefix of the API servers' leases; `None` if they do not keep the endpoints that way in khactl's etcd.
+pub fn lease_prefix(spec: &ValidSpec) -> Option<String> {
+    let reconciler = spec
+        .control_plane
+        .api_server
+        .extra_args
+        .get("endpoint-reconciler-type");
+    let prefix = crate::encryption::storage_prefix(spec)?;
+    reconciler
+        .is_none_or(|kind| kind == "lease")
+        .then(|| format!("{prefix}masterleases/"))
+}
+
+/// Every API server, given this host's health checks by host name and the ids of the hosts that it does not hear.
+pub fn conditions(
+    state: &ClusterState,
+    backends: &[(String, bool)],
+    silent: &BTreeSet<u64>,
+) -> BTreeMap<IpAddr, Condition> {
+    let condition = |host: &Host| {
+        let healthy = backends
+            .iter()
+            .any(|(name, healthy)| *name == host.name && *healthy);
+        if !healthy || silent.contains(&host.id) {
+            Condition::Suspect
+        } else if host.removal.is_some() || state.is_drained(host.id) {
+            Condition::Draining
+        } else {
+            Condition::Serving
+        }
+    };
+    let servers = state
+        .hosts
+        .values()
+        .filter(|host| host.role == Role::ControlPlane);
+    servers
+        .map(|host| (host.address, condition(host)))
+        .collect()
+}
+
+/// Whether a server that can take over its clients would remain listed without `address`.
+pub fn may_withdraw(
+    address: IpAddr,
+    listed: &[IpAddr],
+    conditions: &BTreeMap<IpAddr, Condition>,
+) -> bool {
+    listed
+        .iter()
+        .any(|other| *other != address && conditions.get(other) == Some(&Condition::Serving))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_serving_endpoint_is_never_withdrawn() {
+        let [lost, draining, serving, stranger] =
+            [1, 2, 3, 4].map(|last| IpAddr::from([10, 0, 0, last]));
+        let conditions = BTreeMap::from([
+            (lost, Condition::Suspect),
+            (draining, Condition::Draining),
+            (serving, Condition::Serving),
+        ]);
+        assert!(may_withdraw(lost, &[lost, draining, serving], &conditions));
+        assert!(!may_withdraw(lost, &[lost], &conditions));
+        assert!(!may_withdraw(
+            draining,
+            &[lost, draining, stranger],
+            &conditions
+        ));
+        assert!(!may_withdraw(
+            serving,
+            &[lost, draining, serving],
+            &conditions
+        ));
+    }
+}

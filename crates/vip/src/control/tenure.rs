@@ -1,0 +1,41 @@
+//! Notices when this host acquires or loses the VIP, and records from whom it took it.
+
+use khactl_proto::v1;
+
+use super::{Control, NS_PER_MS, State};
+
+impl Control {
+    /// Called before `state.held` is updated.
+    pub(super) fn follow_tenure(&self, state: &mut State, holding: bool) {
+        let (Some(instance), Some(wanted)) = (&state.instance, &state.wanted) else {
+            return;
+        };
+        let (status, host_id) = (instance.status(), instance.purpose.host_id);
+        if holding && !state.held {
+            let previous_id = state.last_holder.unwrap_or(0);
+            let peers = status.summary.peers.iter();
+            let heard = peers.filter(|peer| peer.host == previous_id && peer.heard_boottime_ns > 0);
+            let silent_ns = heard
+                .map(|peer| {
+                    status
+                        .told_boottime_ns
+                        .saturating_sub(peer.heard_boottime_ns)
+                })
+                .min();
+            state.takeover = Some(v1::VipTakeover {
+                at_boottime_ms: status.read_boottime_ns / NS_PER_MS,
+                previous_id,
+                silent_ms: u32::try_from(silent_ns.unwrap_or(0) / NS_PER_MS).unwrap_or(u32::MAX),
+                clients: u32::try_from(self.orphans.recorded()).unwrap_or(u32::MAX),
+            });
+            let mut listeners = wanted.balancer.listeners.clone();
+            listeners.retain(|listener| !listener.ip().is_loopback());
+            self.orphans.acquired(host_id, listeners);
+        } else if state.held && !holding {
+            self.orphans.lost();
+        }
+        // A host's acceptor names the host itself as soon as it tries to acquire the lease.
+        let other = status.holder.filter(|holder| *holder != host_id);
+        state.last_holder = holding.then_some(host_id).or(other).or(state.last_holder);
+    }
+}

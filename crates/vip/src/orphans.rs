@@ -1,0 +1,204 @@
+//! Resets the connections that a previous holder of the VIP has left behind (docs/client-failover.md).
+//!
+//! The new holder sends each recorded client a bare ACK with a wrong sequence number. The client answers with the right one, and
+//! this host's kernel, which has no such connection, answers that with a reset. None of this runs on the lease thread.
+
+mod list;
+mod probe;
+mod shared;
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::Stream;
+use khactl_balancer::Balancer;
+use khactl_proto::v1;
+use khactl_sys::clock::boottime;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use probe::Prober;
+use shared::SharedClients;
+
+/// The pause before each round of probes. Linux answers one such segment per connection in 500 ms, so the early repetition only
+/// replaces a lost probe, and the later ones a lost answer.
+const ROUNDS: [Duration; 5] = [
+    Duration::ZERO,
+    Duration::from_millis(50),
+    Duration::from_millis(500),
+    Duration::from_secs(1),
+    Duration::from_secs(2),
+];
+/// At most 20,000 probes a second.
+const BATCH: usize = 100;
+const BATCH_PAUSE: Duration = Duration::from_millis(5);
+/// The lease is acquired shortly before its address is assigned.
+const BIND_PAUSE: Duration = Duration::from_millis(2);
+const BIND_TRIES: usize = 500;
+/// The least time between two lists, and what each client adds to it. This bounds the traffic to 60 kB/s per peer for IPv4.
+const SHARE_PAUSE: Duration = Duration::from_millis(100);
+const SHARE_PAUSE_PER_CLIENT: Duration = Duration::from_micros(100);
+/// An unchanged list is repeated for hosts that have restarted.
+const SHARE_AGAIN: Duration = Duration::from_secs(3);
+
+/// This host's time as the holder.
+#[derive(Debug, Clone)]
+struct Tenure {
+    host_id: u64,
+    /// The balancer's addresses on the VIPs.
+    listeners: Vec<SocketAddr>,
+}
+
+/// The clients of this host and of previous holders.
+#[derive(Debug)]
+pub(crate) struct Orphans {
+    own: watch::Receiver<BTreeSet<SocketAddr>>,
+    shared: Mutex<SharedClients>,
+    tenure: watch::Sender<Option<Tenure>>,
+    probes: AtomicU64,
+}
+
+impl Orphans {
+    pub(crate) fn new(balancer: &Balancer) -> Self {
+        Self {
+            own: balancer.clients(),
+            shared: Mutex::default(),
+            tenure: watch::Sender::default(),
+            probes: AtomicU64::new(0),
+        }
+    }
+
+    fn shared(&self) -> MutexGuard<'_, SharedClients> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// This host has acquired the VIP.
+    pub(crate) fn acquired(&self, host_id: u64, listeners: Vec<SocketAddr>) {
+        self.tenure
+            .send_replace(Some(Tenure { host_id, listeners }));
+    }
+
+    /// This host has lost the VIP. The gate drops the resets for its remaining clients, so it probes them if it is the next holder.
+    pub(crate) fn lost(&self) {
+        if let Some(tenure) = self.tenure.send_replace(None) {
+            let clients = self
+                .own
+                .borrow()
+                .iter()
+                .copied()
+                .take(list::CLIENTS_MAX)
+                .collect();
+            self.shared().replace(tenure.host_id, clients, boottime());
+        }
+    }
+
+    /// Records another host's clients; false if the list is malformed or too long.
+    pub(crate) fn remember(&self, wire: &v1::VipClientList) -> bool {
+        let Some(clients) = list::decode(wire) else {
+            return false;
+        };
+        self.shared().replace(wire.host_id, clients, boottime());
+        true
+    }
+
+    /// How many clients are recorded.
+    pub(crate) fn recorded(&self) -> usize {
+        self.shared().len()
+    }
+
+    /// How many probes have been sent.
+    pub(crate) fn probes(&self) -> u64 {
+        self.probes.load(Ordering::Relaxed)
+    }
+
+    /// This host's clients, for as long as it holds the VIP.
+    pub(crate) fn lists(&self) -> impl Stream<Item = v1::VipClientList> + use<> {
+        let start = (self.tenure.subscribe(), self.own.clone(), None);
+        futures::stream::unfold(start, |(mut tenure, mut own, pause)| async move {
+            if let Some(pause) = pause {
+                sleep(pause).await;
+                let _unchanged = timeout(SHARE_AGAIN, own.changed()).await;
+            }
+            let host_id = tenure
+                .wait_for(Option::is_some)
+                .await
+                .ok()?
+                .as_ref()?
+                .host_id;
+            // The balancer waits while the set is borrowed, so it is only copied here.
+            let clients: Vec<SocketAddr> = own
+                .borrow_and_update()
+                .iter()
+                .copied()
+                .take(list::CLIENTS_MAX)
+                .collect();
+            let pause =
+                SHARE_PAUSE.max(SHARE_PAUSE_PER_CLIENT * u32::try_from(clients.len()).ok()?);
+            Some((list::encode(host_id, &clients), (tenure, own, Some(pause))))
+        })
+    }
+
+    /// Probes the recorded clients after each takeover, and stops as soon as the VIP leaves.
+    pub(crate) async fn reset(&self) -> Infallible {
+        let mut tenure = self.tenure.subscribe();
+        loop {
+            let current = tenure.borrow_and_update().clone();
+            let work = async {
+                if let Some(current) = current {
+                    self.probe_all(&current.listeners).await;
+                }
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                biased;
+                _ = tenure.changed() => {}
+                () = work => {}
+            }
+        }
+    }
+
+    async fn probe_all(&self, listeners: &[SocketAddr]) {
+        let (clients, as_of) = (self.shared().all(), boottime());
+        let mut probers = Vec::new();
+        for listener in listeners {
+            if clients
+                .iter()
+                .any(|client| client.is_ipv4() == listener.is_ipv4())
+            {
+                probers.extend(bind(*listener).await);
+            }
+        }
+        for (round, pause) in (0..).zip(ROUNDS) {
+            sleep(pause).await;
+            for batch in clients.chunks(BATCH) {
+                for client in batch {
+                    // The client may have reconnected from the same port.
+                    let served = self.own.borrow().contains(client);
+                    let sent = !served && probers.iter().any(|prober| prober.send(*client, round));
+                    self.probes.fetch_add(sent.into(), Ordering::Relaxed);
+                }
+                sleep(BATCH_PAUSE).await;
+            }
+        }
+        self.shared().forget_until(as_of);
+    }
+}
+
+async fn bind(listener: SocketAddr) -> Option<Prober> {
+    for _ in 0..BIND_TRIES {
+        match Prober::bind(listener) {
+            Ok(prober) => return Some(prober),
+            Err(rustix::io::Errno::ADDRNOTAVAIL) => sleep(BIND_PAUSE).await,
+            Err(error) => {
+                tracing::warn!(%error, "cannot reset the previous holder's connections; that needs CAP_NET_RAW");
+                return None;
+            }
+        }
+    }
+    tracing::warn!(%listener, "cannot reset the previous holder's connections: the VIP was not assigned in time");
+    None
+}
