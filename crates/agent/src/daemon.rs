@@ -76,6 +76,7 @@ async fn run(config: Config, configured: Option<std::net::IpAddr>) -> anyhow::Re
     member::resume(&agent, configured).await?;
     member::serve_start_requests(&agent, start_requests);
     member::serve_root(&agent, socket);
+    crate::service::metrics::serve_loopback(&agent);
     // Without systemd there is nobody to tell.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     let looked_at = agent.clone();

@@ -1,6 +1,7 @@
 //! Issues and renews certificates.
 
 pub(crate) mod api_client;
+pub(crate) mod clients;
 pub(crate) mod health_client;
 pub(crate) mod issue;
 pub(crate) mod kubeconfig;

@@ -12,6 +12,7 @@ pub(crate) mod own_files;
 pub(crate) mod own_steps;
 pub(crate) mod placement_loop;
 pub(crate) mod prober;
+pub(crate) mod recorder;
 pub(crate) mod rotation;
 pub(crate) mod takeover;
 pub(crate) mod vip_loop;

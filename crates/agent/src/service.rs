@@ -1,13 +1,18 @@
 //! What the agent serves: `Admin` to people, `Enrol` to hosts that join, `Peer` to the other
 //! agents. Raft's own service comes from `khactl_raft`.
 
+pub(crate) mod access;
 pub(crate) mod admin;
+pub(crate) mod alerts;
 mod backup;
 pub(crate) mod backup_copies;
 pub(crate) mod bundle;
 pub(crate) mod enrol;
 mod keys;
 mod maintenance;
+pub(crate) mod metrics;
+mod monitoring;
 pub(crate) mod peer;
 mod upgrade;
+mod users;
 mod write_check;

@@ -14,6 +14,7 @@ pub(crate) mod local_store;
 pub(crate) mod machine;
 pub(crate) mod manifests;
 pub(crate) mod member;
+pub(crate) mod monitoring;
 pub(crate) mod node;
 pub(crate) mod removal;
 pub(crate) mod reports;

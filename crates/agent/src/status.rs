@@ -1,8 +1,11 @@
-//! What `khactl status` and `khactl logs` show.
+//! What the status, events, logs, metrics and support bundles show.
 
 pub(crate) mod cluster_status;
 pub(crate) mod encryption;
+pub(crate) mod events;
 mod keys;
 pub(crate) mod logs;
+pub(crate) mod metrics;
 pub(crate) mod overview;
+pub(crate) mod support;
 pub(crate) mod workloads;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use khactl_agent::net::{
-    DialError, LiveCertificate, NetError, Peers, ProbeAnswer, TlsFiles, TlsListener, UnixSocket,
-    connect_pinned, identity, probe_back, refusal, require_admin, require_host,
+    DialError, Identity, LiveCertificate, NetError, Peers, ProbeAnswer, TlsFiles, TlsListener,
+    UnixSocket, connect_pinned, denied, identity, probe_back, refusal, require_host,
 };
 use khactl_proto::v1::vip_client::VipClient;
 use khactl_proto::v1::vip_server::{Vip, VipServer};
@@ -134,7 +134,10 @@ impl Vip for Doors {
         &self,
         request: Request<VipHandOverRequest>,
     ) -> Result<Response<VipHandOverResponse>, Status> {
-        require_admin(&request)?;
+        let who = identity(&request);
+        if !matches!(who, Identity::Admin { .. }) {
+            return Err(denied(&who, "the admin role", "ask an admin"));
+        }
         Ok(Response::new(VipHandOverResponse { held: true }))
     }
 }

@@ -1,7 +1,7 @@
 //! The Unix socket's callers: needs root, because only root is let in.
 
 use hyper_util::rt::TokioIo;
-use khactl_agent::net::{UnixSocket, caller, require_admin, require_local};
+use khactl_agent::net::{UnixSocket, caller};
 use khactl_proto::v1::vip_client::VipClient;
 use khactl_proto::v1::vip_server::{Vip, VipServer};
 use khactl_proto::v1::{
@@ -25,9 +25,10 @@ impl Vip for Doors {
         &self,
         request: Request<VipFeedRequest>,
     ) -> Result<Response<VipFeedResponse>, Status> {
-        require_local(&request)?;
-        let name = require_admin(&request)?;
-        let address = caller(&request).address;
+        let caller = caller(&request);
+        assert!(caller.local);
+        let (name, _) = caller.identity.user().expect("a user");
+        let address = caller.address;
         Ok(Response::new(VipFeedResponse {
             problems: vec![format!("{name} {address:?}")],
         }))

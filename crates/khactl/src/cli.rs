@@ -8,6 +8,7 @@ mod keys;
 mod lab;
 mod maintenance;
 mod manifests;
+mod monitoring;
 mod token;
 mod upgrade;
 
@@ -34,6 +35,7 @@ pub use lab::{
 };
 pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsOptions};
+pub use monitoring::{DashboardArgs, EventsArgs, SupportBundleArgs, UserCommand};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
 
@@ -166,6 +168,15 @@ pub enum Command {
     Kubeconfig(KubeconfigArgs),
     /// Print a component's log
     Logs(LogsArgs),
+    /// Show the history of failovers, restarts, repairs and changes
+    Events(EventsArgs),
+    /// Serve a read-only status page on this machine's loopback
+    Dashboard(DashboardArgs),
+    /// Collect the status, events, spec and logs of all hosts, without secrets
+    SupportBundle(SupportBundleArgs),
+    /// Manage identities for remote access
+    #[command(subcommand)]
+    User(UserCommand),
     /// Run test clusters in network namespaces on this machine (requires root)
     #[command(subcommand)]
     Lab(LabCommand),

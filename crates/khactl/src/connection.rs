@@ -11,7 +11,9 @@ use khactl_proto::v1::admin_client::AdminClient;
 use khactl_proto::v1::backups_client::BackupsClient;
 use khactl_proto::v1::keys_client::KeysClient;
 use khactl_proto::v1::maintenance_client::MaintenanceClient;
+use khactl_proto::v1::monitoring_client::MonitoringClient;
 use khactl_proto::v1::upgrades_client::UpgradesClient;
+use khactl_proto::v1::users_client::UsersClient;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::net::{TcpStream, UnixStream};
@@ -80,6 +82,17 @@ impl Agent {
 
     pub(crate) async fn keys(&self) -> Result<KeysClient<Channel>, Failure> {
         Ok(KeysClient::new(self.channel().await?))
+    }
+
+    pub(crate) async fn monitoring(&self) -> Result<MonitoringClient<Channel>, Failure> {
+        Ok(
+            MonitoringClient::new(self.channel().await?)
+                .max_decoding_message_size(ANSWER_BYTES_MAX),
+        )
+    }
+
+    pub(crate) async fn users(&self) -> Result<UsersClient<Channel>, Failure> {
+        Ok(UsersClient::new(self.channel().await?))
     }
 
     async fn channel(&self) -> Result<Channel, Failure> {

@@ -48,3 +48,15 @@ pub(crate) fn failure(agent: &Agent, doing: &str, status: &Status) -> Failure {
         ),
     }
 }
+
+/// The JSON in an agent's answer.
+pub(crate) fn parse<T: serde::de::DeserializeOwned>(doing: &str, json: &str) -> Result<T, Failure> {
+    serde_json::from_str(json).map_err(|error| {
+        Failure::new(
+            "KHA0909",
+            doing,
+            format!("the agent's answer cannot be read: {error}"),
+            "install the same version of khactl and khad",
+        )
+    })
+}

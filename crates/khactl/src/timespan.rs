@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-/// Reads "90s", "5m", "1h30m".
+/// Reads "90s", "5m", "1h30m", "30d". A day has 24 hours.
 ///
 /// # Errors
 /// Says what is accepted.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
-    text.parse::<jiff::SignedDuration>()
+    text.parse::<jiff::Span>()
+        .and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()))
+        .or_else(|_| text.parse::<jiff::SignedDuration>())
         .ok()
         .and_then(|span| Duration::try_from(span).ok())
         .filter(|span| *span >= Duration::from_millis(1))

@@ -182,6 +182,13 @@ pub enum Command {
     Upgrade(UpgradeCommand),
     /// A step of a rotation. Gives the operation's id.
     Keys(KeyCommand),
+    /// Grants a key remote access.
+    AddUser(crate::state::User),
+    /// Ends a user's access.
+    RevokeUser {
+        /// The user.
+        name: String,
+    },
 }
 
 /// See [`Command::Upgrade`].

@@ -242,6 +242,9 @@ pub struct VipFact {
     /// When it last killed one for that, in milliseconds of CLOCK_BOOTTIME; 0: never since it was started.
     #[serde(default)]
     pub fenced_at_ms: u64,
+    /// When it last acquired the VIP, in milliseconds of CLOCK_BOOTTIME; 0: never since it was started.
+    #[serde(default)]
+    pub acquired_at_ms: u64,
 }
 
 /// What hinders khavip.

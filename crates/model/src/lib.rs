@@ -4,9 +4,11 @@
 pub mod command;
 pub mod component;
 pub mod etcd;
+pub mod event;
 pub mod facts;
 pub mod leader_lease;
 pub mod manifests;
+pub mod metrics;
 pub mod preflight;
 pub mod spec;
 pub mod state;

@@ -18,6 +18,7 @@ mod removal;
 mod repair;
 mod token;
 mod upgrade;
+mod users;
 
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ pub use removal::{ABORTED, IRREVOCABLE, Removal, RemovedHost};
 pub use repair::{CAUSE, COMPACT, DEFRAGMENT, EVICT, PART, Part, SET_ASIDE};
 pub use token::{Token, TokenFault};
 pub use upgrade::{Release, Stage, Upgrade, Upgrades, minor_of};
+pub use users::{User, UserRole};
 
 /// Everything the cluster has agreed on.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +81,9 @@ pub struct ClusterState {
     /// Rotations of keys and renewals of certificates.
     #[serde(default, skip_serializing_if = "Keys::is_empty")]
     pub keys: Keys,
+    /// Who has remote access, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub users: BTreeMap<String, User>,
     /// The journal, by operation id.
     pub operations: BTreeMap<u64, Operation>,
     /// The newest audit entries, oldest first, at most [`AUDIT_MAX`].

@@ -76,6 +76,14 @@ pub fn revision_bump(snapshot_revision: i64, highest: i64, now_ms: i64) -> i64 {
     floor.max(now_ms.saturating_mul(1000)) - snapshot_revision
 }
 
+/// When the next full backup is due. The first one is due at once.
+pub fn full_due_ms(spec: &BackupSpec, state: &ClusterState) -> Option<i64> {
+    match &state.backups.last_full {
+        Some(last) => spec.schedule.next_after(last.created_at_ms),
+        None => state.specs.last().map(|spec| spec.at_ms),
+    }
+}
+
 /// Adds backups to a status. `backup` comes with the signer, the host and how far changes have been shipped.
 pub fn describe(
     status: &mut ClusterStatus,
@@ -88,11 +96,7 @@ pub fn describe(
     backup.last_full.clone_from(&backups.last_full);
     backup.last_drill.clone_from(&backups.last_drill);
     if let Some(spec) = spec {
-        let configured_ms = state.specs.last().map_or(now_ms, |spec| spec.at_ms);
-        let due_ms = match &backups.last_full {
-            Some(last) => spec.schedule.next_after(last.created_at_ms),
-            None => Some(configured_ms),
-        };
+        let due_ms = full_due_ms(spec, state);
         backup.next_full_at_ms = due_ms;
         if let Some(due_ms) = due_ms.filter(|due_ms| now_ms > due_ms + GRACE_MS) {
             status.problems.push(note(

@@ -7,16 +7,19 @@
 //! an effect which was lost or carried out twice does no harm.
 
 pub mod addresses;
+pub mod alerts;
 pub mod argument_files;
 pub mod backup;
 pub mod effect;
 pub mod encryption;
 pub mod endpoints;
 pub mod etcd_timing;
+pub mod events;
 pub mod features;
 pub mod keys;
 pub mod kubeadm;
 pub mod overrides;
+pub mod redact;
 pub mod spec_files;
 pub mod upgrade;
 

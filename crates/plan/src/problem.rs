@@ -94,3 +94,7 @@ pub const NOT_HARDENED: &str = "KHA3305";
 pub const UPGRADE_LEFTOVERS: &str = "KHA3306";
 /// An advisory, or a finding of preflight: the hosts are too slow for etcd's `fast` profile.
 pub const ETCD_TOO_SLOW: &str = "KHA3400";
+/// An advisory: khad cannot listen on the metrics port.
+pub const METRICS_PORT: &str = "KHA3401";
+/// An advisory: a receiver does not accept alerts.
+pub const ALERTS_UNDELIVERED: &str = "KHA3402";

@@ -52,6 +52,8 @@ const LIVE: &[&str] = &[
     "spec.controlPlane.etcd.probes",
     "spec.backup",
     "spec.repair",
+    "spec.metrics",
+    "spec.alerts",
     "spec.security.encryptSecrets",
     "spec.security.serviceAccountKey",
 ];
@@ -374,8 +376,10 @@ fn fields(spec: &ValidSpec) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut tree =
         serde_json::to_value(spec).expect("a spec has only text keys and finite numbers");
-    // The stored text omits the section while it has its defaults, which would make all of its fields differ.
+    // The stored text omits these while they have their defaults, which would make all of their fields differ.
     tree["spec"]["security"] = serde_json::json!(spec.security);
+    tree["spec"]["metrics"] = serde_json::json!(spec.metrics);
+    tree["spec"]["alerts"] = serde_json::json!(spec.alerts);
     tree["spec"]["balancer"]["replayHandshake"] = spec.balancer.replay_handshake.into();
     if spec.control_plane.mode == Mode::Managed {
         tree["spec"]["controlPlane"]["etcd"]["profile"] =

@@ -2,6 +2,7 @@
 
 mod manifests;
 mod upgrades;
+mod users;
 
 use khactl_model::command::{
     AddToken, AdmitHost, Advance, ChangeFiles, Command, CreateCluster, Entry, OperationKind,
@@ -255,6 +256,8 @@ pub fn encode(entry: &Entry) -> Vec<u8> {
         }),
         Command::Upgrade(command) => Wire::ChangeUpgrade(upgrades::upgrade_to(command)),
         Command::Keys(command) => Wire::ChangeKeys(upgrades::keys_to(command)),
+        Command::AddUser(user) => Wire::AddUser(users::encode(user)),
+        Command::RevokeUser { name } => Wire::RevokeUser(v1::RevokeUser { name }),
         Command::PauseOperation { operation, paused } => {
             Wire::PauseOperation(v1::PauseOperation { operation, paused })
         }
@@ -430,6 +433,8 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
         },
         Wire::ChangeUpgrade(change) => Command::Upgrade(upgrades::upgrade_from(change)?),
         Wire::ChangeKeys(change) => Command::Keys(upgrades::keys_from(change)?),
+        Wire::AddUser(user) => Command::AddUser(users::decode(user)?),
+        Wire::RevokeUser(user) => Command::RevokeUser { name: user.name },
         Wire::PauseOperation(p) => Command::PauseOperation {
             operation: p.operation,
             paused: p.paused,
@@ -548,6 +553,13 @@ mod tests {
                 yaml: "kind: Cluster".into(),
             }),
             Command::Keys(khactl_model::command::KeyCommand::Switch { operation: 4 }),
+            Command::AddUser(khactl_model::state::User {
+                name: "ann".into(),
+                role: khactl_model::state::UserRole::Operator,
+                key_pin: "ab".into(),
+                expires_at_ms: 5,
+            }),
+            Command::RevokeUser { name: "ann".into() },
             Command::ChangeFiles(ChangeFiles {
                 based_on: 2,
                 yaml: "kind: Cluster".into(),

@@ -186,6 +186,8 @@ fn the_schema_has_the_defaults_that_the_program_fills_in() {
     // Nor are these, which agents of feature level 0 could not read.
     filled_in["spec"]["repair"] = json!(spec.repair);
     filled_in["spec"]["security"] = json!(spec.security);
+    filled_in["spec"]["metrics"] = json!(spec.metrics);
+    filled_in["spec"]["alerts"] = json!(spec.alerts);
     filled_in["spec"]["balancer"]["replayHandshake"] = spec.balancer.replay_handshake.into();
     filled_in["spec"]["controlPlane"]["etcd"]["profile"] = json!(spec.control_plane.etcd.profile);
     let mut seen = 0;

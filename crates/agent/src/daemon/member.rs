@@ -10,8 +10,10 @@ use khactl_proto::v1::bundle_server::BundleServer;
 use khactl_proto::v1::enrol_server::EnrolServer;
 use khactl_proto::v1::keys_server::KeysServer;
 use khactl_proto::v1::maintenance_server::MaintenanceServer;
+use khactl_proto::v1::monitoring_server::MonitoringServer;
 use khactl_proto::v1::peer_server::PeerServer;
 use khactl_proto::v1::upgrades_server::UpgradesServer;
+use khactl_proto::v1::users_server::UsersServer;
 use khactl_raft::{Dial, Peer, Raft, Replica};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -27,16 +29,18 @@ use crate::backup::runner;
 use crate::bundle;
 use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{address, membership, post_removal};
-use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket, require_admin};
+use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket};
 use crate::pki::renewal;
-use crate::reconcile::{endpoints, etcd_loop, own_files, rotation};
+use crate::reconcile::{endpoints, etcd_loop, own_files, recorder, rotation};
 use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover, workloads};
 use crate::refused::{Refused, chain};
+use crate::service::access::Guarded;
 use crate::service::admin::AdminService;
 use crate::service::backup_copies::BackupCopiesService;
 use crate::service::bundle::BundleService;
 use crate::service::enrol::EnrolService;
 use crate::service::peer::PeerService;
+use crate::service::{alerts, metrics};
 use crate::state::addresses::Announced;
 use crate::state::agent::{Agent, StartRequest};
 use crate::state::local_store::identity_lost;
@@ -92,20 +96,32 @@ pub(super) async fn bind_root(agent: &Agent) -> Result<UnixSocket, NetError> {
     }
 }
 
-fn admin_server(agent: &Arc<Agent>) -> AdminServer<AdminService> {
+/// The services for people, each behind the check of their role.
+fn user_routes(agent: &Arc<Agent>) -> Routes {
+    fn guarded<S>(agent: &Arc<Agent>, server: impl FnOnce(AdminService) -> S) -> Guarded<S> {
+        Guarded {
+            agent: Arc::clone(agent),
+            inner: server(AdminService::new(Arc::clone(agent))),
+        }
+    }
     // A manifest set arrives in one message.
-    AdminServer::new(AdminService::new(Arc::clone(agent)))
-        .max_decoding_message_size(khactl_model::manifests::SET_BYTES_MAX + 1024)
+    let admin = |service| {
+        AdminServer::new(service)
+            .max_decoding_message_size(khactl_model::manifests::SET_BYTES_MAX + 1024)
+    };
+    Routes::new(guarded(agent, admin))
+        .add_service(guarded(agent, BackupsServer::new))
+        .add_service(guarded(agent, MaintenanceServer::new))
+        .add_service(guarded(agent, UpgradesServer::new))
+        .add_service(guarded(agent, KeysServer::new))
+        .add_service(guarded(agent, MonitoringServer::new))
+        .add_service(guarded(agent, UsersServer::new))
 }
 
 /// Serves root on this host. Only after [`resume`]: a member that is not up yet would
 /// pass for a host that is none.
 pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
-    let routes = Routes::new(admin_server(agent))
-        .add_service(BackupsServer::new(AdminService::new(Arc::clone(agent))))
-        .add_service(MaintenanceServer::new(AdminService::new(Arc::clone(agent))))
-        .add_service(UpgradesServer::new(AdminService::new(Arc::clone(agent))))
-        .add_service(KeysServer::new(AdminService::new(Arc::clone(agent))));
+    let routes = user_routes(agent);
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve root", async move {
         if let Err(error) = socket.serve(routes, stopping).await {
@@ -327,6 +343,9 @@ fn start_loops(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>)
     rotation::spawn(agent, node);
     bundle::spawn(agent, node);
     runner::spawn(agent, node);
+    recorder::spawn(agent, node);
+    alerts::spawn(agent, node);
+    metrics::serve_remote(agent, node, Arc::clone(&live));
     renewal::spawn(agent, node, live);
     confirm(agent, node);
     agent.set_node(node);
@@ -344,49 +363,29 @@ fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
         require_member(&judging, &request)?;
         Ok(request)
     };
-    let for_admins = |request: tonic::Request<()>| {
-        require_admin(&request)?;
-        Ok(request)
-    };
     // Before a message is read: whoever has no certificate reaches `Enrol` alone, with
     // small messages.
-    let routes = Routes::new(InterceptedService::new(
-        node.raft.service(),
-        for_hosts.clone(),
-    ))
-    .add_service(InterceptedService::new(
-        PeerServer::new(PeerService::new(Arc::clone(node))),
-        for_hosts.clone(),
-    ))
-    .add_service(InterceptedService::new(
-        BackupCopiesServer::new(BackupCopiesService::new(Arc::clone(node))),
-        for_hosts.clone(),
-    ))
-    .add_service(InterceptedService::new(
-        BundleServer::new(BundleService::new(Arc::clone(node))),
-        for_hosts,
-    ))
-    .add_service(
-        EnrolServer::new(EnrolService::new(Arc::clone(node)))
-            .max_decoding_message_size(ENROL_BYTES_MAX),
-    )
-    .add_service(InterceptedService::new(
-        BackupsServer::new(AdminService::new(Arc::clone(agent))),
-        for_admins,
-    ))
-    .add_service(InterceptedService::new(
-        MaintenanceServer::new(AdminService::new(Arc::clone(agent))),
-        for_admins,
-    ))
-    .add_service(InterceptedService::new(
-        UpgradesServer::new(AdminService::new(Arc::clone(agent))),
-        for_admins,
-    ))
-    .add_service(InterceptedService::new(
-        KeysServer::new(AdminService::new(Arc::clone(agent))),
-        for_admins,
-    ))
-    .add_service(InterceptedService::new(admin_server(agent), for_admins));
+    let routes = user_routes(agent)
+        .add_service(InterceptedService::new(
+            node.raft.service(),
+            for_hosts.clone(),
+        ))
+        .add_service(InterceptedService::new(
+            PeerServer::new(PeerService::new(Arc::clone(node))),
+            for_hosts.clone(),
+        ))
+        .add_service(InterceptedService::new(
+            BackupCopiesServer::new(BackupCopiesService::new(Arc::clone(node))),
+            for_hosts.clone(),
+        ))
+        .add_service(InterceptedService::new(
+            BundleServer::new(BundleService::new(Arc::clone(node))),
+            for_hosts,
+        ))
+        .add_service(
+            EnrolServer::new(EnrolService::new(Arc::clone(node)))
+                .max_decoding_message_size(ENROL_BYTES_MAX),
+        );
     let stopping = agent.tasks.stopping();
     agent.tasks.spawn("serve agents", async move {
         if let Err(error) = listener.serve(routes, stopping).await {

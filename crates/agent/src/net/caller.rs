@@ -52,38 +52,8 @@ pub fn require_host<T>(request: &Request<T>) -> Result<String, Status> {
     }
 }
 
-/// The calling admin's name.
-///
-/// # Errors
-/// `PermissionDenied` (KHA0401) for everyone who is not an admin.
-pub fn require_admin<T>(request: &Request<T>) -> Result<String, Status> {
-    match identity(request) {
-        Identity::Admin { name } => Ok(name),
-        other => Err(denied(
-            &other,
-            "the admin role",
-            "Run khactl as root on a control-plane host",
-        )),
-    }
-}
-
-/// Refuses what only root on this very host may do.
-///
-/// # Errors
-/// `PermissionDenied` (KHA0401) for everyone who did not come over the Unix socket.
-pub fn require_local<T>(request: &Request<T>) -> Result<(), Status> {
-    let caller = caller(request);
-    if caller.local {
-        return Ok(());
-    }
-    Err(denied(
-        &caller.identity,
-        "root on this host, over the Unix socket",
-        "Run khactl on the host itself, without --endpoint",
-    ))
-}
-
-fn denied(who: &Identity, needed: &str, advice: &str) -> Status {
+/// `PermissionDenied` (KHA0401).
+pub fn denied(who: &Identity, needed: &str, advice: &str) -> Status {
     status(
         Code::PermissionDenied,
         &Refusal {
@@ -114,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn admin_over_the_network_is_not_local() {
+    fn an_admin_is_not_a_host() {
         let mut request = Request::new(());
         request.extensions_mut().insert(Caller {
             restored_at_ms: 0,
@@ -123,8 +93,7 @@ mod tests {
             key_pin: None,
             address: None,
         });
-        assert_eq!(require_admin(&request).unwrap(), "ann");
-        assert!(require_local(&request).is_err());
+
         assert!(require_host(&request).is_err());
     }
 }

@@ -116,7 +116,7 @@ impl LiveCertificate {
     }
 
     /// A server that shows this certificate and judges a client's, if the client shows one.
-    pub(super) fn server(self: &Arc<Self>) -> Result<Arc<ServerConfig>, NetError> {
+    pub(super) fn server(self: &Arc<Self>, http1: bool) -> Result<Arc<ServerConfig>, NetError> {
         let verifier = WebPkiClientVerifier::builder_with_provider(self.authority(), provider())
             .allow_unauthenticated()
             .build()
@@ -127,6 +127,9 @@ impl LiveCertificate {
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::<Self>::clone(self));
         config.alpn_protocols = vec![ALPN.to_vec()];
+        config
+            .alpn_protocols
+            .extend(http1.then(|| b"http/1.1".to_vec()));
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use khactl_model::state::UserRole;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 const HOSTS: &str = "khactl:hosts";
@@ -64,6 +65,25 @@ impl Identity {
             OPERATORS => Self::Operator { name },
             READERS => Self::Reader { name },
             _ => Self::None,
+        }
+    }
+
+    /// The organization in the certificate of a user with that role.
+    pub fn organization(role: UserRole) -> &'static str {
+        match role {
+            UserRole::Reader => READERS,
+            UserRole::Operator => OPERATORS,
+            UserRole::Admin => ADMINS,
+        }
+    }
+
+    /// The name and role that a user's certificate claims.
+    pub fn user(&self) -> Option<(&str, UserRole)> {
+        match self {
+            Self::Reader { name } => Some((name, UserRole::Reader)),
+            Self::Operator { name } => Some((name, UserRole::Operator)),
+            Self::Admin { name } => Some((name, UserRole::Admin)),
+            Self::Host { .. } | Self::None => None,
         }
     }
 

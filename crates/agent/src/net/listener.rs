@@ -34,13 +34,14 @@ const ANONYMOUS_MAX: usize = 64;
 const KNOWN_MAX: usize = 512;
 /// After a failed accept, most often for want of file descriptors: what frees one is another
 /// connection's end, which gives no sign here.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The agents' port, bound and not yet served.
 pub struct TlsListener {
     listener: TcpListener,
     address: SocketAddr,
     live: Arc<LiveCertificate>,
+    http1: bool,
 }
 
 impl TlsListener {
@@ -49,7 +50,7 @@ impl TlsListener {
     /// # Errors
     /// [`NetError::PortTaken`], [`NetError::Listen`], [`NetError::Identity`].
     pub async fn bind(address: SocketAddr, live: &Arc<LiveCertificate>) -> Result<Self, NetError> {
-        live.server()?;
+        live.server(false)?;
         let listener = bind(address).await?;
         let address = listener
             .local_addr()
@@ -58,7 +59,17 @@ impl TlsListener {
             listener,
             address,
             live: Arc::clone(live),
+            http1: false,
         })
+    }
+
+    /// Accepts HTTP/1.1 as well as HTTP/2.
+    #[must_use]
+    pub fn with_http1(self) -> Self {
+        Self {
+            http1: true,
+            ..self
+        }
     }
 
     /// Where it listens, with the port that the system chose if 0 was asked for.
@@ -77,8 +88,16 @@ impl TlsListener {
         shutdown: impl Future<Output = ()>,
     ) -> Result<(), NetError> {
         let (sender, ready) = mpsc::channel(READY_MAX);
-        let accepting = accept(self.listener, self.live, sender);
-        serve(self.address.to_string(), ready, accepting, routes, shutdown).await
+        let accepting = accept(self.listener, self.live, self.http1, sender);
+        serve(
+            self.address.to_string(),
+            ready,
+            accepting,
+            routes,
+            self.http1,
+            shutdown,
+        )
+        .await
     }
 }
 
@@ -111,6 +130,7 @@ impl Places {
 async fn accept(
     listener: TcpListener,
     live: Arc<LiveCertificate>,
+    http1: bool,
     ready: mpsc::Sender<Connection<TlsStream<TcpStream>>>,
 ) -> Infallible {
     let places = Arc::new(Places {
@@ -131,7 +151,7 @@ async fn accept(
                         oldest.abort();
                     }
                     let task = welcome(
-                        stream, peer, Arc::clone(&live), Arc::clone(&places), ready.clone(),
+                        stream, peer, Arc::clone(&live), http1, Arc::clone(&places), ready.clone(),
                     );
                     oldest_first.push_back(handshakes.spawn(task));
                 }
@@ -149,6 +169,7 @@ async fn welcome(
     stream: TcpStream,
     peer: SocketAddr,
     live: Arc<LiveCertificate>,
+    http1: bool,
     places: Arc<Places>,
     ready: mpsc::Sender<Connection<TlsStream<TcpStream>>>,
 ) {
@@ -156,7 +177,7 @@ async fn welcome(
     // the option is already dead, as the handshake will show.
     let _ = stream.set_nodelay(true);
     let revoked = live.revoked_since();
-    let Ok(acceptor) = live.server().map(TlsAcceptor::from) else {
+    let Ok(acceptor) = live.server(http1).map(TlsAcceptor::from) else {
         return;
     };
     let stream = match tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream)).await {

@@ -32,6 +32,7 @@ pub(super) async fn serve<S>(
     ready: mpsc::Receiver<Connection<S>>,
     accepting: impl Future<Output = Infallible>,
     routes: Routes,
+    http1: bool,
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), NetError>
 where
@@ -41,6 +42,7 @@ where
     let incoming = ReceiverStream::new(ready).map(Ok::<_, Infallible>);
     let mut serving = pin!(
         Server::builder()
+            .accept_http1(http1)
             .max_concurrent_streams(STREAMS_MAX)
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))

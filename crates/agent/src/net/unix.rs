@@ -93,7 +93,7 @@ impl UnixSocket {
         };
         let (sender, ready) = mpsc::channel(READY_MAX);
         let at = self.guard.path.display().to_string();
-        serve(at, ready, accept(listener, sender), routes, shutdown).await
+        serve(at, ready, accept(listener, sender), routes, false, shutdown).await
     }
 }
 

@@ -5,8 +5,9 @@ use khactl_kube::Api;
 use khactl_pki::LEAF_LIFE;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use crate::pki::clients::Client;
 use crate::pki::issue::no_authority;
-use crate::pki::kubeconfig::{self, Client, MASTERS};
+use crate::pki::kubeconfig::{self, MASTERS};
 use crate::refused::Refused;
 use crate::state::node::Node;
 use crate::time::now_s;

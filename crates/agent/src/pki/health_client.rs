@@ -1,13 +1,12 @@
 //! The client certificate of the balancer's health checks, for API servers that reject anonymous requests. It has no group, so it
 //! may do only what every authenticated user may. It is never written to disk.
 
-use khactl_pki::{AuthorityName, CheckedRequest, LeafKey, LeafProfile, PkiError};
+use khactl_pki::{AuthorityName, LEAF_LIFE};
 use zeroize::Zeroizing;
 
-use crate::pki::issue::{authority, pki_refused, serial};
+use crate::pki::clients::{self, Client};
 use crate::refused::Refused;
 use crate::state::node::Node;
-use crate::time::now_s;
 
 const USER: &str = "khactl:health-check";
 
@@ -36,22 +35,11 @@ impl HealthClient {
 /// # Errors
 /// The cluster state has no Kubernetes CA.
 pub(crate) fn issue(node: &Node) -> Result<Zeroizing<String>, Refused> {
-    let refused =
-        |error: PkiError| pki_refused("issue the certificate of the health checks", &error);
-    let ca = authority(&node.state(), &node.sealing(), AuthorityName::Kubernetes)?;
-    let profile = LeafProfile {
-        issuer: AuthorityName::Kubernetes,
-        common_name: USER.to_owned(),
-        organization: None,
-        sans: Vec::new(),
-        server: false,
-        client: true,
+    let client = Client {
+        user: USER,
+        group: None,
+        life: LEAF_LIFE,
     };
-    let key = LeafKey::generate(USER).map_err(refused)?;
-    let request =
-        CheckedRequest::from_pem(&key.request(USER).map_err(refused)?).map_err(refused)?;
-    let certificate = ca
-        .sign(&request, &profile, now_s(), serial()?)
-        .map_err(refused)?;
-    Ok(Zeroizing::new(format!("{certificate}{}", *key.pem())))
+    let doing = "issue the client certificate for health checks";
+    Ok(clients::issue(node, AuthorityName::Kubernetes, &client, doing)?.pem())
 }

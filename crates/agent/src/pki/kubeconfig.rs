@@ -2,17 +2,15 @@
 
 use khactl_model::spec::Mode;
 use khactl_model::state::Key;
-use khactl_pki::{
-    AuthorityName, CheckedRequest, Kubeconfig, LEAF_LIFE, LeafFacts, LeafKey, LeafProfile, PkiError,
-};
+use khactl_pki::{AuthorityName, Kubeconfig, LEAF_LIFE};
 use khactl_proto::v1;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-use super::issue::{authority, no_authority, pki_refused, serial};
+use super::clients::{self, Client};
+use super::issue::no_authority;
 use crate::refused::Refused;
 use crate::state::node::Node;
-use crate::time::now_s;
 
 pub(crate) const DOING: &str = "create a kubeconfig";
 /// The group that RBAC cannot restrict.
@@ -21,13 +19,6 @@ const ADMIN: &str = "kubernetes-admin";
 /// The lifetime of a certificate for which only a group is given.
 const DEFAULT_LIFE: Duration = Duration::from_hours(12);
 const NAME_BYTES_MAX: usize = 253;
-
-/// Whom a new client certificate is for.
-pub(super) struct Client<'a> {
-    pub user: &'a str,
-    pub group: Option<&'a str>,
-    pub life: Duration,
-}
 
 /// What `khactl kubeconfig` prints. Without a group or a lifetime it has the certificate that this host keeps for root.
 ///
@@ -142,29 +133,9 @@ pub(super) fn issue(
     server: &str,
     client: &Client<'_>,
 ) -> Result<(Zeroizing<String>, i64), Refused> {
-    let refused = |error: PkiError| pki_refused(DOING, &error);
-    let ca = authority(&node.state(), &node.sealing(), AuthorityName::Kubernetes)?;
-    let profile = LeafProfile {
-        issuer: AuthorityName::Kubernetes,
-        common_name: client.user.to_owned(),
-        organization: client.group.map(str::to_owned),
-        sans: Vec::new(),
-        server: false,
-        client: true,
-    };
-    let key = LeafKey::generate(client.user).map_err(refused)?;
-    let request =
-        CheckedRequest::from_pem(&key.request(client.user).map_err(refused)?).map_err(refused)?;
-    let certificate = ca
-        .sign_for(client.life, &request, &profile, now_s(), serial()?)
-        .map_err(refused)?;
-    let not_after_s = LeafFacts::from_pem(&certificate)
-        .map_err(refused)?
-        .not_after_s;
-    Ok((
-        render(node, server, client.user, &certificate, &key.pem())?,
-        not_after_s,
-    ))
+    let issued = clients::issue(node, AuthorityName::Kubernetes, client, DOING)?;
+    let yaml = render(node, server, client.user, &issued.certificate, &issued.key)?;
+    Ok((yaml, issued.facts.not_after_s))
 }
 
 fn render(

@@ -240,6 +240,12 @@ impl HostLoop {
             &state,
             &host.name,
         ));
+        report
+            .advisories
+            .extend(self.agent.metrics_faults.borrow().values().cloned());
+        report
+            .advisories
+            .extend(self.node.monitoring.undelivered.borrow().clone());
         report.keys_revision = if follows_keys { state.keys.revision } else { 0 };
         report
             .next_bundle
@@ -348,6 +354,9 @@ impl HostLoop {
                         self.node.learn_unready(unready, asked_ms);
                         let backup_host = Some(answer.backup_host).filter(|id| *id != 0);
                         self.node.backup.learn_host(backup_host, asked_ms);
+                        if answer.shipped_until_ms > 0 {
+                            self.node.backup.shipped(answer.shipped_until_ms);
+                        }
                         self.node.membership.heard();
                     }
                     Err(error) => {

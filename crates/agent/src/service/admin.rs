@@ -1,4 +1,4 @@
-//! What people ask: over the Unix socket as root, or over port 9443 as an admin.
+//! What people ask, over the Unix socket or port 9443. `access` has checked their role.
 
 use khactl_model::command::{AddToken, Command};
 use khactl_model::state::Role;
@@ -11,8 +11,9 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
+use super::access;
 use crate::lifecycle::{reset, shutdown};
-use crate::net::{require_admin, require_local};
+use crate::net;
 use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove, restart};
 use crate::operation::{manifests, upgrade, worker_token};
 use crate::pki::{issue, kubeconfig};
@@ -86,9 +87,32 @@ impl AdminService {
     }
 
     /// The person who asks, as the audit log names them.
-    pub(super) fn actor<T>(&self, request: &Request<T>) -> Result<String, Status> {
-        let name = require_admin(request)?;
-        Ok(format!("{name}@{}", self.agent.config.host_name))
+    pub(super) fn actor<T>(&self, request: &Request<T>) -> String {
+        access::actor(&self.agent, &net::caller(request))
+    }
+
+    /// A JSON document as this caller may see it.
+    pub(super) fn shown<T>(&self, request: &Request<T>, json: String) -> String {
+        match access::redactor(&self.agent, &net::caller(request)) {
+            Some(redactor) => redactor.json(&json),
+            None => json,
+        }
+    }
+
+    /// The JSON of `khactl status`.
+    async fn status_json(&self) -> Result<String, Refused> {
+        if let Some(removal) = self.agent.post_removal.known() {
+            return cluster_status::to_json(&removal.status());
+        }
+        let damage = self.agent.damage.borrow().clone();
+        if let Some(damage) = damage {
+            return cluster_status::to_json(
+                &cluster_status::of_damaged(&self.agent, &damage).await,
+            );
+        }
+        let node = self.node("show the status")?;
+        let json = cluster_status::json_of_cluster(&node).await?;
+        Ok(super::write_check::complete(&node, json).await)
     }
 }
 
@@ -107,7 +131,6 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::PreflightRequest>,
     ) -> Result<Response<v1::PreflightResponse>, Status> {
-        require_admin(&request)?;
         let question = preflight::Question::try_from(request.into_inner())?;
         let findings = preflight::findings(&self.agent, &question).await;
         Ok(Response::new(v1::PreflightResponse { findings }))
@@ -119,8 +142,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::InitRequest>,
     ) -> Result<Response<Self::InitStream>, Status> {
-        require_local(&request)?;
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let request = request.into_inner();
         Ok(self.carry_out("init", |agent, sender| async move {
             Box::pin(init::run(&agent, &actor, &request, &sender)).await
@@ -133,8 +155,6 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<Self::JoinStream>, Status> {
-        require_local(&request)?;
-        self.actor(&request)?;
         let request = request.into_inner();
         Ok(self.carry_out("join", |agent, sender| async move {
             join::run(&agent, &request, &sender).await
@@ -147,7 +167,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RemoveHostRequest>,
     ) -> Result<Response<Self::RemoveStream>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let request = request.into_inner();
         Ok(self.carry_out("remove", |agent, sender| async move {
             remove::run(&agent, &actor, &request, &sender).await
@@ -160,8 +180,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::LeaveRequest>,
     ) -> Result<Response<Self::LeaveStream>, Status> {
-        require_local(&request)?;
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let request = request.into_inner();
         Ok(self.carry_out("leave", |agent, sender| async move {
             leave::run(&agent, &actor, &request, &sender).await
@@ -174,8 +193,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RecoverRequest>,
     ) -> Result<Response<Self::RecoverStream>, Status> {
-        require_local(&request)?;
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         Ok(self.carry_out("recover", |agent, sender| async move {
             recover::run(&agent, &actor, &sender).await
         }))
@@ -185,8 +203,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ResetRequest>,
     ) -> Result<Response<v1::ResetResponse>, Status> {
-        require_local(&request)?;
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let v1::ResetRequest { force, logs } = request.into_inner();
         reset::judge(&self.agent, force).await?;
         tracing::info!(actor, force, logs, "a reset of this host was requested");
@@ -198,8 +215,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::EndComponentsRequest>,
     ) -> Result<Response<v1::EndComponentsResponse>, Status> {
-        require_local(&request)?;
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         tracing::info!(actor, "this host is shutting down; stopping its components");
         let (sender, mut receiver) = mpsc::channel(1);
         let agent = Arc::clone(&self.agent);
@@ -224,7 +240,6 @@ impl Admin for AdminService {
         request: Request<v1::ReadJournalRequest>,
     ) -> Result<Response<v1::ReadJournalResponse>, Status> {
         let doing = "read the journal";
-        require_admin(&request)?;
         let node = self.node(doing)?;
         node.barrier().await.map_err(|r| r.while_doing(doing))?;
         let operations = node.state().operations.clone();
@@ -235,6 +250,7 @@ impl Admin for AdminService {
             .collect();
         let json = serde_json::to_string(&entries)
             .map_err(|error| Refused::new("KHA3051", doing, error, "report this as a bug"))?;
+        let json = self.shown(&request, json);
         Ok(Response::new(v1::ReadJournalResponse { json }))
     }
 
@@ -243,7 +259,7 @@ impl Admin for AdminService {
         request: Request<v1::AbortOperationRequest>,
     ) -> Result<Response<v1::AbortOperationResponse>, Status> {
         let doing = "abort an operation";
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let operation = request.into_inner().operation;
         let node = self.node(doing)?;
         node.barrier().await.map_err(|r| r.while_doing(doing))?;
@@ -262,7 +278,7 @@ impl Admin for AdminService {
         request: Request<v1::PauseOperationRequest>,
     ) -> Result<Response<v1::PauseOperationResponse>, Status> {
         let doing = "pause or resume an operation";
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let v1::PauseOperationRequest { operation, paused } = request.into_inner();
         let node = self.node(doing)?;
         node.barrier().await.map_err(|r| r.while_doing(doing))?;
@@ -279,7 +295,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RestartRequest>,
     ) -> Result<Response<Self::RestartStream>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let node = self.node(restart::DOING)?;
         let request = request.into_inner();
         Ok(self.carry_out("restart", |_, sender| async move {
@@ -292,7 +308,7 @@ impl Admin for AdminService {
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
         let doing = "create a token";
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let node = self.node(doing)?;
         let request = request.into_inner();
         if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
@@ -360,9 +376,8 @@ impl Admin for AdminService {
 
     async fn list_tokens(
         &self,
-        request: Request<v1::ListTokensRequest>,
+        _request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
-        require_admin(&request)?;
         let node = self.node("list the tokens")?;
         node.barrier().await?;
         let state = node.state();
@@ -394,7 +409,7 @@ impl Admin for AdminService {
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
         let doing = "revoke a token";
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let (node, id) = (self.node(doing)?, request.into_inner().id);
         if !worker_token::revoke(&node, &actor, &id).await? {
             node.propose(&actor, Command::DropToken { id })
@@ -408,7 +423,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ApplyManifestsRequest>,
     ) -> Result<Response<v1::ChangeManifestsResponse>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let node = self.node(manifests::APPLY)?;
         Ok(Response::new(
             manifests::apply(&node, &actor, request.into_inner()).await?,
@@ -419,7 +434,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DeleteManifestsRequest>,
     ) -> Result<Response<v1::ChangeManifestsResponse>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let node = self.node(manifests::DELETE)?;
         Ok(Response::new(
             manifests::delete(&node, &actor, request.into_inner()).await?,
@@ -430,7 +445,6 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ListManifestsRequest>,
     ) -> Result<Response<v1::ListManifestsResponse>, Status> {
-        require_admin(&request)?;
         let node = self.node("list the manifests")?;
         let name = request.into_inner().name;
         Ok(Response::new(workloads::list(&node, &name).await?))
@@ -440,20 +454,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        require_admin(&request)?;
-        if let Some(removal) = self.agent.post_removal.known() {
-            let json = cluster_status::to_json(&removal.status())?;
-            return Ok(Response::new(v1::StatusResponse { json }));
-        }
-        let damage = self.agent.damage.borrow().clone();
-        if let Some(damage) = damage {
-            let json =
-                cluster_status::to_json(&cluster_status::of_damaged(&self.agent, &damage).await)?;
-            return Ok(Response::new(v1::StatusResponse { json }));
-        }
-        let node = self.node("show the status")?;
-        let json = cluster_status::json_of_cluster(&node).await?;
-        let json = super::write_check::complete(&node, json).await;
+        let json = self.shown(&request, self.status_json().await?);
         Ok(Response::new(v1::StatusResponse { json }))
     }
 
@@ -461,7 +462,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::KubeconfigRequest>,
     ) -> Result<Response<v1::KubeconfigResponse>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let node = self.node(kubeconfig::DOING)?;
         Ok(Response::new(kubeconfig::for_person(
             &node,
@@ -476,42 +477,24 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
-        let doing = "read a component's log";
-        require_admin(&request)?;
-        let mut request = request.into_inner();
-        if request.host.is_empty() || request.host == self.agent.config.host_name {
-            return Ok(Response::new(
-                logs::read(&self.agent.config, &request).await?,
-            ));
-        }
-        let node = self.node(doing)?;
-        let Some(host) = node.state().hosts.get(&request.host).cloned() else {
-            return Err(Refused::new(
-                "KHA2020",
-                doing,
-                format!("there is no host {}", request.host),
-                "`khactl status` lists the hosts",
-            )
-            .into());
-        };
-        request.host.clear();
-        let stream = node
-            .peer(host.agent_address())
-            .logs(request)
-            .await
-            .map_err(|s| Refused::of_call(doing, &s))?
-            .into_inner();
-        Ok(Response::new(Box::pin(stream)))
+        let caller = net::caller(&request);
+        let stream = self.log_stream(request.into_inner()).await?;
+        Ok(Response::new(super::monitoring::guard_log(
+            &self.agent,
+            caller,
+            stream,
+        )))
     }
 
     async fn transfer_vip(
         &self,
         request: Request<v1::TransferRequest>,
     ) -> Result<Response<v1::TransferResponse>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let node = self.node("transfer the VIP")?;
         let host = request.into_inner().host;
         tracing::info!(actor, host, "a VIP transfer was requested");
+        super::monitoring::record_transfer(&node, actor, "the VIP", &host);
         Ok(Response::new(transfer::vip(&node, &host).await?))
     }
 
@@ -519,18 +502,18 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::TransferRequest>,
     ) -> Result<Response<v1::TransferResponse>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let node = self.node("transfer leadership")?;
         let host = request.into_inner().host;
         tracing::info!(actor, host, "a leadership transfer was requested");
+        super::monitoring::record_transfer(&node, actor, "the leadership", &host);
         Ok(Response::new(transfer::leader(&node, &host).await?))
     }
 
     async fn read_config(
         &self,
-        request: Request<v1::ReadConfigRequest>,
+        _request: Request<v1::ReadConfigRequest>,
     ) -> Result<Response<v1::ReadConfigResponse>, Status> {
-        require_admin(&request)?;
         let node = self.node("show the spec")?;
         Ok(Response::new(configure::read(&node).await?))
     }
@@ -539,7 +522,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ApplyConfigRequest>,
     ) -> Result<Response<v1::ApplyConfigResponse>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let node = self.node("change the cluster's spec")?;
         let request = request.into_inner();
         Ok(Response::new(
@@ -549,9 +532,8 @@ impl Admin for AdminService {
 
     async fn backends(
         &self,
-        request: Request<v1::BackendsRequest>,
+        _request: Request<v1::BackendsRequest>,
     ) -> Result<Response<v1::BackendsResponse>, Status> {
-        require_admin(&request)?;
         let khavip = VipClient::new(&self.agent.config.vip_socket());
         let balancer = khavip.balancer().await.ok_or_else(|| {
             Refused::new(
@@ -568,7 +550,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::UpgradeFeaturesRequest>,
     ) -> Result<Response<v1::UpgradeFeaturesResponse>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         let node = self.node("raise the cluster's feature level")?;
         let dry_run = request.into_inner().dry_run;
         Ok(Response::new(

@@ -1,4 +1,4 @@
-//! What operators ask about backups, with the authorization of `Admin`.
+//! What operators ask about backups.
 
 use khactl_proto::v1::{self, backups_server::Backups};
 use std::sync::Arc;
@@ -6,9 +6,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
+use super::access;
 use super::admin::{AdminService, ProgressStream};
 use crate::backup::{create, drill};
-use crate::net::{require_admin, require_local};
+use crate::net;
 use crate::operation::{backup, restore};
 
 /// Events that wait for a slow caller. Each holds at most 256 KiB.
@@ -22,10 +23,12 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::CreateBackupRequest>,
     ) -> Result<Response<Self::CreateStream>, Status> {
-        let actor = self.actor(&request)?;
-        if request.get_ref().unencrypted {
-            require_local(&request)?;
-        }
+        let actor = self.actor(&request);
+        access::require(
+            &self.agent,
+            &net::caller(&request),
+            access::required_for_backup(request.get_ref()),
+        )?;
         let (node, request) = (self.node(create::DOING)?, request.into_inner());
         tracing::info!(actor, request.stream, request.unencrypted, recipients = ?request.recipients, "a backup was requested");
         let (sender, events) = mpsc::channel(EVENTS_QUEUED);
@@ -43,9 +46,8 @@ impl Backups for AdminService {
 
     async fn list(
         &self,
-        request: Request<v1::ListBackupsRequest>,
+        _request: Request<v1::ListBackupsRequest>,
     ) -> Result<Response<v1::ListBackupsResponse>, Status> {
-        require_admin(&request)?;
         let listings = backup::list(&*self.node("list the backups")?).await?;
         let json = serde_json::to_string(&listings)
             .map_err(|error| Status::internal(error.to_string()))?;
@@ -58,8 +60,7 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::RestoreRequest>,
     ) -> Result<Response<Self::RestoreStream>, Status> {
-        require_local(&request)?;
-        let (actor, request) = (self.actor(&request)?, request.into_inner());
+        let (actor, request) = (self.actor(&request), request.into_inner());
         Ok(self.carry_out("restore", |agent, sender| async move {
             restore::run(&agent, &actor, &request, &sender).await
         }))
@@ -71,7 +72,6 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::DrillRequest>,
     ) -> Result<Response<Self::DrillStream>, Status> {
-        require_admin(&request)?;
         let (node, target) = (self.node(drill::DOING)?, request.into_inner().target);
         Ok(self.carry_out("drill", |agent: Arc<_>, sender| async move {
             backup::drill(&agent, &node, &target, &sender).await
@@ -82,7 +82,7 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::SetCredentialsRequest>,
     ) -> Result<Response<v1::SetCredentialsResponse>, Status> {
-        let (actor, node) = (self.actor(&request)?, self.node("store credentials")?);
+        let (actor, node) = (self.actor(&request), self.node("store credentials")?);
         backup::set_credentials(&node, &actor, request.get_ref()).await?;
         Ok(Response::new(v1::SetCredentialsResponse {}))
     }

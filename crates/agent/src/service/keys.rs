@@ -1,4 +1,4 @@
-//! What operators ask about certificates and keys, with the authorization of `Admin`.
+//! What operators ask about certificates and keys.
 
 use khactl_proto::v1::{self, keys_server::Keys};
 use tonic::{Request, Response, Status};
@@ -15,7 +15,7 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::RotateRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(DOING)?);
         Ok(self.carry_out("rotate", |agent, sender| async move {
             rotate::run(&agent, &node, &actor, request.get_ref(), &sender).await
         }))
@@ -27,7 +27,7 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::ResumeRotationRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(DOING)?);
         Ok(self.carry_out("resume", |_, sender| async move {
             rotate::resume(&node, &actor, request.get_ref().drop, &sender).await
         }))
@@ -39,7 +39,7 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(DOING)?);
         Ok(self.carry_out("renew", |_, sender| async move {
             rotate::renew(&node, &actor, &sender).await
         }))
@@ -47,9 +47,8 @@ impl Keys for AdminService {
 
     async fn encryption(
         &self,
-        request: Request<v1::EncryptionRequest>,
+        _request: Request<v1::EncryptionRequest>,
     ) -> Result<Response<v1::EncryptionResponse>, Status> {
-        self.actor(&request)?;
         Ok(Response::new(
             encryption::describe(&*self.node(encryption::DOING)?).await?,
         ))

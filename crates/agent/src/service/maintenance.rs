@@ -1,4 +1,4 @@
-//! What operators ask about repairs and etcd, with the authorization of `Admin`.
+//! What operators ask about repairs and etcd.
 
 use khactl_proto::v1::{self, begin_maintenance_request::Work, maintenance_server::Maintenance};
 use tonic::{Request, Response, Status};
@@ -24,7 +24,7 @@ impl Maintenance for AdminService {
         &self,
         request: Request<v1::RepairRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        self.maintain(self.actor(&request)?, Work::Repair(request.into_inner()))
+        self.maintain(self.actor(&request), Work::Repair(request.into_inner()))
     }
 
     type DefragmentStream = ProgressStream;
@@ -33,17 +33,14 @@ impl Maintenance for AdminService {
         &self,
         request: Request<v1::DefragmentRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        self.maintain(
-            self.actor(&request)?,
-            Work::Defragment(request.into_inner()),
-        )
+        self.maintain(self.actor(&request), Work::Defragment(request.into_inner()))
     }
 
     async fn disarm(
         &self,
         request: Request<v1::DisarmRequest>,
     ) -> Result<Response<v1::DisarmResponse>, Status> {
-        let actor = self.actor(&request)?;
+        let actor = self.actor(&request);
         maintenance::disarm(&*self.node(maintenance::DISARMING)?).await?;
         tracing::info!(actor, "etcd's alarms were disarmed");
         Ok(Response::new(v1::DisarmResponse {}))

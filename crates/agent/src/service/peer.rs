@@ -21,7 +21,7 @@ use crate::preflight::{argument_files, rollout, vip_change};
 use crate::refused::Refused;
 use crate::state::features;
 use crate::state::node::{Node, raft_refused};
-use crate::status::{cluster_status, logs, workloads};
+use crate::status::{cluster_status, events, logs, support, workloads};
 use crate::time;
 use crate::vip::client::VipClient;
 use crate::vip::transfer;
@@ -129,6 +129,7 @@ impl Peer for PeerService {
             fences: self.node.fences.to_json(now_ms),
             unready: unready.into_iter().collect(),
             backup_host: self.node.choose_backup_host(now_ms).unwrap_or(0),
+            shipped_until_ms: self.node.shipped_until_ms().unwrap_or(0),
         }))
     }
 
@@ -334,6 +335,42 @@ impl Peer for PeerService {
             .clients()
             .remember(time::within(Duration::from_secs(1), list))
             .await
+    }
+
+    async fn events(
+        &self,
+        request: Request<v1::EventsRequest>,
+    ) -> Result<Response<v1::EventsResponse>, Status> {
+        self.caller(&request)?;
+        let json = events::to_json(&events::local(&self.node, request.get_ref()));
+        Ok(Response::new(v1::EventsResponse { json }))
+    }
+
+    async fn support_files(
+        &self,
+        request: Request<v1::SupportFilesRequest>,
+    ) -> Result<Response<v1::SupportFilesResponse>, Status> {
+        self.caller(&request)?;
+        let redactor = self.node.monitoring.redactor(&self.node.state());
+        Ok(Response::new(
+            support::of_host(&self.node.config, redactor).await,
+        ))
+    }
+
+    async fn sync_alerts(
+        &self,
+        request: Request<v1::SyncAlertsRequest>,
+    ) -> Result<Response<v1::SyncAlertsResponse>, Status> {
+        self.caller(&request)?;
+        let sent = serde_json::from_str(&request.get_ref().json)
+            .map_err(|error| Status::invalid_argument(format!("invalid alerts: {error}")))?;
+        let alerts = &self.node.monitoring.alerts;
+        alerts.send_modify(|ledger| ledger.adopt(sent));
+        let json = serde_json::to_string(&*alerts.borrow()).expect("it has only text keys");
+        Ok(Response::new(v1::SyncAlertsResponse {
+            json,
+            leading: self.node.raft_view().leading,
+        }))
     }
 
     async fn announce_address(

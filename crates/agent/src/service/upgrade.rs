@@ -1,4 +1,4 @@
-//! What operators ask about upgrades, with the authorization of `Admin`.
+//! What operators ask about upgrades.
 
 use khactl_proto::v1::{self, upgrades_server::Upgrades};
 use tonic::{Request, Response, Status};
@@ -12,7 +12,6 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<v1::UpgradePlanResponse>, Status> {
-        self.actor(&request)?;
         let plan = upgrade::plan(&self.agent, &*self.node(DOING)?, request.get_ref()).await?;
         let json = serde_json::to_string(&plan).expect("a plan has text keys alone");
         Ok(Response::new(v1::UpgradePlanResponse { json }))
@@ -24,7 +23,7 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(DOING)?);
         Ok(self.carry_out("apply", |agent, sender| async move {
             Box::pin(upgrade::apply(
                 &agent,
@@ -43,7 +42,7 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::RollBackUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(DOING)?);
         Ok(self.carry_out("roll_back", |_, sender| async move {
             upgrade::roll_back(&node, &actor, &sender).await
         }))
@@ -55,7 +54,7 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request)?, self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(DOING)?);
         Ok(self.carry_out("finalize", |_, sender| async move {
             upgrade::finalize(&node, &actor, &sender).await
         }))

@@ -6,6 +6,9 @@
 
 use khactl_host::bundle::DigestCache;
 use khactl_host::process::Processes;
+use khactl_model::status::Problem;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
@@ -46,6 +49,8 @@ pub struct Agent {
     pub shutting_down: AtomicBool,
     /// One init or join at a time.
     pub operation: Mutex<()>,
+    /// The addresses on which the metrics cannot be served.
+    pub metrics_faults: watch::Sender<BTreeMap<IpAddr, Problem>>,
     node: watch::Sender<Option<Arc<Node>>>,
     start: mpsc::Sender<StartRequest>,
 }
@@ -70,6 +75,7 @@ impl Agent {
             damage: watch::Sender::default(),
             shutting_down: AtomicBool::new(false),
             operation: Mutex::default(),
+            metrics_faults: watch::Sender::default(),
             node: watch::channel(None).0,
             start,
         })

@@ -27,6 +27,7 @@ use crate::state::fences::Fences;
 use crate::state::identities::Identities;
 use crate::state::machine::ClusterMachine;
 use crate::state::member::Member;
+use crate::state::monitoring::Monitoring;
 use crate::state::removal::MembershipStatus;
 use crate::state::reports::Reports;
 use crate::state::sealing::SealingKeys;
@@ -102,6 +103,8 @@ pub struct Node {
     pub removing: tokio::sync::Mutex<()>,
     /// What this host knows of backups.
     pub backup: BackupView,
+    /// Events, alerts and problems.
+    pub monitoring: Monitoring,
     /// When the cluster was restored on a clean host, as this agent's certificate says; 0: never.
     pub restored_at_ms: i64,
 }
@@ -118,6 +121,7 @@ impl Node {
         restored_at_ms: i64,
     ) -> Self {
         Self {
+            monitoring: Monitoring::load(&config),
             config,
             member,
             raft,
@@ -190,6 +194,13 @@ impl Node {
             .filter(|_| leading)
     }
 
+    /// Up to when changes have reached a backup target. The leader learns it from the reports, and tells the others.
+    pub fn shipped_until_ms(&self) -> Option<i64> {
+        self.reports()
+            .shipped_until_ms()
+            .max(self.backup.shipped_until_ms())
+    }
+
     /// The leader has told whose API server fails its readiness probe, at that boot time or later.
     pub fn learn_unready(&self, hosts: BTreeSet<u64>, told_ms: u64) {
         if self.unready.learn(hosts, told_ms) {
@@ -256,6 +267,7 @@ impl Node {
                 | Command::RaiseFeatureLevel { .. }
                 | Command::PauseOperation { .. }
                 | Command::SetSecret(_)
+                | Command::AddUser(_)
                 | Command::RecordBackup(_)
                 | Command::RecordDrill(_)
         );

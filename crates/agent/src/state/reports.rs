@@ -159,6 +159,14 @@ impl Reports {
             .collect()
     }
 
+    /// The latest time up to which any host knows that changes have been backed up.
+    pub fn shipped_until_ms(&self) -> Option<i64> {
+        self.by_host
+            .values()
+            .filter_map(|(report, _)| report.shipped_until_ms)
+            .max()
+    }
+
     /// Every report with its age in milliseconds.
     pub fn aged(&self, now_ms: u64) -> BTreeMap<u64, (HostReport, u64)> {
         self.by_host

@@ -113,12 +113,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         }
     }
     if view.raft.leader.is_none() {
-        problems.push(Problem {
-            code: "KHA3003".into(),
-            host: String::new(),
-            text: "the agents have no leader: the cluster cannot be changed, but components keep running".into(),
-            advice: "a majority of the hosts must be up and reach each other on port 9443".into(),
-        });
+        problems.push(no_leader());
     }
     if is_held_by_nobody(view) {
         problems.push(Problem {
@@ -178,6 +173,17 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
     };
     status.advisories = khactl_plan::features::advisories(&status);
     status
+}
+
+pub(crate) fn no_leader() -> Problem {
+    Problem {
+        code: "KHA3003".into(),
+        host: String::new(),
+        text:
+            "the agents have no leader: the cluster cannot be changed, but components keep running"
+                .into(),
+        advice: "a majority of the hosts must be up and reach each other on port 9443".into(),
+    }
 }
 
 /// The first of a degraded host's components that does not serve. Those after it depend on it.

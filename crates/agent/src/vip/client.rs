@@ -143,6 +143,7 @@ impl VipClient {
                 refused: lease.refused,
                 replayed: lease.replayed,
             },
+            acquired_at_ms: status.takeover.map_or(0, |last| last.at_boottime_ms),
             fenced_at_ms: status
                 .fence
                 .as_ref()

@@ -5,7 +5,6 @@ mod credentials;
 mod inspect;
 mod keygen;
 mod list;
-mod new_file;
 mod restore;
 mod source;
 

@@ -6,6 +6,8 @@ mod bundle;
 mod completion;
 mod config;
 mod confirmation;
+mod dashboard;
+mod events;
 mod features;
 mod init;
 mod input;
@@ -19,6 +21,7 @@ mod logs;
 mod maintenance;
 mod manifests;
 mod manual;
+mod new_file;
 mod operation;
 mod preflight;
 mod recover;
@@ -27,9 +30,11 @@ mod reset;
 mod restart;
 mod spec_file;
 mod status;
+mod support_bundle;
 mod token;
 mod transfer;
 mod upgrade;
+mod user;
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -70,6 +75,10 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Bundle(command) => bundle::run(command, output),
         Command::Kubeconfig(args) => wait_for(kubeconfig::run(&agent()?, args, output)),
         Command::Logs(args) => wait_for(logs::run(&agent()?, args)),
+        Command::Events(args) => wait_for(events::run(&agent()?, args, output)),
+        Command::Dashboard(args) => wait_for(dashboard::run(agent()?, args, output)),
+        Command::SupportBundle(args) => wait_for(support_bundle::run(&agent()?, args, output)),
+        Command::User(command) => wait_for(user::run(&agent()?, command, output)),
         Command::Lab(command) => return lab::run(command, output),
         Command::Completion { shell } => completion::run(*shell),
         Command::Manual { into } => manual::run(into),

@@ -47,6 +47,10 @@ pub struct ClusterSpec {
     pub files: BTreeMap<String, FileSpec>,
     /// Hardening.
     pub security: super::SecuritySpec,
+    /// Who can scrape the metrics.
+    pub metrics: super::MetricsSpec,
+    /// Where problems are sent.
+    pub alerts: super::AlertsSpec,
 }
 
 /// `spec.vip`

@@ -64,6 +64,8 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
             "addons",
             "files",
             "security",
+            "metrics",
+            "alerts",
         ],
     );
     let read = ClusterSpec {
@@ -79,6 +81,8 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
         addons: addons::read(r, &spec),
         files: files::read(r, &spec),
         security: super::security::read(r, &spec),
+        metrics: super::monitoring::metrics(r, &spec),
+        alerts: super::monitoring::alerts(r, &spec),
     };
     for name in ["endpoint", "addons", "files", "security"] {
         if read.control_plane.mode == Mode::External && spec.has(name) {

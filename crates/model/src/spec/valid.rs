@@ -112,6 +112,8 @@ impl Serialize for ValidSpec {
             addons,
             files,
             security,
+            metrics,
+            alerts,
         } = &self.spec;
         Document {
             api_version: API_VERSION,
@@ -129,6 +131,8 @@ impl Serialize for ValidSpec {
                 addons: (!addons.is_unset()).then_some(addons),
                 files: (!files.is_empty()).then_some(files),
                 security,
+                metrics,
+                alerts,
             },
         }
         .serialize(serializer)
@@ -201,4 +205,12 @@ struct Body<'a> {
     #[serde(skip_serializing_if = "super::SecuritySpec::is_default")]
     #[cfg_attr(feature = "schema", schemars(with = "Option<super::SecuritySpec>"))]
     security: &'a super::SecuritySpec,
+    /// The metrics endpoint. Requires feature level 1.
+    #[serde(skip_serializing_if = "super::monitoring::is_default")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<super::MetricsSpec>"))]
+    metrics: &'a super::MetricsSpec,
+    /// Alerts for sites without Prometheus. Requires feature level 1.
+    #[serde(skip_serializing_if = "super::monitoring::is_default")]
+    #[cfg_attr(feature = "schema", schemars(with = "Option<super::AlertsSpec>"))]
+    alerts: &'a super::AlertsSpec,
 }

@@ -153,6 +153,8 @@ impl ClusterState {
             } => self.halt_operation(*operation, step, why, entry.at_ms),
             Command::Upgrade(command) => self.change_upgrade(entry, command),
             Command::Keys(command) => self.change_keys(entry, command),
+            Command::AddUser(user) => self.add_user(user, entry.at_ms),
+            Command::RevokeUser { name } => self.revoke_user(name),
             Command::RecordStep {
                 operation,
                 step,
@@ -622,6 +624,10 @@ fn audit_text(command: &Command) -> Option<String> {
         }
         Command::Upgrade(command) => super::upgrade::audit_text(command),
         Command::Keys(command) => super::keys::audit_text(command)?,
+        Command::AddUser(user) => {
+            format!("add user {} with role {}", user.name, user.role.as_str())
+        }
+        Command::RevokeUser { name } => format!("revoke user {name}"),
         // The journal itself tells the steps. Backups are routine, and would push everything else out.
         Command::RecordStep { .. }
         | Command::AdvanceOperation(_)

@@ -136,6 +136,7 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
         }
         Command::Upgrade(_) => level_1("upgrading Kubernetes"),
         Command::Keys(_) => level_1("rotating keys or renewing certificates"),
+        Command::AddUser(_) | Command::RevokeUser { .. } => level_1("managing users"),
         Command::SetSecret(_) => level_1("storing credentials"),
         Command::RecordBackup(_) | Command::RecordDrill(_) => {
             level_1("recording a backup or a drill")

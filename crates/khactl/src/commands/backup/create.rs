@@ -5,9 +5,9 @@ use khactl_backup::Manifest;
 use khactl_proto::v1::CreateBackupRequest;
 use serde::Serialize;
 
-use super::new_file::NewFile;
 use super::parse_answer;
 use crate::cli::BackupCreateArgs;
+use crate::commands::new_file::NewFile;
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::moment;

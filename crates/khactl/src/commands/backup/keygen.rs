@@ -6,7 +6,7 @@ use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
 use serde_json::json;
 
-use super::new_file::NewFile;
+use crate::commands::new_file::NewFile;
 use crate::failure::Failure;
 use crate::output::Output;
 

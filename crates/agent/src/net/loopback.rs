@@ -1,0 +1,78 @@
+//! Plain HTTP on a loopback port. Its callers have no identity.
+
+use std::future::Future;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, mpsc};
+use tonic::service::Routes;
+
+use super::caller::Caller;
+use super::connection::Connection;
+use super::error::NetError;
+use super::listener::{ACCEPT_PAUSE, bind};
+use super::serving::{READY_MAX, serve};
+
+const OPEN_MAX: usize = 64;
+
+/// The port, bound and not yet served.
+#[derive(Debug)]
+pub struct LoopbackListener {
+    listener: TcpListener,
+    address: SocketAddr,
+}
+
+impl LoopbackListener {
+    /// Binds the port on 127.0.0.1.
+    ///
+    /// # Errors
+    /// [`NetError::PortTaken`], [`NetError::Listen`].
+    pub async fn bind(port: u16) -> Result<Self, NetError> {
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        Ok(Self {
+            listener: bind(address).await?,
+            address,
+        })
+    }
+
+    /// Serves `routes` until `shutdown` ends.
+    ///
+    /// # Errors
+    /// [`NetError::Serve`]: nothing a client does leads there.
+    pub async fn serve(
+        self,
+        routes: Routes,
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<(), NetError> {
+        let Self { listener, address } = self;
+        let (sender, ready) = mpsc::channel(READY_MAX);
+        let places = Arc::new(Semaphore::new(OPEN_MAX));
+        let accepting = async move {
+            loop {
+                let Ok((stream, _)) = listener.accept().await else {
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    continue;
+                };
+                if let (Ok(place), Ok(())) = (
+                    Arc::clone(&places).try_acquire_owned(),
+                    stream.set_nodelay(true),
+                ) {
+                    // The receiver is gone only at the shutdown.
+                    let _ = sender
+                        .send(Connection::new(stream, Caller::default(), place))
+                        .await;
+                }
+            }
+        };
+        serve(
+            address.to_string(),
+            ready,
+            accepting,
+            routes,
+            true,
+            shutdown,
+        )
+        .await
+    }
+}

@@ -1,0 +1,62 @@
+//! Client certificates with a new key, which khad keeps in memory or hands to a user.
+
+use khactl_pki::{AuthorityName, CheckedRequest, LeafFacts, LeafKey, LeafProfile, PkiError};
+use std::time::Duration;
+use zeroize::Zeroizing;
+
+use super::issue::{authority, pki_refused, serial};
+use crate::refused::Refused;
+use crate::state::node::Node;
+use crate::time::now_s;
+
+/// Whom a new client certificate is for.
+pub(crate) struct Client<'a> {
+    pub user: &'a str,
+    pub group: Option<&'a str>,
+    pub life: Duration,
+}
+
+/// A certificate and its key, in PEM.
+pub(crate) struct Issued {
+    pub certificate: String,
+    pub key: Zeroizing<String>,
+    pub facts: LeafFacts,
+}
+
+impl Issued {
+    /// Both in one text.
+    pub(crate) fn pem(&self) -> Zeroizing<String> {
+        Zeroizing::new(format!("{}{}", self.certificate, *self.key))
+    }
+}
+
+/// # Errors
+/// The cluster state lacks that CA.
+pub(crate) fn issue(
+    node: &Node,
+    issuer: AuthorityName,
+    client: &Client<'_>,
+    doing: &str,
+) -> Result<Issued, Refused> {
+    let refused = |error: PkiError| pki_refused(doing, &error);
+    let ca = authority(&node.state(), &node.sealing(), issuer)?;
+    let profile = LeafProfile {
+        issuer,
+        common_name: client.user.to_owned(),
+        organization: client.group.map(str::to_owned),
+        sans: Vec::new(),
+        server: false,
+        client: true,
+    };
+    let key = LeafKey::generate(client.user).map_err(refused)?;
+    let request =
+        CheckedRequest::from_pem(&key.request(client.user).map_err(refused)?).map_err(refused)?;
+    let certificate = ca
+        .sign_for(client.life, &request, &profile, now_s(), serial()?)
+        .map_err(refused)?;
+    Ok(Issued {
+        facts: LeafFacts::from_pem(&certificate).map_err(refused)?,
+        key: key.pem(),
+        certificate,
+    })
+}

@@ -1,0 +1,211 @@
+//! The one place that decides which user may make which call. A call that is not listed is denied to everybody.
+
+use futures::future::{Either, Ready, ready};
+use khactl_model::event::{self, Event};
+use khactl_model::state::UserRole::{self, Admin, Operator, Reader};
+use khactl_plan::redact::Redactor;
+use khactl_proto::v1;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::server::NamedService;
+
+use crate::net::{self, Caller};
+use crate::state::agent::Agent;
+use crate::time;
+
+/// What a call requires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Level {
+    /// A user with at least that role.
+    Role(UserRole),
+    /// Root on this host, over the Unix socket.
+    Root,
+}
+
+/// Admin calls reveal credentials, or choose what hosts execute. That includes `Preflight` and `Plan`, which run a bundle's binaries,
+/// and aborting or resuming an operation, which may be an upgrade.
+fn required(call: &str) -> Option<Level> {
+    Some(match call {
+        "Admin/Status" | "Admin/Backends" | "Admin/ReadJournal" | "Backups/List"
+        | "Monitoring/Events" => Level::Role(Reader),
+        "Admin/Logs"
+        | "Admin/Restart"
+        | "Admin/TransferVip"
+        | "Admin/TransferLeader"
+        | "Admin/ListTokens"
+        | "Admin/RevokeToken"
+        | "Backups/Create"
+        | "Backups/Drill"
+        | "Keys/Encryption"
+        | "Keys/Renew"
+        | "Maintenance/Repair"
+        | "Maintenance/Defragment"
+        | "Maintenance/Disarm"
+        | "Monitoring/SupportFiles" => Level::Role(Operator),
+        "Admin/Preflight"
+        | "Admin/Remove"
+        | "Admin/AbortOperation"
+        | "Admin/PauseOperation"
+        | "Admin/CreateToken"
+        | "Admin/Kubeconfig"
+        | "Admin/ReadConfig"
+        | "Admin/ApplyConfig"
+        | "Admin/ApplyManifests"
+        | "Admin/DeleteManifests"
+        | "Admin/ListManifests"
+        | "Admin/UpgradeFeatures"
+        | "Backups/SetCredentials"
+        | "Keys/Rotate"
+        | "Keys/Resume"
+        | "Upgrades/Plan"
+        | "Upgrades/Apply"
+        | "Upgrades/RollBack"
+        | "Upgrades/Finalize"
+        | "Users/Add"
+        | "Users/List"
+        | "Users/Revoke" => Level::Role(Admin),
+        "Admin/Init"
+        | "Admin/Join"
+        | "Admin/Leave"
+        | "Admin/Recover"
+        | "Admin/Reset"
+        | "Admin/EndComponents"
+        | "Backups/Restore" => Level::Root,
+        _ => return None,
+    })
+}
+
+/// An archive holds every key, so only an admin may receive one or choose who can read it.
+pub(super) fn required_for_backup(request: &v1::CreateBackupRequest) -> Level {
+    if request.unencrypted {
+        Level::Root
+    } else if request.stream || !request.recipients.is_empty() {
+        Level::Role(Admin)
+    } else {
+        Level::Role(Operator)
+    }
+}
+
+/// Looked up for every call, so that revocation and expiry also end the use of an open connection.
+fn granted(agent: &Agent, caller: &Caller) -> Option<Level> {
+    if caller.local {
+        return Some(Level::Root);
+    }
+    let (name, claimed) = caller.identity.user()?;
+    let node = agent
+        .node()
+        .filter(|node| node.membership.removed().is_none())?;
+    let role = node
+        .state()
+        .role_of(name, caller.key_pin.as_ref()?, time::wall_ms())?;
+    Some(Level::Role(role.min(claimed)))
+}
+
+/// # Errors
+/// `PermissionDenied` (KHA0401).
+pub(super) fn require(agent: &Agent, caller: &Caller, level: Level) -> Result<(), Status> {
+    let (needed, advice) = match (granted(agent, caller), level) {
+        (Some(granted), _) if granted >= level => return Ok(()),
+        (_, Level::Root) => (
+            "root on this host, over the Unix socket".to_owned(),
+            "run khactl on the host itself, without --endpoint",
+        ),
+        (Some(_), Level::Role(role)) => (
+            format!("the {} role", role.as_str()),
+            "ask an admin for an identity with that role",
+        ),
+        (None, _) => (
+            "an identity that is neither revoked nor expired".to_owned(),
+            "ask an admin to run `khactl user add`",
+        ),
+    };
+    Err(net::denied(&caller.identity, &needed, advice))
+}
+
+/// What to apply to text for this caller; `None` for an admin, who may see secrets.
+pub(super) fn redactor(agent: &Agent, caller: &Caller) -> Option<Arc<Redactor>> {
+    let of_cluster = || {
+        agent
+            .node()
+            .map(|node| node.monitoring.redactor(&node.state()))
+            .unwrap_or_default()
+    };
+    (granted(agent, caller) < Some(Level::Role(Admin))).then(of_cluster)
+}
+
+/// The caller as the audit trail names them.
+pub(super) fn actor(agent: &Agent, caller: &Caller) -> String {
+    let name = caller.identity.user().map_or("anonymous", |(name, _)| name);
+    format!("{name}@{}", agent.config.host_name)
+}
+
+/// Checks a call, and records it unless it is only a reader's.
+fn admit(agent: &Agent, caller: &Caller, path: &str) -> Result<(), Status> {
+    let call = path.strip_prefix("/khactl.v1.").unwrap_or(path);
+    let level =
+        required(call).ok_or_else(|| Status::unimplemented("no role may make this call"))?;
+    let outcome = require(agent, caller, level);
+    let recorded =
+        caller.identity.user().is_some() && (outcome.is_err() || level > Level::Role(Reader));
+    if let Some(node) = agent.node().filter(|_| recorded) {
+        let kind = if outcome.is_ok() {
+            event::CALL
+        } else {
+            event::DENIED
+        };
+        let from = caller
+            .address
+            .map(|address| format!(" from {}", address.ip()))
+            .unwrap_or_default();
+        node.monitoring.record(Event {
+            actor: actor(agent, caller),
+            ..Event::new(
+                time::wall_ms(),
+                &agent.config.host_name,
+                kind,
+                format!("{call}{from}"),
+            )
+        });
+    }
+    outcome
+}
+
+/// A service whose calls are checked before their messages are read.
+#[derive(Clone)]
+pub(crate) struct Guarded<S> {
+    pub agent: Arc<Agent>,
+    pub inner: S,
+}
+
+impl<S: NamedService> NamedService for Guarded<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S> tower::Service<http::Request<Body>> for Guarded<S>
+where
+    S: tower::Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+{
+    type Response = S::Response;
+    type Error = Infallible;
+    type Future = Either<S::Future, Ready<Result<S::Response, Infallible>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let caller = request
+            .extensions()
+            .get::<Caller>()
+            .cloned()
+            .unwrap_or_default();
+        match admit(&self.agent, &caller, request.uri().path()) {
+            Ok(()) => Either::Left(self.inner.call(request)),
+            Err(status) => Either::Right(ready(Ok(status.into_http()))),
+        }
+    }
+}

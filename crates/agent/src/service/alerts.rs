@@ -1,0 +1,161 @@
+//! Follows the cluster's problems, and sends them to the receivers of `spec.alerts`.
+//!
+//! The leader sends. Without one, the host with the lowest id among those that reach each other does, so that the loss of quorum
+//! is reported too. Every other host copies the sender's ledger, and neither repeats nor forgets an alert when it takes over.
+
+mod receivers;
+
+use khactl_model::state::Host;
+use khactl_model::status::ClusterStatus;
+use khactl_plan::alerts::Ledger;
+use khactl_proto::v1;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::write_check;
+use crate::state::agent::Agent;
+use crate::state::current_spec::CurrentSpec;
+use crate::state::monitoring::{ALERTS_FILE, save};
+use crate::state::node::Node;
+use crate::status::{cluster_status, overview};
+use crate::time;
+use receivers::Receivers;
+
+const LOOK_EVERY: Duration = Duration::from_secs(3);
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+
+pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
+    let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
+    agent.tasks.spawn("alerts", async move {
+        tokio::select! {
+            () = Box::pin(run(&node)) => {}
+            () = stopping => {}
+        }
+    });
+}
+
+/// Who sends the alerts now.
+#[derive(PartialEq, Eq)]
+enum Sender {
+    ThisHost,
+    Leader,
+    LowerId,
+}
+
+async fn run(node: &Node) {
+    let (mut spec, mut receivers) = (CurrentSpec::default(), Receivers::default());
+    let mut saved = node.monitoring.alerts.borrow().clone();
+    // Since when this host has been the sender.
+    let mut sending_ms = None;
+    loop {
+        time::pause(LOOK_EVERY).await;
+        let state = node.state();
+        let Some(spec) = spec
+            .of(&state)
+            .filter(|_| node.membership.removed().is_none())
+        else {
+            continue;
+        };
+        let leading = node.raft_view().leading;
+        let sender = if leading {
+            Sender::ThisHost
+        } else {
+            follow_sender(node, sending_ms).await
+        };
+        if sender == Sender::Leader {
+            node.monitoring.problems.send_replace(Vec::new());
+        } else {
+            receivers.configure(&spec.alerts);
+            let status = status(node, leading, !receivers.ids().is_empty()).await;
+            node.monitoring
+                .problems
+                .send_replace(status.problems.clone());
+            if sender == Sender::ThisHost {
+                let now_ms = time::wall_ms();
+                sending_ms.get_or_insert(now_ms);
+                node.monitoring.alerts.send_modify(|ledger| {
+                    let events = ledger.observe(
+                        &status,
+                        i64::from(spec.alerts.after_seconds) * 1_000,
+                        now_ms,
+                    );
+                    events
+                        .into_iter()
+                        .for_each(|event| node.monitoring.record(event));
+                });
+                receivers.deliver(node).await;
+                node.monitoring
+                    .alerts
+                    .send_modify(|ledger| ledger.prune(&receivers.ids()));
+            }
+        }
+        if sender != Sender::ThisHost {
+            sending_ms = None;
+            node.monitoring.undelivered.send_replace(Vec::new());
+        }
+        let ledger = node.monitoring.alerts.borrow().clone();
+        if ledger.differs_from(&saved) {
+            save(node.config.data(ALERTS_FILE), &ledger).await;
+            saved = ledger;
+        }
+    }
+}
+
+/// Finds the sender, hands it what this host has sent, and copies its ledger.
+async fn follow_sender(node: &Node, sending_ms: Option<i64>) -> Sender {
+    let state = node.state();
+    let (own_id, leader) = (node.member.host_id, node.raft_view().leader);
+    let mut candidates: Vec<&Host> = state
+        .hosts
+        .values()
+        .filter(|host| host.id < own_id || (Some(host.id) == leader && host.id != own_id))
+        .collect();
+    candidates.sort_by_key(|host| (Some(host.id) != leader, host.id));
+    let sent = node
+        .monitoring
+        .alerts
+        .borrow()
+        .sent_since(sending_ms.unwrap_or(i64::MAX));
+    let json = serde_json::to_string(&sent).expect("it has only text keys");
+    for host in candidates {
+        let request = v1::SyncAlertsRequest { json: json.clone() };
+        match tokio::time::timeout(
+            SYNC_TIMEOUT,
+            node.peer(host.agent_address()).sync_alerts(request),
+        )
+        .await
+        {
+            Ok(Ok(answer)) if answer.get_ref().leading || host.id < own_id => {
+                let answer = answer.into_inner();
+                if let Ok(ledger) = serde_json::from_str::<Ledger>(&answer.json) {
+                    node.monitoring.alerts.send_replace(ledger);
+                }
+                return if answer.leading {
+                    Sender::Leader
+                } else {
+                    Sender::LowerId
+                };
+            }
+            // A cluster with an older agent has no receivers.
+            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+                return Sender::Leader;
+            }
+            _ => {}
+        }
+    }
+    Sender::ThisHost
+}
+
+/// The problems that `khactl status` would show. The trial write is made only for receivers.
+async fn status(node: &Node, leading: bool, tries_write: bool) -> ClusterStatus {
+    let mut status = cluster_status::local(node);
+    if leading {
+        if tries_write && let Ok(json) = cluster_status::to_json(&status) {
+            status =
+                serde_json::from_str(&write_check::complete(node, json).await).unwrap_or(status);
+        }
+    } else if status.leader.take().is_some() {
+        status.problems.push(overview::no_leader());
+    }
+    status
+}

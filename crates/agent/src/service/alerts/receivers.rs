@@ -1,0 +1,215 @@
+//! Delivers alerts to webhooks and to Alertmanager. A URL may hold a token, so no message has one.
+
+use futures::future::join_all;
+use khactl_model::spec::AlertsSpec;
+use khactl_model::status::Problem;
+use khactl_plan::alerts::{Alert, Phase};
+use khactl_plan::sha256_hex;
+use reqwest::{Certificate, Client};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+use crate::refused::chain;
+use crate::state::node::Node;
+use crate::time;
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_FIRST_MS: u64 = 2_000;
+const RETRY_MAX_MS: u64 = 60_000;
+/// Alertmanager resolves a firing alert by itself if it is not repeated within this time.
+const VALID_MS: i64 = 300_000;
+
+struct Receiver {
+    /// The same on every host.
+    id: String,
+    /// Its place in the spec.
+    field: String,
+    url: String,
+    is_alertmanager: bool,
+    failures: u32,
+    retry_at_ms: u64,
+    error: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Receivers {
+    spec: AlertsSpec,
+    all: Vec<Receiver>,
+}
+
+impl Receivers {
+    pub(super) fn configure(&mut self, spec: &AlertsSpec) {
+        if self.spec == *spec {
+            return;
+        }
+        let receiver = |field, is_alertmanager, (index, url): (usize, &String)| {
+            let url = if is_alertmanager {
+                format!(
+                    "{}/api/v2/alerts",
+                    url.trim_end_matches('/').trim_end_matches("/api/v2/alerts")
+                )
+            } else {
+                url.clone()
+            };
+            Receiver {
+                id: sha256_hex(url.as_bytes()),
+                field: format!("spec.alerts.{field}[{index}]"),
+                url,
+                is_alertmanager,
+                failures: 0,
+                retry_at_ms: 0,
+                error: None,
+            }
+        };
+        let webhooks = spec
+            .webhooks
+            .iter()
+            .enumerate()
+            .map(|entry| receiver("webhooks", false, entry));
+        let managers = spec
+            .alertmanagers
+            .iter()
+            .enumerate()
+            .map(|entry| receiver("alertmanagers", true, entry));
+        *self = Self {
+            spec: spec.clone(),
+            all: webhooks.chain(managers).collect(),
+        };
+    }
+
+    pub(super) fn ids(&self) -> Vec<String> {
+        self.all
+            .iter()
+            .map(|receiver| receiver.id.clone())
+            .collect()
+    }
+
+    /// Sends each receiver what is due, unless it waits for a retry.
+    pub(super) async fn deliver(&mut self, node: &Node) {
+        join_all(
+            self.all
+                .iter_mut()
+                .map(|receiver| receiver.deliver(node, &self.spec.ca_file)),
+        )
+        .await;
+        let undelivered = self.all.iter().filter_map(|receiver| {
+            Some(Problem {
+                code: khactl_plan::problem::ALERTS_UNDELIVERED.to_owned(),
+                host: node.member.host_name.clone(),
+                text: format!(
+                    "alerts cannot be delivered to {}: {}",
+                    receiver.field,
+                    receiver.error.as_ref()?
+                ),
+                advice: "check the URL and the receiver; khad retries at least once a minute"
+                    .to_owned(),
+            })
+        });
+        node.monitoring
+            .undelivered
+            .send_replace(undelivered.collect());
+    }
+}
+
+impl Receiver {
+    async fn deliver(&mut self, node: &Node, ca_file: &str) {
+        let now_ms = time::wall_ms();
+        let due = node
+            .monitoring
+            .alerts
+            .borrow()
+            .due(&self.id, self.is_alertmanager, now_ms);
+        if due.is_empty() {
+            (self.failures, self.retry_at_ms, self.error) = (0, 0, None);
+            return;
+        }
+        if time::boot_ms() < self.retry_at_ms {
+            return;
+        }
+        let alerts: Vec<Value> = due
+            .iter()
+            .map(|alert| self.describe(alert, &node.member.cluster_name, now_ms))
+            .collect();
+        let body = if self.is_alertmanager {
+            json!(alerts)
+        } else {
+            json!({"cluster": node.member.cluster_name, "sender": node.member.host_name, "alerts": alerts})
+        };
+        let body = node
+            .monitoring
+            .redactor(&node.state())
+            .json(&body.to_string());
+        self.error = post(&self.url, ca_file, body).await.err();
+        if let Some(error) = &self.error {
+            tracing::warn!(receiver = self.field, error, "alerts were not delivered");
+            self.retry_at_ms =
+                time::boot_ms() + RETRY_MAX_MS.min(RETRY_FIRST_MS << self.failures.min(8));
+            self.failures += 1;
+        } else {
+            self.failures = 0;
+            node.monitoring
+                .alerts
+                .send_modify(|ledger| ledger.confirm(&self.id, &due, now_ms));
+        }
+    }
+
+    fn describe(&self, alert: &Alert, cluster: &str, now_ms: i64) -> Value {
+        let Problem {
+            code,
+            host,
+            text,
+            advice,
+        } = &alert.problem;
+        let mut described = json!({
+            "labels": {"alertname": "KhactlProblem", "cluster": cluster, "code": code},
+            "annotations": {"summary": text, "description": advice},
+            "startsAt": time::utc_text(alert.since_ms),
+        });
+        if !host.is_empty() {
+            described["labels"]["host"] = json!(host);
+        }
+        if alert.phase == Phase::Resolved {
+            described["endsAt"] = json!(time::utc_text(alert.seen_ms));
+        } else if self.is_alertmanager {
+            described["endsAt"] = json!(time::utc_text(now_ms + VALID_MS));
+        }
+        if !self.is_alertmanager {
+            described["status"] = json!(alert.phase);
+            described["fingerprint"] = json!(format!("{cluster}/{}", alert.key()));
+        }
+        described
+    }
+}
+
+/// Alerts are rare, so each gets a new client, which reads the CA file again.
+async fn post(url: &str, ca_file: &str, body: String) -> Result<(), String> {
+    let failed = |error: reqwest::Error| chain(&error.without_url());
+    let roots = match ca_file {
+        "" => Vec::new(),
+        path => Certificate::from_pem_bundle(
+            &tokio::fs::read(path)
+                .await
+                .map_err(|error| format!("{path}: {error}"))?,
+        )
+        .map_err(failed)?,
+    };
+    let builder = || {
+        Client::builder()
+            .timeout(TIMEOUT)
+            .redirect(reqwest::redirect::Policy::none())
+    };
+    // A host without system CAs can still use plain HTTP or a private CA.
+    let client = builder()
+        .tls_certs_merge(roots.clone())
+        .build()
+        .or_else(|_| builder().tls_certs_only(roots).build())
+        .map_err(failed)?;
+    let request = client
+        .post(url)
+        .header(reqwest::header::CONTENT_TYPE, "application/json")
+        .body(body);
+    match request.send().await.map_err(failed)?.status() {
+        status if status.is_success() => Ok(()),
+        status => Err(format!("it answered {status}")),
+    }
+}

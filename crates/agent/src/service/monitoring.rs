@@ -1,0 +1,110 @@
+//! Events, logs and support bundles.
+
+use futures::StreamExt;
+use khactl_model::event::{self, Event};
+use khactl_model::state::UserRole;
+use khactl_proto::v1::{self, monitoring_server::Monitoring};
+use std::sync::Arc;
+use tonic::{Request, Response, Status};
+
+use super::access::{self, Level};
+use super::admin::AdminService;
+use crate::net::Caller;
+use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+use crate::status::logs::{self, LogStream};
+use crate::status::{events, support};
+use crate::time;
+
+/// A longer line is not held back until its end.
+const LINE_BYTES_MAX: usize = 1 << 20;
+
+#[tonic::async_trait]
+impl Monitoring for AdminService {
+    async fn events(
+        &self,
+        request: Request<v1::EventsRequest>,
+    ) -> Result<Response<v1::EventsResponse>, Status> {
+        let history = events::of_cluster(&*self.node("list the events")?, request.get_ref()).await;
+        let json = self.shown(&request, events::to_json(&history));
+        Ok(Response::new(v1::EventsResponse { json }))
+    }
+
+    async fn support_files(
+        &self,
+        _request: Request<v1::SupportFilesRequest>,
+    ) -> Result<Response<v1::SupportFilesResponse>, Status> {
+        Ok(Response::new(
+            Box::pin(support::of_cluster(&self.agent)).await,
+        ))
+    }
+}
+
+impl AdminService {
+    /// A component's log on this host or another one.
+    pub(super) async fn log_stream(
+        &self,
+        mut request: v1::LogsRequest,
+    ) -> Result<LogStream, Refused> {
+        let doing = "read a component's log";
+        if request.host.is_empty() || request.host == self.agent.config.host_name {
+            return logs::read(&self.agent.config, &request).await;
+        }
+        let node = self.node(doing)?;
+        let Some(host) = node.state().hosts.get(&request.host).cloned() else {
+            return Err(Refused::new(
+                "KHA2020",
+                doing,
+                format!("there is no host {}", request.host),
+                "`khactl status` lists the hosts",
+            ));
+        };
+        request.host.clear();
+        let stream = node.peer(host.agent_address()).logs(request).await;
+        Ok(Box::pin(
+            stream
+                .map_err(|status| Refused::of_call(doing, &status))?
+                .into_inner(),
+        ))
+    }
+}
+
+/// Ends a followed log when its reader's access does, and removes secrets from whole lines unless the reader is an admin.
+pub(super) fn guard_log(agent: &Arc<Agent>, caller: Caller, stream: LogStream) -> LogStream {
+    let (agent, mut held) = (Arc::clone(agent), Vec::new());
+    Box::pin(stream.map(move |chunk| {
+        access::require(&agent, &caller, Level::Role(UserRole::Operator))?;
+        let Some(redactor) = access::redactor(&agent, &caller) else {
+            return chunk;
+        };
+        held.extend_from_slice(&chunk?.data);
+        let whole = held
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |last| last + 1);
+        let end = if held.len() > LINE_BYTES_MAX {
+            held.len()
+        } else {
+            whole
+        };
+        let lines: Vec<u8> = held.drain(..end).collect();
+        Ok(v1::LogChunk {
+            data: redactor.text(&String::from_utf8_lossy(&lines)).into(),
+        })
+    }))
+}
+
+/// So that the history names who moved it.
+pub(super) fn record_transfer(node: &Node, actor: String, what: &str, host: &str) {
+    let to = if host.is_empty() {
+        "another host"
+    } else {
+        host
+    };
+    let message = format!("a transfer of {what} to {to} was requested");
+    node.monitoring.record(Event {
+        actor,
+        ..Event::new(time::wall_ms(), "", event::CHANGE, message)
+    });
+}

@@ -1,0 +1,83 @@
+//! What this member keeps for events, alerts and metrics. None of it is replicated, so it works without a quorum.
+
+use khactl_host::files::{self, Attributes};
+use khactl_model::event::Event;
+use khactl_model::state::ClusterState;
+use khactl_model::status::Problem;
+use khactl_plan::alerts::Ledger;
+use khactl_plan::redact::Redactor;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::watch;
+
+use crate::config::Config;
+use crate::refused::chain;
+
+/// Below the data directory.
+pub(crate) const EVENTS_FILE: &str = "state/events.json";
+pub(crate) const ALERTS_FILE: &str = "state/alerts.json";
+
+/// A part of the running member.
+#[derive(Debug)]
+pub struct Monitoring {
+    /// This host's history, oldest first.
+    pub events: watch::Sender<Vec<Event>>,
+    /// The alerts, or a copy of the sender's.
+    pub alerts: watch::Sender<Ledger>,
+    /// The problems that this host reports as metrics.
+    pub problems: watch::Sender<Vec<Problem>>,
+    /// Why receivers do not get this host's alerts.
+    pub undelivered: watch::Sender<Vec<Problem>>,
+    /// With the revision of the spec that it knows.
+    redactor: Mutex<(u64, Arc<Redactor>)>,
+}
+
+impl Monitoring {
+    /// With what the previous khad has saved.
+    pub fn load(config: &Config) -> Self {
+        Self {
+            events: watch::Sender::new(load(config, EVENTS_FILE)),
+            alerts: watch::Sender::new(load(config, ALERTS_FILE)),
+            problems: watch::Sender::default(),
+            undelivered: watch::Sender::default(),
+            redactor: Mutex::default(),
+        }
+    }
+
+    /// Adds to the history.
+    pub fn record(&self, event: Event) {
+        self.events
+            .send_modify(|history| khactl_plan::events::append(history, event));
+    }
+
+    /// Knows the secrets of that state.
+    pub fn redactor(&self, state: &ClusterState) -> Arc<Redactor> {
+        let revision = state.specs.last().map_or(0, |spec| spec.revision);
+        let mut cached = self.redactor.lock().unwrap_or_else(PoisonError::into_inner);
+        if cached.0 != revision {
+            *cached = (revision, Arc::new(Redactor::of(state)));
+        }
+        Arc::clone(&cached.1)
+    }
+}
+
+/// A damaged file must not keep khad from starting.
+fn load<T: DeserializeOwned + Default>(config: &Config, file: &str) -> T {
+    let Ok(bytes) = std::fs::read(config.data(file)) else {
+        return T::default();
+    };
+    serde_json::from_slice(&bytes).unwrap_or_else(|error| {
+        tracing::warn!(file, %error, "the file is damaged and will be replaced");
+        T::default()
+    })
+}
+
+/// Replaces a file that [`Monitoring::load`] reads.
+pub(crate) async fn save(path: PathBuf, value: impl Serialize) {
+    let bytes = serde_json::to_vec(&value).expect("it has only text keys");
+    if let Err(error) = files::write(path, bytes, Attributes::mode(0o600)).await {
+        tracing::warn!(error = %chain(&error), "monitoring data was not saved");
+    }
+}

@@ -1,0 +1,68 @@
+//! Merges the hosts' own events with those of the cluster state.
+
+use futures::future::join_all;
+use khactl_model::event::{Event, History};
+use khactl_proto::v1;
+use std::time::Duration;
+
+use crate::state::node::Node;
+
+const ASK_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+fn select(mut events: Vec<Event>, request: &v1::EventsRequest) -> Vec<Event> {
+    events.retain(|event| event.is_audit() == request.audit && event.at_ms >= request.since_ms);
+    events.sort_by_key(|event| event.at_ms);
+    if request.limit > 0 {
+        events.drain(..events.len().saturating_sub(request.limit as usize));
+    }
+    events
+}
+
+/// What this host has recorded.
+pub(crate) fn local(node: &Node, request: &v1::EventsRequest) -> History {
+    History {
+        events: select(node.monitoring.events.borrow().clone(), request),
+        unreachable: Vec::new(),
+    }
+}
+
+/// The whole history, as far as hosts answer. It needs no quorum.
+pub(crate) async fn of_cluster(node: &Node, request: &v1::EventsRequest) -> History {
+    let state = node.state();
+    let others = state
+        .hosts
+        .values()
+        .filter(|host| host.id != node.member.host_id);
+    let answers = others.map(|host| async move {
+        let answer = tokio::time::timeout(
+            ASK_TIMEOUT,
+            node.peer(host.agent_address()).events(*request),
+        )
+        .await;
+        let json = answer
+            .ok()
+            .and_then(Result::ok)
+            .map(|answer| answer.into_inner().json);
+        (
+            host,
+            json.and_then(|json| serde_json::from_str::<History>(&json).ok()),
+        )
+    });
+    let mut history = local(node, request);
+    for (host, answer) in join_all(answers).await {
+        match answer {
+            Some(theirs) => history.events.extend(theirs.events),
+            None => history.unreachable.push(host.name.clone()),
+        }
+    }
+    history.events.extend(khactl_plan::events::of_state(&state));
+    History {
+        events: select(history.events, request),
+        ..history
+    }
+}
+
+/// As it is sent.
+pub(crate) fn to_json(history: &History) -> String {
+    serde_json::to_string(history).expect("it has only text keys")
+}

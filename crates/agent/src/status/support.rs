@@ -1,0 +1,174 @@
+//! The files of a support bundle. Each host removes the secrets from its own logs before they leave it.
+
+use futures::future::join_all;
+use khactl_model::component::ComponentName;
+use khactl_plan::redact::Redactor;
+use khactl_proto::v1;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{cluster_status, events};
+use crate::config::Config;
+use crate::refused::chain;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+
+const LINES: usize = 2_000;
+/// Six logs from each of nine hosts and five other files stay below 20 MiB.
+const FILE_BYTES_MAX: usize = 340 * 1024;
+const EVENTS: u32 = 500;
+const ASK_TIMEOUT: Duration = Duration::from_secs(20);
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+fn add(bundle: &mut v1::SupportFilesResponse, path: String, text: &str) {
+    let start = text.ceil_char_boundary(text.len().saturating_sub(FILE_BYTES_MAX));
+    if start > 0 {
+        bundle
+            .missing
+            .push(format!("{path}: the first {start} bytes were dropped"));
+    }
+    bundle.files.insert(path, text[start..].to_owned());
+}
+
+/// This host's logs.
+pub(crate) async fn of_host(config: &Config, redactor: Arc<Redactor>) -> v1::SupportFilesResponse {
+    let mut bundle = v1::SupportFilesResponse::default();
+    for name in ComponentName::ALL
+        .map(ComponentName::as_str)
+        .into_iter()
+        .chain(["khad"])
+    {
+        let log = if khactl_host::logs::path(&config.log_dir, name).exists() {
+            let lines = khactl_host::logs::tail(&config.log_dir, name, LINES, None).await;
+            lines
+                .map(|lines| lines.join("\n") + "\n")
+                .map_err(|error| chain(&error))
+        } else if name == "khad" {
+            journal().await
+        } else {
+            continue;
+        };
+        let path = format!("hosts/{}/{name}.log", config.host_name);
+        let redactor = Arc::clone(&redactor);
+        let redacted =
+            tokio::task::spawn_blocking(move || log.map(|text| redactor.text(&text))).await;
+        match redacted.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(text) => add(&mut bundle, path, &text),
+            Err(error) => bundle.missing.push(format!("{path}: {error}")),
+        }
+    }
+    bundle
+}
+
+async fn journal() -> Result<String, String> {
+    let mut command = tokio::process::Command::new("journalctl");
+    command
+        .args([
+            "--unit=khad",
+            "--no-pager",
+            "--output=cat",
+            &format!("--lines={LINES}"),
+        ])
+        .kill_on_drop(true);
+    match tokio::time::timeout(JOURNAL_TIMEOUT, command.output()).await {
+        Ok(Ok(output)) if output.status.success() => {
+            Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+        }
+        Ok(Ok(output)) => Err(format!("journalctl: {}", output.status)),
+        Ok(Err(error)) => Err(format!("journalctl: {error}")),
+        Err(_) => Err("journalctl timed out".to_owned()),
+    }
+}
+
+/// Everything that can be reached from this host, which need not be a running member.
+pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
+    let Some(node) = agent.node() else {
+        let mut bundle = of_host(&agent.config, Arc::default()).await;
+        let damage = agent.damage.borrow().as_ref().map(ToString::to_string);
+        let why = damage.map_or_else(
+            || "this host is not a member".to_owned(),
+            |why| Redactor::default().text(&why),
+        );
+        bundle.missing.push(format!(
+            "the status, the events, the spec and the other hosts: {why}"
+        ));
+        return bundle;
+    };
+    let state = node.state();
+    let redactor = node.monitoring.redactor(&state);
+    let others = state
+        .hosts
+        .values()
+        .filter(|host| host.id != node.member.host_id);
+    let answers = others.map(|host| {
+        let mut peer = node.peer(host.agent_address());
+        async move {
+            (
+                host,
+                tokio::time::timeout(ASK_TIMEOUT, peer.support_files(v1::SupportFilesRequest {}))
+                    .await,
+            )
+        }
+    });
+    let (mut bundle, answers, documents) = tokio::join!(
+        of_host(&agent.config, Arc::clone(&redactor)),
+        join_all(answers),
+        documents(&node)
+    );
+    for (host, answer) in answers {
+        match answer {
+            Ok(Ok(theirs)) => {
+                let theirs = theirs.into_inner();
+                bundle.files.extend(theirs.files);
+                bundle.missing.extend(theirs.missing);
+            }
+            Ok(Err(status)) => {
+                bundle
+                    .missing
+                    .push(format!("the logs of {}: {}", host.name, status.message()))
+            }
+            Err(_) => bundle
+                .missing
+                .push(format!("the logs of {}: it did not answer", host.name)),
+        }
+    }
+    for (path, json) in documents {
+        add(&mut bundle, path.to_owned(), &redactor.json(&json));
+    }
+    add(
+        &mut bundle,
+        "cluster.yaml".to_owned(),
+        &redactor.spec(state.spec_yaml().unwrap_or_default()),
+    );
+    bundle
+}
+
+async fn documents(node: &Node) -> [(&'static str, String); 4] {
+    let history = async |audit| {
+        events::to_json(
+            &events::of_cluster(
+                node,
+                &v1::EventsRequest {
+                    audit,
+                    since_ms: 0,
+                    limit: EVENTS,
+                },
+            )
+            .await,
+        )
+    };
+    let (status, happened, audit) = tokio::join!(
+        cluster_status::json_of_cluster(node),
+        history(false),
+        history(true)
+    );
+    [
+        ("status.json", status.unwrap_or_default()),
+        ("events.json", happened),
+        ("audit.json", audit),
+        (
+            "operations.json",
+            serde_json::to_string(&node.state().operations).unwrap_or_default(),
+        ),
+    ]
+}

@@ -1,0 +1,64 @@
+//! Arguments of `events`, `dashboard`, `support-bundle` and `user`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+use crate::timespan;
+
+/// `khactl events`
+#[derive(Debug, Args)]
+pub struct EventsArgs {
+    /// Keep printing new events; with -o json, one object per line
+    #[arg(short, long)]
+    pub follow: bool,
+    /// Show who called and changed what instead
+    #[arg(long)]
+    pub audit: bool,
+    /// Show all events of this period, such as 12h
+    #[arg(long, value_name = "TIME", value_parser = timespan::parse)]
+    pub since: Option<Duration>,
+    /// Show only the newest events; 0 shows all [default: 100 without --since]
+    #[arg(long, value_name = "N")]
+    pub limit: Option<u32>,
+}
+
+/// `khactl dashboard`
+#[derive(Debug, Args)]
+pub struct DashboardArgs {
+    /// The port on 127.0.0.1; 0 picks a free one
+    #[arg(long, value_name = "PORT", default_value_t = 0)]
+    pub port: u16,
+}
+
+/// `khactl support-bundle`
+#[derive(Debug, Args)]
+pub struct SupportBundleArgs {
+    /// The archive to create [default: khactl-support-TIME.tar.gz]
+    #[arg(long, value_name = "FILE")]
+    pub out: Option<PathBuf>,
+}
+
+/// `khactl user`
+#[derive(Debug, Subcommand)]
+pub enum UserCommand {
+    /// Print a new identity file for --identity
+    Add {
+        /// The user's name in the audit trail
+        name: String,
+        /// What the user may do
+        #[arg(long, value_name = "ROLE", value_parser = ["reader", "operator", "admin"])]
+        role: String,
+        /// How long the identity is valid, at most 365d
+        #[arg(long, value_name = "TIME", default_value = "30d", value_parser = timespan::parse)]
+        ttl: Duration,
+    },
+    /// List the users
+    List,
+    /// End a user's access
+    Revoke {
+        /// The user
+        name: String,
+    },
+}

@@ -1,0 +1,78 @@
+//! What `khactl events` shows. Scripts depend on these fields and kinds: they are extended, never changed.
+
+use serde::{Deserialize, Serialize};
+
+/// A host has acquired the VIP. The duration is the time since its predecessor was last heard.
+pub const VIP_ACQUIRED: &str = "vip-acquired";
+/// A host no longer holds the VIP.
+pub const VIP_RELEASED: &str = "vip-released";
+/// A host has become the agents' leader.
+pub const LEADER_ELECTED: &str = "leader-elected";
+/// khad has started as a member.
+pub const AGENT_STARTED: &str = "agent-started";
+/// A component has exited unexpectedly.
+pub const COMPONENT_EXITED: &str = "component-exited";
+/// A component serves again. The duration is how long it did not.
+pub const COMPONENT_READY: &str = "component-ready";
+/// A problem of `khactl status` has lasted long enough for an alert.
+pub const PROBLEM: &str = "problem";
+/// Such a problem is gone.
+pub const RESOLVED: &str = "resolved";
+/// An operation of the journal has begun or ended.
+pub const OPERATION: &str = "operation";
+/// The spec has changed, or an operator has moved the VIP or the leadership.
+pub const CHANGE: &str = "change";
+/// Audit: a call that needs more than the reader role.
+pub const CALL: &str = "call";
+/// Audit: a call that the user's role does not allow.
+pub const DENIED: &str = "denied";
+/// Audit: a change of the cluster state.
+pub const WRITE: &str = "write";
+
+/// Something that happened.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Event {
+    /// Milliseconds since the Unix epoch, by the clock of the host that recorded it.
+    pub at_ms: i64,
+    /// The host that it concerns; empty: the cluster.
+    pub host: String,
+    /// One of the constants of this module.
+    pub kind: String,
+    /// What happened.
+    pub message: String,
+    /// Why, if known.
+    pub cause: String,
+    /// Who asked for it, if anybody did.
+    pub actor: String,
+    /// How long it took or lasted.
+    pub duration_ms: Option<u64>,
+}
+
+impl Event {
+    /// An event without a cause, an actor or a duration.
+    pub fn new(at_ms: i64, host: &str, kind: &str, message: impl Into<String>) -> Self {
+        Self {
+            at_ms,
+            host: host.to_owned(),
+            kind: kind.to_owned(),
+            message: message.into(),
+            ..Self::default()
+        }
+    }
+
+    /// Whether only `--audit` shows it.
+    pub fn is_audit(&self) -> bool {
+        [CALL, DENIED, WRITE].contains(&self.kind.as_str())
+    }
+}
+
+/// The events of several hosts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct History {
+    /// Oldest first.
+    pub events: Vec<Event>,
+    /// The hosts whose own events are missing.
+    pub unreachable: Vec<String>,
+}

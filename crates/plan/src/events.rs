@@ -1,0 +1,268 @@
+//! Derives events from the cluster state and from a host's successive reports, and bounds their history.
+
+use std::collections::BTreeMap;
+
+use khactl_model::component::ComponentName;
+use khactl_model::event::{self, Event};
+use khactl_model::facts::{ComponentReport, ComponentState};
+use khactl_model::state::{CAUSE, ClusterState, Operation, OperationState};
+
+/// Per host and kind, so that a crash loop does not displace last night's failover.
+const KEPT_PER_KIND: usize = 200;
+const TEXT_BYTES_MAX: usize = 500;
+
+/// Appends to a host's history.
+pub fn append(history: &mut Vec<Event>, mut event: Event) {
+    for text in [&mut event.message, &mut event.cause] {
+        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+    }
+    let same_kind = |known: &Event| known.kind == event.kind;
+    if history.iter().filter(|known| same_kind(known)).count() >= KEPT_PER_KIND
+        && let Some(oldest) = history.iter().position(same_kind)
+    {
+        history.remove(oldest);
+    }
+    history.push(event);
+}
+
+/// The events that the replicated state holds: operations, revisions of the spec and the audit trail.
+pub fn of_state(state: &ClusterState) -> Vec<Event> {
+    let changes = state.specs.iter().map(|spec| Event {
+        actor: spec.actor.clone(),
+        ..Event::new(
+            spec.at_ms,
+            "",
+            event::CHANGE,
+            format!("revision {} of the spec was applied", spec.revision),
+        )
+    });
+    let writes = state.audit.iter().map(|entry| Event {
+        actor: entry.actor.clone(),
+        ..Event::new(
+            entry.at_ms,
+            "",
+            event::WRITE,
+            format!("{}: {}", entry.action, entry.outcome),
+        )
+    });
+    let operations = state
+        .operations
+        .iter()
+        .flat_map(|(id, operation)| of_operation(*id, operation));
+    changes.chain(writes).chain(operations).collect()
+}
+
+fn of_operation(id: u64, operation: &Operation) -> Vec<Event> {
+    let of = operation
+        .component()
+        .map(|name| format!(" of {name}"))
+        .unwrap_or_default();
+    let event = |at_ms, what: &str, cause: &str| Event {
+        actor: operation.actor.clone(),
+        cause: cause.to_owned(),
+        ..Event::new(
+            at_ms,
+            &operation.host_name,
+            event::OPERATION,
+            format!("{}{of} {what} (operation {id})", operation.kind.as_str()),
+        )
+    };
+    let mut events = vec![event(
+        operation.started_at_ms,
+        "started",
+        operation.params.get(CAUSE).map_or("", String::as_str),
+    )];
+    if let Some(last) = operation.steps.iter().max_by_key(|step| step.changed_at_ms) {
+        let ended = match operation.state {
+            OperationState::Running => return events,
+            OperationState::Done => event(last.changed_at_ms, "finished", ""),
+            OperationState::Failed => event(last.changed_at_ms, "failed", &last.text),
+        };
+        events.push(Event {
+            duration_ms: u64::try_from(last.changed_at_ms - operation.started_at_ms).ok(),
+            ..ended
+        });
+    }
+    events
+}
+
+/// Why the VIP has moved, and how long it was unserved, given for how long its previous holder had not been heard. A handover is a
+/// message from the previous holder, and follows it within milliseconds.
+pub fn takeover(
+    at_ms: i64,
+    host: &str,
+    previous: Option<&str>,
+    silent_ms: u32,
+    lease_ms: u32,
+) -> Event {
+    let moved = |from| {
+        Event::new(
+            at_ms,
+            host,
+            event::VIP_ACQUIRED,
+            format!("the VIP moved from {from} to {host}"),
+        )
+    };
+    let acquired = Event::new(
+        at_ms,
+        host,
+        event::VIP_ACQUIRED,
+        format!("{host} acquired the VIP"),
+    );
+    let duration_ms = Some(silent_ms.into());
+    match previous {
+        None => Event {
+            cause: "no host held it".to_owned(),
+            ..acquired
+        },
+        Some(from) if from == host => Event {
+            cause: "its own lease had expired".to_owned(),
+            ..acquired
+        },
+        Some(from) if silent_ms >= lease_ms / 2 => Event {
+            cause: format!("{from} stopped responding"),
+            duration_ms,
+            ..moved(from)
+        },
+        Some(from) => Event {
+            cause: format!("{from} gave it up"),
+            ..moved(from)
+        },
+    }
+}
+
+/// What is remembered of a host's components between two reports.
+#[derive(Debug, Default)]
+pub struct Components(BTreeMap<ComponentName, Seen>);
+
+#[derive(Debug)]
+struct Seen {
+    exits: u32,
+    was_ready: bool,
+    /// Since when it does not serve, and why.
+    unready: Option<(i64, String)>,
+}
+
+impl Components {
+    /// The exits and recoveries since the last report.
+    pub fn observe(&mut self, host: &str, reports: &[ComponentReport], now_ms: i64) -> Vec<Event> {
+        let mut events = Vec::new();
+        for report in reports {
+            let (name, exits) = (report.name, report.mishaps.ends);
+            let seen = self.0.entry(name).or_insert(Seen {
+                exits,
+                was_ready: false,
+                unready: None,
+            });
+            if std::mem::replace(&mut seen.exits, exits) < exits {
+                let probable = report.crash.as_ref().and_then(|crash| crash.cause.as_ref());
+                let cause = probable.map_or_else(
+                    || report.mishaps.last.clone(),
+                    |cause| format!("{}: {}", report.mishaps.last, cause.text),
+                );
+                seen.unready = Some((
+                    seen.unready
+                        .as_ref()
+                        .map_or(now_ms, |(since_ms, _)| *since_ms),
+                    cause.clone(),
+                ));
+                events.push(Event {
+                    cause,
+                    ..Event::new(
+                        now_ms,
+                        host,
+                        event::COMPONENT_EXITED,
+                        format!("{name} exited unexpectedly"),
+                    )
+                });
+            }
+            if report.state == ComponentState::Ready {
+                seen.was_ready = true;
+                events.extend(seen.unready.take().map(|(since_ms, cause)| Event {
+                    cause,
+                    duration_ms: u64::try_from(now_ms - since_ms).ok(),
+                    ..Event::new(
+                        now_ms,
+                        host,
+                        event::COMPONENT_READY,
+                        format!("{name} is ready again"),
+                    )
+                }));
+            } else if seen.was_ready {
+                seen.unready
+                    .get_or_insert_with(|| (now_ms, report.detail.clone()));
+            }
+        }
+        events
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use khactl_model::facts::MishapsFact;
+
+    use super::*;
+
+    #[test]
+    fn a_flood_of_one_kind_displaces_only_that_kind() {
+        let mut history = vec![Event::new(0, "cp1", event::VIP_ACQUIRED, "")];
+        for at_ms in 1..1_000 {
+            append(
+                &mut history,
+                Event::new(at_ms, "cp1", event::COMPONENT_EXITED, "é".repeat(999)),
+            );
+        }
+        assert_eq!(history.len(), 1 + KEPT_PER_KIND);
+        assert_eq!((history[0].at_ms, history[1].at_ms), (0, 800));
+        assert_eq!(history[1].message.len(), TEXT_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_takeover_tells_a_lost_holder_from_a_handover() {
+        let lost = takeover(0, "cp2", Some("cp1"), 240, 250);
+        assert_eq!(
+            (lost.cause.as_str(), lost.duration_ms),
+            ("cp1 stopped responding", Some(240))
+        );
+        assert_eq!(
+            takeover(0, "cp2", Some("cp1"), 2, 250).cause,
+            "cp1 gave it up"
+        );
+    }
+
+    #[test]
+    fn an_exit_is_reported_once_and_the_recovery_with_its_duration() {
+        let mut components = Components::default();
+        let mut observe = |state, ends, now_ms| {
+            let mishaps = MishapsFact {
+                ends,
+                last: "signal 9".into(),
+            };
+            let report = ComponentReport {
+                name: ComponentName::Etcd,
+                state,
+                detail: String::new(),
+                pid: None,
+                quick_exits: 0,
+                ran_ms: 0,
+                crash: None,
+                mishaps,
+            };
+            let events = components.observe("cp1", &[report], now_ms).into_iter();
+            events
+                .map(|event| (event.kind, event.cause, event.duration_ms))
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(observe(ComponentState::Starting, 4, 0), []);
+        assert_eq!(observe(ComponentState::Ready, 4, 10), []);
+        assert_eq!(
+            observe(ComponentState::Starting, 5, 20),
+            [(event::COMPONENT_EXITED.into(), "signal 9".into(), None)]
+        );
+        assert_eq!(observe(ComponentState::Starting, 5, 30), []);
+        assert_eq!(
+            observe(ComponentState::Ready, 5, 50),
+            [(event::COMPONENT_READY.into(), "signal 9".into(), Some(30))]
+        );
+    }
+}
