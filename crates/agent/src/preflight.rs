@@ -23,9 +23,10 @@ use khactl_host::bundle::host_arch;
 use khactl_host::network;
 use khactl_host::ports::{self, Protocol};
 use khactl_model::spec::{
-    AddressPrefix, ClusterSpec, Code, HostFactsForSpec, InterfaceFacts, Mode, SpecProblems,
-    ValidSpec, check_on_host,
+    AddressPrefix, ClusterSpec, Code, HostFactsForSpec, InterfaceFacts, KnownNetworks, Mode,
+    SpecProblems, ValidSpec, check_on_host,
 };
+use khactl_model::state::ClusterState;
 use khactl_plan::Delay;
 use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -73,7 +74,8 @@ pub(crate) async fn findings(agent: &Agent, question: &Question) -> Vec<Finding>
     let Question {
         spec_yaml, file, ..
     } = question;
-    let parsed = (!spec_yaml.is_empty()).then(|| ClusterSpec::parse(spec_yaml));
+    let state = agent.node().map(|node| node.state());
+    let parsed = (!spec_yaml.is_empty()).then(|| parse_spec(spec_yaml, state.as_deref()));
     let (spec, mut all) = match &parsed {
         None => (None, Vec::new()),
         Some(Ok(spec)) => (Some(spec), Vec::new()),
@@ -167,6 +169,27 @@ pub(crate) async fn refuse_blocking_beside_agent_port(
     let mut findings = check(agent, Some(spec), "the cluster's spec", Ports::BesideAgent).await;
     bundle::excuse(&mut findings, spec, member_arch).await;
     refuse(findings, doing)
+}
+
+/// Parses a user's spec. A VIP without a prefix gets it from the active spec of `state`, or else from this host's networks.
+///
+/// # Errors
+/// Every problem in the spec.
+pub(crate) fn parse_spec(
+    text: &str,
+    state: Option<&ClusterState>,
+) -> Result<ValidSpec, SpecProblems> {
+    let active = state.and_then(ClusterState::readable_spec);
+    let up = interface_facts()
+        .into_iter()
+        .filter(|interface| interface.up);
+    let networks = KnownNetworks {
+        active: active
+            .map(|spec| spec.vip.addresses.clone())
+            .unwrap_or_default(),
+        host: up.flat_map(|interface| interface.addresses).collect(),
+    };
+    ClusterSpec::parse_with_networks(text, networks)
 }
 
 /// A spec's mistakes as one refusal.

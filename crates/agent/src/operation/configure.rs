@@ -13,7 +13,9 @@ use khactl_proto::v1;
 use khactl_proto::v1::apply_config_request::Mode;
 
 use crate::backup::contents;
-use crate::preflight::{flags, health_check, rollout, spec_files, spec_refused, vip_change};
+use crate::preflight::{
+    flags, health_check, parse_spec, rollout, spec_files, spec_refused, vip_change,
+};
 use crate::refused::Refused;
 use crate::state::current_spec::still_run_with;
 use crate::state::features;
@@ -52,10 +54,15 @@ pub(crate) async fn apply(
     request: &v1::ApplyConfigRequest,
     digests: &DigestCache,
 ) -> Result<v1::ApplyConfigResponse, Refused> {
-    let mut next = ClusterSpec::parse(&request.spec_yaml)
-        .map_err(|problems| spec_refused(&problems, &request.file, DOING))?;
+    let parse = |state: &ClusterState| {
+        parse_spec(&request.spec_yaml, Some(state))
+            .map_err(|problems| spec_refused(&problems, &request.file, DOING))
+    };
+    // Errors in the file are reported without a quorum too, but a missing prefix must come from the current state.
+    parse(&node.state())?;
     node.barrier().await?;
     let state = node.state();
+    let mut next = parse(&state)?;
     let (revision, present) = in_force(&state)?;
     if request.based_on != 0 && request.based_on != revision {
         return Err(Refused::new(

@@ -54,7 +54,7 @@ pub(crate) async fn run(
     progress.begin("check").await;
     let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
-    let spec = parse(&request.spec_yaml, &request.file)?;
+    let spec = parse(agent, &request.spec_yaml, &request.file)?;
     let import = Import::read(request, &spec)?;
     let spec = import.as_ref().map_or(spec, |import| import.spec.clone());
     let unreported = agent.store.is_unreported(OperationKind::Init).await?;
@@ -185,8 +185,10 @@ pub(super) fn me(node: &Node) -> Peer {
     }
 }
 
-fn parse(text: &str, file: &str) -> Result<ValidSpec, Refused> {
-    ClusterSpec::parse(text).map_err(|problems| preflight::spec_refused(&problems, file, DOING))
+fn parse(agent: &Agent, text: &str, file: &str) -> Result<ValidSpec, Refused> {
+    let state = agent.node().map(|node| node.state());
+    preflight::parse_spec(text, state.as_deref())
+        .map_err(|problems| preflight::spec_refused(&problems, file, DOING))
 }
 
 fn may_resume(

@@ -7,6 +7,7 @@ use serde::{Serialize, Serializer};
 
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::problem::Code;
+use super::tree::{Node, Value};
 use super::{ControlPlaneSpec, scalars};
 use crate::component::ComponentName;
 
@@ -116,27 +117,95 @@ impl ControlPlaneSpec {
     }
 }
 
-/// Reads a component's `extraArgs`.
+/// Reads a component's `extraArgs`: a mapping, or kubeadm's list of `{name, value}`.
+///
+/// In both forms the position of a flag is recorded as `extraArgs.NAME`, where later checks look for it.
 pub(super) fn arguments(r: &mut Reader, section: &Fields<'_>) -> ExtraArgs {
-    let flags = r.entries(section.node("extraArgs"), section.path("extraArgs"), None);
+    let path = section.path("extraArgs");
+    let node = section.node("extraArgs");
+    let flags = if let Some(Value::List(items)) = node.map(|node| &node.value) {
+        listed_flags(r, items, &path)
+    } else {
+        mapped_flags(r, node, &path)
+    };
     let mut read = ExtraArgs::default();
-    for (text, node) in &flags.entries {
-        let path = flags.path(text);
+    for (name, values) in flags {
+        if values.len() > 1 && SINGLE.iter().any(|single| name.starts_with(single)) {
+            let message = format!("{name} cannot be repeated");
+            r.problem(
+                &format!("{path}.{name}"),
+                Code::Malformed,
+                message,
+                "Write one value.",
+            );
+        } else {
+            read.set(&name, values);
+        }
+    }
+    read
+}
+
+/// Reads `NAME: VALUE` and `NAME: [VALUE, VALUE]`.
+fn mapped_flags(
+    r: &mut Reader,
+    mapping: Option<&Node>,
+    path: &str,
+) -> BTreeMap<String, Vec<String>> {
+    let flags = r.entries(mapping, path.to_owned(), None);
+    let mut entries: Vec<_> = flags.entries.iter().collect();
+    entries.sort_by_key(|(_, node)| node.position);
+    let mut read = BTreeMap::new();
+    for (text, node) in entries {
+        let written = flags.path(text);
         let values = if flags.is_list(text) {
             r.list(&flags, text, scalars::text).unwrap_or_default()
         } else {
-            Vec::from_iter(r.scalar(node, &path, scalars::text))
+            Vec::from_iter(r.scalar(node, &written, scalars::text))
         };
-        if let Err(refusal) = scalars::argument_name(Scalar { text, plain: true }) {
-            r.refuse(&path, text, refusal);
-        } else if values.len() > 1 && SINGLE.iter().any(|single| text.starts_with(single)) {
-            let message = format!("{text} cannot be repeated");
-            r.problem(&path, Code::Malformed, message, "Write one value.");
-        } else if !values.is_empty() {
-            read.set(text, values);
-        } else if !r.is_broken(&path) {
-            let cure = "Write one value for each occurrence of the flag, or remove it.";
-            r.problem(&path, Code::Malformed, "the list is empty", cure);
+        match scalars::argument_name(Scalar { text, plain: true }) {
+            Err(refusal) => r.refuse(&written, text, refusal),
+            Ok(name) if read.contains_key(&name) => {
+                r.positions.record(&written, node.position);
+                let message = format!("{name} and --{name} are the same flag");
+                r.problem(&written, Code::Duplicate, message, "Keep one of the two.");
+            }
+            Ok(name) if !values.is_empty() => {
+                r.positions.record(&flags.path(&name), node.position);
+                read.insert(name, values);
+            }
+            Ok(_) if r.is_broken(&written) => {}
+            Ok(_) => {
+                let cure = "Write one value for each occurrence of the flag, or remove it.";
+                r.problem(&written, Code::Malformed, "the list is empty", cure);
+            }
+        }
+    }
+    read
+}
+
+/// Reads kubeadm's list, in which a repeated name is a repeated flag.
+fn listed_flags(r: &mut Reader, items: &[Node], path: &str) -> BTreeMap<String, Vec<String>> {
+    const CURE: &str = "Write each entry as {name: FLAG, value: VALUE}.";
+    let known: &[&str] = &["name", "value"];
+    let mut read: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (index, item) in items.iter().enumerate() {
+        let item_path = format!("{path}[{index}]");
+        if !matches!(item.value, Value::Map(_)) {
+            r.positions.record(&item_path, item.position);
+            r.problem(
+                &item_path,
+                Code::Malformed,
+                "expected a mapping with name and value",
+                CURE,
+            );
+            continue;
+        }
+        let entry = r.entries(Some(item), item_path, Some(known));
+        let name = r.required(&entry, "name", CURE, scalars::argument_name);
+        let value = r.required(&entry, "value", CURE, scalars::text);
+        if let (Some(name), Some(value)) = (name, value) {
+            r.positions.record(&format!("{path}.{name}"), item.position);
+            read.entry(name).or_default().push(value);
         }
     }
     read

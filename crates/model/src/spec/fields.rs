@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::position::Positions;
 use super::problem::{Code, Problem};
 use super::tree::{Node, Value};
+use super::vip_address::KnownNetworks;
 
 /// A message that begins like this has its own subject, and is shown without the value.
 const UNQUOTED: &str = "the value ";
@@ -96,6 +97,7 @@ pub(crate) struct Reader {
     pub(crate) positions: Positions,
     /// The tree ends at a syntax error: absent fields may stand behind it.
     pub(crate) truncated: bool,
+    pub(crate) networks: KnownNetworks,
 }
 
 impl Reader {
@@ -261,8 +263,25 @@ impl Reader {
         }
     }
 
-    /// A list; the items that cannot be read are left out.
+    /// A list, or a single value as a list of one. Invalid items are left out.
     pub(crate) fn list<T>(
+        &mut self,
+        fields: &Fields<'_>,
+        name: &str,
+        parse: impl FnMut(Scalar<'_>) -> Result<T, Refusal>,
+    ) -> Option<Vec<T>> {
+        let node = fields.node(name)?;
+        if !matches!(node.value, Value::Scalar { .. }) {
+            return self.sequence(fields, name, parse);
+        }
+        let path = fields.path(name);
+        let value = self.scalar(node, &path, parse)?;
+        self.positions.keep_item(&path, path.clone());
+        Some(vec![value])
+    }
+
+    /// A list for which a single value would be ambiguous, such as a command line. Invalid items are left out.
+    pub(crate) fn sequence<T>(
         &mut self,
         fields: &Fields<'_>,
         name: &str,

@@ -149,7 +149,8 @@ fn digest(scalar: Scalar<'_>) -> Result<String, Refusal> {
 }
 
 fn component(scalar: Scalar<'_>) -> Result<ComponentName, Refusal> {
-    let known = ComponentName::parse(scalar.text).filter(|name| *name != ComponentName::Khavip);
+    let known = ComponentName::parse(&scalar.text.to_ascii_lowercase())
+        .filter(|name| *name != ComponentName::Khavip);
     known.ok_or_else(|| {
         Refusal::malformed(
             "is not a control plane component",

@@ -48,7 +48,7 @@ pub fn check_on_host(spec: &ValidSpec, host: &HostFactsForSpec) -> Vec<Problem> 
 }
 
 /// Is `address` a neighbour in this network? The host's own address alone is no network.
-fn holds(network: AddressPrefix, address: IpAddr) -> bool {
+pub(super) fn holds(network: AddressPrefix, address: IpAddr) -> bool {
     network.host_bits() > 0 && !network.address().is_loopback() && network.contains(address)
 }
 

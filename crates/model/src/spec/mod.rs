@@ -37,7 +37,10 @@ mod security;
 mod tree;
 mod valid;
 mod validation;
+mod vip_address;
 
+#[cfg(test)]
+mod lenient_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
@@ -67,3 +70,4 @@ pub use schedule::Schedule;
 pub use schema::json_schema;
 pub use security::{KeyType, RECOMMENDED_SECURITY, SecuritySpec};
 pub use valid::ValidSpec;
+pub use vip_address::KnownNetworks;

@@ -134,7 +134,9 @@ fn action(
         }
         Some(_) => {
             let exec = r.section(fields, "exec", &["command"]);
-            let command = r.list(&exec, "command", scalars::text).unwrap_or_default();
+            let command = r
+                .sequence(&exec, "command", scalars::text)
+                .unwrap_or_default();
             let path = exec.path("command");
             if !command
                 .first()

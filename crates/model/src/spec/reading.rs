@@ -12,6 +12,7 @@ use super::probe_reading;
 use super::problem::Code;
 use super::scalars;
 use super::tree::{Node, Tree};
+use super::vip_address::{self, KnownNetworks};
 use super::{AddressPrefix, addons, cidrs, endpoint, extra_args, files};
 use crate::component::ComponentName;
 use crate::leader_lease;
@@ -25,11 +26,12 @@ pub(crate) struct Reading {
     pub(crate) reader: Reader,
 }
 
-pub(crate) fn read(text: &str) -> Reading {
+pub(crate) fn read(text: &str, networks: KnownNetworks) -> Reading {
     let tree = Tree::read(text);
     let mut reader = Reader {
         problems: tree.problems,
         truncated: tree.truncated,
+        networks,
         ..Reader::default()
     };
     let spec = cluster(&mut reader, tree.root.as_ref());
@@ -133,7 +135,7 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
         "failback",
     ];
     let vip = r.section(spec, "vip", &known);
-    let addresses = r.list(&vip, "addresses", scalars::vip).unwrap_or_default();
+    let addresses = vip_address::read(r, &vip);
     if !vip.has("addresses") && !spec.has("endpoint") {
         r.missing(
             &vip.path("addresses"),
@@ -246,7 +248,7 @@ fn raft(r: &mut Reader, spec: &Fields<'_>) -> RaftSpec {
     let raft = r.section(spec, "raft", &["heartbeatMs", "electionTimeoutMs"]);
     let time = || scalars::number("a duration in milliseconds", 10_u32..=60_000);
     let heartbeat_ms = r.value(&raft, "heartbeatMs", default.heartbeat_ms, time());
-    let range = r.list(&raft, "electionTimeoutMs", time());
+    let range = r.sequence(&raft, "electionTimeoutMs", time());
     let path = raft.path("electionTimeoutMs");
     let election_timeout_ms = match range.as_deref() {
         None => default.election_timeout_ms,

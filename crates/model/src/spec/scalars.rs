@@ -27,8 +27,8 @@ pub(crate) fn text(scalar: Scalar<'_>) -> Result<String, Refusal> {
 
 pub(crate) fn flag(scalar: Scalar<'_>) -> Result<bool, Refusal> {
     match (scalar.text, scalar.plain) {
-        ("true", true) => Ok(true),
-        ("false", true) => Ok(false),
+        ("true" | "True" | "TRUE", true) => Ok(true),
+        ("false" | "False" | "FALSE", true) => Ok(false),
         _ => Err(Refusal::malformed(
             "is neither true nor false",
             "Write true or false, without quotes.",
@@ -46,10 +46,8 @@ where
 {
     let (low, high): (u64, u64) = ((*range.start()).into(), (*range.end()).into());
     move |scalar| {
-        let cure = format!("Write {what} from {low} to {high}, without quotes.");
-        let digits = scalar.plain
-            && !scalar.text.is_empty()
-            && scalar.text.bytes().all(|b| b.is_ascii_digit());
+        let cure = format!("Write {what} from {low} to {high}.");
+        let digits = !scalar.text.is_empty() && scalar.text.bytes().all(|b| b.is_ascii_digit());
         let negative = scalar
             .text
             .strip_prefix('-')
@@ -129,20 +127,6 @@ pub(crate) fn alternative_name(scalar: Scalar<'_>) -> Result<String, Refusal> {
         "is neither a DNS name nor an address",
         "Write it as api.example.org or 192.0.2.10, without a port.",
     ))
-}
-
-pub(crate) fn vip(scalar: Scalar<'_>) -> Result<AddressPrefix, Refusal> {
-    let example = match scalar.text.parse::<IpAddr>() {
-        Ok(address) if address.is_ipv6() => format!("{address}/64"),
-        Ok(address) => format!("{address}/24"),
-        Err(_) => "10.77.0.100/24".to_owned(),
-    };
-    scalar.text.parse().map_err(|_| {
-        Refusal::malformed(
-            "is not an address with a prefix",
-            format!("Write it as ADDRESS/PREFIX, for example {example}."),
-        )
-    })
 }
 
 pub(crate) fn network(
@@ -241,9 +225,9 @@ pub(crate) fn interface(scalar: Scalar<'_>) -> Result<Interface, Refusal> {
     Ok(Interface::Named(name.to_owned()))
 }
 
-/// The name of a component's argument.
+/// The name of a component's argument, without the `--` that it may be written with.
 pub(crate) fn argument_name(scalar: Scalar<'_>) -> Result<String, Refusal> {
-    let name = scalar.text;
+    let name = scalar.text.strip_prefix("--").unwrap_or(scalar.text);
     let first = name.bytes().next().is_some_and(|b| b.is_ascii_lowercase());
     if first
         && name
@@ -254,7 +238,7 @@ pub(crate) fn argument_name(scalar: Scalar<'_>) -> Result<String, Refusal> {
     }
     Err(Refusal::malformed(
         "is not an argument name",
-        "Write it without leading dashes, for example audit-log-maxage.",
+        "Write only the name of the flag, for example audit-log-maxage.",
     ))
 }
 
@@ -265,7 +249,8 @@ pub(crate) fn kubernetes_version(scalar: Scalar<'_>) -> Result<KubernetesVersion
         minor: 20,
         patch: 0,
     };
-    let version = KubernetesVersion::parse(scalar.text).ok_or_else(|| {
+    let numbers = scalar.text.strip_prefix(['v', 'V']).unwrap_or(scalar.text);
+    let version = KubernetesVersion::parse(&format!("v{numbers}")).ok_or_else(|| {
         Refusal::malformed(
             "is not a released version",
             "Write it as vMAJOR.MINOR.PATCH, for example v1.34.3.",
@@ -280,7 +265,7 @@ pub(crate) fn kubernetes_version(scalar: Scalar<'_>) -> Result<KubernetesVersion
     Ok(version)
 }
 
-/// One of a few words.
+/// One of a few words, in any letter case.
 pub(super) fn word<T: Copy>(
     scalar: Scalar<'_>,
     words: &[(&'static str, T)],
@@ -288,7 +273,7 @@ pub(super) fn word<T: Copy>(
 ) -> Result<T, Refusal> {
     words
         .iter()
-        .find(|(name, _)| *name == scalar.text)
+        .find(|(name, _)| name.eq_ignore_ascii_case(scalar.text))
         .map(|(_, value)| *value)
         .ok_or_else(|| {
             let names: Vec<&str> = words.iter().map(|(name, _)| *name).collect();
@@ -341,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_whole_unquoted_and_in_range() {
+    fn numbers_are_whole_and_in_range() {
         assert_eq!(port(plain("6443")).unwrap(), 6443);
         for text in ["0", "65536", "-1", "99999999999999999999999"] {
             assert_eq!(
@@ -361,7 +346,7 @@ mod tests {
             text: "6443",
             plain: false,
         };
-        assert!(port(quoted).is_err());
+        assert_eq!(port(quoted).unwrap(), 6443);
     }
 
     #[test]
@@ -387,7 +372,7 @@ mod tests {
         );
         assert!(kubernetes_version(plain("v1.34.0")).is_ok());
         for text in [
-            "1.20.2",
+            "vv1.20.2",
             "v1.20",
             "v1.20.2-rc.0",
             "v1.020.2",

@@ -156,7 +156,7 @@ spec:
   controlPlane:
     kubernetesVersion: 1.20
     bundle: bundles/v1.20.2
-    apiServer: {port: '6443', extraSans: [https://x], extraArgs: {--v: 4}}
+    apiServer: {port: 6443.0, extraSans: [https://x], extraArgs: {v=4: 4}}
     etcd: []
   network: {podCidr: 10.77.0.0/16, serviceCidr: 10.77.1.0/12, clusterDomain: .local}
 extra: 1

@@ -59,7 +59,8 @@ enum Open {
 struct Builder {
     open: Vec<Open>,
     root: Option<Node>,
-    documents: usize,
+    /// Where the current document begins.
+    document: Option<Position>,
     problems: Vec<Problem>,
 }
 
@@ -113,21 +114,28 @@ fn start(span: Span) -> Position {
     }
 }
 
+/// The parser reports a missing value as `~`.
+fn is_empty_value(event: &Event<'_>) -> bool {
+    matches!(event, Event::Scalar(text, ScalarStyle::Plain, 0, None) if matches!(&**text, "" | "~"))
+}
+
 impl Builder {
     /// Takes one event; false if nothing behind it can be read.
     fn take(&mut self, event: Event<'_>, position: Position) -> bool {
+        if self.open.is_empty() && is_empty_value(&event) {
+            // An empty document, such as the one after a trailing `---`.
+            return true;
+        }
+        if self.root.is_some() && event.is_node() {
+            self.refuse(
+                self.document.unwrap_or(position),
+                "a second document begins here".to_owned(),
+                "Keep one cluster per file.",
+            );
+            return false;
+        }
         match event {
-            Event::DocumentStart(..) => {
-                self.documents += 1;
-                if self.documents > 1 {
-                    self.refuse(
-                        position,
-                        "a second document begins here".to_owned(),
-                        "Keep one cluster per file.",
-                    );
-                    return false;
-                }
-            }
+            Event::DocumentStart(..) => self.document = Some(position),
             Event::Scalar(text, style, anchor, tag) => {
                 self.refuse_properties(position, anchor, tag.is_some());
                 self.close(Node {

@@ -11,6 +11,7 @@ use super::cluster::{
 };
 use super::position::Positions;
 use super::problem::{Code, SpecProblems};
+use super::vip_address::KnownNetworks;
 use super::{AddonsSpec, Endpoint, FileSpec, reading, validation};
 
 /// A cluster's spec without a mistake that can be seen in the file alone. Made by [`ClusterSpec::parse`], and by
@@ -24,7 +25,15 @@ pub struct ValidSpec {
 impl ClusterSpec {
     /// Reads and validates a file's text. The error holds every problem, not only the first.
     pub fn parse(text: &str) -> Result<ValidSpec, SpecProblems> {
-        let mut read = reading::read(text);
+        Self::parse_with_networks(text, KnownNetworks::default())
+    }
+
+    /// Like [`Self::parse`], but a VIP without a prefix gets the prefix of the network that contains it.
+    pub fn parse_with_networks(
+        text: &str,
+        networks: KnownNetworks,
+    ) -> Result<ValidSpec, SpecProblems> {
+        let mut read = reading::read(text, networks);
         validation::validate(&read.spec, &mut read.reader);
         without_problems(read)
     }
@@ -32,7 +41,7 @@ impl ClusterSpec {
     /// Reads what stands in the cluster's log. It was valid to the agent that put it there: what was forbidden since then is no reason to
     /// have no spec at all, and is told when the next one is made of it.
     pub fn parse_in_force(text: &str) -> Result<ValidSpec, SpecProblems> {
-        let mut read = reading::read(text);
+        let mut read = reading::read(text, KnownNetworks::default());
         let problems = &mut read.reader.problems;
         problems.retain(|problem| problem.code != Code::Exclusive);
         without_problems(read)

@@ -138,7 +138,7 @@ fn spec_of<'a>(
         )
     } else {
         (
-            ClusterSpec::parse(&request.spec_yaml),
+            preflight::parse_spec(&request.spec_yaml, Some(state)),
             request.spec_file.as_str(),
         )
     };

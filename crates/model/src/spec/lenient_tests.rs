@@ -1,0 +1,104 @@
+//! Specs as people write them: an unambiguous form equals the clean form, and an ambiguous one is an error.
+
+use super::{ClusterSpec, Code, KnownNetworks, Position, SpecProblems, ValidSpec};
+
+const CLEAN: &str = "\
+apiVersion: khactl.io/v1alpha1
+kind: Cluster
+metadata: {name: prod}
+spec:
+  vip:
+    addresses: [10.77.0.100/24]
+    failback: true
+  balancer: {port: 7443, method: least-connections}
+  files: {a: {content: x, components: [etcd]}}
+  controlPlane:
+    kubernetesVersion: v1.34.3
+    bundle: /b
+    apiServer:
+      extraSans: [api.test]
+      extraArgs: {v: 2, service-account-issuer: [b, a]}
+      probes: {readiness: {exec: {command: [/bin/true]}}}
+# end
+";
+const VIP: &str = "[10.77.0.100/24]";
+const ARGS: &str = "{v: 2, service-account-issuer: [b, a]}";
+
+/// Parses `CLEAN` with one part replaced.
+fn parse(from: &str, to: &str) -> Result<ValidSpec, SpecProblems> {
+    assert_eq!(CLEAN.matches(from).count(), 1, "{from}");
+    let list = |texts: &str| texts.split(' ').map(|text| text.parse().unwrap()).collect();
+    let networks = KnownNetworks {
+        active: list("10.78.0.100/22"),
+        host: list(
+            "10.77.0.11/24 10.77.0.12/24 10.77.0.100/32 10.78.0.11/24 10.79.0.11/16 10.79.0.12/24 fd77::11/64",
+        ),
+    };
+    ClusterSpec::parse_with_networks(&CLEAN.replace(from, to), networks)
+}
+
+#[test]
+fn a_lenient_form_equals_the_clean_form() {
+    let same = |from: &str, clean: &str, lenient: &str| {
+        let [expected, read] = [clean, lenient]
+            .map(|to| parse(from, to).unwrap_or_else(|problems| panic!("{to}: {problems}")));
+        assert_eq!(read, expected, "{lenient}");
+        assert_eq!(read.to_yaml(), expected.to_yaml(), "{lenient}");
+    };
+    for (clean, lenient) in [
+        ("v1.34.3", "1.34.3"),
+        (VIP, "[10.77.0.100]"),
+        (VIP, "10.77.0.100/24"),
+        (VIP, "10.77.0.100"),
+        ("[api.test]", "api.test"),
+        ("7443", "'7443'"),
+        ("least-connections", "Least-Connections"),
+        ("[etcd]", "Etcd"),
+        ("failback: true", "failback: True"),
+        (ARGS, "{--v: 2, --service-account-issuer: [b, a]}"),
+        (
+            ARGS,
+            "[{name: service-account-issuer, value: b}, {name: v, value: '2'}, {name: --service-account-issuer, value: a}]",
+        ),
+        ("# end", "---"),
+        ("# end", "---\n# nothing\n---"),
+        ("apiVersion", "---\n---\napiVersion"),
+    ] {
+        same(clean, clean, lenient);
+    }
+    same(VIP, "[10.78.0.101/22]", "10.78.0.101");
+    same(
+        VIP,
+        "[10.77.0.100/24, 'fd77::100/64']",
+        "[10.77.0.100, 'fd77::100']",
+    );
+}
+
+#[test]
+fn an_ambiguous_form_is_an_error_with_line_and_column() {
+    for (from, to, code, line, column) in [
+        ("v1.34.3", "1.34", Code::Malformed, 11, 24),
+        (VIP, "10.80.0.100", Code::Malformed, 6, 16),
+        (VIP, "[10.79.0.100]", Code::Malformed, 6, 17),
+        ("failback: true", "failback: yes", Code::Malformed, 7, 15),
+        ("failback: true", "failback: 'true'", Code::Malformed, 7, 15),
+        ("[/bin/true]", "/bin/test -e /a", Code::Malformed, 16, 44),
+        (ARGS, "{v: 2, --v: 3}", Code::Duplicate, 15, 30),
+        (ARGS, "[{value: a}]", Code::Missing, 15, 19),
+        (ARGS, "[{name: v}]", Code::Missing, 15, 19),
+        (ARGS, "[--v=2]", Code::Malformed, 15, 19),
+        (ARGS, "{--secure-port: 1}", Code::Exclusive, 15, 34),
+        (
+            ARGS,
+            "[{name: secure-port, value: 1}]",
+            Code::Exclusive,
+            15,
+            19,
+        ),
+        ("# end", "---\na: 1", Code::Syntax, 17, 1),
+    ] {
+        let problems = parse(from, to).unwrap_err().problems;
+        let found: Vec<_> = problems.iter().map(|p| (p.code, p.position)).collect();
+        assert_eq!(found, [(code, Position { line, column })], "{to}");
+    }
+}

@@ -1,0 +1,62 @@
+//! A VIP as written: `ADDRESS/PREFIX`, or an address whose prefix comes from a known network.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use super::AddressPrefix;
+use super::fields::{Fields, Reader, Refusal, Scalar};
+use super::host_check::holds;
+
+/// The networks from which a VIP without a prefix gets one.
+#[derive(Debug, Clone, Default)]
+pub struct KnownNetworks {
+    /// The VIPs of the active spec. They take precedence over the host's networks.
+    pub active: Vec<AddressPrefix>,
+    /// The addresses of the host's interfaces. Loopback, /32 and /128 addresses are ignored.
+    pub host: Vec<AddressPrefix>,
+}
+
+impl KnownNetworks {
+    /// The prefix lengths that the address could have.
+    fn prefixes(&self, address: IpAddr) -> BTreeSet<u8> {
+        if let Some(vip) = self.active.iter().find(|vip| vip.contains(address)) {
+            return BTreeSet::from([vip.prefix()]);
+        }
+        let matching = self.host.iter().filter(|own| holds(**own, address));
+        matching.map(|own| own.prefix()).collect()
+    }
+
+    fn vip(&self, scalar: Scalar<'_>) -> Result<AddressPrefix, Refusal> {
+        let refusal = |message: &str, example: &str| {
+            let cure = format!("Write it as ADDRESS/PREFIX, for example {example}.");
+            Refusal::malformed(message, cure)
+        };
+        let malformed = |_| refusal("is not an address with a prefix", "10.77.0.100/24");
+        let Ok(address) = scalar.text.parse::<IpAddr>() else {
+            return scalar.text.parse::<AddressPrefix>().map_err(malformed);
+        };
+        match *Vec::from_iter(self.prefixes(address)).as_slice() {
+            [prefix] => AddressPrefix::new(address, prefix).map_err(malformed),
+            [] => {
+                let usual = if address.is_ipv6() { 64 } else { 24 };
+                Err(refusal(
+                    "has no prefix, and no network of this host contains it",
+                    &format!("{address}/{usual}"),
+                ))
+            }
+            [shortest, .., longest] => Err(refusal(
+                &format!(
+                    "has no prefix, and this host has both a /{shortest} and a /{longest} network that contain it"
+                ),
+                &format!("{address}/{longest}"),
+            )),
+        }
+    }
+}
+
+/// Reads `spec.vip.addresses`.
+pub(super) fn read(r: &mut Reader, vip: &Fields<'_>) -> Vec<AddressPrefix> {
+    let networks = r.networks.clone();
+    r.list(vip, "addresses", |scalar| networks.vip(scalar))
+        .unwrap_or_default()
+}
