@@ -32,7 +32,7 @@ pub struct Order {
     pub source: Source,
     /// How a site is reached.
     pub access: Access,
-    /// The file to make; into a folder it goes under a name with its digest.
+    /// The file to make; into a folder it goes under a name with its digest. For [`crate::install`], the bundle's directory.
     pub out: PathBuf,
     /// How long a site is borne with.
     pub patience: Patience,
@@ -56,12 +56,7 @@ pub struct Made {
 /// # Errors
 /// A program is missing, wrong, or for another processor; the source does not answer; the disk.
 pub fn create(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<Made, BundleError> {
-    let kubernetes = format!(
-        "v{}",
-        source::version("the Kubernetes version", &order.kubernetes)?
-    );
-    let etcd = source::version("the etcd version", &order.etcd)?;
-    let arch = source::arch(&order.arch)?;
+    let (kubernetes, etcd, arch) = order.release()?;
     let into_folder = order.out.is_dir();
     let stem = format!("khactl-bundle-{kubernetes}-etcd-{etcd}-{arch}");
     let begun = if into_folder {
@@ -71,21 +66,7 @@ pub fn create(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<Made,
     };
     let parts = with_suffix(&begun, ".parts");
 
-    let wanted = Wanted {
-        kubernetes: &kubernetes,
-        etcd: &etcd,
-        arch: &arch,
-    };
-    let folder = match &order.source {
-        Source::Folder(folder) => folder.clone(),
-        site => {
-            make_folder(&parts)?;
-            let mut downloads = Downloads::new(&order.access, order.patience, tell);
-            fetch(site, &wanted, &parts, &mut downloads)?;
-            parts.clone()
-        }
-    };
-    let manifest = wanted.manifest(&folder)?;
+    let (folder, manifest) = gather(order, &parts, tell)?;
     tell(Progress::Packing);
     let text = manifest.bytes();
     let digest = digest::of_bytes(&text);
@@ -107,6 +88,40 @@ pub fn create(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<Made,
         sha256,
         size,
     })
+}
+
+impl Order {
+    /// The Kubernetes version, the etcd version and the architecture, validated and spelled as in a manifest.
+    fn release(&self) -> Result<(String, String, String), BundleError> {
+        let kubernetes = source::version("the Kubernetes version", &self.kubernetes)?;
+        let etcd = source::version("the etcd version", &self.etcd)?;
+        Ok((format!("v{kubernetes}"), etcd, source::arch(&self.arch)?))
+    }
+}
+
+/// The directory that holds the order's verified binaries, and their manifest. Downloads go to `parts`.
+pub(crate) fn gather(
+    order: &Order,
+    parts: &Path,
+    tell: &mut dyn FnMut(Progress<'_>),
+) -> Result<(PathBuf, Manifest), BundleError> {
+    let (kubernetes, etcd, arch) = order.release()?;
+    let wanted = Wanted {
+        kubernetes: &kubernetes,
+        etcd: &etcd,
+        arch: &arch,
+    };
+    let folder = match &order.source {
+        Source::Folder(folder) => folder.clone(),
+        site => {
+            make_folder(parts)?;
+            let mut downloads = Downloads::new(&order.access, order.patience, tell);
+            fetch(site, &wanted, parts, &mut downloads)?;
+            parts.to_owned()
+        }
+    };
+    let manifest = wanted.manifest(&folder)?;
+    Ok((folder, manifest))
 }
 
 struct Wanted<'a> {

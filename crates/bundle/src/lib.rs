@@ -3,6 +3,7 @@
 //! ```text
 //! create: upstream, mirror or folder ─► verified programs ─► one file, named by its digest
 //! import: that file ─► staging ─► every program verified ─► renamed into the store
+//! install: both at once, without the file
 //! ```
 //!
 //! Nothing becomes visible under its name before all of it was verified. It never runs a program, and it knows
@@ -27,4 +28,4 @@ pub use error::BundleError;
 pub use manifest::{MANIFEST, MANIFEST_BYTES_MAX, Manifest, ProgramEntry, host_arch};
 pub use source::Source;
 pub use staging::Staging;
-pub use store::{FETCHED, Imported, Store};
+pub use store::{FETCHED, Imported, Store, install};

@@ -8,13 +8,18 @@ use rustix::fs::{FlockOperation, flock};
 use serde::Serialize;
 
 use crate::archive;
+use crate::create::{Order, gather};
 use crate::digest;
+use crate::download::Progress;
 use crate::error::BundleError;
 use crate::manifest::{MANIFEST, Manifest, is_plain_name};
 use crate::staging::{Staging, is_whole, make_folder, taken};
 
 /// Lies, empty, in a bundle that khad fetched by itself and may take away again; what somebody imports is theirs.
 pub const FETCHED: &str = ".fetched-by-khad";
+
+/// The directory in a store that holds an unfinished download.
+const DOWNLOAD: &str = ".download";
 
 /// A folder of bundles.
 #[derive(Debug, Clone)]
@@ -161,6 +166,20 @@ impl Store {
         }
     }
 
+    /// Removes what an interrupted [`install`] left, unless another one is running.
+    ///
+    /// # Errors
+    /// The disk.
+    pub fn discard_download(&self) -> Result<(), BundleError> {
+        let parts = self.0.join(DOWNLOAD);
+        if parts.is_dir()
+            && let Some(_alone) = self.reserve()?
+        {
+            khactl_sys::tree::remove(&parts).map_err(BundleError::file("remove", &parts))?;
+        }
+        Ok(())
+    }
+
     /// One at a time; the kernel lets go when the process ends.
     fn lock(&self, how: FlockOperation) -> Result<File, BundleError> {
         make_folder(&self.0)?;
@@ -168,6 +187,34 @@ impl Store {
         flock(&folder, how).map_err(|error| BundleError::file("lock", &self.0)(error.into()))?;
         Ok(folder)
     }
+}
+
+/// Creates the bundle directory `order.out` as creating and importing an archive would, but without the archive. Downloads stay in
+/// the store until the bundle is complete, so that another run resumes them.
+///
+/// # Errors
+/// Those of [`crate::create()`]; the directory is not empty. No bundle is installed then.
+pub fn install(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<(), BundleError> {
+    let target = &order.out;
+    let store = Store::new(target.parent().unwrap_or(target));
+    let alone = store.lock(FlockOperation::LockExclusive)?;
+    if fs::symlink_metadata(target).is_ok() && fs::remove_dir(target).is_err() {
+        return Err(taken(target));
+    }
+    let (folder, manifest) = gather(order, &store.0.join(DOWNLOAD), tell)?;
+    let staging = Staging::begin(target, &manifest.bytes())?;
+    keep(&staging.path(""))?;
+    for program in manifest.programs.keys() {
+        let path = staging.path(program);
+        if let Err(error) = fs::copy(folder.join(program), &path) {
+            // The first error is the one to report; the next run clears what is left.
+            let _ = staging.discard();
+            return Err(BundleError::file("write", &path)(error));
+        }
+    }
+    staging.commit()?;
+    drop(alone);
+    store.discard_download()
 }
 
 /// From now on this folder is somebody's own.

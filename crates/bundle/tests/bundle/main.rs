@@ -3,6 +3,7 @@
 mod creating;
 mod front;
 mod importing;
+mod installing;
 mod programs;
 mod proxy;
 mod secure;
