@@ -8,6 +8,7 @@ mod keys;
 mod lab;
 mod maintenance;
 mod manifests;
+mod new_spec;
 mod token;
 mod upgrade;
 
@@ -34,6 +35,7 @@ pub use lab::{
 };
 pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsOptions};
+pub use new_spec::{ConfigInitArgs, DEFAULT_ETCD, DEFAULT_KUBERNETES, NewSpecArgs, Vip};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
 
@@ -147,7 +149,7 @@ pub enum Command {
     /// Transfer the agents' Raft leadership
     #[command(subcommand)]
     Leader(LeaderCommand),
-    /// Show and change the spec of a running cluster
+    /// Generate a spec, or show and change the spec of a running cluster
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Upgrade Kubernetes and etcd, or complete an upgrade of khactl
@@ -169,6 +171,8 @@ pub enum Command {
     /// Run test clusters in network namespaces on this machine (requires root)
     #[command(subcommand)]
     Lab(LabCommand),
+    /// Print the version of khactl, and the default versions of Kubernetes and etcd
+    Version,
     /// Print a completion script
     Completion {
         /// The shell to generate the script for

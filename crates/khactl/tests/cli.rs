@@ -142,7 +142,13 @@ impl Admin for Fake {
         &self,
         request: Request<InitRequest>,
     ) -> Result<Response<Self::InitStream>, Status> {
-        Ok(Response::new(story(request.into_inner().spec_yaml.trim())))
+        let spec = request.into_inner().spec_yaml;
+        let generated = spec.contains("kubernetesVersion: \"v1.33.4\"");
+        Ok(Response::new(story(if generated {
+            "good"
+        } else {
+            spec.trim()
+        })))
     }
 
     type JoinStream = Pinned<Progress>;
@@ -609,6 +615,66 @@ fn unusable_identity_is_named() {
     bench.write("nobody.pem", "no PEM");
     insta::assert_snapshot!(bench.khactl("--endpoint cp1:9443 --identity nobody.pem status"));
     insta::assert_snapshot!(bench.khactl("--endpoint cp1:9443 --identity gone.pem status"));
+}
+
+#[test]
+fn version_and_config_init_need_no_agent() {
+    let bench = Bench::new();
+    let printed = |line: &str| {
+        let output = bench.raw_at("gone.sock", line);
+        assert!(output.status.success(), "{}", bench.shown(&output));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let version: serde_json::Value = serde_json::from_str(&printed("version -o json")).unwrap();
+    assert_eq!(version["version"], env!("CARGO_PKG_VERSION"));
+    let spec = printed("config init --vip 10.77.0.100 --vip fd00::100/64 --store store");
+    for part in [
+        r#"name: "kubernetes""#,
+        r#"addresses: ["10.77.0.100", "fd00::100/64"]"#,
+        r#"/store/v1.34.3""#,
+    ] {
+        assert!(spec.contains(part), "{spec}");
+    }
+    assert!(!bench.path("store").exists());
+}
+
+#[test]
+fn init_with_a_vip_uses_the_bundles_version_and_says_what_comes_next() {
+    let bench = Bench::new();
+    let manifest =
+        r#"{"kubernetes": "v1.33.4", "etcd": "3.5.30", "arch": "amd64", "programs": {}}"#;
+    bench.write("manifest.json", manifest);
+    for (format, advised) in [("table", true), ("json", false)] {
+        let shown = bench.khactl(&format!("init --vip 10.77.0.100 --bundle . -o {format}"));
+        assert!(shown.ends_with("exit 0"), "{shown}");
+        for advice in ["--print-join-command", "backup keygen"] {
+            assert_eq!(shown.contains(advice), advised, "{shown}");
+        }
+    }
+    for line in [
+        "init --vip 10.77.0.100 --vip 10.77.0.101 --bundle .",
+        "--endpoint cp1:9443 --identity gone.pem init --vip 10.77.0.100 --bundle .",
+    ] {
+        assert_eq!(bench.raw(line).status.code(), Some(2), "{line}");
+    }
+}
+
+#[test]
+fn a_spec_is_read_from_standard_input() {
+    let bench = Bench::new();
+    bench.write("spec.yaml", "good");
+    let output = Command::new(env!("CARGO_BIN_EXE_khactl"))
+        .args(["--socket", "khad.sock", "init", "-f", "-"])
+        .current_dir(bench.folder.path())
+        // A mirror in the environment does not conflict with -f.
+        .env("KHACTL_MIRROR", bench.path("mirror"))
+        .stdin(std::fs::File::open(bench.path("spec.yaml")).unwrap())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", bench.shown(&output));
+    // The agent would take an empty spec for none.
+    let empty = bench.khactl("preflight -f -");
+    assert!(empty.contains("it is empty (KHA0903)"), "{empty}");
 }
 
 #[test]

@@ -95,7 +95,7 @@ pub struct BackupRestoreArgs {
         value_parser = clap::value_parser!(i64).range(1..)
     )]
     pub to_revision: Option<i64>,
-    /// On a clean host, use this spec instead of the one in the backup
+    /// On a clean host, use this spec instead of the one in the backup; - for standard input
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     /// Do not ask for confirmation

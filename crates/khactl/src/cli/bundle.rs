@@ -20,7 +20,7 @@ pub enum BundleCommand {
 }
 
 /// Where bundles lie when nothing else is said.
-const BUNDLES: &str = "/var/lib/khactl/bundles";
+pub(super) const BUNDLES: &str = "/var/lib/khactl/bundles";
 
 /// `khactl bundle create`
 #[derive(Debug, Args)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
+use super::ConfigInitArgs;
 use crate::timespan;
 
 /// `khactl operation …`
@@ -75,17 +76,19 @@ pub struct TransferArgs {
 /// `khactl config …`
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
+    /// Print a commented spec with the recommended settings; needs no agent
+    Init(ConfigInitArgs),
     /// Print the active spec, including defaults
     Show,
     /// Compare a spec with the active one, and mark changes that a running cluster does not allow
     Diff {
-        /// The spec file
+        /// The spec file, or - for standard input
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
     },
     /// Apply a spec
     Apply {
-        /// The spec file
+        /// The spec file, or - for standard input
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
         /// Validate the spec and show the changes without applying them

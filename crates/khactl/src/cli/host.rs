@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use clap::Args;
 
+use super::{NewSpecArgs, Vip};
 use crate::timespan;
 
 /// `khactl preflight`
 #[derive(Debug, Args)]
 pub struct PreflightArgs {
-    /// The cluster's spec; if omitted, checks that need a spec are skipped
+    /// The cluster's spec, or - for standard input; if omitted, checks that need a spec are skipped
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
     /// Check for a join: do not require files that the members provide
@@ -25,9 +26,29 @@ pub struct PreflightArgs {
 /// `khactl init`
 #[derive(Debug, Args)]
 pub struct InitArgs {
-    /// The cluster's spec
-    #[arg(short, long, value_name = "FILE")]
-    pub file: PathBuf,
+    /// The cluster's spec, or - for standard input
+    #[arg(
+        short,
+        long,
+        value_name = "FILE",
+        required_unless_present = "vip",
+        conflicts_with_all = ["vip", "name", "kubernetes", "etcd", "bundle", "store", "from"]
+    )]
+    pub file: Option<PathBuf>,
+    /// Use the recommended spec with this VIP, and download the binaries; once per IP family
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        value_parser = Vip::parse,
+        conflicts_with_all = ["from_kubeadm", "etcd_snapshot"]
+    )]
+    pub vip: Vec<Vip>,
+    /// The rest of the spec for `--vip`
+    #[command(flatten)]
+    pub spec: NewSpecArgs,
+    /// A mirror with the upstream layout, or a directory of binaries [default: $KHACTL_MIRROR, or else upstream]
+    #[arg(long, value_name = "DIR|URL", conflicts_with = "bundle")]
+    pub from: Option<String>,
     /// How long to wait for the API to respond at the VIP
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = timespan::parse)]
     pub timeout: Duration,

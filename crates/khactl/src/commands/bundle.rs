@@ -2,9 +2,12 @@
 
 mod bar;
 
-use khactl_bundle::{Access, BundleError, Imported, Order, Patience, Source, Store, create};
+use khactl_bundle::{
+    Access, BundleError, Imported, Order, Patience, Source, Store, create, host_arch, install,
+};
 
 use crate::cli::{BundleCommand, BundleCreateArgs, BundleImportArgs};
+use crate::commands::new_spec::Bundle;
 use crate::failure::{Failure, chain};
 use crate::output::{Output, table};
 use bar::Bar;
@@ -47,6 +50,25 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
             made.path.display(),
             made.digest
         )
+    })
+}
+
+/// Downloads a bundle for this host straight into its directory.
+pub(super) fn download(bundle: &Bundle, source: Source, output: Output) -> Result<(), Failure> {
+    const DOING: &str = "download Kubernetes and etcd";
+    let order = Order {
+        kubernetes: bundle.kubernetes.clone(),
+        etcd: bundle.etcd.clone(),
+        arch: host_arch().to_owned(),
+        access: Access::to(&source).map_err(failed(DOING))?,
+        source,
+        out: bundle.path.clone(),
+        patience: Patience::default(),
+    };
+    let mut bar = Bar::new(output);
+    install(&order, &mut |progress| bar.show(progress)).map_err(|error| Failure {
+        advice: "fix the error above and rerun to resume; without Internet access, use --from MIRROR or --bundle DIR".into(),
+        ..failed(DOING)(error)
     })
 }
 

@@ -1,4 +1,4 @@
-//! `khactl config`: the spec while the cluster runs.
+//! `khactl config`: a new spec, and the spec while the cluster runs.
 
 use std::path::Path;
 
@@ -8,9 +8,10 @@ use khactl_proto::v1::{
     ApplyConfigRequest, ApplyConfigResponse, ConfigChange, ReadConfigRequest, SpecRevision,
 };
 use serde::Serialize;
+use serde_json::json;
 
-use crate::cli::{ConfigCommand, Format};
-use crate::commands::spec_file;
+use crate::cli::{ConfigCommand, ConfigInitArgs, Format};
+use crate::commands::{new_spec, spec_file};
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::{Output, bytes, table};
@@ -64,6 +65,7 @@ pub(super) async fn run(
     output: Output,
 ) -> Result<(), Failure> {
     match command {
+        ConfigCommand::Init(args) => init(args, output),
         ConfigCommand::Show => show(agent, output).await,
         ConfigCommand::History => history(agent, output).await,
         ConfigCommand::Diff { file } => {
@@ -80,6 +82,14 @@ pub(super) async fn run(
             send(agent, request, output).await
         }
         ConfigCommand::Rollback { revision } => rollback(agent, *revision, output).await,
+    }
+}
+
+fn init(args: &ConfigInitArgs, output: Output) -> Result<(), Failure> {
+    let yaml = new_spec::generate(&args.vip, &args.spec)?.yaml;
+    match output.format {
+        Format::Table | Format::Yaml => bytes(yaml.as_bytes()),
+        Format::Json => output.show(&json!({"spec": yaml}), String::new),
     }
 }
 

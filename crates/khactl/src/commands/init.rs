@@ -2,17 +2,48 @@
 
 use std::path::Path;
 
+use khactl_bundle::{Source, Store};
 use khactl_model::command::INIT_ON_RECORD;
-use khactl_proto::v1::InitRequest;
+use khactl_proto::v1::finding::Level;
+use khactl_proto::v1::{Finding, InitRequest, PreflightRequest, ReadConfigRequest};
 
-use crate::cli::InitArgs;
-use crate::commands::{backup, input, operation, spec_file};
+use crate::cli::{Format, InitArgs};
+use crate::commands::new_spec::{self, NewSpec};
+use crate::commands::{backup, bundle, input, operation, spec_file};
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::output::Output;
+use crate::output::{Output, line};
+use crate::refusal::failure;
+
+const CHECKING: &str = "check this host";
+/// The preflight checks that `init` also enforces, and that do not depend on the bundle.
+const EARLY_CHECKS: [&str; 4] = ["spec", "vip", "address", "ports"];
+/// The data directory lacks space.
+const DISK_FULL: &str = "KHA1103";
+
+const NEXT_STEPS: &str = "
+To add two hosts, run this here, and then run the command that it prints on each of them:
+  khactl token create --uses 2 --print-join-command
+
+Backups are off. To turn them on:
+  khactl backup keygen --out backup.key    # store this file outside the cluster
+  khactl config show > cluster.yaml
+Add these lines under `spec`, with the recipient that keygen prints:
+  backup:
+    recipients: [age1...]
+    targets:
+      hosts: {directory: /var/backups/khactl, allHosts: true}
+Then run:
+  khactl config apply -f cluster.yaml";
 
 pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Result<(), Failure> {
-    let (spec_yaml, file) = spec_file::read(&args.file)?;
+    let (spec_yaml, file) = if let Some(path) = &args.file {
+        spec_file::read(path)?
+    } else {
+        let spec = new_spec::generate(&args.vip, &args.spec)?;
+        provide_bundle(agent, args, &spec, output).await?;
+        (spec.yaml, new_spec::FILE.to_owned())
+    };
     let absolute = |path: Option<&Path>| path.map_or(Ok(String::new()), input::absolute);
     let request = InitRequest {
         spec_yaml,
@@ -26,5 +57,104 @@ pub(super) async fn run(agent: &Agent, args: &InitArgs, output: Output) -> Resul
     }
     let answer = client.init(request);
     let last = args.no_wait.then_some(INIT_ON_RECORD);
-    operation::follow_until(last, "init", agent, answer, args.timeout, output).await
+    operation::follow_until(last, "init", agent, answer, args.timeout, output).await?;
+    if args.file.is_none() && output.format == Format::Table {
+        line(NEXT_STEPS)?;
+    }
+    Ok(())
+}
+
+/// The error for `--vip` with `--endpoint`.
+pub(super) fn not_remote() -> Failure {
+    Failure::usage(
+        "--vip cannot be used with --endpoint, because it installs the bundle on this host; run the command on the first host",
+    )
+}
+
+/// Downloads the spec's bundle, unless this host has it or cannot create the cluster.
+async fn provide_bundle(
+    agent: &Agent,
+    args: &InitArgs,
+    spec: &NewSpec,
+    output: Output,
+) -> Result<(), Failure> {
+    let mut client = agent.connect().await?;
+    if spec.bundle.present {
+        if args.spec.bundle.is_none() {
+            // Best effort: an earlier run may have stopped between installing the bundle and cleaning up.
+            let _ = Store::new(&args.spec.store).discard_download();
+        }
+        return Ok(());
+    }
+    let active = client.read_config(ReadConfigRequest {}).await;
+    if active.is_ok_and(|answer| !answer.get_ref().revisions.is_empty()) {
+        // This host is already a member, which the agent reports when it gets the spec.
+        return Ok(());
+    }
+    let checked = client
+        .preflight(PreflightRequest {
+            spec_yaml: spec.yaml.clone(),
+            file: new_spec::FILE.to_owned(),
+            ..PreflightRequest::default()
+        })
+        .await
+        .map_err(|status| failure(agent, CHECKING, &status))?;
+    refuse_blocking(&checked.get_ref().findings)?;
+    // Not clap's `env`: with that, a mirror in the environment would conflict with --file and --bundle.
+    let mirror = std::env::var("KHACTL_MIRROR").ok();
+    let mirror = mirror.as_deref().filter(|mirror| !mirror.is_empty());
+    let source = Source::of(args.from.as_deref().or(mirror));
+    bundle::download(&spec.bundle, source, output)
+}
+
+/// Fails as `init` would after the download.
+fn refuse_blocking(findings: &[Finding]) -> Result<(), Failure> {
+    let blocking: Vec<_> = findings
+        .iter()
+        .filter(|found| found.level() == Level::Blocking)
+        .filter(|found| EARLY_CHECKS.contains(&found.check.as_str()) || found.code == DISK_FULL)
+        .collect();
+    let code = match blocking.as_slice() {
+        [] => return Ok(()),
+        [only] => only.code.as_str(),
+        _ => "KHA1100",
+    };
+    let (wrong, mut advice): (Vec<_>, Vec<_>) = blocking
+        .iter()
+        .map(|found| (found.finding.as_str(), found.cure.as_str()))
+        .unzip();
+    advice.dedup();
+    Err(Failure::new(
+        code,
+        CHECKING,
+        wrong.join("\n"),
+        advice.join("\n"),
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn finding(level: Level, check: &str, code: &str) -> Finding {
+        Finding {
+            level: level.into(),
+            check: check.into(),
+            code: code.into(),
+            ..Finding::default()
+        }
+    }
+
+    #[test]
+    fn a_taken_vip_prevents_the_download_and_a_missing_bundle_does_not() {
+        let mut findings = vec![
+            finding(Level::Blocking, "bundle", "KHA1106"),
+            finding(Level::Warning, "disk", "KHA1104"),
+        ];
+        assert_eq!(refuse_blocking(&findings), Ok(()));
+        findings.push(finding(Level::Blocking, "vip", "KHA1136"));
+        assert_eq!(refuse_blocking(&findings).unwrap_err().code, "KHA1136");
+        findings.push(finding(Level::Blocking, "disk", DISK_FULL));
+        assert_eq!(refuse_blocking(&findings).unwrap_err().code, "KHA1100");
+    }
 }

@@ -19,6 +19,7 @@ mod logs;
 mod maintenance;
 mod manifests;
 mod manual;
+mod new_spec;
 mod operation;
 mod preflight;
 mod recover;
@@ -30,6 +31,7 @@ mod status;
 mod token;
 mod transfer;
 mod upgrade;
+mod version;
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -46,6 +48,9 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Preflight(args) => {
             let agent = agent()?;
             return wait_for(preflight::run(&agent, args, output));
+        }
+        Command::Init(args) if cli.endpoint.is_some() && !args.vip.is_empty() => {
+            Err(init::not_remote())
         }
         Command::Init(args) => wait_for(init::run(&agent()?, args, output)),
         Command::Join(args) => wait_for(join::run(&agent()?, args, output)),
@@ -71,6 +76,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Kubeconfig(args) => wait_for(kubeconfig::run(&agent()?, args, output)),
         Command::Logs(args) => wait_for(logs::run(&agent()?, args)),
         Command::Lab(command) => return lab::run(command, output),
+        Command::Version => version::run(output),
         Command::Completion { shell } => completion::run(*shell),
         Command::Manual { into } => manual::run(into),
     }

@@ -2,13 +2,25 @@
 
 use std::path::Path;
 
+use crate::commands::input;
 use crate::failure::{Failure, chain};
 
 /// Far more than a spec needs; guards against a wrong file name.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The file's text and its name for messages.
+/// The file's text and its name for messages. `-` is standard input.
 pub(super) fn read(path: &Path) -> Result<(String, String), Failure> {
+    if path == Path::new("-") {
+        let text = input::text(path).map_err(|failure| {
+            Failure::new(
+                "KHA0903",
+                "read the spec from standard input",
+                failure.wrong,
+                "pipe a spec into the command, or pass a file name to -f",
+            )
+        })?;
+        return Ok((text, "<stdin>".to_owned()));
+    }
     let name = path.display().to_string();
     let unreadable = |wrong: String| {
         Failure::new(

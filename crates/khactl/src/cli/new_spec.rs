@@ -1,0 +1,141 @@
+//! The options from which `khactl init --vip` and `khactl config init` generate a spec.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use clap::Args;
+use khactl_model::spec::{AddressPrefix, KubernetesVersion};
+
+use super::bundle::BUNDLES;
+
+/// The Kubernetes release of a new cluster: the one that `make test` runs.
+pub const DEFAULT_KUBERNETES: &str = "v1.34.3";
+/// The etcd release of a new cluster. Preflight must not warn about it.
+pub const DEFAULT_ETCD: &str = "3.5.30";
+
+/// `khactl config init`
+#[derive(Debug, Args)]
+pub struct ConfigInitArgs {
+    /// A free address in the hosts' network, with an optional prefix length; once per IP family
+    #[arg(long, value_name = "ADDRESS", required = true, value_parser = Vip::parse)]
+    pub vip: Vec<Vip>,
+    /// The rest of the spec
+    #[command(flatten)]
+    pub spec: NewSpecArgs,
+}
+
+/// The settings of a generated spec, apart from its VIPs.
+#[derive(Debug, Args)]
+pub struct NewSpecArgs {
+    /// The cluster's name
+    #[arg(long, value_name = "NAME", default_value = "kubernetes")]
+    pub name: String,
+    /// The Kubernetes version
+    #[arg(long, value_name = "VERSION", default_value = DEFAULT_KUBERNETES, value_parser = kubernetes)]
+    pub kubernetes: KubernetesVersion,
+    /// The etcd version [default: that of a bundle in the store, or else 3.5.30]
+    #[arg(long, value_name = "VERSION", value_parser = etcd)]
+    pub etcd: Option<String>,
+    /// Use this bundle directory, with the versions in its manifest
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["kubernetes", "etcd", "store"])]
+    pub bundle: Option<PathBuf>,
+    /// The directory that contains the bundles
+    #[arg(long, value_name = "DIR", default_value = BUNDLES)]
+    pub store: PathBuf,
+}
+
+/// A value of `--vip`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Vip {
+    /// The agent takes the prefix length from the host's matching network.
+    Bare(IpAddr),
+    /// The prefix length is given.
+    Prefixed(AddressPrefix),
+}
+
+impl Vip {
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        text.parse()
+            .map(Self::Bare)
+            .or_else(|_| text.parse().map(Self::Prefixed))
+            .map_err(|_| "expected an IP address, for example 10.77.0.100 or 10.77.0.100/24")
+    }
+
+    /// The address without its prefix length.
+    pub fn address(self) -> IpAddr {
+        match self {
+            Self::Bare(address) => address,
+            Self::Prefixed(prefixed) => prefixed.address(),
+        }
+    }
+}
+
+impl fmt::Display for Vip {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Bare(address) => write!(f, "{address}"),
+            Self::Prefixed(prefixed) => write!(f, "{prefixed}"),
+        }
+    }
+}
+
+/// `MAJOR.MINOR.PATCH`, with or without a leading `v`.
+fn release(text: &str) -> Option<KubernetesVersion> {
+    KubernetesVersion::parse(&format!("v{}", text.strip_prefix('v').unwrap_or(text)))
+}
+
+fn kubernetes(text: &str) -> Result<KubernetesVersion, String> {
+    release(text).ok_or_else(|| format!("expected a release, for example {DEFAULT_KUBERNETES}"))
+}
+
+/// Without the `v`, as in a bundle's manifest.
+fn etcd(text: &str) -> Result<String, String> {
+    release(text)
+        .map(|_| text.trim_start_matches('v').to_owned())
+        .ok_or_else(|| format!("expected a release, for example {DEFAULT_ETCD}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, Parser};
+
+    use super::*;
+    use crate::cli::Cli;
+
+    #[test]
+    fn a_spec_comes_from_a_file_or_from_options() {
+        let parses = |line: &str| Cli::try_parse_from(line.split(' ')).is_ok();
+        for line in [
+            "khactl init -f -",
+            "khactl init -f a --from-kubeadm b --etcd-snapshot c",
+            "khactl init --vip 10.0.0.9 --bundle b",
+            "khactl init --vip 10.0.0.9/24 --vip fd00::9 --kubernetes 1.33.4 --etcd v3.6.6 --from b",
+            "khactl config init --vip 10.0.0.9 --name prod",
+        ] {
+            assert!(parses(line), "{line}");
+        }
+        for line in [
+            "khactl init --name prod",
+            "khactl init -f a --vip 10.0.0.9",
+            "khactl init -f a --name prod",
+            "khactl init -f a --from b",
+            "khactl init --vip 10.0.0.9 --etcd-snapshot c",
+            "khactl init --vip 10.0.0.9 --bundle b --kubernetes v1.34.3",
+            "khactl init --vip 10.0.0.9 --bundle b --from c",
+            "khactl init --vip 10.0.0.9/33",
+            "khactl init --vip api.example.org",
+            "khactl init --vip 10.0.0.9 --etcd ../3.5.30",
+            "khactl config init",
+        ] {
+            assert!(!parses(line), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_help_names_the_default_etcd() {
+        let mut command = Cli::command();
+        let init = command.find_subcommand_mut("init").unwrap();
+        assert!(init.render_help().to_string().contains(DEFAULT_ETCD));
+    }
+}

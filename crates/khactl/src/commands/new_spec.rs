@@ -1,0 +1,264 @@
+//! The recommended spec that `khactl config init` prints and `khactl init --vip` sends.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+
+use khactl_bundle::{BundleError, Imported, MANIFEST, Manifest, Store, host_arch};
+use khactl_model::spec::{ClusterSpec, RECOMMENDED_SECURITY};
+
+use crate::cli::{DEFAULT_ETCD, NewSpecArgs, Vip};
+use crate::commands::input;
+use crate::failure::{Failure, chain};
+
+/// Stands for the file name in messages.
+pub(super) const FILE: &str = "generated spec";
+const DOING: &str = "generate the spec";
+
+/// A generated spec and the bundle that it names.
+pub(super) struct NewSpec {
+    pub(super) yaml: String,
+    pub(super) bundle: Bundle,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Bundle {
+    pub(super) path: PathBuf,
+    pub(super) kubernetes: String,
+    pub(super) etcd: String,
+    /// The bundle is already on this host.
+    pub(super) present: bool,
+}
+
+/// Reads the bundle's manifest or the store, and changes nothing.
+pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Failure> {
+    let ipv4 = vips.iter().filter(|vip| vip.address().is_ipv4()).count();
+    if ipv4 > 1 || vips.len() - ipv4 > 1 {
+        return Err(Failure::usage(
+            "--vip accepts at most one IPv4 and one IPv6 address",
+        ));
+    }
+    let bundle = if let Some(directory) = &args.bundle {
+        named(directory)?
+    } else {
+        let store = std::path::absolute(&args.store)
+            .map_err(|error| input::unreadable(&args.store, chain(&error)))?;
+        // `config init` needs no access to the store, and a download reports an unusable one.
+        let stored = Store::new(&store).list().unwrap_or_default();
+        let kubernetes = args.kubernetes.to_string();
+        choose(&store, &stored, &kubernetes, args.etcd.as_deref())
+    };
+    let path = bundle
+        .path
+        .to_str()
+        .ok_or_else(|| input::unreadable(&bundle.path, "its name is not UTF-8"))?;
+    let with = |address: fn(&Vip) -> String| {
+        let addresses: Vec<_> = vips.iter().map(address).collect();
+        render(&args.name, &addresses, &bundle.kubernetes, path)
+    };
+    // Only the agent knows the network of an address without a prefix, so a placeholder is validated instead.
+    validate(&with(|vip| match vip {
+        Vip::Prefixed(prefixed) => prefixed.to_string(),
+        Vip::Bare(address) if address.is_ipv4() => "192.0.2.10/24".to_owned(),
+        Vip::Bare(_) => "2001:db8::10/64".to_owned(),
+    }))?;
+    let yaml = with(ToString::to_string);
+    Ok(NewSpec { yaml, bundle })
+}
+
+/// The bundle of `--bundle`. The agent verifies its binaries.
+fn named(directory: &Path) -> Result<Bundle, Failure> {
+    let advised = |failure: Failure| {
+        Failure {
+        advice: "pass a bundle directory to --bundle; `khactl bundle import` unpacks an archive into one".into(),
+        ..failure
+    }
+    };
+    let text = input::text(&directory.join(MANIFEST)).map_err(advised)?;
+    let manifest = Manifest::parse(text.as_bytes()).map_err(|reason| {
+        let error = BundleError::Manifest { reason };
+        let doing = format!("read the bundle {}", directory.display());
+        advised(Failure::new(error.code(), doing, chain(&error), ""))
+    })?;
+    Ok(Bundle {
+        path: input::absolute(directory)?.into(),
+        kubernetes: manifest.kubernetes,
+        etcd: manifest.etcd,
+        present: true,
+    })
+}
+
+/// A stored bundle with these versions, or the place for a new one. A rerun makes the same choice, so that `init` resumes.
+fn choose(store: &Path, stored: &[Imported], kubernetes: &str, etcd: Option<&str>) -> Bundle {
+    let usual = store.join(kubernetes);
+    let matching = stored
+        .iter()
+        .filter(|bundle| bundle.kubernetes == kubernetes && bundle.arch == host_arch())
+        .filter(|bundle| etcd.is_none_or(|etcd| bundle.etcd.trim_start_matches('v') == etcd))
+        .min_by_key(|bundle| bundle.path != usual);
+    let etcd = etcd.unwrap_or(DEFAULT_ETCD);
+    let path = match matching {
+        Some(bundle) => bundle.path.clone(),
+        None if stored.iter().any(|bundle| bundle.path == usual) => {
+            store.join(format!("{kubernetes}-etcd-{etcd}"))
+        }
+        None => usual,
+    };
+    Bundle {
+        path,
+        kubernetes: kubernetes.to_owned(),
+        etcd: matching
+            .map_or(etcd, |bundle| bundle.etcd.as_str())
+            .to_owned(),
+        present: matching.is_some(),
+    }
+}
+
+/// Reports problems by field: there is no file for line numbers to refer to.
+fn validate(yaml: &str) -> Result<(), Failure> {
+    let Err(found) = ClusterSpec::parse(yaml) else {
+        return Ok(());
+    };
+    let code = match found.problems.as_slice() {
+        [only] => only.code.to_string(),
+        _ => "KHA1000".to_owned(),
+    };
+    let (wrong, advice): (Vec<_>, Vec<_>) = found
+        .problems
+        .into_iter()
+        .map(|problem| {
+            let wrong = format!("{}: {} ({})", problem.path, problem.message, problem.code);
+            (wrong, problem.cure)
+        })
+        .unzip();
+    Err(Failure::new(
+        &code,
+        DOING,
+        wrong.join("\n"),
+        advice.join("\n"),
+    ))
+}
+
+fn render(name: &str, addresses: &[String], kubernetes: &str, bundle: &str) -> String {
+    let [name, kubernetes, bundle] = [name, kubernetes, bundle].map(quoted);
+    let addresses: Vec<_> = addresses.iter().map(String::as_str).map(quoted).collect();
+    let addresses = addresses.join(", ");
+    format!(
+        "\
+# A cluster with the recommended settings. Create it with `khactl init -f FILE`.
+apiVersion: khactl.io/v1alpha1
+kind: Cluster
+metadata:
+  name: {name}
+spec:
+  vip:
+    # The API's virtual IP address: a free address in the hosts' network, at most one per IP family.
+    # Without a prefix length, it gets that of the host's matching network.
+    addresses: [{addresses}]
+  controlPlane:
+    kubernetesVersion: {kubernetes}
+    # The Kubernetes and etcd binaries. `khactl init -f` needs them on the first host: see
+    # `khactl bundle create` and `khactl bundle import`. Joining hosts fetch them to the same path.
+    bundle: {bundle}
+  # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
+  addons:
+    coredns: {{}}
+    kubeProxy: {{}}
+  # Encrypt Secrets in etcd, keep an audit log, turn profiling off, give the controllers serving
+  # certificates, and sign service account tokens with RSA.
+{RECOMMENDED_SECURITY}  # Backups need a key and a target. Run `khactl backup keygen --out backup.key`, store that file
+  # outside the cluster, and enter the recipient that the command prints.
+  # backup:
+  #   recipients: [age1...]
+  #   targets:
+  #     hosts: {{directory: /var/backups/khactl, allHosts: true}}
+"
+    )
+}
+
+/// A double-quoted YAML scalar, which is a string whatever `text` contains.
+fn quoted(text: &str) -> String {
+    let mut scalar = String::from('"');
+    for character in text.chars() {
+        match character {
+            '"' | '\\' => scalar.extend(['\\', character]),
+            ' '..='~' => scalar.push(character),
+            _ => {
+                // Writing to a string cannot fail.
+                let _ = write!(scalar, "\\U{:08X}", u32::from(character));
+            }
+        }
+    }
+    scalar.push('"');
+    scalar
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rendered(name: &str, bundle: &str) -> String {
+        render(name, &["10.77.0.100/24".to_owned()], "v1.34.3", bundle)
+    }
+
+    #[test]
+    fn the_spec_is_valid_and_has_the_recommended_settings() {
+        let yaml = rendered("prod", "/srv/bundle");
+        validate(&yaml).unwrap();
+        assert!(yaml.contains(RECOMMENDED_SECURITY), "{yaml}");
+        assert!(yaml.contains("\n  # backup:\n"), "{yaml}");
+    }
+
+    #[test]
+    fn text_stays_text() {
+        for name in ["true", "null", "123", "1e3"] {
+            let spec = ClusterSpec::parse(&rendered(name, "/srv/bundle")).unwrap();
+            assert_eq!(spec.name, name);
+        }
+        for text in [
+            "a: b #c",
+            "\"\\",
+            "a\nspec: {}",
+            "*a",
+            "\u{e9}\u{85}\u{2028}",
+        ] {
+            let read: String = serde_saphyr::from_str(&quoted(text)).unwrap();
+            assert_eq!(read, text);
+        }
+        let failure = validate(&rendered("a\nb: c", "/srv/bundle")).unwrap_err();
+        assert!(failure.wrong.starts_with("metadata.name: "), "{failure}");
+    }
+
+    #[test]
+    fn a_stored_bundle_is_reused_and_never_replaced() {
+        let store = Path::new("/store");
+        let bundle = |name: &str, etcd: &str| Imported {
+            path: store.join(name),
+            digest: String::new(),
+            kubernetes: "v1.34.3".into(),
+            etcd: etcd.into(),
+            arch: host_arch().into(),
+            already: true,
+        };
+        let stored = [bundle("other", "3.6.6"), bundle("v1.34.3", "3.5.26")];
+        for (kubernetes, asked, name, etcd, present) in [
+            ("v1.34.3", None, "v1.34.3", "3.5.26", true),
+            ("v1.34.3", Some("3.6.6"), "other", "3.6.6", true),
+            (
+                "v1.34.3",
+                Some("3.6.7"),
+                "v1.34.3-etcd-3.6.7",
+                "3.6.7",
+                false,
+            ),
+            ("v1.33.4", None, "v1.33.4", DEFAULT_ETCD, false),
+        ] {
+            let expected = Bundle {
+                path: store.join(name),
+                kubernetes: kubernetes.into(),
+                etcd: etcd.into(),
+                present,
+            };
+            assert_eq!(choose(store, &stored, kubernetes, asked), expected);
+        }
+    }
+}
