@@ -26,6 +26,7 @@ cd "$release" && sha256sum "$top.tar.gz" >SHA256SUMS
 #[derive(Debug)]
 pub struct Mirror {
     server: Child,
+    folder: PathBuf,
     log: PathBuf,
     url: String,
 }
@@ -35,23 +36,52 @@ impl Mirror {
     /// listens.
     #[track_caller]
     pub fn serve(scratch: &Path, address: &str, command: impl Fn(&str) -> Command) -> Self {
+        Self::serve_as(scratch, &bundle_versions().1, address, command)
+    }
+
+    /// The same, but offers the bundle's etcd as the release `etcd`: the machine decides which patch release the bundle has.
+    #[track_caller]
+    pub fn serve_as(
+        scratch: &Path,
+        etcd: &str,
+        address: &str,
+        command: impl Fn(&str) -> Command,
+    ) -> Self {
         let folder = scratch.join("mirror");
         fs::create_dir_all(&folder).expect("a folder for the mirror");
-        let (kubernetes, etcd) = bundle_versions();
+        let (kubernetes, _) = bundle_versions();
         let mut lay_out = Command::new("sh");
         lay_out
             .args(["-c", LAY_OUT, "sh"])
             .arg(built_bundle())
-            .args([kubernetes, etcd])
+            .args([kubernetes.as_str(), etcd])
             .current_dir(&folder);
         Running::start("laying the mirror out", lay_out)
             .wait(SOON)
             .ok();
-        let log = scratch.join("mirror.log");
+        Self::listen(
+            folder,
+            scratch.join("mirror.log"),
+            address,
+            command("python3"),
+        )
+    }
+
+    /// A second server for the same files, for example in another network namespace.
+    #[must_use]
+    #[track_caller]
+    pub fn also_at(&self, address: &str, command: impl Fn(&str) -> Command) -> Self {
+        let log = self.log.with_extension("second.log");
+        Self::listen(self.folder.clone(), log, address, command("python3"))
+    }
+
+    #[track_caller]
+    fn listen(folder: PathBuf, log: PathBuf, address: &str, mut python: Command) -> Self {
         let output = File::create(&log).expect("a log for the mirror");
-        let server = command("python3")
+        let server = python
             .args(["-u", "-m", "http.server", "--bind", address, "0"])
-            .current_dir(&folder)
+            .arg("--directory")
+            .arg(&folder)
             .stdin(Stdio::null())
             .stdout(output.try_clone().expect("the log"))
             .stderr(output)
@@ -59,6 +89,7 @@ impl Mirror {
             .expect("the mirror starts");
         let mut mirror = Self {
             server,
+            folder,
             log,
             url: String::new(),
         };

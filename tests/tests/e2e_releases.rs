@@ -1,4 +1,4 @@
-//! Getting Kubernetes: the oldest release that is accepted, and `scripts/kube` without micromamba.
+//! Getting Kubernetes: the oldest release that is accepted, `scripts/kube` without micromamba, and `init --vip`.
 
 use std::fs;
 use std::process::Command;
@@ -42,6 +42,8 @@ fn a_bundle_is_downloaded_from_upstreams_paths_and_rebuilt_when_its_etcd_is_outd
     let made = manifest();
     assert_eq!([&made["kubernetes"], &made["etcd"]], [&kubernetes, &etcd]);
 
+    init_needs_only_a_vip(&mirror);
+
     // From here on nothing can be downloaded.
     fs::remove_dir_all(scratch.path().join("mirror/release")).unwrap();
     let mut outdated = made.clone();
@@ -49,4 +51,33 @@ fn a_bundle_is_downloaded_from_upstreams_paths_and_rebuilt_when_its_etcd_is_outd
     fs::write(&file, outdated.to_string()).unwrap();
     run();
     assert_eq!(manifest(), made);
+}
+
+fn init_needs_only_a_vip(outside: &Mirror) {
+    let cluster = Cluster::boot("e2evip", 1);
+    let host = cluster.host("cp1");
+    let mirror = outside.also_at("127.0.0.1", |program| host.exec(program).expect("cp1 runs"));
+    let (kubernetes, etcd) = bundle_versions();
+    let init = |vip: &str| {
+        let script = format!(
+            "KHACTL_MIRROR={} NO_PROXY=127.0.0.1 no_proxy=127.0.0.1 \
+             khactl init --vip {vip} --kubernetes {kubernetes} --etcd {etcd}",
+            mirror.url()
+        );
+        cluster.run("cp1", "sh", &["-c", &script])
+    };
+
+    let refused = init(&host.address().to_string());
+    assert!(refused.stderr.contains("KHA1020"), "{refused}");
+    assert!(!mirror.served(".sha256"), "it downloaded before checking");
+
+    let printed = init("10.77.0.100").ok();
+    assert!(printed.contains("--print-join-command"), "{printed}");
+    assert!(mirror.served("/kube-apiserver"));
+    let store = cluster.run("cp1", "ls", &["-A", "/var/lib/khactl/bundles"]);
+    assert_eq!(store.ok().trim(), kubernetes);
+    let spec = cluster.run("cp1", "khactl", &["config", "show"]).ok();
+    for setting in ["10.77.0.100/24", "encryptSecrets: true", "coredns"] {
+        assert!(spec.contains(setting), "{spec}");
+    }
 }

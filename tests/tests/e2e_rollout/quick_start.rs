@@ -4,7 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use khactl_tests::{Hosts, Packages, Version, built_bundle, quick_start, repository};
+use khactl::cli::DEFAULT_ETCD;
+use khactl_tests::{Hosts, Mirror, Packages, Version, built_bundle, quick_start, repository};
 
 use crate::{HOSTS, api_answers_at_the_vip};
 
@@ -16,21 +17,37 @@ fn by_hand_it_works_word_for_word() {
     for host in HOSTS {
         hosts.bring(host, &package, &name);
     }
+    let mirror = Mirror::serve_as(hosts.scratch(), DEFAULT_ETCD, "10.77.0.1", |program| {
+        hosts.beside(program)
+    });
+    let prelude = format!("set -e\nexport KHACTL_MIRROR={}", mirror.url());
     let blocks = quick_start("Three hosts, by hand");
     assert!(blocks.len() > 5, "only {} blocks found", blocks.len());
-    let mut token = String::new();
+    for command in ["khactl init --vip ", "khactl token create ", "khactl join "] {
+        let alone = |script: &str| script.starts_with(command) && script.lines().count() == 1;
+        assert!(blocks.iter().any(|block| alone(&block.script)), "{command}");
+    }
+    let mut join = String::new();
     for block in blocks {
         assert!(!block.hosts.is_empty(), "where is it typed? {block:?}");
         for host in &block.hosts {
             hosts.step(&format!("{host}: {}", block.script.replace('\n', "; ")));
-            let typed = block.script.replace("TOKEN", &token);
-            let printed = hosts.sh(host, &format!("set -e\n{typed}")).ok();
+            let typed = block
+                .script
+                .replace("TOKEN", join.rsplit(' ').next().unwrap_or_default());
+            if typed.starts_with("khactl join ") {
+                assert_eq!(typed, join, "the page shows the line that was printed");
+            }
+            let printed = hosts.sh(host, &format!("{prelude}\n{typed}")).ok();
             if block.script.contains("token create") {
-                // The last line; what goes before is the progress of init.
-                token = printed.lines().last().unwrap_or_default().to_owned();
+                printed.trim().clone_into(&mut join);
             }
         }
     }
+    assert!(mirror.served("/kube-apiserver") && mirror.served("/SHA256SUMS"));
+    // The shared check expects kubectl where the playbooks put the bundle.
+    let link = "mkdir -p /opt/khactl && ln -s /var/lib/khactl/bundles /opt/khactl/bundles";
+    hosts.sh("cp1", link).ok();
     hosts.await_ready("cp1", HOSTS.len());
     api_answers_at_the_vip(&hosts, "cp1");
 }
