@@ -9,6 +9,7 @@ mod lab;
 mod maintenance;
 mod manifests;
 mod monitoring;
+mod new_spec;
 mod token;
 mod upgrade;
 
@@ -36,6 +37,7 @@ pub use lab::{
 pub use maintenance::{DefragArgs, EtcdCommand, RepairArgs};
 pub use manifests::{ManifestsCommand, ManifestsOptions};
 pub use monitoring::{DashboardArgs, EventsArgs, SupportBundleArgs, UserCommand};
+pub use new_spec::{ConfigInitArgs, DEFAULT_ETCD, DEFAULT_KUBERNETES, NewSpecArgs, Vip};
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
 
@@ -149,7 +151,7 @@ pub enum Command {
     /// Transfer the agents' Raft leadership
     #[command(subcommand)]
     Leader(LeaderCommand),
-    /// Show and change the spec of a running cluster
+    /// Generate a spec, or show and change the spec of a running cluster
     #[command(subcommand)]
     Config(ConfigCommand),
     /// Upgrade Kubernetes and etcd, or complete an upgrade of khactl
@@ -180,6 +182,8 @@ pub enum Command {
     /// Run test clusters in network namespaces on this machine (requires root)
     #[command(subcommand)]
     Lab(LabCommand),
+    /// Print the version of khactl, and the default versions of Kubernetes and etcd
+    Version,
     /// Print a completion script
     Completion {
         /// The shell to generate the script for

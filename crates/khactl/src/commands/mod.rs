@@ -22,6 +22,7 @@ mod maintenance;
 mod manifests;
 mod manual;
 mod new_file;
+mod new_spec;
 mod operation;
 mod preflight;
 mod recover;
@@ -35,6 +36,7 @@ mod token;
 mod transfer;
 mod upgrade;
 mod user;
+mod version;
 
 use std::future::Future;
 use std::process::ExitCode;
@@ -51,6 +53,9 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::Preflight(args) => {
             let agent = agent()?;
             return wait_for(preflight::run(&agent, args, output));
+        }
+        Command::Init(args) if cli.endpoint.is_some() && !args.vip.is_empty() => {
+            Err(init::not_remote())
         }
         Command::Init(args) => wait_for(init::run(&agent()?, args, output)),
         Command::Join(args) => wait_for(join::run(&agent()?, args, output)),
@@ -80,6 +85,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::SupportBundle(args) => wait_for(support_bundle::run(&agent()?, args, output)),
         Command::User(command) => wait_for(user::run(&agent()?, command, output)),
         Command::Lab(command) => return lab::run(command, output),
+        Command::Version => version::run(output),
         Command::Completion { shell } => completion::run(*shell),
         Command::Manual { into } => manual::run(into),
     }
