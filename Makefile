@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-failover bench-load bench-balancer bench-backup chaos soak sim package docs machine-test vagrant-test
+.PHONY: help setup rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup chaos soak sim package docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -15,14 +15,15 @@ UPGRADE := binary(e2e_upgrade)
 LONG := test(kubernetes_1_20) or test(a_joiner_that_vanishes) or binary(e2e_watch) or test(taken_down_to_one) or \
   test(come_back_with_an_old_membership) or (binary(e2e_bad_input) and test(a_full_disk)) or binary(e2e_partition) or \
   binary(e2e_etcd) or test(other_damage_is_repaired) or test(three_hosts_change_their_names) or \
-  (binary(e2e_lifecycle) and test(under_traffic))
+  (binary(e2e_lifecycle) and test(under_traffic)) or binary(e2e_clients) or binary(e2e_writes) or test(the_quick_starts_lab)
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)
 # Lab workers need Kubernetes 1.32 or newer.
 ANY_RELEASE := binary(/^e2e_/) and not binary(e2e_workers) and $(QUICK)
 # Scripts that are newer than the check.
-SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint crates/lab/src/node/*.sh
+SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint scripts/browser \
+  scripts/monitoring-lint crates/lab/src/node/*.sh
 KHACTL_WORKERS ?= 2
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -59,6 +60,8 @@ test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-
 	  ANY_RELEASE='$(PER_RELEASE)'
 
 test-long: rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
+	@scripts/setup browser
+	@scripts/browser setup
 	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test 'not ($(ROLLOUT) or $(UPGRADE))'
 
 test-upgrade: rocksdb kube ## upgrade a cluster from the released khactl one host at a time, then downgrade it
@@ -77,6 +80,8 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
 	@scripts/python-lint scripts/bench-backup.py
+	@scripts/browser lint
+	@scripts/monitoring-lint
 	@echo "lint: dependencies"
 	@$(ENV); cargo deny --locked --log-level warn check bans licenses sources
 	@$(ENV); scripts/layers
@@ -108,6 +113,10 @@ bench: build kube package bench-balancer ## benchmark the release build and its 
 	  cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- --contenders khactl-lan,khactl-fast \
 	  --only apiserver-killed,apiserver-killed-loopback --fresh --journal "$$KHACTL_CACHE/bench-failover/bench.jsonl"
 
+bench-clients: build kube package ## a lost host as Kubernetes clients see it, beside keepalived and haproxy, about 40 minutes; into docs/benchmarks
+	@scripts/setup failover
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- clients --into docs/benchmarks
+
 bench-failover: build kube package ## compare failover with keepalived and haproxy, twenty rounds per fault (about two hours); writes docs/benchmarks
 	@scripts/setup failover
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- --into docs/benchmarks
@@ -128,6 +137,8 @@ test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases 
 
 soak: build kube ## long-running tests: a thousand crashes, a kill at every step, every VIP fault twenty times
 	@scripts/released
+	@scripts/setup browser
+	@scripts/browser setup
 	@KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 NEXTEST_PROFILE=soak scripts/test 'binary(/^(root|e2e)_/) or test(/^simulation::/)'
 
 chaos: build kube ## random faults and commands under a writer and the VIP oracle (KHACTL_CHAOS_MINUTES, KHACTL_SEED; as root)

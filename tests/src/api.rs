@@ -90,6 +90,21 @@ impl Api {
         Ok(answer)
     }
 
+    /// The same caller at another address, without a connection.
+    #[must_use]
+    pub fn at(&self, server: SocketAddr) -> Self {
+        Self {
+            server,
+            config: Arc::clone(&self.config),
+            open: None,
+        }
+    }
+
+    /// The connection of the last call, unless that failed.
+    pub fn into_connection(self) -> Option<TcpStream> {
+        self.open.map(|stream| stream.sock)
+    }
+
     fn connect(
         &self,
         within: Duration,

@@ -174,7 +174,9 @@ fn a_spec_of_a_newer_agent_stops_no_supervision(cluster: &Cluster) {
     cluster.propose_newer_spec("cp1");
     let problem = until("the status says so", SOON, || cluster.problem("KHA3140"));
     assert!(
-        problem.text.ends_with(&format!("by revision {revision}")),
+        problem
+            .text
+            .ends_with(&format!("keeps using revision {revision} on this host")),
         "{problem:?}"
     );
     cluster.restart_agent("cp2");

@@ -71,11 +71,13 @@ fn a_control_plane_of_somebody_else_gets_a_vip_that_survives_the_loss_of_an_api_
         "any API server will do"
     );
 
+    let waiting = cluster.idle_clients(&[(khactl_lab::VIP, PORT).into()], 3);
     cluster.step(&format!("the host {holder} dies"));
     if let Err(error) = cluster.lab().kill(&holder) {
         panic!("{error}");
     }
     writer.await_writes(WRITES);
+    waiting.await_reset();
     assert_ne!(cluster.holder(), holder);
 
     cluster.step(&format!("{holder} comes back without its API server"));

@@ -30,7 +30,7 @@ fn the_quick_starts_lab_works_word_for_word() {
         assert!(told.contains("scaled from 2 to 4 replicas"), "{told}");
         assert!(told.contains(" connections served, 0 failed"), "{told}");
     }
-    assert!(told.contains("take everything down"), "{told}");
+    assert!(told.contains("delete the lab"), "{told}");
     // In one shell, as they are typed: the first block says where `khactl` is.
     let told = reader
         .types(&format!("{}\n{}", looked.script, ended.script))

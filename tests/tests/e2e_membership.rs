@@ -47,7 +47,10 @@ fn a_control_plane_of_three_is_taken_down_to_one_host_by_host() {
     kill(&cluster, &dead);
     cluster.await_silent(&dead);
     let wrong = refused(&other, "KHA2084");
-    assert!(wrong.contains("of 2 members 1 would run"), "{wrong}");
+    assert!(
+        wrong.contains("of 2 members, 1 would be running"),
+        "{wrong}"
+    );
     remove(&cluster, &leader, &dead);
     cluster.await_ready(2);
     let again = remove(&cluster, &leader, &dead);

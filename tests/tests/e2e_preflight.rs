@@ -42,7 +42,7 @@ fn what_stands_between_hosts_is_found_before_they_are_a_cluster_and_in_one() {
         paths.contains("2379, 2380, 6443, 9443") && paths.contains("1500"),
         "{paths}"
     );
-    let answers = |found: &Found| found.text("delay").contains("a majority answers within");
+    let answers = |found: &Found| found.text("delay").contains("a majority responds within");
     assert!(answers(&found), "{found:?}");
     assert_eq!(found.codes("vip"), [""], "{found:?}");
     for check in [

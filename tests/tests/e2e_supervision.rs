@@ -100,7 +100,7 @@ fn a_component_that_ends_again_and_again_is_told_with_its_cause(cluster: &Cluste
     // The stranger is of another process namespace: only that it is there can be told.
     for shown in [
         "KHA3121",
-        "its port is taken by an unknown process at 127.0.0.1:10259",
+        "its port is in use by an unknown process at 127.0.0.1:10259",
         "address already in use",
         "ss -ltnp",
     ] {
@@ -383,7 +383,7 @@ fn a_host_that_goes_down_ends_each_component_before_what_it_needs(cluster: &Clus
             "{then} did not wait for {first}:\n{log}"
         );
     }
-    let drained = "this host's API server gets nothing new drained=true";
+    let drained = "this host's API server receives no new connections drained=true";
     assert!(log.contains(drained), "not every balancer followed:\n{log}");
     if let Err(error) = host.start() {
         panic!("{error}");

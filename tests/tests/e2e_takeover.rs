@@ -380,7 +380,7 @@ impl<'a> Trials<'a> {
         let cluster = self.cluster;
         let before = self.known_leader();
         let host = cluster.host(host_of(&before));
-        let ended = self.told_by(host, "leads in its place");
+        let ended = self.told_by(host, "has taken over as leader");
         cluster.step(&format!(
             "control: the Lease of {} is cleared",
             before.identity
@@ -410,7 +410,7 @@ impl<'a> Trials<'a> {
         cluster.step(&format!("control: {}", found.join("; ")));
         assert_eq!(host.signal("khad", Signal::CONT), 1);
         until("the one that was robbed is ended", SOON, || {
-            (self.told_by(host, "leads in its place") > ended).then_some(())
+            (self.told_by(host, "has taken over as leader") > ended).then_some(())
         });
     }
 

@@ -83,7 +83,7 @@ fn taken(cluster: &Cluster) -> (u64, u64) {
     let acquired = hosts.iter().map(acquired).sum();
     let ordered = hosts
         .iter()
-        .map(|host| told(cluster, host, "the VIP is handed over") as u64)
+        .map(|host| told(cluster, host, "transferring the VIP") as u64)
         .sum();
     cluster.step(&format!(
         "the VIP was taken {acquired} times, handed over {ordered} times"
@@ -316,7 +316,7 @@ fn khavip(cluster: &Cluster, host: &str) -> u32 {
 
 /// How often the host's agent gave up what a dead khavip had held.
 fn releases(cluster: &Cluster, host: &str) -> usize {
-    told(cluster, host, "what it held was given up")
+    told(cluster, host, "its resources were released")
 }
 
 /// How often the log of the host's agent says this.
@@ -429,7 +429,7 @@ fn a_host_on_its_way_down_hands_over_and_stands_back(cluster: &Cluster) {
     let refusal = cluster
         .khactl(&asked, &["vip", "transfer", &holder])
         .refused_with("KHA2205");
-    assert!(refusal.wrong.contains("stand back"), "{refusal:?}");
+    assert!(refusal.wrong.contains("hold-off period"), "{refusal:?}");
     cluster.step("it is taken back");
     let back = cluster.run(&holder, "khavip", &["hand-over", "--rest", "0"]);
     assert!(back.is_ok(), "{back}");

@@ -37,6 +37,31 @@ fn the_reference_of_commands_is_what_the_command_line_says_of_itself() {
 }
 
 #[test]
+fn the_reference_of_metrics_is_generated_from_their_list() {
+    let mut page = String::from(concat!(
+        "# Metrics\n\n",
+        "khad serves these at `/metrics` on port 9440; see [monitoring](../monitoring.md). A metric is absent while its source does not ",
+        "answer or does not apply. This page is generated from the code.\n\n",
+        "| Metric | Type | Labels | Meaning |\n|---|---|---|---|\n",
+    ));
+    for metric in khactl_model::metrics::ALL {
+        let kind = if metric.is_counter() {
+            "counter"
+        } else {
+            "gauge"
+        };
+        let _ = writeln!(
+            page,
+            "| `{}` | {kind} | {} | {} |",
+            metric.name,
+            metric.labels.join(", "),
+            metric.help
+        );
+    }
+    holds("metrics.md", &page);
+}
+
+#[test]
 fn the_reference_schema_is_generated_from_the_spec_types() {
     holds("cluster.schema.json", &format!("{:#}\n", json_schema()));
 }

@@ -16,14 +16,14 @@ pub(crate) fn that_cannot_work_change_nothing(hosts: &Hosts, good: &Value) {
     let inventory = hosts.inventory(&HOSTS[..2], good);
     let told = hosts.playbook("site", &inventory, &["--check"]).ok();
     assert!(
-        told.contains("WARNING: 2 HOSTS BEAR THE LOSS OF NONE"),
+        told.contains("WARNING: 2 hosts tolerate the loss of none"),
         "{told}"
     );
     // The others may be a cluster already.
     let inventory = hosts.inventory(&HOSTS, good);
     let refused = hosts.playbook("site", &inventory, &["--limit", "cp3"]);
     assert!(
-        !refused.is_ok() && refused.stdout.contains("it leaves out cp1, cp2"),
+        !refused.is_ok() && refused.stdout.contains("the run excludes cp1, cp2"),
         "{refused}"
     );
     assert!(
@@ -34,7 +34,7 @@ pub(crate) fn that_cannot_work_change_nothing(hosts: &Hosts, good: &Value) {
         // apt takes any version of it for the right one.
         (
             json!({ "khactl_package": "", "khactl_package_name": "khactl" }),
-            "which version of khactl?",
+            "cannot determine the khactl version",
         ),
         // Taken for a number it is none, and the first host would have its package before that shows.
         (
@@ -66,7 +66,7 @@ pub(crate) fn that_cannot_work_change_nothing(hosts: &Hosts, good: &Value) {
         (
             &HOSTS[..],
             json!({ "khactl_package": "/nowhere.deb" }),
-            "there is no /nowhere.deb",
+            "/nowhere.deb does not exist",
         ),
         (
             &HOSTS[..],
@@ -83,17 +83,17 @@ pub(crate) fn that_cannot_work_change_nothing(hosts: &Hosts, good: &Value) {
         (
             &HOSTS[..],
             json!({ "khactl_bundle_digest": "0".repeat(64) }),
-            "it is another bundle, or an altered one",
+            "it is a different or altered bundle",
         ),
         (
             &HOSTS[..],
             json!({ "khactl_kubernetes_version": "v1.21.0" }),
-            "khactl_kubernetes_version asks for v1.21.0",
+            "khactl_kubernetes_version is v1.21.0",
         ),
         (
             &HOSTS[..],
             json!({ "khactl_bundle_source": "/nowhere.tar.gz" }),
-            "there is no /nowhere.tar.gz",
+            "/nowhere.tar.gz does not exist",
         ),
     ];
     for (names, changes, words) in refused {

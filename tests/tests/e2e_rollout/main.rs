@@ -32,9 +32,9 @@ const VIP: &str = "10.77.0.100:6443";
 /// Outlives each khavip.
 const KHAVIP_LOG: &str = "/var/log/khactl/khavip.log";
 /// The first task that changes a host: the run has the turn.
-const INSTALLING: &str = "Tell the agent who it is";
+const INSTALLING: &str = "Configure the agent's identity";
 /// A task during which a run is killed: the first host is made a cluster.
-const FOUNDING: &str = "Found the cluster, or go on with it";
+const FOUNDING: &str = "Bootstrap the cluster, or resume the bootstrap";
 /// The same, of the others.
 const JOINING: &str = ": Join]";
 /// What the package has for people; fails where something is missing or cannot be read.
@@ -132,7 +132,10 @@ fn a_host_that_is_not_fit_keeps_all_from_being_founded(hosts: &Hosts, inventory:
     let taker = "systemd-run --collect --unit=taker python3 -m http.server 2379";
     hosts.sh(HOST, taker).ok();
     let refused = hosts.playbook("site", inventory, &[]);
-    for said in ["cp2 is not fit", "port 2379 is needed for etcd"] {
+    for said in [
+        "cp2 failed the preflight checks",
+        "port 2379 is needed for etcd",
+    ] {
         assert!(refused.stdout.contains(said), "{said}: {refused}");
     }
     assert!(
@@ -151,11 +154,11 @@ fn a_run_is_killed_when_the_first_host_is_founded(hosts: &Hosts, inventory: &Pat
     run.kill();
     // What each host was found fit by is told before.
     assert!(
-        printed.contains("ok      ports: all that are needed are free"),
+        printed.contains("ok      ports: all required ports are free"),
         "{printed}"
     );
     assert!(
-        printed.contains("mended  bundle: ") && !printed.contains("BLOCKS"),
+        printed.contains("pending bundle: ") && !printed.contains("BLOCKS"),
         "{printed}"
     );
     Traces::of(hosts, "cp2")
@@ -172,7 +175,7 @@ fn other_runs_are_refused_while_it_is_repeated(hosts: &Hosts, inventory: &Path) 
         let other = other.wait(LONG);
         assert!(!other.is_ok(), "{other}");
         assert!(
-            other.stdout.contains("admin@") && other.stdout.contains("changes this cluster since"),
+            other.stdout.contains("admin@") && other.stdout.contains("holds this cluster's lock"),
             "{other}"
         );
         assert!(
@@ -252,7 +255,7 @@ fn the_package_is_removed_and_installed_again(hosts: &Hosts, package: &Path) {
     let components = ["etcd", "kube-apiserver", "kube-scheduler", "khavip"];
     let before = components.map(pid);
     let said = hosts.sh(HOST, "dpkg --remove khactl 2>&1").ok();
-    assert!(said.contains("stays a member of its cluster"), "{said}");
+    assert!(said.contains("remains a cluster member"), "{said}");
     assert!(!hosts.sh(HOST, "pgrep -x khad").is_ok(), "khad runs on");
     assert_eq!(components.map(pid), before, "a component ended");
     api_answers_at_the_vip(hosts, "cp1");
@@ -329,22 +332,23 @@ fn a_host_is_rebooted(hosts: &Hosts) {
     let journal = hosts.sh(HOST, &journal).ok();
     for said in [
         "this host does not hold the VIP held=true",
-        "this host goes down: its components are ended",
+        "this host is shutting down; stopping its components",
     ] {
         assert!(journal.contains(said), "{said:?} is not in {journal}");
     }
     for warned in [
-        "the others take it when its lease runs out",
-        "not every component has ended in order",
+        "the VIP handover failed",
+        "some components did not stop gracefully",
     ] {
         assert!(!journal.contains(warned), "{journal}");
     }
     let khavip = khavip_said(hosts, HOST, logged);
     let (before_its_end, _) = khavip
-        .split_once("asked to end")
+        .split_once("shutting down: handing over the VIP")
         .expect("khavip was not told to end");
     assert!(
-        before_its_end.contains("the VIP left") && !khavip.contains("the VIP is still here"),
+        before_its_end.contains("no longer holding the VIP")
+            && !khavip.contains("the VIP is still configured"),
         "{khavip}"
     );
     hosts.step(&format!(
@@ -398,7 +402,7 @@ fn a_dead_host_is_replaced(hosts: &Hosts, older: &Path, inventory: &Path, dead: 
     upgrade::leaves_a_host_aside_that_is_no_member(hosts, inventory, dead);
     let refused = hosts.playbook("add_host", older, &[]);
     assert!(
-        refused.stdout.contains("the members have 0.2.0") && !refused.stdout.contains(INSTALLING),
+        refused.stdout.contains("the members run 0.2.0") && !refused.stdout.contains(INSTALLING),
         "{refused}"
     );
     hosts.playbook("add_host", inventory, &[]).ok();
@@ -426,7 +430,7 @@ fn a_host_goes_and_comes_again(hosts: &Hosts, inventory: &Path, idle: &Traces) {
 fn a_purged_package_says_what_it_left(hosts: &Hosts) {
     let said = hosts.sh("cp1", "dpkg --purge khactl 2>&1").ok();
     assert!(
-        said.contains("left in place") && said.contains("/etc/khactl"),
+        said.contains("kept these directories") && said.contains("/etc/khactl"),
         "{said}"
     );
     let found = hosts

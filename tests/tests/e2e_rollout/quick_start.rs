@@ -85,7 +85,7 @@ fn with_ansible_it_works_word_for_word() {
     fs::write(&inventory, said).expect("the inventory is changed");
     let told = hosts.admin_types(&clone, &rolled_out.script).ok();
     assert!(
-        told.contains("ok      ports: all that are needed are free"),
+        told.contains("ok      ports: all required ports are free"),
         "{told}"
     );
     hosts.await_ready("cp1", HOSTS.len());

@@ -53,7 +53,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     });
     let inventory = hosts.inventory(&[HOST], &vars);
     let told = hosts.playbook("site", &inventory, &[]).ok();
-    assert!(told.contains("WARNING: ONE HOST"), "{told}");
+    assert!(told.contains("WARNING: a cluster of one host"), "{told}");
     hosts.await_ready(HOST, 1);
     let own = format!("grep -x '{OWN}' /etc/khactl/khad.yaml");
     hosts.sh(HOST, &own).ok();

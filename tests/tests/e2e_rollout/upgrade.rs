@@ -34,7 +34,7 @@ pub(crate) fn waits_for_a_cluster_that_is_well(hosts: &Hosts, present: &Path, ne
     let soon = ["-e", "khactl_timeout_seconds=5"];
     let refused = hosts.playbook("upgrade_agent", newer, &soon);
     assert!(
-        !refused.is_ok() && refused.stdout.contains("cp1 is not upgraded"),
+        !refused.is_ok() && refused.stdout.contains("the upgrade of cp1 failed"),
         "{refused}"
     );
     let installed = "dpkg --status khactl | grep -x 'Version: 0.1.0'";
@@ -47,7 +47,7 @@ pub(crate) fn waits_for_a_cluster_that_is_well(hosts: &Hosts, present: &Path, ne
 /// The next host that it comes to is asked whether all is well, and not that one.
 pub(crate) fn leaves_a_host_aside_that_is_no_member(hosts: &Hosts, newer: &Path, other: &str) {
     let looked = hosts.playbook("upgrade_agent", newer, &["--check"]).ok();
-    let said = format!("{other} is no member of a cluster");
+    let said = format!("{other} is not a cluster member");
     assert!(looked.contains(&said), "{looked}");
 }
 
@@ -85,8 +85,8 @@ pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
     }
     let khavip = khavip_said(hosts, holder, &logged);
     assert!(
-        khavip.contains("asked to end: handing the VIP over")
-            && !khavip.contains("the VIP is still here"),
+        khavip.contains("shutting down: handing over the VIP")
+            && !khavip.contains("the VIP is still configured"),
         "{khavip}"
     );
     let kept = hosts.sh("cp1", "ls /opt/khactl/release").ok();

@@ -73,12 +73,9 @@ mod tests {
     fn request_without_a_known_connection_is_anonymous() {
         let request = Request::new(());
         assert_eq!(identity(&request), Identity::None);
+        assert!(!caller(&request).local);
         assert_eq!(
-            require_admin(&request).unwrap_err().code(),
-            Code::PermissionDenied
-        );
-        assert_eq!(
-            require_local(&request).unwrap_err().code(),
+            require_host(&request).unwrap_err().code(),
             Code::PermissionDenied
         );
     }

@@ -11,4 +11,5 @@ mod links;
 mod load;
 mod neighbours;
 mod network;
+mod orphans;
 mod threads;

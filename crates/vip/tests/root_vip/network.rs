@@ -12,6 +12,7 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use khactl_proto::v1;
 use khactl_proto::v1::vip_client::VipClient;
+use khactl_proto::v1::vip_clients_client::VipClientsClient;
 use khactl_sys::clock::monotonic;
 use khactl_sys::process_stat::ProcessStat;
 use rustix::process::{Pid, Signal, kill_process};
@@ -165,7 +166,7 @@ impl Network {
         self.connect_to(VIP)
     }
 
-    fn connect_to(&self, vip: &'static str) -> Option<(TcpStream, String)> {
+    pub(crate) fn connect_to(&self, vip: &'static str) -> Option<(TcpStream, String)> {
         self.client(move || {
             let address = SocketAddr::new(vip.parse().expect("address"), API_PORT);
             let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1)).ok()?;
@@ -407,7 +408,7 @@ impl Host {
     }
 
     pub(crate) fn try_feed(&self, feed: v1::VipFeedRequest) -> Result<Vec<String>, tonic::Status> {
-        let answer = self.call(async |mut client| client.feed(feed).await);
+        let answer = self.call(async |channel| VipClient::new(channel).feed(feed).await);
         answer.map(|answer| answer.into_inner().problems)
     }
 
@@ -420,7 +421,7 @@ impl Host {
             successor_id,
             rest_ms,
         };
-        let answer = self.call(async |mut client| client.hand_over(request).await);
+        let answer = self.call(async |channel| VipClient::new(channel).hand_over(request).await);
         answer.expect("handed over").into_inner().held
     }
 
@@ -430,8 +431,24 @@ impl Host {
 
     pub(crate) fn try_status(&self) -> Option<v1::VipStatusResponse> {
         let request = v1::VipStatusRequest {};
-        let answer = self.call(async |mut client| client.status(request).await);
+        let answer = self.call(async |channel| VipClient::new(channel).status(request).await);
         answer.ok().map(tonic::Response::into_inner)
+    }
+
+    /// The clients of a holder.
+    pub(crate) fn clients(&self) -> v1::VipClientList {
+        let first = self.call(async |channel| {
+            let lists = VipClientsClient::new(channel)
+                .watch(v1::VipWatchClientsRequest {})
+                .await?;
+            lists.into_inner().message().await
+        });
+        first.expect("watched").expect("a list")
+    }
+
+    pub(crate) fn remember(&self, list: v1::VipClientList) {
+        self.call(async |channel| VipClientsClient::new(channel).remember(list).await)
+            .expect("remembered");
     }
 
     pub(crate) fn is_holding(&self) -> bool {
@@ -443,7 +460,7 @@ impl Host {
 
     fn call<T>(
         &self,
-        ask: impl AsyncFnOnce(VipClient<Channel>) -> Result<T, tonic::Status>,
+        ask: impl AsyncFnOnce(Channel) -> Result<T, tonic::Status>,
     ) -> Result<T, tonic::Status> {
         let socket = self.socket();
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -463,7 +480,7 @@ impl Host {
                 .connect_with_connector(connector)
                 .await
                 .map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-            ask(VipClient::new(channel)).await
+            ask(channel).await
         })
     }
 }

@@ -4,6 +4,7 @@
 //! It judges no time: whatever the numbers are, it ends well once it has them. What must hold is
 //! asserted by the tests.
 
+mod clients;
 mod contender;
 mod fault;
 mod journal;
@@ -90,6 +91,8 @@ enum Command {
     /// What keepalived's fastest configuration runs on every host
     #[command(hide = true)]
     Watch { target: SocketAddr },
+    /// What Kubernetes clients see when a host is lost
+    Clients(clients::Arguments),
     /// Whether the VIP stays where it is while the machine is busy and disks stall
     Load {
         /// How long, for each profile
@@ -108,6 +111,7 @@ fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
     match &arguments.command {
         Some(Command::Watch { target }) => watcher::watch(*target),
+        Some(Command::Clients(arguments)) => clients::run(arguments),
         Some(Command::Load {
             minutes,
             contenders,

@@ -21,13 +21,13 @@ const OWN_S_MAX: f64 = 25.0;
 const DEB_MIB_MAX: f64 = 30.0;
 /// The tasks in which Ansible waits for khactl. All else is Ansible's own, the copies' and apt's.
 const OWN: [&str; 8] = [
-    "Ask each agent for its cluster",
-    "Let khactl check the host",
-    "Import the file",
-    "Found the cluster, or go on with it",
+    "Query each agent's cluster status",
+    "Run khactl preflight",
+    "Import the archive",
+    "Bootstrap the cluster, or resume the bootstrap",
     "Get a token for this host",
     "Join",
-    "Compare the spec with the one in force",
+    "Compare the spec with the active spec",
     "Wait until all hosts are ready and one holds the VIP",
 ];
 

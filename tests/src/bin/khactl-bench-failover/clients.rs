@@ -1,0 +1,114 @@
+//! `make bench-clients`: a lost host as writers, watches and open connections see it, over TLS to real API servers.
+
+mod figures;
+mod growth;
+mod loss;
+mod traffic;
+
+use std::fs;
+use std::path::PathBuf;
+use std::thread;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use khactl_tests::{Cluster, Machine, SOON, bundle_versions, put_into, until};
+
+use crate::contender::Contender;
+use traffic::{Pace, Traffic};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// Power loss, beside keepalived and haproxy
+    Loss,
+    /// 500 and 5,000 connections on 3 and 5 hosts
+    Growth,
+    /// Needless elections of etcd's fast profile under load
+    Elections,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    #[arg(value_enum, default_values = ["loss", "growth", "elections"])]
+    parts: Vec<Part>,
+    /// Of the power loss
+    #[arg(long, default_value_t = 10)]
+    rounds: usize,
+    /// Of the elections
+    #[arg(long, default_value_t = 10)]
+    minutes: u64,
+    /// Write the tables into clients.md in this directory, and the plot beside it
+    #[arg(long, value_name = "DIRECTORY")]
+    into: Option<PathBuf>,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> anyhow::Result<()> {
+    for part in &arguments.parts {
+        let (machine, (kubernetes, etcd)) = (Machine::read(), bundle_versions());
+        let (name, table) = match part {
+            Part::Loss => {
+                let figures = loss::measure(arguments.rounds)?;
+                if let Some(directory) = &arguments.into {
+                    fs::write(directory.join("clients.svg"), figures.plot())?;
+                }
+                ("loss", figures.table())
+            }
+            Part::Growth => ("growth", growth::measure()?),
+            Part::Elections => ("elections", elections(arguments.minutes)),
+        };
+        let text = format!("{machine}; Kubernetes {kubernetes}, etcd {etcd}\n\n{table}");
+        println!("{text}");
+        if let Some(directory) = &arguments.into {
+            put_into(&directory.join("clients.md"), name, &text)?;
+        }
+    }
+    Ok(())
+}
+
+/// A cluster whose certificate also has keepalived's address.
+fn form(name: &str, hosts: usize, etcd_profile: &str) -> Cluster {
+    let cluster = Cluster::boot(name, hosts);
+    let keepalived = Contender::KeepalivedHaproxy.vip();
+    cluster.form_from(&format!(
+        "{}    apiServer: {{extraSans: [{keepalived}]}}\n    etcd: {{profile: {etcd_profile}}}\n",
+        cluster.spec().yaml()
+    ));
+    cluster
+}
+
+fn elections(minutes: u64) -> String {
+    let cluster = form("benchelect", 3, "fast");
+    let term = || {
+        until("etcd reports its term", SOON, || {
+            cluster
+                .status("cp1")?
+                .etcd
+                .iter()
+                .filter_map(|member| Some(member.health.as_ref()?.term))
+                .max()
+        })
+    };
+    let first = term();
+    let writes = Traffic::writes(
+        &cluster,
+        "load",
+        Contender::KhactlLan.target(),
+        Pace::SATURATING,
+    );
+    thread::sleep(Duration::from_mins(minutes));
+    let (count, longest_ms) = (writes.count(), writes.longest_gap_ms(0));
+    let timing = cluster
+        .status("cp1")
+        .and_then(|status| status.etcd_timing)
+        .unwrap_or_default();
+    format!(
+        "| Minutes | Writes | Elections | Longest write gap | fsync p99 | Round trip |\n|---|---|---|---|---|---|\n\
+         | {minutes} | {count} | {} | {longest_ms:.0} ms | {} ms | {:.1} ms |\n",
+        term() - first,
+        timing.fsync_p99_us / 1_000,
+        f64::from(timing.round_trip_us) / 1e3
+    )
+}
+
+fn ms_between(from_us: u64, to_us: u64) -> f64 {
+    Duration::from_micros(to_us.saturating_sub(from_us)).as_secs_f64() * 1e3
+}

@@ -1,0 +1,103 @@
+//! The measured times as a table and as a plot. Pure.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use khactl_tests::Series;
+
+const CONTENDERS: [(&str, &str); 3] = [
+    ("khactl", "#1f6feb"),
+    ("khactl, fast etcd", "#1a7f37"),
+    ("keepalived + haproxy", "#bc4c00"),
+];
+const LEFT: f64 = 440.0;
+/// The scale runs from 100 ms to 100 s.
+const DECADE: f64 = 170.0;
+const LANE: f64 = 20.0;
+
+/// Milliseconds by measurement and contender.
+#[derive(Debug, Default)]
+pub(super) struct Figures(BTreeMap<&'static str, BTreeMap<&'static str, Vec<f64>>>);
+
+impl Figures {
+    pub(super) fn add(&mut self, measurement: &'static str, contender: &'static str, ms: f64) {
+        eprintln!("  {measurement}, {contender}: {ms:.0} ms");
+        self.0
+            .entry(measurement)
+            .or_default()
+            .entry(contender)
+            .or_default()
+            .push(ms);
+    }
+
+    fn series(&self, measurement: &str, contender: &str) -> Option<Series> {
+        Series::new(self.0.get(measurement)?.get(contender)?.clone())
+    }
+
+    pub(super) fn table(&self) -> String {
+        let mut table = format!(
+            "| Median (worst) | {} |\n|---|---|---|---|\n",
+            CONTENDERS.map(|(name, _)| name).join(" | ")
+        );
+        for measurement in self.0.keys() {
+            let cell = |series: Series| {
+                format!("{:.2} s ({:.2})", series.median / 1e3, series.worst / 1e3)
+            };
+            let cells = CONTENDERS
+                .map(|(name, _)| self.series(measurement, name).map_or("-".to_owned(), cell));
+            let _ = writeln!(table, "| {measurement} | {} |", cells.join(" | "));
+        }
+        table
+    }
+
+    /// A dot for each round and a stroke for the median, on a logarithmic scale.
+    pub(super) fn plot(&self) -> String {
+        let x = |ms: f64| LEFT + (ms.clamp(100.0, 1e5).log10() - 2.0) * DECADE;
+        let (mut lanes, mut y) = (String::new(), 30.0);
+        for measurement in self.0.keys() {
+            y += LANE / 2.0;
+            let _ = writeln!(
+                lanes,
+                "<text x='10' y='{}' font-weight='bold'>{measurement}</text>",
+                y + LANE + 4.0
+            );
+            for (name, colour) in CONTENDERS {
+                let Some(series) = self.series(measurement, name) else {
+                    continue;
+                };
+                y += LANE;
+                let _ = writeln!(
+                    lanes,
+                    "<g fill='{colour}'><text x='{}' y='{}' text-anchor='end'>{name}</text>",
+                    LEFT - 10.0,
+                    y + 4.0
+                );
+                for ms in &series.values {
+                    let _ = write!(
+                        lanes,
+                        "<circle cx='{:.1}' cy='{y}' r='3.5' opacity='.45'/>",
+                        x(*ms)
+                    );
+                }
+                let _ = writeln!(
+                    lanes,
+                    "<rect x='{:.1}' y='{}' width='2' height='16'/></g>",
+                    x(series.median) - 1.0,
+                    y - 8.0
+                );
+            }
+        }
+        let height = y + LANE;
+        let mut svg = format!(
+            "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 990 {height}' font-family='sans-serif' font-size='12'>\n<rect width='990' height='{height}' fill='#fff'/>\n"
+        );
+        for seconds in [0.1, 0.3, 1.0, 3.0, 10.0, 30.0, 100.0] {
+            let at = x(seconds * 1e3);
+            let _ = writeln!(
+                svg,
+                "<path d='M{at:.1} 36V{height}' stroke='#ddd'/><text x='{at:.1}' y='28' text-anchor='middle'>{seconds} s</text>"
+            );
+        }
+        svg + &lanes + "</svg>\n"
+    }
+}
