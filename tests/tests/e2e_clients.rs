@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use khactl_tests::{Cluster, SOON, SPEC, Writer, until};
+use khactl_tests::{Cluster, LONG, SOON, SPEC, Writer, until};
 
 const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
 
@@ -27,7 +27,13 @@ fn etcd_changes_its_profile_and_a_stopping_api_server_leaves_the_service_and_clo
     };
     let before = servers(&cluster);
     cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
-    cluster.await_rollout(3);
+    until("the rollout is done", LONG, || {
+        cluster
+            .status("cp1")?
+            .operations
+            .into_iter()
+            .find(|known| known.kind == "rollout" && known.state == "done")
+    });
     for host in cluster.names() {
         let pid = cluster.component_pids(&host)["etcd"][0];
         let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();

@@ -7,6 +7,8 @@ use khactl_model::event::{self, Event};
 use khactl_model::status::{ClusterStatus, Problem};
 use serde::{Deserialize, Serialize};
 
+use crate::problem;
+
 /// Alertmanager resolves an alert that is not repeated.
 const REPEAT_MS: i64 = 60_000;
 
@@ -50,7 +52,11 @@ fn key(problem: &Problem) -> String {
 
 /// All alerts, by key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ledger(BTreeMap<String, Alert>);
+pub struct Ledger {
+    alerts: BTreeMap<String, Alert>,
+    /// It has alerts that were sent without a leader, and that no leader knows of yet.
+    pub unreported: bool,
+}
 
 impl Ledger {
     /// Takes in a status, and returns an event for each alert that fires or resolves. A problem that the status could not show,
@@ -64,7 +70,7 @@ impl Ledger {
                 .or_insert_with(|| problem.clone());
         }
         for (key, problem) in &present {
-            let known = self.0.remove(key);
+            let known = self.alerts.remove(key);
             let ongoing = known
                 .as_ref()
                 .filter(|known| known.phase != Phase::Resolved);
@@ -72,7 +78,7 @@ impl Ledger {
                 (known.phase, known.since_ms.min(now_ms))
             });
             let told = known.map(|known| known.told).unwrap_or_default();
-            self.0.insert(
+            self.alerts.insert(
                 key.clone(),
                 Alert {
                     problem: problem.clone(),
@@ -84,7 +90,7 @@ impl Ledger {
             );
         }
         let mut events = Vec::new();
-        for (key, alert) in &mut self.0 {
+        for (key, alert) in &mut self.alerts {
             let Problem {
                 code, host, text, ..
             } = &alert.problem;
@@ -92,7 +98,10 @@ impl Ledger {
                 .hosts
                 .iter()
                 .any(|known| known.name == *host && known.state == "silent");
-            let hidden = status.leader.is_none() || silent;
+            // The trial write is inconclusive while a host is not ready.
+            let untested = code == problem::NO_WRITES
+                && status.hosts.iter().any(|known| known.state != "ready");
+            let hidden = status.leader.is_none() || silent || untested;
             match (alert.phase, present.contains_key(key)) {
                 (Phase::Pending, true) if now_ms - alert.since_ms >= after_ms => {
                     alert.phase = Phase::Firing;
@@ -130,13 +139,13 @@ impl Ledger {
             (Phase::Firing, Some(told_ms)) => repeats && (now_ms - told_ms).abs() >= REPEAT_MS,
             _ => false,
         };
-        self.0.values().filter(is_due).cloned().collect()
+        self.alerts.values().filter(is_due).cloned().collect()
     }
 
     /// The receiver has accepted these.
     pub fn confirm(&mut self, receiver: &str, sent: &[Alert], now_ms: i64) {
         for alert in sent {
-            if let Some(known) = self.0.get_mut(&alert.key()) {
+            if let Some(known) = self.alerts.get_mut(&alert.key()) {
                 match alert.phase {
                     Phase::Firing => known.told.insert(receiver.to_owned(), now_ms),
                     _ => known.told.remove(receiver),
@@ -147,7 +156,7 @@ impl Ledger {
 
     /// Forgets other receivers than these, and the alerts that all of these know as resolved.
     pub fn prune(&mut self, receivers: &[String]) {
-        self.0.retain(|_, alert| {
+        self.alerts.retain(|_, alert| {
             alert
                 .told
                 .retain(|receiver, _| receivers.contains(receiver));
@@ -155,22 +164,24 @@ impl Ledger {
         });
     }
 
-    /// The alerts that were last sent at or after that time.
+    /// What another sender has to know.
     #[must_use]
-    pub fn sent_since(&self, since_ms: i64) -> Self {
-        let mut sent = self.clone();
-        sent.0
-            .retain(|_, alert| alert.told.values().any(|told_ms| *told_ms >= since_ms));
-        sent
+    pub fn firing(&self) -> Self {
+        let mut firing = self.clone();
+        firing
+            .alerts
+            .retain(|_, alert| alert.phase == Phase::Firing);
+        firing
     }
 
     /// Takes over the alerts that another host has sent while it had no leader.
     pub fn adopt(&mut self, other: Self) {
-        for (key, mut alert) in other.0 {
-            if let Some(known) = self.0.get_mut(&key) {
+        self.unreported |= other.unreported;
+        for (key, mut alert) in other.alerts {
+            if let Some(known) = self.alerts.get_mut(&key) {
                 known.told.append(&mut alert.told);
             } else {
-                self.0.insert(key, alert);
+                self.alerts.insert(key, alert);
             }
         }
     }
@@ -179,7 +190,7 @@ impl Ledger {
     pub fn differs_from(&self, other: &Self) -> bool {
         let lasting = |ledger: &Self| -> Vec<_> {
             let alerts = ledger
-                .0
+                .alerts
                 .values()
                 .filter(|alert| alert.phase != Phase::Pending);
             alerts
@@ -192,7 +203,7 @@ impl Ledger {
                 })
                 .collect()
         };
-        lasting(self) != lasting(other)
+        self.unreported != other.unreported || lasting(self) != lasting(other)
     }
 }
 
@@ -282,9 +293,7 @@ mod tests {
     #[test]
     fn the_next_sender_resolves_what_another_host_has_sent() {
         let mut leader = Ledger::default();
-        leader.adopt(firing().sent_since(11));
-        assert_eq!(leader, Ledger::default());
-        leader.adopt(firing().sent_since(10));
+        leader.adopt(firing().firing());
         assert_eq!(turn(&mut leader, &status(&[("A", "cp2")]), 20), []);
         assert_eq!(
             turn(&mut leader, &status(&[]), 30),

@@ -146,12 +146,7 @@ pub fn probable_cause(
 
 /// A line may be a whole stack trace in JSON.
 fn shortened(line: &str) -> String {
-    const SHOWN_CHARS_MAX: usize = 300;
-    let mut shown: String = line.trim().chars().take(SHOWN_CHARS_MAX).collect();
-    if line.trim().chars().count() > SHOWN_CHARS_MAX {
-        shown.push('…');
-    }
-    shown
+    crate::redact::shortened(line.trim(), 300)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use khactl_model::facts::VipFact;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
 
@@ -33,22 +34,23 @@ pub fn lease_prefix(spec: &ValidSpec) -> Option<String> {
         .then(|| format!("{prefix}masterleases/"))
 }
 
-/// Every API server, given this host's health checks by host name and the ids of the hosts that it does not hear.
+/// Every API server, given this host's khavip and the ids of the hosts that it does not hear.
 pub fn conditions(
     state: &ClusterState,
-    backends: &[(String, bool)],
+    vip: Option<&VipFact>,
     silent: &BTreeSet<u64>,
 ) -> BTreeMap<IpAddr, Condition> {
     let condition = |host: &Host| {
-        let healthy = backends
-            .iter()
-            .any(|(name, healthy)| *name == host.name && *healthy);
-        if !healthy || silent.contains(&host.id) {
-            Condition::Suspect
-        } else if host.removal.is_some() || state.is_drained(host.id) {
-            Condition::Draining
-        } else {
-            Condition::Serving
+        let healthy = vip.is_some_and(|vip| vip.backends.contains(&(host.name.clone(), true)));
+        // khavip also drains a host that is shutting down or fails its readiness probe.
+        let draining = host.removal.is_some()
+            || state.is_drained(host.id)
+            || vip.is_some_and(|vip| vip.draining.contains(&host.name));
+        match () {
+            () if silent.contains(&host.id) => Condition::Suspect,
+            () if draining => Condition::Draining,
+            () if healthy => Condition::Serving,
+            () => Condition::Suspect,
         }
     };
     let servers = state
@@ -60,15 +62,22 @@ pub fn conditions(
         .collect()
 }
 
-/// Whether a server that can take over its clients would remain listed without `address`.
+/// Whether a server that can take over its clients would remain listed without `address`. A draining server also waits until every
+/// serving one is listed again, so that a quick rollout does not shrink the list to one.
 pub fn may_withdraw(
     address: IpAddr,
     listed: &[IpAddr],
     conditions: &BTreeMap<IpAddr, Condition>,
 ) -> bool {
-    listed
-        .iter()
-        .any(|other| *other != address && conditions.get(other) == Some(&Condition::Serving))
+    let serving = || {
+        conditions
+            .iter()
+            .filter(|(other, now)| **other != address && **now == Condition::Serving)
+            .map(|(other, _)| listed.contains(other))
+    };
+    serving().any(|listed| listed)
+        && (conditions.get(&address) != Some(&Condition::Draining)
+            || serving().all(|listed| listed))
 }
 
 #[cfg(test)]
@@ -91,6 +100,11 @@ mod tests {
             &[lost, draining, stranger],
             &conditions
         ));
+        assert!(may_withdraw(draining, &[draining, serving], &conditions));
+        let mut more = conditions.clone();
+        more.insert(stranger, Condition::Serving);
+        assert!(!may_withdraw(draining, &[draining, serving], &more));
+        assert!(may_withdraw(lost, &[lost, serving], &more));
         assert!(!may_withdraw(
             serving,
             &[lost, draining, serving],

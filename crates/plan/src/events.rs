@@ -14,7 +14,7 @@ const TEXT_BYTES_MAX: usize = 500;
 /// Appends to a host's history.
 pub fn append(history: &mut Vec<Event>, mut event: Event) {
     for text in [&mut event.message, &mut event.cause] {
-        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+        *text = crate::redact::shortened(text, TEXT_BYTES_MAX);
     }
     let same_kind = |known: &Event| known.kind == event.kind;
     if history.iter().filter(|known| same_kind(known)).count() >= KEPT_PER_KIND
@@ -209,12 +209,15 @@ mod tests {
         for at_ms in 1..1_000 {
             append(
                 &mut history,
-                Event::new(at_ms, "cp1", event::COMPONENT_EXITED, "é".repeat(999)),
+                Event::new(at_ms, "cp1", event::COMPONENT_EXITED, "éé ".repeat(999)),
             );
         }
         assert_eq!(history.len(), 1 + KEPT_PER_KIND);
         assert_eq!((history[0].at_ms, history[1].at_ms), (0, 800));
-        assert_eq!(history[1].message.len(), TEXT_BYTES_MAX);
+        assert_eq!(
+            history[1].message,
+            "éé ".repeat(100).trim_end().to_owned() + "…"
+        );
     }
 
     #[test]

@@ -23,8 +23,15 @@ const SECRET_FIELDS: [&str; 5] = [
     "webhooks",
     "alertmanagers",
 ];
+/// Settings of add-ons, which no host runs or logs. They are masked only in the spec.
+const ADDON_FIELDS: [&str; 2] = ["corefile", "config"];
 /// JSON keys whose values are khactl's own words and names, which programs compare.
-const STRUCTURAL: [&str; 12] = [
+const STRUCTURAL: [&str; 17] = [
+    "components",
+    "fingerprint",
+    "result",
+    "seen_by",
+    "status",
     "address",
     "addresses",
     "cluster",
@@ -74,7 +81,7 @@ impl Redactor {
         let mut literals = Vec::new();
         for spec in &state.specs {
             let mut tree = serde_saphyr::from_str(&spec.yaml).unwrap_or_default();
-            visit_secrets(&mut tree, false, &mut |value| {
+            visit_secrets(&mut tree, &SECRET_FIELDS, false, &mut |value| {
                 let parts = value.split(|c: char| c.is_whitespace() || ",=:/@?&".contains(c));
                 literals.extend(
                     parts
@@ -121,7 +128,10 @@ impl Redactor {
     /// A stored spec without its secrets.
     pub fn spec(&self, yaml: &str) -> String {
         let mut tree = serde_saphyr::from_str(yaml).unwrap_or_default();
-        visit_secrets(&mut tree, false, &mut |value| MASK.clone_into(value));
+        let fields = [&SECRET_FIELDS[..], &ADDON_FIELDS].concat();
+        visit_secrets(&mut tree, &fields, false, &mut |value| {
+            MASK.clone_into(value)
+        });
         self.prose(&mut tree);
         serde_saphyr::to_string(&tree).unwrap_or_default()
     }
@@ -141,6 +151,15 @@ impl Redactor {
     }
 }
 
+/// Shortens a text between two words, because half a secret would no longer be recognized.
+pub fn shortened(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        return text.to_owned();
+    }
+    let start = &text[..text.floor_char_boundary(bytes_max)];
+    format!("{}…", start.rsplit_once(' ').map_or("", |(words, _)| words))
+}
+
 /// A directory of a path, such as `kubernetes` or `kube-apiserver`, is no secret by itself.
 fn is_word(part: &str) -> bool {
     part.starts_with("kube")
@@ -149,7 +168,12 @@ fn is_word(part: &str) -> bool {
             .all(|byte| byte.is_ascii_lowercase() || byte == b'-')
 }
 
-fn visit_secrets(value: &mut Value, secret: bool, visit: &mut impl FnMut(&mut String)) {
+fn visit_secrets(
+    value: &mut Value,
+    names: &[&str],
+    secret: bool,
+    visit: &mut impl FnMut(&mut String),
+) {
     match value {
         Value::Number(number) if secret => {
             let mut text = number.to_string();
@@ -159,14 +183,10 @@ fn visit_secrets(value: &mut Value, secret: bool, visit: &mut impl FnMut(&mut St
         Value::String(text) if secret => visit(text),
         Value::Array(items) => items
             .iter_mut()
-            .for_each(|item| visit_secrets(item, secret, visit)),
+            .for_each(|item| visit_secrets(item, names, secret, visit)),
         Value::Object(fields) => {
             for (key, field) in fields {
-                visit_secrets(
-                    field,
-                    secret || SECRET_FIELDS.contains(&key.as_str()),
-                    visit,
-                );
+                visit_secrets(field, names, secret || names.contains(&key.as_str()), visit);
             }
         }
         _ => {}
@@ -185,6 +205,7 @@ mod tests {
       extraArgs: {oidc-client-id: c4nary-argument, audit-webhook: [c4nary-listed], pin: c4n, number: 4242424242}
       extraEnv: {HTTPS_PROXY: 'http://user:c4nary-password@proxy:3128', QUOTED: 'a\"c4nary'}
       probes: {liveness: {exec: {command: [check, c4nary-command]}}}
+  addons: {coredns: {corefile: 'key c4nary'}, kubelet: {config: {header: [c4nary]}}}
   alerts: {webhooks: ['https://hooks.example.org/services/c4nary-in-path?key=c4nary-query']}";
 
     fn redactor() -> Redactor {

@@ -66,8 +66,8 @@ struct State {
     instance: Option<Instance>,
     /// The address stood here when it was last looked at.
     held: bool,
-    /// The last host that was known to hold the VIP.
-    last_holder: Option<u64>,
+    /// When a host was last seen to hold the VIP, and which.
+    last_holder: Option<(Duration, u64)>,
     takeover: Option<v1::VipTakeover>,
     /// How many processes the fence had ended when it was last looked at.
     fired: u64,
@@ -349,6 +349,7 @@ impl Control {
             .noted(status.holding && (gone || dark), boottime());
         let another_can = since >= lease && status.successor.is_some();
         if status.holding && (gone || (dark && another_can)) {
+            self.orphans.withhold();
             self.reset_clients(instance);
             instance.hand_over(None);
         }

@@ -59,6 +59,8 @@ pub(crate) struct Orphans {
     own: watch::Receiver<BTreeSet<SocketAddr>>,
     shared: Mutex<SharedClients>,
     tenure: watch::Sender<Option<Tenure>>,
+    /// Until then, by `CLOCK_BOOTTIME`, no list is shared.
+    withheld_until: watch::Sender<Duration>,
     probes: AtomicU64,
 }
 
@@ -68,6 +70,7 @@ impl Orphans {
             own: balancer.clients(),
             shared: Mutex::default(),
             tenure: watch::Sender::default(),
+            withheld_until: watch::Sender::default(),
             probes: AtomicU64::new(0),
         }
     }
@@ -96,6 +99,11 @@ impl Orphans {
         }
     }
 
+    /// This host is about to drop clients that it cannot reach. The other hosts must keep their list until one has taken over.
+    pub(crate) fn withhold(&self) {
+        self.withheld_until.send_replace(boottime() + SHARE_AGAIN);
+    }
+
     /// Records another host's clients; false if the list is malformed or too long.
     pub(crate) fn remember(&self, wire: &v1::VipClientList) -> bool {
         let Some(clients) = list::decode(wire) else {
@@ -103,6 +111,11 @@ impl Orphans {
         };
         self.shared().replace(wire.host_id, clients, boottime());
         true
+    }
+
+    /// When a holder last shared its clients, and which.
+    pub(crate) fn last_holder(&self) -> Option<(Duration, u64)> {
+        self.shared().latest()
     }
 
     /// How many clients are recorded.
@@ -117,11 +130,20 @@ impl Orphans {
 
     /// This host's clients, for as long as it holds the VIP.
     pub(crate) fn lists(&self) -> impl Stream<Item = v1::VipClientList> + use<> {
-        let start = (self.tenure.subscribe(), self.own.clone(), None);
-        futures::stream::unfold(start, |(mut tenure, mut own, pause)| async move {
+        let start = (
+            self.tenure.subscribe(),
+            self.own.clone(),
+            self.withheld_until.subscribe(),
+            None,
+        );
+        futures::stream::unfold(start, |(mut tenure, mut own, withheld, pause)| async move {
             if let Some(pause) = pause {
                 sleep(pause).await;
                 let _unchanged = timeout(SHARE_AGAIN, own.changed()).await;
+                let rest = withheld.borrow().saturating_sub(boottime());
+                if !rest.is_zero() {
+                    sleep(rest).await;
+                }
             }
             let host_id = tenure
                 .wait_for(Option::is_some)
@@ -138,7 +160,10 @@ impl Orphans {
                 .collect();
             let pause =
                 SHARE_PAUSE.max(SHARE_PAUSE_PER_CLIENT * u32::try_from(clients.len()).ok()?);
-            Some((list::encode(host_id, &clients), (tenure, own, Some(pause))))
+            Some((
+                list::encode(host_id, &clients),
+                (tenure, own, withheld, Some(pause)),
+            ))
         })
     }
 

@@ -1,8 +1,21 @@
 //! Every RPC of the proto files against every kind of caller, over port 9443.
 
 use std::fs;
+use std::path::Path;
+use std::sync::Arc;
 
+use hyper_util::rt::TokioIo;
 use khactl_tests::{Cluster, repository};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tonic::body::Body;
+use tonic::codegen::http;
+use tonic::transport::Endpoint;
+use tonic::{Code, Status};
+use tower::ServiceExt;
 
 use crate::events;
 
@@ -21,9 +34,59 @@ const FOR_USERS: [&str; 7] = [
 ];
 /// Joining hosts prove themselves with a token, and khavip's services are not on this port.
 const ELSEWHERE: [&str; 3] = ["Enrol", "Vip", "VipClients"];
-const PERMISSION_DENIED: &str = "7";
-/// What an admitted call makes of a message that cannot be decoded, so that nothing is executed.
-const INTERNAL: &str = "13";
+
+/// Without a name, the caller has no certificate.
+fn tls(directory: &Path, name: &str) -> ClientConfig {
+    let mut roots = RootCertStore::empty();
+    roots
+        .add(CertificateDer::from_pem_file(directory.join("khactl-ca.pem")).unwrap())
+        .unwrap();
+    let builder = ClientConfig::builder().with_root_certificates(roots);
+    let file = directory.join(format!("{name}.pem"));
+    let mut config = match CertificateDer::from_pem_file(&file) {
+        Ok(certificate) => builder
+            .with_client_auth_cert(
+                vec![certificate],
+                PrivateKeyDer::from_pem_file(&file).unwrap(),
+            )
+            .unwrap(),
+        Err(_) => builder.with_no_client_auth(),
+    };
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    config
+}
+
+/// The message cannot be decoded, so a call that is admitted fails with `Internal` and executes nothing.
+async fn call_each(config: ClientConfig, calls: &[String]) -> Vec<Code> {
+    let connector = TlsConnector::from(Arc::new(config));
+    let connect = tower::service_fn(move |_| {
+        let connector = connector.clone();
+        async move {
+            let stream = TcpStream::connect("10.77.0.11:9443").await?;
+            connector
+                .connect("10.77.0.11".try_into().unwrap(), stream)
+                .await
+                .map(TokioIo::new)
+        }
+    });
+    let channel = Endpoint::from_static("http://cp1")
+        .connect_with_connector(connect)
+        .await
+        .unwrap();
+    let mut codes = Vec::new();
+    for call in calls {
+        let request = http::Request::post(format!("/khactl.v1.{call}"))
+            .header("content-type", "application/grpc");
+        let request = request
+            .body(Body::new("\0\0\0\0\x01\x07".to_owned()))
+            .unwrap();
+        let response = channel.clone().oneshot(request).await.unwrap();
+        codes.push(
+            Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code()),
+        );
+    }
+    codes
+}
 
 fn calls() -> Vec<String> {
     let mut calls = Vec::new();
@@ -97,7 +160,6 @@ pub(crate) fn check(cluster: &Cluster) {
 
     let calls = calls();
     assert!(calls.len() > 70, "{calls:?}");
-    cluster.write("client", "undecodable", "\0\0\0\0\x01\x07");
     for (name, allowed) in [
         ("", 0),
         ("revoked", 0),
@@ -105,29 +167,19 @@ pub(crate) fn check(cluster: &Cluster) {
         ("operator", 2),
         ("admin", 3),
     ] {
-        let certificate = if name.is_empty() {
-            String::new()
-        } else {
-            format!("--cert {name}.pem")
-        };
-        let urls: Vec<_> = calls
-            .iter()
-            .map(|call| format!("https://10.77.0.11:9443/khactl.v1.{call}"))
-            .collect();
-        let script = format!(
-            "cd /etc/khactl; for url in {}; do curl --silent --noproxy '*' --http2 --cacert khactl-ca.pem {certificate} --data-binary @undecodable \
-             --header 'content-type: application/grpc' --output /dev/null --write-out '%header{{grpc-status}}\\n' $url || true; done",
-            urls.join(" ")
-        );
-        let printed = cluster.run("client", "sh", &["-c", &script]).ok();
-        assert_eq!(printed.lines().count(), calls.len());
-        for (call, code) in calls.iter().zip(printed.lines()) {
+        let config = tls(&cluster.lab().client().etc_dir(), name);
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .unwrap();
+        let codes = cluster.inside("client", || runtime.block_on(call_each(config, &calls)));
+        for (call, code) in calls.iter().zip(codes) {
             assert_eq!(
                 code,
                 if rank(call) < allowed {
-                    INTERNAL
+                    Code::Internal
                 } else {
-                    PERMISSION_DENIED
+                    Code::PermissionDenied
                 },
                 "{call} as {name:?}"
             );

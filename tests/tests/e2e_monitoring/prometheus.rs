@@ -32,21 +32,23 @@ impl<'a> Prometheus<'a> {
             "alertmanager.yml",
             "route: {receiver: none}\nreceivers: [{name: none}]\n",
         );
-        cluster.write("client", "empty.tmpl", "");
+
         cluster.sh(
             "client",
             "cp /etc/khactl/reader.pem /etc/khactl/prometheus.pem",
         );
+        // Debian's Alertmanager reads its templates from a fixed path, which exists only in this mount namespace.
         let start = |name: &str, arguments: &str| {
-            let line = format!(
-                "{}/{name} --config.file=/etc/khactl/{name}.yml {arguments}",
+            let script = format!(
+                "mount -t tmpfs none /usr/share; mkdir /usr/share/prometheus; cp -r {0}/templates /usr/share/prometheus/alertmanager; \
+                 exec {0}/{name} --config.file=/etc/khactl/{name}.yml {arguments}",
                 tools.display()
             );
             cluster.start_logged(
                 "client",
                 name,
-                "env",
-                &line.split(' ').map(str::to_owned).collect::<Vec<_>>(),
+                "unshare",
+                &["--mount", "sh", "-ec", &script].map(str::to_owned),
             )
         };
         let processes = [
@@ -56,7 +58,7 @@ impl<'a> Prometheus<'a> {
             ),
             start(
                 "alertmanager",
-                "--storage.path=/run/khactl/alertmanager --cluster.listen-address= --template.default=/etc/khactl/empty.tmpl",
+                "--storage.path=/run/khactl/alertmanager --cluster.listen-address=",
             ),
         ];
         Self {

@@ -23,8 +23,7 @@ pub(crate) fn check(cluster: &Cluster, host: &str, lost: &[&str]) {
         "c4nary",
         "PRIVATE KEY",
         key.lines().nth(1).unwrap(),
-        &token[token.len() - 16..],
-        &token[token.len() / 4..][..16],
+        token.split('.').nth(1).unwrap(),
     ] {
         let leaked = content.lines().find(|line| line.contains(secret));
         assert_eq!(leaked, None, "{secret}");

@@ -21,7 +21,7 @@ use crate::time;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
 /// A write to a lost etcd leader waits 7 s, so the first attempts are given up early. Each further one gets this much more.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(400);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 /// By then the lease has expired by itself.
 const GIVE_UP_MS: u64 = 30_000;
 /// An API server may have read the leases just before the deletion, and written the endpoints just after it.
@@ -44,7 +44,10 @@ struct Outage {
     since_ms: u64,
     failures: u32,
     lease_deleted: bool,
-    withdrawn_ms: Option<u64>,
+    withdrawn: bool,
+    suspect: bool,
+    /// Nothing is tried before then.
+    next_ms: u64,
     done: bool,
 }
 
@@ -64,20 +67,16 @@ async fn run(node: &Node) {
     let (mut spec, mut outages) = (CurrentSpec::default(), BTreeMap::<IpAddr, Outage>::new());
     loop {
         let state = node.state();
-        let backends = vip
-            .borrow_and_update()
-            .fact
-            .as_ref()
-            .map(|fact| fact.backends.clone());
         let conditions = conditions(
             &state,
-            &backends.unwrap_or_default(),
+            vip.borrow_and_update().fact.as_ref(),
             &silent.borrow_and_update(),
         );
-        outages.retain(|address, _| {
-            conditions
-                .get(address)
-                .is_some_and(|now| *now != Condition::Serving)
+        // A server that is lost while it is drained may have added itself again, so that is a new outage.
+        outages.retain(|address, outage| match conditions.get(address) {
+            Some(Condition::Draining) => true,
+            Some(Condition::Suspect) => outage.suspect,
+            Some(Condition::Serving) | None => false,
         });
         let mut pending = false;
         let acts = state.runs_etcd()
@@ -86,12 +85,13 @@ async fn run(node: &Node) {
         if let Some(spec) = spec.of(&state).filter(|_| acts)
             && let Some(lease_prefix) = lease_prefix(&spec)
         {
-            for (address, _) in conditions
+            for (address, now) in conditions
                 .iter()
                 .filter(|(_, now)| **now != Condition::Serving)
             {
                 outages.entry(*address).or_insert_with(|| Outage {
                     since_ms: time::boot_ms(),
+                    suspect: *now == Condition::Suspect,
                     ..Outage::default()
                 });
             }
@@ -119,10 +119,7 @@ async fn run(node: &Node) {
 impl Context<'_> {
     /// Returns whether to try again soon.
     async fn advance(&self, address: IpAddr, outage: &mut Outage) -> bool {
-        if outage
-            .withdrawn_ms
-            .is_some_and(|at_ms| time::boot_ms() < at_ms + RECHECK_MS)
-        {
+        if time::boot_ms() < outage.next_ms {
             return true;
         }
         if self.conditions[&address] == Condition::Suspect && !outage.lease_deleted {
@@ -132,16 +129,19 @@ impl Context<'_> {
             );
             if matches!(connect.await, Ok(Ok(_))) {
                 outage.since_ms = time::boot_ms();
+                outage.next_ms = outage.since_ms + RECHECK_MS / 4;
                 return false;
             }
         }
         let limit = ATTEMPT_TIMEOUT * (1 + outage.failures);
+        // A quick failure is not retried sooner than one that timed out.
+        outage.next_ms = time::boot_ms() + u64::try_from(limit.as_millis()).unwrap_or(0);
         let attempt = timeout(limit, self.withdraw(address, outage)).await;
         match attempt.unwrap_or_else(|_| Err("timed out".to_owned())) {
-            Ok(()) if outage.withdrawn_ms.is_some() => outage.done = true,
+            Ok(()) if outage.withdrawn => outage.done = true,
             Ok(()) => {
                 tracing::info!(%address, "the API server is withdrawn from the kubernetes Service");
-                outage.withdrawn_ms = Some(time::boot_ms());
+                (outage.withdrawn, outage.next_ms) = (true, time::boot_ms() + RECHECK_MS);
             }
             Err(error) => {
                 tracing::debug!(%address, error, "the API server is not withdrawn from the kubernetes Service yet");
@@ -172,7 +172,7 @@ impl Context<'_> {
                 return Ok(());
             }
             if !allowed(&leased) {
-                return Err("no other API server has a lease".to_owned());
+                return Err("too few other API servers have a lease".to_owned());
             }
             let key = format!("{}{address}", self.lease_prefix).into_bytes();
             let deletion = KeyChange {

@@ -1,6 +1,6 @@
 //! The one place that decides which user may make which call. A call that is not listed is denied to everybody.
 
-use futures::future::{Either, Ready, ready};
+use futures::future::BoxFuture;
 use khactl_model::event::{self, Event};
 use khactl_model::state::UserRole::{self, Admin, Operator, Reader};
 use khactl_plan::redact::Redactor;
@@ -12,6 +12,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::server::NamedService;
+use tower::ServiceExt;
 
 use crate::net::{self, Caller};
 use crate::state::agent::Agent;
@@ -80,13 +81,23 @@ fn required(call: &str) -> Option<Level> {
 }
 
 /// An archive holds every key, so only an admin may receive one or choose who can read it.
-pub(super) fn required_for_backup(request: &v1::CreateBackupRequest) -> Level {
+pub(super) async fn check_backup(
+    agent: &Agent,
+    caller: &Caller,
+    request: &v1::CreateBackupRequest,
+) -> Result<(), Status> {
     if request.unencrypted {
-        Level::Root
+        check(agent, caller, "Backups/Create, unencrypted", Level::Root).await
     } else if request.stream || !request.recipients.is_empty() {
-        Level::Role(Admin)
+        check(
+            agent,
+            caller,
+            "Backups/Create, as a download",
+            Level::Role(Admin),
+        )
+        .await
     } else {
-        Level::Role(Operator)
+        Ok(())
     }
 }
 
@@ -143,15 +154,20 @@ pub(super) fn actor(agent: &Agent, caller: &Caller) -> String {
     format!("{name}@{}", agent.config.host_name)
 }
 
-/// Checks a call, and records it unless it is only a reader's.
-fn admit(agent: &Agent, caller: &Caller, path: &str) -> Result<(), Status> {
-    let call = path.strip_prefix("/khactl.v1.").unwrap_or(path);
-    let level =
-        required(call).ok_or_else(|| Status::unimplemented("no role may make this call"))?;
-    let outcome = require(agent, caller, level);
-    let recorded =
-        caller.identity.user().is_some() && (outcome.is_err() || level > Level::Role(Reader));
-    if let Some(node) = agent.node().filter(|_| recorded) {
+/// Checks a call, and records it unless it is only a reader's. A host that is cut off may have missed a revocation, so it serves no
+/// remote admin.
+async fn check(agent: &Agent, caller: &Caller, call: &str, level: Level) -> Result<(), Status> {
+    let mut outcome = require(agent, caller, level);
+    let Some(node) = agent.node() else {
+        return outcome;
+    };
+    if outcome.is_ok() && !caller.local && level == Level::Role(Admin) {
+        node.barrier()
+            .await
+            .map_err(|refused| refused.while_doing("confirm the caller's admin role"))?;
+        outcome = require(agent, caller, level);
+    }
+    if caller.identity.user().is_some() && (outcome.is_err() || level > Level::Role(Reader)) {
         let kind = if outcome.is_ok() {
             event::CALL
         } else {
@@ -187,25 +203,39 @@ impl<S: NamedService> NamedService for Guarded<S> {
 
 impl<S> tower::Service<http::Request<Body>> for Guarded<S>
 where
-    S: tower::Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+    S: tower::Service<
+            http::Request<Body>,
+            Response = http::Response<Body>,
+            Error = Infallible,
+            Future: Send,
+        > + Clone
+        + Send
+        + 'static,
 {
     type Response = S::Response;
     type Error = Infallible;
-    type Future = Either<S::Future, Ready<Result<S::Response, Infallible>>>;
+    type Future = BoxFuture<'static, Result<S::Response, Infallible>>;
 
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
-        self.inner.poll_ready(cx)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let Self { agent, inner } = self.clone();
         let caller = request
             .extensions()
             .get::<Caller>()
             .cloned()
             .unwrap_or_default();
-        match admit(&self.agent, &caller, request.uri().path()) {
-            Ok(()) => Either::Left(self.inner.call(request)),
-            Err(status) => Either::Right(ready(Ok(status.into_http()))),
-        }
+        let call = request.uri().path().replacen("/khactl.v1.", "", 1);
+        Box::pin(async move {
+            let Some(level) = required(&call) else {
+                return Ok(Status::unimplemented("no role may make this call").into_http());
+            };
+            match check(&agent, &caller, &call, level).await {
+                Ok(()) => inner.oneshot(request).await,
+                Err(status) => Ok(status.into_http()),
+            }
+        })
     }
 }

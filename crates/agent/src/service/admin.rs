@@ -296,11 +296,13 @@ impl Admin for AdminService {
         request: Request<v1::RestartRequest>,
     ) -> Result<Response<Self::RestartStream>, Status> {
         let actor = self.actor(&request);
-        let node = self.node(restart::DOING)?;
+        let (caller, node) = (net::caller(&request), self.node(restart::DOING)?);
         let request = request.into_inner();
-        Ok(self.carry_out("restart", |_, sender| async move {
-            restart::run(&node, &actor, &request, &sender).await
-        }))
+        Ok(
+            self.carry_out_for(&caller, "restart", |_, sender| async move {
+                restart::run(&node, &actor, &request, &sender).await
+            }),
+        )
     }
 
     async fn create_token(

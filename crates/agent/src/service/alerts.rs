@@ -45,8 +45,6 @@ enum Sender {
 async fn run(node: &Node) {
     let (mut spec, mut receivers) = (CurrentSpec::default(), Receivers::default());
     let mut saved = node.monitoring.alerts.borrow().clone();
-    // Since when this host has been the sender.
-    let mut sending_ms = None;
     loop {
         time::pause(LOOK_EVERY).await;
         let state = node.state();
@@ -60,7 +58,7 @@ async fn run(node: &Node) {
         let sender = if leading {
             Sender::ThisHost
         } else {
-            follow_sender(node, sending_ms).await
+            follow_sender(node).await
         };
         if sender == Sender::Leader {
             node.monitoring.problems.send_replace(Vec::new());
@@ -72,7 +70,7 @@ async fn run(node: &Node) {
                 .send_replace(status.problems.clone());
             if sender == Sender::ThisHost {
                 let now_ms = time::wall_ms();
-                sending_ms.get_or_insert(now_ms);
+
                 node.monitoring.alerts.send_modify(|ledger| {
                     let events = ledger.observe(
                         &status,
@@ -83,14 +81,14 @@ async fn run(node: &Node) {
                         .into_iter()
                         .for_each(|event| node.monitoring.record(event));
                 });
-                receivers.deliver(node).await;
-                node.monitoring
-                    .alerts
-                    .send_modify(|ledger| ledger.prune(&receivers.ids()));
+                let sent = receivers.deliver(node).await;
+                node.monitoring.alerts.send_modify(|ledger| {
+                    ledger.prune(&receivers.ids());
+                    ledger.unreported = !leading && (ledger.unreported || sent);
+                });
             }
         }
         if sender != Sender::ThisHost {
-            sending_ms = None;
             node.monitoring.undelivered.send_replace(Vec::new());
         }
         let ledger = node.monitoring.alerts.borrow().clone();
@@ -102,7 +100,7 @@ async fn run(node: &Node) {
 }
 
 /// Finds the sender, hands it what this host has sent, and copies its ledger.
-async fn follow_sender(node: &Node, sending_ms: Option<i64>) -> Sender {
+async fn follow_sender(node: &Node) -> Sender {
     let state = node.state();
     let (own_id, leader) = (node.member.host_id, node.raft_view().leader);
     let mut candidates: Vec<&Host> = state
@@ -111,14 +109,16 @@ async fn follow_sender(node: &Node, sending_ms: Option<i64>) -> Sender {
         .filter(|host| host.id < own_id || (Some(host.id) == leader && host.id != own_id))
         .collect();
     candidates.sort_by_key(|host| (Some(host.id) != leader, host.id));
-    let sent = node
-        .monitoring
-        .alerts
-        .borrow()
-        .sent_since(sending_ms.unwrap_or(i64::MAX));
-    let json = serde_json::to_string(&sent).expect("it has only text keys");
+    let firing = node.monitoring.alerts.borrow().firing();
     for host in candidates {
-        let request = v1::SyncAlertsRequest { json: json.clone() };
+        // The leader's ledger is the newest. Another host's may be from before its downtime.
+        let news = if firing.unreported || Some(host.id) != leader {
+            &firing
+        } else {
+            &Ledger::default()
+        };
+        let json = serde_json::to_string(news).expect("it has only text keys");
+        let request = v1::SyncAlertsRequest { json };
         match tokio::time::timeout(
             SYNC_TIMEOUT,
             node.peer(host.agent_address()).sync_alerts(request),
@@ -127,7 +127,8 @@ async fn follow_sender(node: &Node, sending_ms: Option<i64>) -> Sender {
         {
             Ok(Ok(answer)) if answer.get_ref().leading || host.id < own_id => {
                 let answer = answer.into_inner();
-                if let Ok(ledger) = serde_json::from_str::<Ledger>(&answer.json) {
+                if let Ok(mut ledger) = serde_json::from_str::<Ledger>(&answer.json) {
+                    ledger.unreported &= !answer.leading;
                     node.monitoring.alerts.send_replace(ledger);
                 }
                 return if answer.leading {

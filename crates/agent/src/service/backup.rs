@@ -24,11 +24,7 @@ impl Backups for AdminService {
         request: Request<v1::CreateBackupRequest>,
     ) -> Result<Response<Self::CreateStream>, Status> {
         let actor = self.actor(&request);
-        access::require(
-            &self.agent,
-            &net::caller(&request),
-            access::required_for_backup(request.get_ref()),
-        )?;
+        access::check_backup(&self.agent, &net::caller(&request), request.get_ref()).await?;
         let (node, request) = (self.node(create::DOING)?, request.into_inner());
         tracing::info!(actor, request.stream, request.unencrypted, recipients = ?request.recipients, "a backup was requested");
         let (sender, events) = mpsc::channel(EVENTS_QUEUED);
@@ -46,11 +42,12 @@ impl Backups for AdminService {
 
     async fn list(
         &self,
-        _request: Request<v1::ListBackupsRequest>,
+        request: Request<v1::ListBackupsRequest>,
     ) -> Result<Response<v1::ListBackupsResponse>, Status> {
         let listings = backup::list(&*self.node("list the backups")?).await?;
         let json = serde_json::to_string(&listings)
             .map_err(|error| Status::internal(error.to_string()))?;
+        let json = self.shown(&request, json);
         Ok(Response::new(v1::ListBackupsResponse { json }))
     }
 
@@ -72,10 +69,13 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::DrillRequest>,
     ) -> Result<Response<Self::DrillStream>, Status> {
+        let caller = net::caller(&request);
         let (node, target) = (self.node(drill::DOING)?, request.into_inner().target);
-        Ok(self.carry_out("drill", |agent: Arc<_>, sender| async move {
-            backup::drill(&agent, &node, &target, &sender).await
-        }))
+        Ok(
+            self.carry_out_for(&caller, "drill", |agent: Arc<_>, sender| async move {
+                backup::drill(&agent, &node, &target, &sender).await
+            }),
+        )
     }
 
     async fn set_credentials(

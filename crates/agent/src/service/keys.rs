@@ -40,9 +40,11 @@ impl Keys for AdminService {
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, node) = (self.actor(&request), self.node(DOING)?);
-        Ok(self.carry_out("renew", |_, sender| async move {
-            rotate::renew(&node, &actor, &sender).await
-        }))
+        Ok(self.carry_out_for(
+            &crate::net::caller(&request),
+            "renew",
+            |_, sender| async move { rotate::renew(&node, &actor, &sender).await },
+        ))
     }
 
     async fn encryption(

@@ -3,16 +3,20 @@
 use khactl_proto::v1::{self, begin_maintenance_request::Work, maintenance_server::Maintenance};
 use tonic::{Request, Response, Status};
 
+use super::access;
 use super::admin::{AdminService, ProgressStream};
+use crate::net::{self, Caller};
 use crate::operation::maintenance;
 
 impl AdminService {
-    fn maintain(&self, actor: String, work: Work) -> Result<Response<ProgressStream>, Status> {
+    fn maintain(&self, caller: &Caller, work: Work) -> Result<Response<ProgressStream>, Status> {
         let (doing, kind, _) = maintenance::describe(&work);
-        let node = self.node(doing)?;
-        Ok(self.carry_out(kind.as_str(), |_, sender| async move {
-            maintenance::run(&node, &actor, &work, &sender).await
-        }))
+        let (actor, node) = (access::actor(&self.agent, caller), self.node(doing)?);
+        Ok(
+            self.carry_out_for(caller, kind.as_str(), |_, sender| async move {
+                maintenance::run(&node, &actor, &work, &sender).await
+            }),
+        )
     }
 }
 
@@ -24,7 +28,7 @@ impl Maintenance for AdminService {
         &self,
         request: Request<v1::RepairRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        self.maintain(self.actor(&request), Work::Repair(request.into_inner()))
+        self.maintain(&net::caller(&request), Work::Repair(request.into_inner()))
     }
 
     type DefragmentStream = ProgressStream;
@@ -33,7 +37,10 @@ impl Maintenance for AdminService {
         &self,
         request: Request<v1::DefragmentRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        self.maintain(self.actor(&request), Work::Defragment(request.into_inner()))
+        self.maintain(
+            &net::caller(&request),
+            Work::Defragment(request.into_inner()),
+        )
     }
 
     async fn disarm(

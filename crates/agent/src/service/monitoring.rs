@@ -8,8 +8,9 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
 use super::access::{self, Level};
-use super::admin::AdminService;
+use super::admin::{AdminService, ProgressStream};
 use crate::net::Caller;
+use crate::operation::ProgressSender;
 use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
@@ -42,6 +43,37 @@ impl Monitoring for AdminService {
 }
 
 impl AdminService {
+    /// Like `carry_out`, for a call that is open to operators: its progress and its error can quote a component.
+    pub(super) fn carry_out_for<F>(
+        &self,
+        caller: &Caller,
+        name: &'static str,
+        run: impl FnOnce(Arc<Agent>, ProgressSender) -> F,
+    ) -> Response<ProgressStream>
+    where
+        F: Future<Output = Result<(), Refused>> + Send + 'static,
+    {
+        let response = self.carry_out(name, run);
+        let Some(redactor) = access::redactor(&self.agent, caller) else {
+            return response;
+        };
+        let redacted = response.into_inner().map(move |item| match item {
+            Ok(progress) => Ok(v1::Progress {
+                text: redactor.text(&progress.text),
+                ..progress
+            }),
+            Err(status) => {
+                let refused = Refused::of_call(name, &status);
+                Err(Refused {
+                    wrong: redactor.text(&refused.wrong),
+                    ..refused
+                }
+                .into())
+            }
+        });
+        Response::new(Box::pin(redacted))
+    }
+
     /// A component's log on this host or another one.
     pub(super) async fn log_stream(
         &self,

@@ -4,6 +4,7 @@ use futures::future::join_all;
 use khactl_model::component::ComponentName;
 use khactl_plan::redact::Redactor;
 use khactl_proto::v1;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,9 @@ use crate::state::node::Node;
 const LINES: usize = 2_000;
 /// Six logs from each of nine hosts and five other files stay below 20 MiB.
 const FILE_BYTES_MAX: usize = 340 * 1024;
-const EVENTS: u32 = 500;
+/// So many of the newest events and operations fit into a file.
+const EVENTS: u32 = 250;
+const OPERATIONS: usize = 20;
 const ASK_TIMEOUT: Duration = Duration::from_secs(20);
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -32,12 +35,17 @@ fn add(bundle: &mut v1::SupportFilesResponse, path: String, text: &str) {
 
 /// This host's logs.
 pub(crate) async fn of_host(config: &Config, redactor: Arc<Redactor>) -> v1::SupportFilesResponse {
+    logs(config, &ComponentName::ALL, redactor).await
+}
+
+/// The logs of khad and of these components.
+async fn logs(
+    config: &Config,
+    components: &[ComponentName],
+    redactor: Arc<Redactor>,
+) -> v1::SupportFilesResponse {
     let mut bundle = v1::SupportFilesResponse::default();
-    for name in ComponentName::ALL
-        .map(ComponentName::as_str)
-        .into_iter()
-        .chain(["khad"])
-    {
+    for name in components.iter().map(|name| name.as_str()).chain(["khad"]) {
         let log = if khactl_host::logs::path(&config.log_dir, name).exists() {
             let lines = khactl_host::logs::tail(&config.log_dir, name, LINES, None).await;
             lines
@@ -83,14 +91,15 @@ async fn journal() -> Result<String, String> {
 /// Everything that can be reached from this host, which need not be a running member.
 pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
     let Some(node) = agent.node() else {
-        let mut bundle = of_host(&agent.config, Arc::default()).await;
+        // Without the spec, the secrets that the other components log could not be recognized.
+        let mut bundle = logs(&agent.config, &[ComponentName::Khavip], Arc::default()).await;
         let damage = agent.damage.borrow().as_ref().map(ToString::to_string);
         let why = damage.map_or_else(
             || "this host is not a member".to_owned(),
             |why| Redactor::default().text(&why),
         );
         bundle.missing.push(format!(
-            "the status, the events, the spec and the other hosts: {why}"
+            "the status, the events, the spec, the control plane's logs and the other hosts: {why}"
         ));
         return bundle;
     };
@@ -168,7 +177,16 @@ async fn documents(node: &Node) -> [(&'static str, String); 4] {
         ("audit.json", audit),
         (
             "operations.json",
-            serde_json::to_string(&node.state().operations).unwrap_or_default(),
+            serde_json::to_string(
+                &node
+                    .state()
+                    .operations
+                    .iter()
+                    .rev()
+                    .take(OPERATIONS)
+                    .collect::<BTreeMap<_, _>>(),
+            )
+            .unwrap_or_default(),
         ),
     ]
 }

@@ -1,6 +1,7 @@
 //! Notices when this host acquires or loses the VIP, and records from whom it took it.
 
 use khactl_proto::v1;
+use khactl_sys::clock::boottime;
 
 use super::{Control, NS_PER_MS, State};
 
@@ -12,7 +13,9 @@ impl Control {
         };
         let (status, host_id) = (instance.status(), instance.purpose.host_id);
         if holding && !state.held {
-            let previous_id = state.last_holder.unwrap_or(0);
+            // The lease is looked at once a second, while a new holder shares its clients at once.
+            let previous = state.last_holder.max(self.orphans.last_holder());
+            let previous_id = previous.map_or(0, |(_, id)| id);
             let peers = status.summary.peers.iter();
             let heard = peers.filter(|peer| peer.host == previous_id && peer.heard_boottime_ns > 0);
             let silent_ns = heard
@@ -36,6 +39,8 @@ impl Control {
         }
         // A host's acceptor names the host itself as soon as it tries to acquire the lease.
         let other = status.holder.filter(|holder| *holder != host_id);
-        state.last_holder = holding.then_some(host_id).or(other).or(state.last_holder);
+        if let Some(holder) = holding.then_some(host_id).or(other) {
+            state.last_holder = Some((boottime(), holder));
+        }
     }
 }

@@ -43,6 +43,11 @@ impl SharedClients {
             .collect()
     }
 
+    /// When the last list arrived, and from which holder.
+    pub(super) fn latest(&self) -> Option<(Duration, u64)> {
+        self.0.last().map(|list| (list.received, list.host_id))
+    }
+
     pub(super) fn len(&self) -> usize {
         self.0.iter().map(|list| list.clients.len()).sum()
     }

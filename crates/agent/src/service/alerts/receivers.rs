@@ -84,9 +84,9 @@ impl Receivers {
             .collect()
     }
 
-    /// Sends each receiver what is due, unless it waits for a retry.
-    pub(super) async fn deliver(&mut self, node: &Node) {
-        join_all(
+    /// Sends each receiver what is due, unless it waits for a retry. Returns whether any has accepted something.
+    pub(super) async fn deliver(&mut self, node: &Node) -> bool {
+        let accepted = join_all(
             self.all
                 .iter_mut()
                 .map(|receiver| receiver.deliver(node, &self.spec.ca_file)),
@@ -108,11 +108,12 @@ impl Receivers {
         node.monitoring
             .undelivered
             .send_replace(undelivered.collect());
+        accepted.contains(&true)
     }
 }
 
 impl Receiver {
-    async fn deliver(&mut self, node: &Node, ca_file: &str) {
+    async fn deliver(&mut self, node: &Node, ca_file: &str) -> bool {
         let now_ms = time::wall_ms();
         let due = node
             .monitoring
@@ -121,10 +122,10 @@ impl Receiver {
             .due(&self.id, self.is_alertmanager, now_ms);
         if due.is_empty() {
             (self.failures, self.retry_at_ms, self.error) = (0, 0, None);
-            return;
+            return false;
         }
         if time::boot_ms() < self.retry_at_ms {
-            return;
+            return false;
         }
         let alerts: Vec<Value> = due
             .iter()
@@ -151,6 +152,7 @@ impl Receiver {
                 .alerts
                 .send_modify(|ledger| ledger.confirm(&self.id, &due, now_ms));
         }
+        self.error.is_none()
     }
 
     fn describe(&self, alert: &Alert, cluster: &str, now_ms: i64) -> Value {
