@@ -527,8 +527,10 @@ fn without_times(text: &str) -> String {
     let lines: Vec<_> = text
         .lines()
         .map(|line| match line.split_once("finished (") {
-            Some((before, _)) => format!("{before}finished (TIME)"),
-            None => line.to_owned(),
+            Some((before, after)) if !after.starts_with("KHA") => {
+                format!("{before}finished (TIME)")
+            }
+            _ => line.to_owned(),
         })
         .collect();
     lines.join("\n")

@@ -164,6 +164,17 @@ impl Ledger {
         });
     }
 
+    /// After a restart: a problem may have lasted while nobody looked.
+    pub fn resume(&mut self, now_ms: i64) {
+        for alert in self
+            .alerts
+            .values_mut()
+            .filter(|alert| alert.phase == Phase::Firing)
+        {
+            alert.seen_ms = now_ms;
+        }
+    }
+
     /// What another sender has to know.
     #[must_use]
     pub fn firing(&self) -> Self {

@@ -130,7 +130,7 @@ impl Redactor {
         let mut tree = serde_saphyr::from_str(yaml).unwrap_or_default();
         let fields = [&SECRET_FIELDS[..], &ADDON_FIELDS].concat();
         visit_secrets(&mut tree, &fields, false, &mut |value| {
-            MASK.clone_into(value)
+            MASK.clone_into(value);
         });
         self.prose(&mut tree);
         serde_saphyr::to_string(&tree).unwrap_or_default()

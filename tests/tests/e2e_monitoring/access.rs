@@ -96,7 +96,7 @@ fn calls() -> Vec<String> {
             match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
                 ["service", name, ..] => service = name,
                 ["rpc", name, ..] if !ELSEWHERE.contains(&service) => {
-                    calls.push(format!("{service}/{name}"))
+                    calls.push(format!("{service}/{name}"));
                 }
                 _ => {}
             }

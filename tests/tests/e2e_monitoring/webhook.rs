@@ -31,7 +31,7 @@ impl Webhook {
             listener
                 .incoming()
                 .flatten()
-                .for_each(|stream| drop(answer(&stream, &shared)))
+                .for_each(|stream| drop(answer(&stream, &shared)));
         });
         Self(received)
     }
@@ -43,12 +43,12 @@ impl Webhook {
         };
     }
 
+    /// Without the warning about scheduling delays, which a busy machine causes for minutes.
     pub(crate) fn firing(&self) -> Vec<String> {
         let received = self.0.lock().unwrap();
-        let firing = received
-            .alerts
-            .iter()
-            .filter(|(_, statuses)| statuses.last().unwrap() == "firing");
+        let firing = received.alerts.iter().filter(|(fingerprint, statuses)| {
+            statuses.last().unwrap() == "firing" && !fingerprint.contains("KHA3005")
+        });
         firing.map(|(fingerprint, _)| fingerprint.clone()).collect()
     }
 

@@ -164,14 +164,14 @@ impl Context<'_> {
             .keys(&self.lease_prefix)
             .await
             .map_err(|error| chain(&error))?;
-        let leased: Vec<IpAddr> = leases.iter().filter_map(|key| key.parse().ok()).collect();
+        let owners: Vec<IpAddr> = leases.iter().filter_map(|key| key.parse().ok()).collect();
         let allowed = |listed: &[IpAddr]| may_withdraw(address, listed, self.conditions);
-        if leased.contains(&address) {
+        if owners.contains(&address) {
             // It has renewed its lease, so it is alive.
             if outage.lease_deleted {
                 return Ok(());
             }
-            if !allowed(&leased) {
+            if !allowed(&owners) {
                 return Err("too few other API servers have a lease".to_owned());
             }
             let key = format!("{}{address}", self.lease_prefix).into_bytes();

@@ -52,9 +52,9 @@ async fn components(node: &Node) {
         if let Some(report) = &view.borrow_and_update().report {
             let events =
                 components.observe(&node.member.host_name, &report.components, time::wall_ms());
-            events
-                .into_iter()
-                .for_each(|event| node.monitoring.record(event));
+            for event in events {
+                node.monitoring.record(event);
+            }
         }
     }
 }

@@ -44,6 +44,9 @@ enum Sender {
 
 async fn run(node: &Node) {
     let (mut spec, mut receivers) = (CurrentSpec::default(), Receivers::default());
+    node.monitoring
+        .alerts
+        .send_modify(|ledger| ledger.resume(time::wall_ms()));
     let mut saved = node.monitoring.alerts.borrow().clone();
     loop {
         time::pause(LOOK_EVERY).await;
@@ -77,9 +80,9 @@ async fn run(node: &Node) {
                         i64::from(spec.alerts.after_seconds) * 1_000,
                         now_ms,
                     );
-                    events
-                        .into_iter()
-                        .for_each(|event| node.monitoring.record(event));
+                    for event in events {
+                        node.monitoring.record(event);
+                    }
                 });
                 let sent = receivers.deliver(node).await;
                 node.monitoring.alerts.send_modify(|ledger| {

@@ -134,7 +134,7 @@ mod tests {
         assert_eq!(spec.control_plane.scheduler.extra_args["v"], "2");
         assert!(current.active(&state).is_none());
         let text = current.problem("cp1").unwrap().text;
-        assert!(text.contains("revision 3") && text.ends_with("revision 2"));
+        assert!(text.contains("revision 3") && text.contains("keeps using revision 2"));
 
         assert!(
             current

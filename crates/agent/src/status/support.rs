@@ -134,7 +134,7 @@ pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
             Ok(Err(status)) => {
                 bundle
                     .missing
-                    .push(format!("the logs of {}: {}", host.name, status.message()))
+                    .push(format!("the logs of {}: {}", host.name, status.message()));
             }
             Err(_) => bundle
                 .missing

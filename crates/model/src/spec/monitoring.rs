@@ -49,6 +49,10 @@ impl Default for AlertsSpec {
     }
 }
 
+#[expect(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde passes a reference"
+)]
 pub(super) fn is_default<T: Default + PartialEq>(section: &&T) -> bool {
     **section == T::default()
 }

@@ -216,7 +216,7 @@ mod tests {
         assert!(
             found[0]
                 .finding
-                .ends_with("itself: kube-apiserver v1.29.9, not v1.30.1"),
+                .ends_with("inconsistent: kube-apiserver v1.29.9, not v1.30.1"),
             "{found:?}"
         );
         assert_eq!(weighed(&found), [(Level::Warning, "KHA1153")]);

@@ -78,7 +78,11 @@ mod tests {
     #[test]
     fn a_controller_that_is_elsewhere_is_named_and_no_more() {
         let found = judge(&facts(&["cpu"]));
-        assert!(found.finding.contains("of: io;"), "{}", found.finding);
+        assert!(
+            found.finding.contains("unavailable: io;"),
+            "{}",
+            found.finding
+        );
         assert_eq!(weighed(&[found]), [(Level::Info, "KHA1121")]);
     }
 

@@ -126,7 +126,7 @@ mod tests {
             assert_eq!(weighed(&found), [(Level::Warning, "KHA1123")]);
         }
         let found = judge(&facts(&["ntpd"], Some(false)));
-        assert!(found[0].finding.starts_with("ntpd runs"), "{found:?}");
+        assert!(found[0].finding.starts_with("ntpd is running"), "{found:?}");
         assert_eq!(weighed(&found), [(Level::Warning, "KHA1123")]);
     }
 

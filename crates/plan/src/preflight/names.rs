@@ -140,7 +140,7 @@ mod tests {
             known("cp3", false, &["10.77.0.13"]),
         ];
         let found = judge(&names, &own_addresses());
-        assert!(found[0].finding.contains("for cp1, cp2;"), "{found:?}");
+        assert!(found[0].finding.contains("resolve cp1, cp2;"), "{found:?}");
         assert_eq!(weighed(&found), [(Level::Info, "KHA1128")]);
     }
 

@@ -356,7 +356,7 @@ mod tests {
     #[test]
     fn who_could_not_be_asked_is_named() {
         let found = unasked("cp3", "no answer");
-        assert!(found.finding.starts_with("cp3 "), "{found:?}");
+        assert!(found.finding.starts_with("cannot query cp3 "), "{found:?}");
         assert_eq!(weighed(&[found]), [(Level::Info, "KHA1134")]);
     }
 }

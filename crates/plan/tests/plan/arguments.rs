@@ -51,7 +51,7 @@ fn every_version_gets_the_arguments_that_it_knows() {
 }
 
 #[test]
-fn raising_the_level_restarts_each_etcd_once_and_nothing_else() {
+fn raising_the_level_restarts_each_etcd_and_api_server_once_and_nothing_else() {
     let mut cluster = FakeCluster::of(3);
     for facts in cluster.facts.values_mut() {
         facts.etcd_version = Some("3.5.30".to_owned());
@@ -60,8 +60,10 @@ fn raising_the_level_restarts_each_etcd_once_and_nothing_else() {
     assert!(cluster.starts.is_empty());
     cluster.raise_level(1);
     cluster.settle(200, |_| 1);
-    let once = ["cp1", "cp2", "cp3"].map(|host| ((host.to_owned(), ComponentName::Etcd), 1));
-    assert_eq!(cluster.starts, once.into());
+    let once = ["cp1", "cp2", "cp3"].into_iter().flat_map(|host| {
+        [ComponentName::Etcd, ComponentName::KubeApiserver].map(|name| ((host.to_owned(), name), 1))
+    });
+    assert_eq!(cluster.starts, once.collect());
 }
 
 #[test]

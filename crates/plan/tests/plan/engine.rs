@@ -30,8 +30,8 @@ enum Fault {
 fn begin(kind: OperationKind, level: u32) -> FakeCluster {
     let mut cluster = match kind {
         OperationKind::Init => FakeCluster::new(spec("v1.34.3")),
-        OperationKind::Join => FakeCluster::of(2),
-        _ => FakeCluster::of(3),
+        OperationKind::Join => FakeCluster::at_level(level, 2),
+        _ => FakeCluster::at_level(level, 3),
     };
     cluster.raise_level(level);
     let start = |host_name: &str| Command::StartOperation {

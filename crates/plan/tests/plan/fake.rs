@@ -138,7 +138,13 @@ impl FakeCluster {
 
     /// Hosts `cp1` to `cpN`, all joined, with no start counted.
     pub(crate) fn of(hosts: u8) -> Self {
+        Self::at_level(0, hosts)
+    }
+
+    /// The same with that feature level from the start.
+    pub(crate) fn at_level(level: u32, hosts: u8) -> Self {
         let mut cluster = Self::new(spec("v1.34.3"));
+        cluster.raise_level(level);
         for number in 2..=hosts {
             cluster.admit(number, Role::ControlPlane);
         }

@@ -12,9 +12,7 @@ use crate::fake::FakeCluster;
 const DAY_MS: u64 = 24 * 3_600_000;
 
 fn at_level_1(hosts: u8) -> FakeCluster {
-    let mut cluster = FakeCluster::of(hosts);
-    cluster.raise_level(1);
-    cluster
+    FakeCluster::at_level(1, hosts)
 }
 
 fn run_until(cluster: &mut FakeCluster, so: impl Fn(&FakeCluster) -> bool) {
@@ -156,7 +154,8 @@ fn an_old_api_server_is_restarted_before_its_loopback_certificate_expires() {
     cluster.pass(DAY_MS);
     assert_eq!(cluster.plan_cluster().effects, []);
     assert_eq!(codes(&cluster), ["KHA3134"; 3], "level 0 has no restarts");
-    cluster.raise_level(1);
+    let mut cluster = at_level_1(3);
+    cluster.pass(300 * DAY_MS);
     for _ in 0..100 {
         cluster.round();
     }

@@ -10,9 +10,7 @@ use khactl_plan::operation::{RepairRefusal, begin_repair, is_evicted};
 use crate::fake::{FakeCluster, USELESS, parse, started};
 
 pub(crate) fn cluster(hosts: u8) -> FakeCluster {
-    let mut cluster = FakeCluster::of(hosts);
-    cluster.raise_level(1);
-    cluster
+    FakeCluster::at_level(1, hosts)
 }
 
 pub(crate) fn rounds(cluster: &mut FakeCluster, count: usize) {

@@ -16,8 +16,7 @@ pub(crate) fn begin(key: Key) -> Command {
 }
 
 fn rotating(key: Key) -> FakeCluster {
-    let mut cluster = FakeCluster::of(3);
-    cluster.raise_level(1);
+    let mut cluster = FakeCluster::at_level(1, 3);
     cluster.propose(begin(key));
     cluster
 }

@@ -83,8 +83,7 @@ pub(crate) fn begin(etcd: &str, emulate: bool) -> Command {
 }
 
 fn upgrading(etcd: &str, emulate: bool) -> FakeCluster {
-    let mut cluster = FakeCluster::of(3);
-    cluster.raise_level(1);
+    let mut cluster = FakeCluster::at_level(1, 3);
     cluster.propose(begin(etcd, emulate));
     cluster
 }

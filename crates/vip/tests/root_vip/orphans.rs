@@ -43,11 +43,11 @@ fn the_new_holder_resets_the_recorded_clients_of_both_families_although_its_firs
     }
     let lost = holder(&network);
     let recorded = [connect(&network, VIP), connect(&network, VIP6)];
-    let list = network.host(lost).clients();
+    let shared = network.host(lost).clients();
     let unrecorded = connect(&network, VIP);
     let others: Vec<u64> = ALL.into_iter().filter(|id| *id != lost).collect();
     for id in &others {
-        network.host(*id).remember(list.clone());
+        network.host(*id).remember(shared.clone());
     }
     // The client drops the first two rounds, whose sequence numbers are below 2^31.
     let rules = "add table inet loss; add chain inet loss in { type filter hook input priority 0; }; \

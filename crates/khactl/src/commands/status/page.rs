@@ -315,6 +315,7 @@ mod tests {
 
     fn example() -> ClusterStatus {
         ClusterStatus {
+            etcd_timing: None,
             feature_level: 0,
             advisories: Vec::new(),
             backup: None,

@@ -122,7 +122,7 @@ fn round(
     let flows = |traffic: &Traffic, from_us| {
         until("the traffic flows", SOON, || {
             traffic.flows_after(from_us).then_some(())
-        })
+        });
     };
     for (_, writes, watch) in &sides {
         flows(writes, 0);
