@@ -238,7 +238,8 @@ fn steps(told: &str) -> Vec<&str> {
     told.lines()
         .filter_map(|line| {
             let (step, what) = line.strip_prefix("init: ")?.split_once(": ")?;
-            (what.starts_with("finished") || what.starts_with("done")).then_some(step)
+            (step == "done" || what.starts_with("finished") || what.starts_with("done"))
+                .then_some(step)
         })
         .collect()
 }

@@ -42,8 +42,6 @@ const RETRY_EVERY: Duration = Duration::from_millis(50);
 const LOG_TIMEOUT: Duration = Duration::from_mins(1);
 /// A change of the leader meanwhile takes an election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
-/// A new leader has heard from all that live after so long: hosts report every second.
-const COLLECT_MS: u64 = 2_000;
 
 /// This host's init, join or recovery that a command can follow again: one that is running, or one that the leader finished
 /// while khad was down, so that no command has reported it yet. A host of this name may have joined and left before.
@@ -121,26 +119,6 @@ where
             Err(refused) if again(&refused) => time::pause(Duration::from_millis(100)).await,
             asked => return asked,
         }
-    }
-}
-
-/// Waits until a new leader has heard from every live host: it must not take the others for dead.
-async fn heard_from_hosts(node: &Node) {
-    let collected = || {
-        let term = {
-            let status = node.raft.status();
-            let status = status.borrow();
-            status.is_leader.then_some(status.term)
-        };
-        let now_ms = time::boot_ms();
-        let mut reports = node.reports();
-        // The loop that notes a new term may not have had its turn yet.
-        reports.lead(term, now_ms);
-        let since_ms = reports.leading_since_ms();
-        since_ms.is_none_or(|since_ms| now_ms >= since_ms + COLLECT_MS)
-    };
-    while node.raft.is_leader() && !collected() {
-        time::pause(Duration::from_millis(100)).await;
     }
 }
 

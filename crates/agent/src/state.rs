@@ -15,6 +15,7 @@ pub(crate) mod machine;
 pub(crate) mod manifests;
 pub(crate) mod member;
 pub(crate) mod monitoring;
+pub(crate) mod new_leader;
 pub(crate) mod node;
 pub(crate) mod removal;
 pub(crate) mod reports;

@@ -8,12 +8,10 @@ use khactl_proto::v1::{self, begin_maintenance_request::Work};
 
 use super::follow::Follower;
 use super::progress::Progress;
-use super::{
-    LEADER_TIMEOUT, LOG_TIMEOUT, ProgressSender, applied, caught_up, heard_from_hosts, no_host,
-    on_leader,
-};
+use super::{LEADER_TIMEOUT, LOG_TIMEOUT, ProgressSender, applied, caught_up, no_host, on_leader};
 use crate::reconcile::leader_loop;
 use crate::refused::{Refused, host_refused};
+use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
 use crate::state::{etcd_client, features};
 use crate::time;

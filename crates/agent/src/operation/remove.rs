@@ -15,11 +15,12 @@ use std::sync::Arc;
 
 use super::follow::Follower;
 use super::progress::Progress;
-use super::{LOG_TIMEOUT, applied, count_warning, heard_from_hosts, no_host, on_leader};
+use super::{LOG_TIMEOUT, applied, count_warning, no_host, on_leader};
 use crate::operation::ProgressSender;
 use crate::reconcile::leader_loop;
 use crate::refused::Refused;
 use crate::state::agent::Agent;
+use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
 
 const DOING: &str = "remove a host";

@@ -8,10 +8,11 @@ use khactl_proto::v1;
 
 use super::follow::Follower;
 use super::progress::Progress;
-use super::{LOG_TIMEOUT, ProgressSender, applied, heard_from_hosts, no_host, on_leader};
+use super::{LOG_TIMEOUT, ProgressSender, applied, no_host, on_leader};
 use crate::reconcile::leader_loop;
 use crate::refused::Refused;
 use crate::state::features;
+use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
 
 pub(crate) const DOING: &str = "restart a component";

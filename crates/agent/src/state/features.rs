@@ -8,6 +8,7 @@ use khactl_proto::v1;
 
 use crate::refused::Refused;
 use crate::state::leader_status;
+use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
 use crate::time;
 
@@ -72,6 +73,7 @@ async fn check_hosts(node: &Node, level: u32) -> Result<(), Refused> {
 
 /// A status with at least the hosts' versions and levels: the leader's, or one made of the reports that this host has.
 async fn host_levels(node: &Node) -> ClusterStatus {
+    heard_from_hosts(node).await;
     if let Some(status) = leader_status::read(node).await {
         return status;
     }
