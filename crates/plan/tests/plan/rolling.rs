@@ -382,7 +382,7 @@ fn an_argument_that_makes_a_component_end_only_after_a_while_spreads_to_no_other
     }
     assert!(cluster.runs("cp1", APISERVER));
     let why = cluster.plan_cluster().status.why().to_owned();
-    assert!(why.contains("kube-apiserver of cp1 ended"), "{why}");
+    assert!(why.contains("kube-apiserver of cp1 exited"), "{why}");
     cluster.end("cp1", APISERVER, 2);
     lead(&mut cluster);
     for _ in 0..ROUNDS {
@@ -413,7 +413,7 @@ fn an_argument_that_makes_a_component_end_only_when_all_hosts_have_it_is_taken_b
         assert!(cluster.runs(ending, APISERVER));
         assert_eq!(cluster.state.arguments.in_turn(), Some(3), "it keeps them");
         let why = cluster.plan_cluster().status.why().to_owned();
-        let told = format!("kube-apiserver of {ending} ended");
+        let told = format!("kube-apiserver of {ending} exited");
         assert!(why.contains(&told), "{why}");
         cluster.end(ending, APISERVER, 2);
         lead(&mut cluster);
