@@ -1,8 +1,11 @@
 //! A cluster of the released binaries is upgraded host by host under a writer, and can go back until its feature level is raised.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use khactl_lab::Signal;
+use khactl_lab::measure::now_us;
+use khactl_lab::oracle::Oracle;
+use khactl_lab::{Signal, VIP};
 use khactl_model::status::ClusterStatus;
 use khactl_tests::{Cluster, MixedCluster, Outcome, SOON, SPEC, Version, Writer, until};
 
@@ -34,6 +37,35 @@ fn a_released_cluster_is_upgraded_host_by_host_and_downgrades_end_with_the_featu
     let (acknowledged, lost) = writer.verify(cluster);
     cluster.step(&format!("{acknowledged} writes were acknowledged"));
     assert_eq!(lost, [""; 0], "acknowledged and lost");
+}
+
+#[test]
+fn the_vip_never_has_two_holders_while_it_moves_between_versions() {
+    let mixed = MixedCluster::boot("e2emixedvip", HOSTS);
+    let cluster = &mixed.cluster;
+    cluster.form(&cluster.spec());
+    let oracle = Oracle::start(cluster.lab(), &[VIP.into()]).unwrap();
+    let from = Duration::from_micros(now_us());
+    for upgraded in ["cp1", "cp2"] {
+        replace(&mixed, upgraded, Version::Current);
+        for holder in ["cp1", "cp3"] {
+            until(&format!("{holder} holds the VIP"), SOON, || {
+                cluster.khactl("cp1", &["vip", "transfer", holder]);
+                (cluster.holders() == [holder]).then_some(())
+            });
+            until("the lease is whole", SOON, || cluster.whole_lease(HOSTS));
+            cluster.lab().cut(holder).unwrap();
+            until("another host holds the VIP", SOON, || {
+                matches!(&cluster.holders()[..], [other] if other != holder).then_some(())
+            });
+            cluster.lab().heal(holder).unwrap();
+            cluster.await_ready(HOSTS);
+        }
+    }
+    let (answers, to) = (oracle.answers().unwrap(), Duration::from_micros(now_us()));
+    assert!(answers.between(from, to).count() > 4, "too few holders");
+    let overlaps = answers.overlaps(from, to);
+    assert!(overlaps.is_empty(), "{overlaps:?}");
 }
 
 #[test]
