@@ -11,6 +11,9 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::{Api, Cluster, HostNetwork, SOON, until};
 
+/// More connections than the other clients of a test open at once.
+const MARKERS: u64 = 32;
+
 /// Open connections from the lab's client.
 #[derive(Debug)]
 pub struct IdleClients(Vec<TcpStream>);
@@ -30,7 +33,7 @@ impl Cluster {
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Opens `count` connections to each address, and waits until every other host has been told of that many.
+    /// Opens `count` connections to each address, and waits until every other host has been told of them.
     pub fn idle_clients(&self, addresses: &[SocketAddr], count: usize) -> IdleClients {
         let hard = getrlimit(Resource::Nofile).maximum;
         setrlimit(
@@ -56,10 +59,16 @@ impl Cluster {
                 .map_or(0, |status| status.shared_clients)
         };
         let others: Vec<_> = names.iter().filter(|host| **host != holder).collect();
+        let known = others.iter().map(|host| shared(host)).max().unwrap_or(0);
         let streams: Vec<_> = self.inside("client", || {
             (0..count).flat_map(|_| addresses).map(open).collect()
         });
-        let wanted = streams.len() as u64;
+        // The hosts report only a count, which an older list of other clients can reach. A list that exceeds it by this
+        // many includes a marker, so it was made after the last of `streams` was opened.
+        let markers: Vec<_> = self.inside("client", || {
+            (0..known + MARKERS).map(|_| open(&addresses[0])).collect()
+        });
+        let wanted = (streams.len() + markers.len()) as u64;
         until("the holder has shared its clients", SOON, || {
             others
                 .iter()

@@ -93,16 +93,17 @@ fn holding_following_and_handing_over_allocate_nothing() {
         hosts.push((handle, seen));
     }
     let holder = || hosts.iter().position(|(handle, _)| handle.status().holding);
-    until("a holder", || holder().is_some());
     // Twice round: every host holds, follows, and holds again.
-    for _ in 0..6 {
-        let present = holder().expect("still there");
-        let openings = || hosts[present].1.openings.load(Ordering::SeqCst);
+    for next in (0..3).cycle().take(6) {
+        let openings = || hosts[next].1.openings.load(Ordering::SeqCst);
         let before = openings();
-        until("some renewals", || openings() >= before + 10);
-        let next = (present + 1) % 3;
-        hosts[present].0.hand_over(u64::try_from(next + 1).ok());
-        until("the successor", || holder() == Some(next));
+        until("the successor to renew its lease", || {
+            // After a stall of the machine, the third host may hold it instead.
+            if let Some(other) = holder().filter(|holder| *holder != next) {
+                hosts[other].0.hand_over(u64::try_from(next + 1).ok());
+            }
+            openings() > before + 10
+        });
     }
     for (handle, seen) in &hosts {
         let counters = handle.status().counters;

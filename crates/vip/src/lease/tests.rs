@@ -15,6 +15,8 @@ mod gate;
 
 const CLUSTER: [u8; 16] = [5; 16];
 const DEADLINE: Duration = Duration::from_secs(20);
+/// A named successor has a quarter of the lease time before the others try. With this one, a stalled machine does not use it up.
+const LONG_LEASE_MS: u32 = 2000;
 
 /// What one host's port was told.
 #[derive(Default)]
@@ -88,13 +90,18 @@ impl VipPort for Port {
 struct Cluster {
     folder: tempfile::TempDir,
     port: u16,
+    lease_ms: u32,
     ports: Vec<Port>,
     handles: Vec<Option<LeaseHandle>>,
 }
 
 impl Cluster {
-    /// The records say that the silence is over, so that no test waits for it.
     fn start(count: u8) -> Self {
+        Self::with_lease(count, 250)
+    }
+
+    /// The records say that the silence is over, so that no test waits for it.
+    fn with_lease(count: u8, lease_ms: u32) -> Self {
         let folder = tempfile::tempdir().expect("temporary folder");
         let free = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = free.local_addr().expect("bound").port();
@@ -102,6 +109,7 @@ impl Cluster {
         let mut cluster = Self {
             folder,
             port,
+            lease_ms,
             ports: Vec::new(),
             handles: Vec::new(),
         };
@@ -164,7 +172,7 @@ impl Cluster {
             key: [7; 32],
             second_key: None,
             members,
-            lease_ms: 250,
+            lease_ms: self.lease_ms,
         }
     }
 
@@ -198,6 +206,16 @@ impl Cluster {
         holder.expect("there is one")
     }
 
+    /// Waits until every host knows the holder, so that none is still trying to acquire the lease.
+    fn await_agreement(&self) -> u8 {
+        let holder = self.await_holder(None);
+        let knows = |handle: &LeaseHandle| handle.status().holder == Some(holder.into());
+        until("all to know the holder", || {
+            self.handles.iter().flatten().all(knows)
+        });
+        holder
+    }
+
     fn assert_never_two(&self) {
         let mut intervals: Vec<(u64, u64, usize)> = Vec::new();
         for (host, port) in self.ports.iter().enumerate() {
@@ -229,10 +247,7 @@ fn until(what: &str, mut condition: impl FnMut() -> bool) {
 #[test]
 fn three_threads_have_one_holder_and_the_others_know_it() {
     let cluster = Cluster::start(3);
-    let holder = cluster.await_holder(None);
-    let everybody =
-        || (1..=3).all(|host| cluster.handle(host).status().holder == Some(u64::from(holder)));
-    until("all to know the holder", everybody);
+    let holder = cluster.await_agreement();
     let told = || cluster.ports[usize::from(holder) - 1].told();
     until("the burst of announcements", || told().announcements >= 4);
     assert!(told().address);
@@ -320,9 +335,9 @@ fn a_stalled_holder_is_replaced_and_its_late_opening_opens_nothing() {
 
 #[test]
 fn a_hand_over_goes_to_the_named_successor() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::with_lease(3, LONG_LEASE_MS);
     for _ in 0..3 {
-        let holder = cluster.await_holder(None);
+        let holder = cluster.await_agreement();
         let successor = holder % 3 + 1;
         cluster.handle(holder).hand_over(Some(successor.into()));
         assert_eq!(cluster.await_holder(Some(holder)), successor);
@@ -332,12 +347,13 @@ fn a_hand_over_goes_to_the_named_successor() {
 
 #[test]
 fn a_hand_over_takes_place_when_the_clients_are_gone_or_when_that_takes_too_long() {
-    let cluster = Cluster::start(3);
-    let first = cluster.await_holder(None);
+    let cluster = Cluster::with_lease(3, LONG_LEASE_MS);
+    let first = cluster.await_agreement();
     let second = first % 3 + 1;
     let endless = cluster.handle(first).farewell();
     cluster.handle(first).hand_over(Some(second.into()));
     assert_eq!(cluster.await_holder(Some(first)), second);
+    cluster.await_agreement();
     let farewell = cluster.handle(second).farewell();
     cluster.handle(second).hand_over(Some(first.into()));
     drop(farewell);
@@ -349,8 +365,10 @@ fn a_hand_over_takes_place_when_the_clients_are_gone_or_when_that_takes_too_long
 
 #[test]
 fn an_unfit_host_never_tries_but_stays_the_holder() {
-    let cluster = Cluster::start(3);
-    let first = cluster.await_holder(None);
+    let cluster = Cluster::with_lease(3, LONG_LEASE_MS);
+    let first = cluster.await_agreement();
+    let successor = || cluster.handle(first).status().successor;
+    until("a possible successor", || successor().is_some());
     cluster.handle(first).fit(Fitness::Unable);
     let renewals = || cluster.handle(first).status().deadline_boottime_ns;
     let before = renewals();
@@ -358,6 +376,9 @@ fn an_unfit_host_never_tries_but_stays_the_holder() {
     for host in (1..=3).filter(|host| *host != first) {
         cluster.handle(host).fit(Fitness::Unable);
     }
+    // `fit` returns before the thread has seen it, and a release that arrives first would start an attempt.
+    until("no possible successor", || successor().is_none());
+    assert_eq!(cluster.holder(), Some(first));
     cluster.handle(first).hand_over(None);
     until("the end of the lease", || cluster.holder().is_none());
     let next = first % 3 + 1;
@@ -378,6 +399,7 @@ fn a_host_without_a_record_is_silent_and_two_of_three_go_on() {
     let other = Cluster {
         folder,
         port: 0,
+        lease_ms: 250,
         ports: vec![Port::default()],
         handles: vec![],
     };
