@@ -505,7 +505,12 @@ async fn killed_supervisor_leaves_no_unknown_process() {
     }
     let folder = tempfile::tempdir().unwrap();
     let mut alive = 0;
-    for round in 0..12 {
+    for round in 0..100_u64 {
+        // On a busy machine the supervisor is slower, so later rounds give it more time.
+        if round >= 12 && alive > 0 {
+            break;
+        }
+        let window_ns = 60_000_000 * round.saturating_sub(10).max(1);
         let mut supervisor = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", NAME, "--nocapture"])
             .env(FOLDER, folder.path())
@@ -519,7 +524,7 @@ async fn killed_supervisor_leaves_no_unknown_process() {
             "it started"
         );
         // A random moment of its work, which takes some milliseconds a round.
-        let nanos = khactl_sys::entropy::seed().unwrap() % 60_000_000;
+        let nanos = khactl_sys::entropy::seed().unwrap() % window_ns;
         let moment = clock::monotonic() + Duration::from_nanos(nanos);
         while clock::monotonic() < moment {
             std::hint::spin_loop();
