@@ -15,7 +15,7 @@ UPGRADE := binary(e2e_upgrade)
 LONG := test(kubernetes_1_20) or test(a_joiner_that_vanishes) or binary(e2e_watch) or test(taken_down_to_one) or \
   test(come_back_with_an_old_membership) or (binary(e2e_bad_input) and test(a_full_disk)) or binary(e2e_partition) or \
   binary(e2e_etcd) or test(other_damage_is_repaired) or test(three_hosts_change_their_names) or \
-  (binary(e2e_lifecycle) and test(under_traffic)) or binary(e2e_clients) or binary(e2e_writes) or test(the_quick_starts_lab)
+  (binary(e2e_lifecycle) and test(under_traffic)) or binary(e2e_clients) or binary(e2e_writes) or binary(e2e_lab)
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)
@@ -113,7 +113,7 @@ bench: build kube package bench-balancer ## benchmark the release build and its 
 	  cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- --contenders khactl-lan,khactl-fast \
 	  --only apiserver-killed,apiserver-killed-loopback --fresh --journal "$$KHACTL_CACHE/bench-failover/bench.jsonl"
 
-bench-clients: build kube package ## a lost host as Kubernetes clients see it, beside keepalived and haproxy, about 40 minutes; into docs/benchmarks
+bench-clients: build kube package ## compare the client impact of a lost host with keepalived and haproxy (about 40 minutes); writes docs/benchmarks
 	@scripts/setup failover
 	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" cargo run --locked --quiet -p khactl-tests --bin khactl-bench-failover -- clients --into docs/benchmarks
 
@@ -131,7 +131,7 @@ bench-balancer: build package ## compare the balancer's release build with hapro
 bench-backup: build kube package ## measure backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB against the manual procedure
 	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
 
-test-releases: rocksdb ## the end-to-end tests on lab hosts with other releases of Kubernetes (RELEASES), twenty minutes for each
+test-releases: rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
 	  KHACTL_WORKERS=0 KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
 

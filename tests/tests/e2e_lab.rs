@@ -5,8 +5,9 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::{Command, Stdio};
 
+use khactl::cli::DEFAULT_ETCD;
 use khactl_tests::{
-    Block, LONG, Outcome, Running, built_bundle, programs_dir, quick_start, repository,
+    Block, LONG, Mirror, Outcome, Running, built_bundle, programs_dir, quick_start, repository,
 };
 use tempfile::TempDir;
 
@@ -37,6 +38,47 @@ fn the_quick_starts_lab_works_word_for_word() {
         .ok();
     assert!(told.contains("kube-system"), "{told}");
     assert!(told.contains("the lab lab is down"), "{told}");
+}
+
+#[test]
+fn an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
+    // Every lab host mounts its own directory over this one, and must still see the binaries and the bundle.
+    fs::create_dir_all("/var/lib/khactl").unwrap();
+    let home = tempfile::tempdir_in("/var/lib/khactl").unwrap();
+    let bin = home.path().join("bin");
+    fs::create_dir(&bin).unwrap();
+    for program in ["khactl", "khad", "khavip"] {
+        fs::copy(programs_dir().join(program), bin.join(program)).unwrap();
+    }
+    // As in /usr/bin, there are other programs. The lab must use the bundle's.
+    symlink("/bin/false", bin.join("kubectl")).unwrap();
+    let mirror = Mirror::serve_as(home.path(), DEFAULT_ETCD, "127.0.0.1", |program| {
+        Command::new(program)
+    });
+    let khactl = |line: &str| {
+        let mut command = Command::new(bin.join("khactl"));
+        command
+            .args(line.split(' '))
+            .current_dir(home.path())
+            .env_clear()
+            .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
+            .env("HOME", home.path())
+            .env("KHACTL_MIRROR", mirror.url());
+        Running::start(line, command).wait(LONG).ok()
+    };
+
+    let printed = khactl("lab demo --name e2einstalled --down");
+    assert!(mirror.served("/kube-apiserver"));
+    assert!(printed.contains("kube-system"), "{printed}");
+    assert!(
+        printed.contains(" writes acknowledged, 0 lost"),
+        "{printed}"
+    );
+
+    // The second run needs no mirror.
+    fs::remove_dir_all(home.path().join("mirror/release")).unwrap();
+    khactl("lab up --name e2einstalled --hosts 1 --idle");
+    khactl("lab down --name e2einstalled");
 }
 
 /// Somebody in a clone of the repository. Dropped, his lab goes.

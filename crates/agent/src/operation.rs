@@ -167,9 +167,8 @@ async fn one_at_a_time<'a>(
 fn count_warning(hosts: usize) -> Option<String> {
     (hosts.is_multiple_of(2)).then(|| {
         format!(
-            "{hosts} hosts tolerate the loss of only {}, the same as {} would: add one more host or a witness (`khactl \
+            "{hosts} hosts tolerate no more failures than {} would: add one more host or a witness (`khactl \
              token create --role witness`)",
-            (hosts - 1) / 2,
             hosts - 1
         )
     })

@@ -24,7 +24,7 @@ use khactl_host::network;
 use khactl_host::ports::{self, Protocol};
 use khactl_model::spec::{
     AddressPrefix, ClusterSpec, Code, HostFactsForSpec, InterfaceFacts, KnownNetworks, Mode,
-    SpecProblems, ValidSpec, check_on_host,
+    Problem, SpecProblems, ValidSpec, check_on_host,
 };
 use khactl_model::state::ClusterState;
 use khactl_plan::Delay;
@@ -80,10 +80,7 @@ pub(crate) async fn findings(agent: &Agent, question: &Question) -> Vec<Finding>
         None => (None, Vec::new()),
         Some(Ok(spec)) => (Some(spec), Vec::new()),
         Some(Err(problems)) => {
-            let wrong = problems
-                .problems
-                .iter()
-                .map(|p| blocking("spec", &p.code.to_string(), format!("{file}:{p}"), &p.cure));
+            let wrong = problems.problems.iter().map(|p| spec_finding(file, p));
             (None, wrong.collect())
         }
     };
@@ -470,8 +467,10 @@ fn on_host(agent: &Agent, spec: &ValidSpec, file: &str) -> Vec<Finding> {
     } else {
         file
     };
-    problems
-        .iter()
-        .map(|p| blocking("spec", &p.code.to_string(), format!("{name}:{p}"), &p.cure))
-        .collect()
+    problems.iter().map(|p| spec_finding(name, p)).collect()
+}
+
+fn spec_finding(file: &str, problem: &Problem) -> Finding {
+    let finding = format!("{file}:{}", problem.without_advice());
+    blocking("spec", &problem.code.to_string(), finding, &problem.cure)
 }

@@ -118,7 +118,7 @@ pub(crate) fn host_refused(doing: &str, error: &khactl_host::HostError) -> Refus
         "KHA3061",
         doing,
         chain(error),
-        "fix the error above; the agent retries automatically",
+        "fix the error above; the agent retries its own work, but you must run a failed command again",
     )
 }
 

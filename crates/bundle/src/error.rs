@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 #[non_exhaustive]
 pub enum BundleError {
     /// A file or folder could not be read or written.
-    #[error("cannot {doing} {}; check the path, its permissions and the free disk space", path.display())]
+    #[error("cannot {doing} {}", path.display())]
     File {
         /// What was being done: "read", "write", …
         doing: &'static str,

@@ -182,7 +182,7 @@ pub enum HostError {
         source: io::Error,
     },
     /// Certificates or keys that do not fit together.
-    #[error("the TLS material for {purpose} is unusable: {reason}; renew it")]
+    #[error("the TLS material for {purpose} is unusable: {reason}")]
     Tls {
         /// What it was for.
         purpose: &'static str,

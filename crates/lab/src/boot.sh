@@ -9,6 +9,18 @@ read -r pid rest </proc/self/stat
 mount -t proc proc /proc
 echo "$host" >/proc/sys/kernel/hostname
 
+# First, because the host's own directories may hide these two: a bundle can be under /var/lib/khactl or /opt/khactl.
+staged="$disk/opt"
+mkdir -p "$staged"
+mount -t tmpfs -o mode=0755 tmpfs "$staged"
+mkdir "$staged/bin" "$staged/bundles"
+[ -z "$programs" ] || mount --bind "$programs" "$staged/bin"
+if [ -n "$bundle" ]; then
+  inside="$staged/bundles/$(basename "$bundle")"
+  mkdir "$inside"
+  mount --bind "$bundle" "$inside"
+fi
+
 # The machine's /etc with this host's own changes over it, so that users that one host makes are not
 # the others'. A whole copy is slow while the disk is busy: only where it cannot carry an overlay.
 over="$disk/system-etc"
@@ -25,16 +37,8 @@ mount --bind "$disk/etc" /etc/khactl
 mount --bind "$disk/data" /var/lib/khactl
 mount --bind "$disk/log" /var/log/khactl
 mount -t tmpfs -o mode=0755 tmpfs /run/khactl
-mount -t tmpfs -o mode=0755 tmpfs /opt/khactl
+mount -n --move "$staged" /opt/khactl
 echo "$host" >/etc/hostname
-
-mkdir /opt/khactl/bin /opt/khactl/bundles
-[ -z "$programs" ] || mount --bind "$programs" /opt/khactl/bin
-if [ -n "$bundle" ]; then
-  inside="/opt/khactl/bundles/$(basename "$bundle")"
-  mkdir "$inside"
-  mount --bind "$bundle" "$inside"
-fi
 
 # /sys of this network namespace, with the machine's cgroups where they were.
 mkdir /opt/khactl/cgroup

@@ -31,17 +31,18 @@ impl Programs {
         Some(Path::new(BUNDLES_DIR).join(self.bundle.as_ref()?.file_name()?))
     }
 
-    /// The search path of commands in a host.
+    /// The search path of commands in a host. khactl's directory follows the bundle and the node's binaries: for an installed
+    /// khactl it is `/usr/bin`, which may have another `kubectl`, `containerd` or `systemctl`.
     pub(crate) fn path_variable(&self) -> String {
-        let system = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-        let system = match self.node {
-            Some(_) => format!("{}:{system}", crate::node::PATH),
-            None => system.to_owned(),
-        };
-        match self.bundle_inside() {
-            Some(bundle) => format!("{PROGRAMS_DIR}:{}:{system}", bundle.display()),
-            None => format!("{PROGRAMS_DIR}:{system}"),
-        }
+        let bundle = self.bundle_inside();
+        let bundle = bundle.map(|bundle| format!("{}:", bundle.display()));
+        let node = self.node.as_ref();
+        let node = node.map(|_| format!("{}:", crate::node::PATH));
+        format!(
+            "{}{}{PROGRAMS_DIR}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+            bundle.unwrap_or_default(),
+            node.unwrap_or_default()
+        )
     }
 }
 
@@ -53,6 +54,7 @@ mod tests {
     fn a_bundle_keeps_its_name_and_comes_before_the_machines_own_programs() {
         let programs = Programs {
             bundle: Some("/home/x/kube/bundles/v1.20.2".into()),
+            node: Some("/home/x/nodes".into()),
             ..Programs::default()
         };
         assert_eq!(
@@ -62,7 +64,7 @@ mod tests {
         assert!(
             programs
                 .path_variable()
-                .starts_with("/opt/khactl/bin:/opt/khactl/bundles/v1.20.2:/usr/local/sbin:")
+                .starts_with("/opt/khactl/bundles/v1.20.2:/opt/khactl/init:/opt/khactl/node/bin:/opt/khactl/bin:/usr/local/sbin:")
         );
         assert_eq!(Programs::default().bundle_inside(), None);
     }

@@ -42,7 +42,7 @@ pub fn of_state(state: &ClusterState) -> Vec<Event> {
             entry.at_ms,
             "",
             event::WRITE,
-            format!("{}: {}", entry.action, entry.outcome),
+            format!("{}: {}", described(&entry.action), entry.outcome),
         )
     });
     let operations = state
@@ -50,6 +50,18 @@ pub fn of_state(state: &ClusterState) -> Vec<Event> {
         .iter()
         .flat_map(|(id, operation)| of_operation(*id, operation));
     changes.chain(writes).chain(operations).collect()
+}
+
+/// An audit entry's action for display. Its stored text is replicated state, which all khactl versions must write alike.
+fn described(action: &str) -> String {
+    const WORDING: [(&str, &str); 4] = [
+        (", arguments too", ", including component arguments"),
+        (", files too", ", including files"),
+        ("take the arguments back", "roll back the arguments"),
+        (" goes on alone", " is recovered as the only member"),
+    ];
+    let reword = |text: String, (stored, shown): &(&str, &str)| text.replacen(stored, shown, 1);
+    WORDING.iter().fold(action.to_owned(), reword)
 }
 
 fn of_operation(id: u64, operation: &Operation) -> Vec<Event> {

@@ -219,7 +219,7 @@ async fn start_member(
             "KHA3040",
             doing,
             chain(&error),
-            "free the port, or fix the error above; if this host has a new address, set advertiseAddress in /etc/khactl/khad.yaml",
+            "fix the error above; if this host has a new address, set advertiseAddress in /etc/khactl/khad.yaml",
         )
     };
     let live = LiveCertificate::new(&files).map_err(|error| {

@@ -170,9 +170,8 @@ pub(super) fn what_next(node: &Node, spec: &ValidSpec) -> String {
         Mode::External => "point clients at that address",
     };
     format!(
-        "the API is available at {answers}. Next: {clients}; run `khactl token create` on a member, and `khactl join {} \
-         --token TOKEN` on each additional host. A single host tolerates no failures; three hosts tolerate one",
-        std::net::SocketAddr::new(node.member.address, khactl_model::AGENT_PORT),
+        "the API is available at {answers}. Next: {clients}; add hosts with `khactl token create \
+         --print-join-command`. A single host tolerates no failures; three hosts tolerate one"
     )
 }
 

@@ -183,7 +183,7 @@ async fn enter(
                 "KHA2066",
                 DOING,
                 chain(&error),
-                "free the port, then run the command again",
+                "fix the error above, then run the command again",
             )
         })?;
     let admitted = {

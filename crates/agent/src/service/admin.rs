@@ -57,7 +57,7 @@ impl AdminService {
                 "KHA3050",
                 doing,
                 "this host is not a member of a cluster",
-                "run `khactl init -f cluster.yaml` or `khactl join HOST:9443 --token T`",
+                "create a cluster with `khactl init --vip ADDRESS`, or join one with the command that `khactl token create --print-join-command` prints on a member",
             )
         })
     }

@@ -19,7 +19,7 @@ pub enum OperationCommand {
         #[arg(value_name = "ID")]
         id: u64,
     },
-    /// Pause a restart, a rollout or a removal before its next step
+    /// Pause an operation before its next step
     Pause {
         /// The operation ID, from `khactl operation list`
         #[arg(value_name = "ID")]
@@ -31,7 +31,7 @@ pub enum OperationCommand {
         #[arg(value_name = "ID")]
         id: u64,
     },
-    /// Abort a restart, a restore before its `commit` step, or a removal that is not past its point of no return
+    /// Abort a restart, defragmentation, restore, removal, upgrade or rotation that is not past its point of no return
     Abort {
         /// The operation ID, from `khactl operation list`
         #[arg(value_name = "ID")]

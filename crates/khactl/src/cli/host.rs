@@ -25,13 +25,13 @@ pub struct PreflightArgs {
 
 /// `khactl init`
 #[derive(Debug, Args)]
+#[command(group = clap::ArgGroup::new("source").args(["vip", "file"]).required(true))]
 pub struct InitArgs {
     /// The cluster's spec, or - for standard input
     #[arg(
         short,
         long,
         value_name = "FILE",
-        required_unless_present = "vip",
         conflicts_with_all = ["vip", "name", "kubernetes", "etcd", "bundle", "store", "from"]
     )]
     pub file: Option<PathBuf>,

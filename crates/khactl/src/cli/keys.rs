@@ -56,7 +56,7 @@ pub struct RotateArgs {
 /// How long a command follows a rotation.
 #[derive(Debug, Args)]
 pub struct RotationWait {
-    /// How long to wait for the rotation to finish or pause
+    /// How long to wait for the operation to finish or pause
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = timespan::parse)]
     pub timeout: Duration,
 }

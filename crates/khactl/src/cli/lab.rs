@@ -62,7 +62,7 @@ pub struct LabUpArgs {
     /// Number of workers (w1, w2, …); with workers, the control-plane hosts also become tainted nodes
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub workers: usize,
-    /// The bundle directory [default: the output of `make kube`]
+    /// The bundle directory [default: the default release, downloaded once into ~/.cache/khactl]
     #[arg(
         long,
         value_name = "DIR",
@@ -123,7 +123,7 @@ pub struct LabDemoArgs {
     /// Number of workers for a Deployment that is scaled while a control-plane host is down
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub workers: usize,
-    /// The bundle directory [default: the output of `make kube`]
+    /// The bundle directory [default: the default release, downloaded once into ~/.cache/khactl]
     #[arg(
         long,
         value_name = "DIR",

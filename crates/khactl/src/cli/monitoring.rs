@@ -13,7 +13,7 @@ pub struct EventsArgs {
     /// Keep printing new events; with -o json, one object per line
     #[arg(short, long)]
     pub follow: bool,
-    /// Show who called and changed what instead
+    /// Show the audit trail instead
     #[arg(long)]
     pub audit: bool,
     /// Show all events of this period, such as 12h
@@ -56,7 +56,7 @@ pub enum UserCommand {
     },
     /// List the users
     List,
-    /// End a user's access
+    /// Revoke a user's access
     Revoke {
         /// The user
         name: String,

@@ -56,10 +56,18 @@ pub enum Vip {
 
 impl Vip {
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        text.parse()
+        let vip = text
+            .parse()
             .map(Self::Bare)
             .or_else(|_| text.parse().map(Self::Prefixed))
-            .map_err(|_| "expected an IP address, for example 10.77.0.100 or 10.77.0.100/24")
+            .map_err(|_| "expected an IP address, for example 10.77.0.100 or 10.77.0.100/24")?;
+        let address = vip.address();
+        if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
+            return Err(
+                "expected a free address in the hosts' network, not a loopback, unspecified or multicast address",
+            );
+        }
+        Ok(vip)
     }
 
     /// The address without its prefix length.
@@ -125,6 +133,9 @@ mod tests {
             "khactl init --vip 10.0.0.9 --bundle b --from c",
             "khactl init --vip 10.0.0.9/33",
             "khactl init --vip api.example.org",
+            "khactl config init --vip 127.0.0.1",
+            "khactl config init --vip ::",
+            "khactl config init --vip 224.0.0.1",
             "khactl init --vip 10.0.0.9 --etcd ../3.5.30",
             "khactl config init",
         ] {

@@ -54,8 +54,13 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
 }
 
 /// Downloads a bundle for this host straight into its directory.
-pub(super) fn download(bundle: &Bundle, source: Source, output: Output) -> Result<(), Failure> {
+pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> Result<(), Failure> {
     const DOING: &str = "download Kubernetes and etcd";
+    // Not clap's `env`: with that, a mirror in the environment would conflict with --file and --bundle.
+    let mirror = std::env::var("KHACTL_MIRROR").ok();
+    let mirror = mirror.as_deref().filter(|mirror| !mirror.is_empty());
+    let from = from.or(mirror);
+    let (source, upstream) = (Source::of(from), from.is_none());
     let order = Order {
         kubernetes: bundle.kubernetes.clone(),
         etcd: bundle.etcd.clone(),
@@ -66,9 +71,16 @@ pub(super) fn download(bundle: &Bundle, source: Source, output: Output) -> Resul
         patience: Patience::default(),
     };
     let mut bar = Bar::new(output);
-    install(&order, &mut |progress| bar.show(progress)).map_err(|error| Failure {
-        advice: "fix the error above and rerun to resume; without Internet access, use --from MIRROR or --bundle DIR".into(),
-        ..failed(DOING)(error)
+    install(&order, &mut |progress| bar.show(progress)).map_err(|error| {
+        let advice = if upstream && matches!(error, BundleError::Download { .. }) {
+            "rerun the command to resume; without Internet access, set KHACTL_MIRROR or pass --bundle DIR"
+        } else {
+            "fix the error above and rerun the command to resume"
+        };
+        Failure {
+            advice: advice.into(),
+            ..failed(DOING)(error)
+        }
     })
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use khactl_bundle::{Source, Store};
+use khactl_bundle::Store;
 use khactl_model::command::INIT_ON_RECORD;
 use khactl_proto::v1::finding::Level;
 use khactl_proto::v1::{Finding, InitRequest, PreflightRequest, ReadConfigRequest};
@@ -100,11 +100,7 @@ async fn provide_bundle(
         .await
         .map_err(|status| failure(agent, CHECKING, &status))?;
     refuse_blocking(&checked.get_ref().findings)?;
-    // Not clap's `env`: with that, a mirror in the environment would conflict with --file and --bundle.
-    let mirror = std::env::var("KHACTL_MIRROR").ok();
-    let mirror = mirror.as_deref().filter(|mirror| !mirror.is_empty());
-    let source = Source::of(args.from.as_deref().or(mirror));
-    bundle::download(&spec.bundle, source, output)
+    bundle::download(&spec.bundle, args.from.as_deref(), output)
 }
 
 /// Fails as `init` would after the download.

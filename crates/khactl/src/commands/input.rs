@@ -8,6 +8,10 @@ use crate::failure::{Failure, chain};
 
 /// Far more than keys or CA certificates need; guards against a wrong file name.
 const BYTES_MAX: usize = 1 << 20;
+/// The advice for a file that cannot be opened or read.
+pub(super) const CHECK_PATH: &str = "check the path and its permissions";
+/// The advice for a file whose content cannot be right.
+pub(super) const CHECK_CONTENT: &str = "check that this is the right file";
 
 /// The text of a file, or of standard input if the path is `-`.
 pub(super) fn text(path: &Path) -> Result<String, Failure> {
@@ -22,13 +26,13 @@ pub(super) fn text(path: &Path) -> Result<String, Failure> {
         .read_to_end(&mut bytes)
         .map_err(|error| unreadable(path, chain(&error)))?;
     if bytes.len() > BYTES_MAX {
-        return Err(unreadable(path, "it is larger than 1 MiB"));
+        return Err(unusable(path, "it is larger than 1 MiB"));
     }
     let text =
-        String::from_utf8(bytes).map_err(|_| unreadable(path, "the file is not UTF-8 text"))?;
+        String::from_utf8(bytes).map_err(|_| unusable(path, "the file is not UTF-8 text"))?;
     // The agent takes an empty field for an option that was not given.
     if text.trim().is_empty() {
-        return Err(unreadable(path, "it is empty"));
+        return Err(unusable(path, "it is empty"));
     }
     Ok(text)
 }
@@ -47,6 +51,13 @@ pub(super) fn unreadable(path: &Path, wrong: impl Into<String>) -> Failure {
         "KHA0940",
         format!("read {}", path.display()),
         wrong,
-        "check the file's name, its owner and its mode",
+        CHECK_PATH,
     )
+}
+
+fn unusable(path: &Path, wrong: &str) -> Failure {
+    Failure {
+        advice: CHECK_CONTENT.into(),
+        ..unreadable(path, wrong)
+    }
 }

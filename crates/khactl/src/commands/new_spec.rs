@@ -40,12 +40,11 @@ pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Fail
     let bundle = if let Some(directory) = &args.bundle {
         named(directory)?
     } else {
-        let store = std::path::absolute(&args.store)
-            .map_err(|error| input::unreadable(&args.store, chain(&error)))?;
-        // `config init` needs no access to the store, and a download reports an unusable one.
-        let stored = Store::new(&store).list().unwrap_or_default();
-        let kubernetes = args.kubernetes.to_string();
-        choose(&store, &stored, &kubernetes, args.etcd.as_deref())
+        stored_or_new(
+            &args.store,
+            &args.kubernetes.to_string(),
+            args.etcd.as_deref(),
+        )?
     };
     let path = bundle
         .path
@@ -53,7 +52,13 @@ pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Fail
         .ok_or_else(|| input::unreadable(&bundle.path, "its name is not UTF-8"))?;
     let with = |address: fn(&Vip) -> String| {
         let addresses: Vec<_> = vips.iter().map(address).collect();
-        render(&args.name, &addresses, &bundle.kubernetes, path)
+        render(
+            &args.name,
+            &addresses,
+            &bundle.kubernetes,
+            &bundle.etcd,
+            path,
+        )
     };
     // Only the agent knows the network of an address without a prefix, so a placeholder is validated instead.
     validate(&with(|vip| match vip {
@@ -63,6 +68,19 @@ pub(super) fn generate(vips: &[Vip], args: &NewSpecArgs) -> Result<NewSpec, Fail
     }))?;
     let yaml = with(ToString::to_string);
     Ok(NewSpec { yaml, bundle })
+}
+
+/// The bundle with these versions in `store`, or the one to download there.
+pub(super) fn stored_or_new(
+    store: &Path,
+    kubernetes: &str,
+    etcd: Option<&str>,
+) -> Result<Bundle, Failure> {
+    let store =
+        std::path::absolute(store).map_err(|error| input::unreadable(store, chain(&error)))?;
+    // `config init` needs no access to the store, and a download reports an unusable one.
+    let stored = Store::new(&store).list().unwrap_or_default();
+    Ok(choose(&store, &stored, kubernetes, etcd))
 }
 
 /// The bundle of `--bundle`. The agent verifies its binaries.
@@ -138,7 +156,13 @@ fn validate(yaml: &str) -> Result<(), Failure> {
     ))
 }
 
-fn render(name: &str, addresses: &[String], kubernetes: &str, bundle: &str) -> String {
+fn render(name: &str, addresses: &[String], kubernetes: &str, etcd: &str, bundle: &str) -> String {
+    // A manifest's versions are the user's text, and a line break would end the comment.
+    let versions = format!(
+        "--kubernetes {} --etcd {}",
+        kubernetes.escape_debug(),
+        etcd.escape_debug()
+    );
     let [name, kubernetes, bundle] = [name, kubernetes, bundle].map(quoted);
     let addresses: Vec<_> = addresses.iter().map(String::as_str).map(quoted).collect();
     let addresses = addresses.join(", ");
@@ -156,8 +180,10 @@ spec:
     addresses: [{addresses}]
   controlPlane:
     kubernetesVersion: {kubernetes}
-    # The Kubernetes and etcd binaries. `khactl init -f` needs them on the first host: see
-    # `khactl bundle create` and `khactl bundle import`. Joining hosts fetch them to the same path.
+    # The Kubernetes and etcd binaries. `khactl init -f` needs them on the first host:
+    #   khactl bundle create {versions} --out bundle.tar.gz
+    #   khactl bundle import bundle.tar.gz
+    # Joining hosts fetch them to the same path.
     bundle: {bundle}
   # Cluster DNS and Service routing. Remove kubeProxy if your network plug-in replaces it.
   addons:
@@ -197,7 +223,13 @@ mod tests {
     use super::*;
 
     fn rendered(name: &str, bundle: &str) -> String {
-        render(name, &["10.77.0.100/24".to_owned()], "v1.34.3", bundle)
+        render(
+            name,
+            &["10.77.0.100/24".to_owned()],
+            "v1.34.3",
+            "3.5.30",
+            bundle,
+        )
     }
 
     #[test]

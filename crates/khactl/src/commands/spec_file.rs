@@ -22,24 +22,16 @@ pub(super) fn read(path: &Path) -> Result<(String, String), Failure> {
         return Ok((text, "<stdin>".to_owned()));
     }
     let name = path.display().to_string();
-    let unreadable = |wrong: String| {
-        Failure::new(
-            "KHA0903",
-            format!("read {name}"),
-            wrong,
-            "check the file's name, its owner and its mode",
-        )
+    let failure = |wrong: String, advice: &str| {
+        Failure::new("KHA0903", format!("read {name}"), wrong, advice)
     };
-    let size = std::fs::metadata(path)
-        .map_err(|error| unreadable(chain(&error)))?
-        .len();
+    let unreadable = |error: std::io::Error| failure(chain(&error), input::CHECK_PATH);
+    let size = std::fs::metadata(path).map_err(unreadable)?.len();
     if size > BYTES_MAX {
-        return Err(unreadable(format!(
-            "it is too large for a spec: {size} bytes"
-        )));
+        let wrong = format!("it is too large for a spec: {size} bytes");
+        return Err(failure(wrong, input::CHECK_CONTENT));
     }
-    let text = std::fs::read(path).map_err(|error| unreadable(chain(&error)))?;
-    let text =
-        String::from_utf8(text).map_err(|_| unreadable("the file is not UTF-8 text".into()))?;
+    let text = String::from_utf8(std::fs::read(path).map_err(unreadable)?)
+        .map_err(|_| failure("the file is not UTF-8 text".into(), input::CHECK_CONTENT))?;
     Ok((text, name))
 }

@@ -143,14 +143,21 @@ pub struct Problem {
     pub cure: String,
 }
 
+impl Problem {
+    /// The position, field, message and code, for output that shows the advice separately.
+    pub fn without_advice(&self) -> String {
+        let Position { line, column } = self.position;
+        let separator = if self.path.is_empty() { "" } else { ": " };
+        format!(
+            "{line}:{column}: {}{separator}{} ({})",
+            self.path, self.message, self.code
+        )
+    }
+}
+
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Position { line, column } = self.position;
-        write!(f, "{line}:{column}: ")?;
-        if !self.path.is_empty() {
-            write!(f, "{}: ", self.path)?;
-        }
-        write!(f, "{} ({}). {}", self.message, self.code, self.cure)
+        write!(f, "{}. {}", self.without_advice(), self.cure)
     }
 }
 

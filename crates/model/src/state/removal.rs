@@ -151,7 +151,7 @@ impl ClusterState {
             return refused(
                 "KHA2087",
                 format!(
-                    "operation {id} ({}) cannot be aborted, only a removal, a restart, a restore, an upgrade or a rotation can; `khactl config rollback` replaces a rollout, and `khactl remove` undoes a join",
+                    "operation {id} ({}) cannot be aborted, only a removal, a restart, a defragmentation, a restore, an upgrade or a rotation can; `khactl config rollback` replaces a rollout, and `khactl remove` undoes a join",
                     operation.kind.as_str()
                 ),
             );

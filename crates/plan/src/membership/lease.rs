@@ -101,7 +101,7 @@ fn lacks(cx: &ClusterCx<'_>, host_id: u64) -> Option<&'static str> {
     };
     let members = cx.state.lease.members.len();
     (!would_find_majority(vip, members, cx.spec.vip.lease_ms()))
-        .then_some("its khavip and the members' answer each other in time on 9443/udp")
+        .then_some("its khavip reaches a majority of the members in time on 9443/udp")
 }
 
 /// Whether a host's khavip would answer at once.

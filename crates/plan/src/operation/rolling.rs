@@ -68,7 +68,7 @@ pub(super) fn unverified<'a>(
     }
     let young = components.into_iter().find(|found| is_young(found))?;
     let why = format!(
-        "{} of {} runs {how} and has to stay up",
+        "{} of {} is running {how}; waiting until it is stable",
         young.name, host.name
     );
     Some(Step::Wait(why, Some(cx.now_ms + PROVEN_MS - young.ran_ms)))

@@ -307,7 +307,7 @@ fn unproven(cx: &ClusterCx<'_>) -> Option<String> {
         with_those_of(cx, before)?;
     }
     Some(format!(
-        "{} of {} exited with them and has not run for a minute since",
+        "{} of {} exited with the new arguments and has not yet stayed up for a minute",
         ended.name, host.name
     ))
 }

@@ -117,7 +117,7 @@ fn regression(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Optio
     let (host, found) = exited.first()?;
     Some(Step::Wait(
         format!(
-            "{} of {} has exited and has to stay up",
+            "{} of {} has exited; waiting until it is stable",
             found.name, host.name
         ),
         None,

@@ -13,8 +13,10 @@ use serde::Deserialize;
 
 use super::called::called;
 use super::{failed, nodes};
+use crate::cli::DEFAULT_KUBERNETES;
+use crate::commands::{bundle, new_spec};
 use crate::failure::{Failure, chain};
-use crate::output::line;
+use crate::output::{Output, line};
 
 /// Where the client machine has its kubeconfig.
 pub(super) const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
@@ -22,7 +24,8 @@ pub(super) const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
 const SPEC: &str = "/etc/khactl/cluster.yaml";
 /// The API's port on the VIP.
 pub(super) const PORT: u16 = 6443;
-const BUNDLE: &str = "kube/bundles/v1.34.3";
+/// The bundle store in the cache, shared with `make kube`.
+const STORE: &str = "kube/bundles";
 
 /// What the lab needs to know of a bundle.
 #[derive(Deserialize)]
@@ -37,10 +40,11 @@ pub(super) fn boot(
     workers: usize,
     bundle: Option<&Path>,
     keep: bool,
+    output: Output,
 ) -> Result<Lab, Failure> {
     let bundle = match bundle {
         Some(bundle) => bundle.to_owned(),
-        None => cache()?.join(BUNDLE),
+        None => default_bundle(output)?,
     };
     let version = manifest(&bundle)?.kubernetes;
     let node_programs = (workers > 0)
@@ -60,6 +64,15 @@ pub(super) fn boot(
         ..LabOptions::default()
     };
     Lab::up(name, options).map_err(failed("bring the lab up"))
+}
+
+/// The cached bundle of the default Kubernetes release; downloads it if there is none.
+fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
+    let chosen = new_spec::stored_or_new(&cache()?.join(STORE), DEFAULT_KUBERNETES, None)?;
+    if !chosen.present {
+        bundle::download(&chosen, None, output)?;
+    }
+    Ok(chosen.path)
 }
 
 fn node_programs(name: &str, version: &str) -> Result<PathBuf, Failure> {
@@ -255,7 +268,7 @@ fn manifest(bundle: &Path) -> Result<Manifest, Failure> {
             "KHA0925",
             format!("read {}", path.display()),
             wrong,
-            "build the bundle with make kube, or name one with --bundle",
+            "pass a bundle directory to --bundle, or omit it to download the default bundle",
         )
     };
     let text = fs::read(&path).map_err(|error| unusable(chain(&error)))?;

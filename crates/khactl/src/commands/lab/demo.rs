@@ -49,6 +49,7 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
         args.workers,
         args.bundle.as_deref(),
         !args.down,
+        output,
     )?;
     form(&lab)?;
     say("kubectl get namespaces, from outside the cluster through the VIP:")?;

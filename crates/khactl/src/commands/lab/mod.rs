@@ -33,7 +33,7 @@ pub(super) fn run(command: &LabCommand, output: Output) -> Result<ExitCode, Fail
         _ => require_root()?,
     }
     match command {
-        LabCommand::Up(args) => up(args),
+        LabCommand::Up(args) => up(args, output),
         LabCommand::Demo(args) => demo::run(args, output),
         LabCommand::Exec(args) => return hosts::exec(args),
         LabCommand::Status(lab) => hosts::status(lab, output),
@@ -49,13 +49,14 @@ pub(super) fn run(command: &LabCommand, output: Output) -> Result<ExitCode, Fail
     .map(|()| ExitCode::SUCCESS)
 }
 
-fn up(args: &LabUpArgs) -> Result<(), Failure> {
+fn up(args: &LabUpArgs, output: Output) -> Result<(), Failure> {
     let lab = cluster::boot(
         &args.lab.name,
         args.hosts,
         args.workers,
         args.bundle.as_deref(),
         true,
+        output,
     )?;
     if args.idle {
         return line("the hosts are up and their agents are idle");
