@@ -104,7 +104,7 @@ fn a_control_plane_of_somebody_else_gets_a_vip_that_survives_the_loss_of_an_api_
 #[test]
 fn the_quick_start_of_the_external_mode_works_word_for_word() {
     const INSTALLING: &str = "apt-get install ";
-    let by_hand = quick_start("Three hosts, by hand");
+    let by_hand = quick_start("Three hosts, manually");
     let cluster = Cluster::boot("e2eextquick", HOSTS);
     let foreign = Foreign::start(&cluster);
     let mut token = String::new();

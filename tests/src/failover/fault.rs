@@ -90,7 +90,7 @@ impl Fault {
             Self::ReceivingOnly => "receiving only",
             Self::SendingOnly => "sending only",
             Self::AddressDeleted => "address deleted",
-            Self::KhavipEnded => "khavip told to end",
+            Self::KhavipEnded => "khavip stopped",
             Self::Transferred => "transfer under load",
             Self::HostShutDown => "host shut down",
             Self::VoterRestarted => "cut off and a voter restarted",

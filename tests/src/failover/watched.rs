@@ -81,7 +81,7 @@ impl<'a> Watched<'a> {
     pub fn settled(&mut self) -> String {
         let hosts = self.cluster.names().len();
         let began_us = now_us();
-        let holder = until("the whole cluster is well again", LONG, || {
+        let holder = until("the whole cluster is healthy again", LONG, || {
             let from_us = now_us();
             self.probe
                 .idle(time(from_us.saturating_sub(began_us)) > self.interest);
@@ -113,7 +113,7 @@ impl<'a> Watched<'a> {
         holder
     }
 
-    /// Inflicts a fault on the holder, mends it, and waits until all is well again. Panics unless the VIP stayed or moved
+    /// Inflicts a fault on the holder, mends it, and waits until all is healthy again. Panics unless the VIP stayed or moved
     /// as the fault means it.
     #[track_caller]
     pub fn trial(&mut self, fault: Fault, random: &mut Random) -> Trial {

@@ -153,10 +153,7 @@ fn a_run_is_killed_when_the_first_host_is_founded(hosts: &Hosts, inventory: &Pat
     let printed = run.lines().join("\n");
     run.kill();
     // What each host was found fit by is told before.
-    assert!(
-        printed.contains("ok      ports: all required ports are free"),
-        "{printed}"
-    );
+    assert!(printed.contains("ok      ports: "), "{printed}");
     assert!(
         printed.contains("pending bundle: ") && !printed.contains("BLOCKS"),
         "{printed}"

@@ -21,7 +21,7 @@ fn by_hand_it_works_word_for_word() {
         hosts.beside(program)
     });
     let prelude = format!("set -e\nexport KHACTL_MIRROR={}", mirror.url());
-    let blocks = quick_start("Three hosts, by hand");
+    let blocks = quick_start("Three hosts, manually");
     assert!(blocks.len() > 5, "only {} blocks found", blocks.len());
     for command in ["khactl init --vip ", "khactl token create ", "khactl join "] {
         let alone = |script: &str| script.starts_with(command) && script.lines().count() == 1;

@@ -84,9 +84,10 @@ pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
         }
     }
     let khavip = khavip_said(hosts, holder, &logged);
+    // The khavip that stopped is the released one, with its own wording.
     assert!(
-        khavip.contains("shutting down: handing over the VIP")
-            && !khavip.contains("the VIP is still configured"),
+        khavip.contains("asked to end: handing the VIP over")
+            && !khavip.contains("the VIP is still here"),
         "{khavip}"
     );
     let kept = hosts.sh("cp1", "ls /opt/khactl/release").ok();

@@ -57,7 +57,8 @@ impl Proxy {
     pub(crate) fn start(contender: Contender) -> anyhow::Result<Self> {
         // In memory, as both want it. Each has a session of its own, as a service has: some kernels share the processors out
         // by session.
-        let folder = tempfile::tempdir_in("/dev/shm").context("no folder for a balancer")?;
+        let folder =
+            tempfile::tempdir_in("/dev/shm").context("cannot create the balancer's directory")?;
         let mut command = match contender {
             Contender::Khavip => khavip(folder.path())?,
             Contender::Haproxy => haproxy(folder.path())?,
@@ -107,7 +108,7 @@ fn khavip(folder: &Path) -> anyhow::Result<Command> {
     let program = match std::env::var_os("KHACTL_PROGRAMS") {
         Some(programs) => PathBuf::from(programs).join("khavip"),
         None => std::env::current_exe()
-            .context("cannot tell where this program lies")?
+            .context("cannot locate this binary")?
             .with_file_name("khavip"),
     };
     if !program.is_file() {

@@ -41,20 +41,20 @@ const CONNECTIONS_OF_LONG: u32 = 8;
 /// a balancer's, and two of this process's.
 const IDLE: u32 = 9_500;
 
-/// Measures khavip's balancer beside haproxy; needs root, haproxy and wrk.
+/// Measures khavip's balancer and haproxy; needs root, haproxy and wrk.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Of every measurement
+    /// Rounds per measurement
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Of every load
+    /// Seconds per load test
     #[arg(long, default_value_t = 5)]
     seconds: u64,
     /// Write all values to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Write the table into the balancer.md of this folder
-    #[arg(long, value_name = "FOLDER")]
+    /// Write the table to balancer.md in this directory
+    #[arg(long, value_name = "DIR")]
     into: Option<PathBuf>,
     /// The namespace is made already.
     #[arg(long, hide = true)]

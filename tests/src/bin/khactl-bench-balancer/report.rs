@@ -39,10 +39,10 @@ impl Figure {
             ("requests/s, a connection each", Some(Target::RatioMin(1.0))),
             ("  p99, ms", Some(Target::RatioMax(1.1))),
             ("  processor microseconds of each", None),
-            ("MiB/s, long answers", None),
+            ("MiB/s, large responses", None),
             ("  processor seconds per GiB", Some(Target::RatioMax(1.2))),
             (
-                "MiB resident for 10,000 idle ones",
+                "MiB resident for 10,000 idle connections",
                 Some(Target::ValueMax(64.0)),
             ),
         ]

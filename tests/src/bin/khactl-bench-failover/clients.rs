@@ -30,10 +30,10 @@ enum Part {
 pub(crate) struct Arguments {
     #[arg(value_enum, default_values = ["loss", "growth", "elections"])]
     parts: Vec<Part>,
-    /// Of the power loss
+    /// Rounds of the power-loss test
     #[arg(long, default_value_t = 10)]
     rounds: usize,
-    /// Of the elections
+    /// Duration of the elections test
     #[arg(long, default_value_t = 10)]
     minutes: u64,
     /// Write the tables into clients.md in this directory, and the plot beside it

@@ -36,29 +36,29 @@ pub(crate) enum Fault {
     HearsNothing,
     /// The holder's frames do not reach the other hosts
     SaysNothing,
-    /// The holder is cut off, and another host's khavip dies and is started again
+    /// The holder is cut off, and another host's khavip is killed and restarted
     VoterRestarted,
-    /// keepalived, or khad and khavip, stand still (SIGSTOP)
+    /// keepalived, or khad and khavip, are paused (SIGSTOP)
     Stopped,
-    /// keepalived, or khad and khavip, die (SIGKILL); the host lives
+    /// keepalived, or khad and khavip, are killed (SIGKILL); the host stays up
     Killed,
-    /// khad alone dies
+    /// Only khad is killed
     KhadKilled,
-    /// khavip alone dies
+    /// Only khavip is killed
     KhavipKilled,
-    /// keepalived or khavip is told to end (SIGTERM)
+    /// keepalived or khavip is stopped gracefully (SIGTERM)
     OrderlyStop,
     /// `khactl vip transfer`
     Transfer,
-    /// The same beside four busy loops
+    /// The same under CPU load from four busy loops
     TransferUnderLoad,
-    /// Somebody removes the address from the holder's interface
+    /// The address is removed from the holder's interface
     AddressDeleted,
-    /// The holder's own apiserver stands still (SIGSTOP): it takes connections and says nothing
+    /// The holder's own apiserver is paused (SIGSTOP): it accepts connections but does not respond
     ApiserverHung,
-    /// The holder's own apiserver dies
+    /// The holder's own apiserver is killed
     ApiserverKilled,
-    /// The same, seen by the programs of the holder, which ask at 127.0.0.1
+    /// The same, for the holder's own clients on 127.0.0.1
     ApiserverKilledLoopback,
     /// The holder's host loses power
     HostLost,
@@ -92,11 +92,11 @@ impl Fault {
             Self::HearsNothing => "holder hears nothing of them",
             Self::SaysNothing => "they hear nothing of the holder",
             Self::VoterRestarted => "cut off, and a voter restarted",
-            Self::Stopped => "its programs stopped",
-            Self::Killed => "its programs killed",
+            Self::Stopped => "its processes paused",
+            Self::Killed => "its processes killed",
             Self::KhadKilled => "khad killed",
             Self::KhavipKilled => "khavip killed",
-            Self::OrderlyStop => "orderly stop",
+            Self::OrderlyStop => "graceful stop",
             Self::Transfer => "transfer",
             Self::TransferUnderLoad => "transfer under load",
             Self::AddressDeleted => "address deleted by hand",
@@ -111,7 +111,7 @@ impl Fault {
     pub(crate) fn name_of_end(self) -> Option<&'static str> {
         match self {
             Self::CutOff | Self::HearsNothing | Self::SaysNothing => Some("after the heal"),
-            Self::Stopped => Some("after they go on"),
+            Self::Stopped => Some("after they resume"),
             Self::KhadKilled => Some("khad starts again"),
             Self::HostLost => Some("the host returns"),
             _ => None,

@@ -148,7 +148,7 @@ impl Acquired {
     fn since(&self, earlier: &Self) -> anyhow::Result<u64> {
         ensure!(
             self.pids == earlier.pids,
-            "a khavip has ended and was started again"
+            "a khavip exited and was restarted"
         );
         Ok(self.times.saturating_sub(earlier.times))
     }

@@ -48,14 +48,14 @@ const FAILURES_MAX: usize = 5;
 
 const DOCUMENT: &str = "failover.md";
 
-/// Measures failovers on lab hosts of this machine; needs root, keepalived and haproxy. What was measured
-/// before of the same programs is kept in the journal and not measured again.
+/// Measures failovers on lab hosts of this machine; needs root, keepalived and haproxy. Earlier results
+/// for the same binaries are reused from the journal.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
-    /// How often everybody meets every fault
+    /// Rounds per contender and fault
     #[arg(
         long,
         value_name = "N",
@@ -63,26 +63,26 @@ struct Arguments {
         default_value_t = 20
     )]
     rounds: usize,
-    /// Begin no round after so many minutes
+    /// Start no round after this many minutes
     #[arg(long, value_name = "N", env = "KHACTL_BENCH_MINUTES")]
     minutes: Option<u64>,
-    /// These faults alone
+    /// Measure only these faults
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT")]
     only: Vec<Fault>,
-    /// These contenders alone
+    /// Measure only these contenders
     #[arg(long, value_enum, value_delimiter = ',', value_name = "CONTENDER")]
     contenders: Vec<Contender>,
     /// Where the trials are kept (default: in the cache)
     #[arg(long, value_name = "FILE")]
     journal: Option<PathBuf>,
-    /// Forget what the journal has
+    /// Discard the journal's results
     #[arg(long)]
     fresh: bool,
-    /// Measure nothing: show what the journal has of the programs that were measured last
+    /// Show the latest results without measuring
     #[arg(long, conflicts_with = "fresh")]
     show: bool,
-    /// Write failover.json and failover.svg into this folder, and the table into its failover.md
-    #[arg(long, value_name = "FOLDER")]
+    /// Write failover.json and failover.svg to this directory, and the table to its failover.md
+    #[arg(long, value_name = "DIR")]
     into: Option<PathBuf>,
 }
 
@@ -98,11 +98,11 @@ enum Command {
         /// How long, for each profile
         #[arg(long, default_value_t = 10)]
         minutes: u64,
-        /// These profiles alone
+        /// Measure only these profiles
         #[arg(long, value_enum, value_delimiter = ',', value_name = "CONTENDER")]
         contenders: Vec<Contender>,
-        /// Write what came of it into the failover.md of this folder
-        #[arg(long, value_name = "FOLDER")]
+        /// Write the results to failover.md in this directory
+        #[arg(long, value_name = "DIR")]
         into: Option<PathBuf>,
     },
 }

@@ -30,7 +30,7 @@ const GOOD: &str = "0\n";
 
 /// How a host's shell runs it.
 pub(crate) fn command_line(address: Ipv4Addr) -> anyhow::Result<String> {
-    let program = std::env::current_exe().context("cannot tell where this program lies")?;
+    let program = std::env::current_exe().context("cannot locate this binary")?;
     Ok(format!(
         "bash -c 'exec -a {NAME} {} watch {address}:6443'",
         program.display()

@@ -60,9 +60,9 @@ impl Stage {
             Self::InitControllers => "init: controller-manager leads",
             Self::InitScheduler => "init: scheduler leads",
             Self::InitVip => "init: API ready at the VIP",
-            Self::InitEnd => "init: the command ends",
+            Self::InitEnd => "init: the command returns",
             Self::JoinApi => "join: the host serves the API",
-            Self::JoinEnd => "join: the command ends",
+            Self::JoinEnd => "join: the command returns",
         }
     }
 }

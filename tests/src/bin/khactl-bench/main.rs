@@ -45,28 +45,28 @@ struct Arguments {
     /// Write all values to this file as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Measure these parts alone
+    /// Measure only these parts
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Part>,
-    /// Write the table into the bootstrap.md of this folder, if it is whole
-    #[arg(long, value_name = "FOLDER", conflicts_with = "only")]
+    /// Write the table to bootstrap.md in this directory, if all parts ran
+    #[arg(long, value_name = "DIR", conflicts_with = "only")]
     into: Option<PathBuf>,
 }
 
 /// A part of the measurement that can run alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
-    /// init and join, beside the same by hand
+    /// init and join, compared with a manual bootstrap
     Forming,
-    /// Memory and processor time of an idle cluster's own programs, and what its components spend because of them
+    /// Memory and CPU time of khad and khavip in an idle cluster, and their cost to the components
     Idle,
-    /// The VIP while a host or an agent dies
+    /// The VIP when a host or an agent fails
     Outage,
-    /// Controller-manager and scheduler while their leaders die, beside the same by hand
+    /// Controller-manager and scheduler failover, compared with manually started components
     Components,
-    /// API servers that die, beside a bare start, or hang
+    /// Recovery of API servers that crash or hang, compared with a manual start
     Servers,
-    /// How long a watch through the VIP tells nothing while its holder meets faults
+    /// How long a watch through the VIP is silent during faults on the holder
     Watch,
     /// site.yml on three prepared hosts, and the size of the package that it installs
     Rollout,
@@ -162,7 +162,7 @@ fn main() -> anyhow::Result<()> {
 /// Runs a part. What it had measured when it failed is shown all the same.
 fn caught(part: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     panic::catch_unwind(AssertUnwindSafe(part))
-        .unwrap_or_else(|_said_already| Err(anyhow!("a part ended early: see above")))
+        .unwrap_or_else(|_said_already| Err(anyhow!("a part failed: see above")))
 }
 
 /// KHACTL_BENCH_ROUNDS, or the part's own number.

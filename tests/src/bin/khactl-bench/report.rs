@@ -65,7 +65,7 @@ impl fmt::Display for Report {
         write!(
             f,
             "medians over all rounds; by hand: the same programs with the same arguments and ready certificates; another \
-             leads: with upstream's own times of leader election; processor time of all components: while khad stands still"
+             leads: with upstream's own times of leader election; processor time of all components: while khad paused"
         )
     }
 }
