@@ -173,9 +173,13 @@ fn a_newer_kubelet_prevents_the_rollback(cluster: &Cluster) {
 }
 
 fn an_upgrade_is_paused_and_loses_its_leader(cluster: &Cluster) {
-    if cluster.leader() == "cp1" {
-        khactl(cluster, "cp1", "leader transfer cp2").ok();
-    }
+    // The command's host must not lead. The new leader has no reports yet, which must not make the upgrade fail its checks.
+    let next = if cluster.leader() == "cp2" {
+        "cp3"
+    } else {
+        "cp2"
+    };
+    khactl(cluster, "cp1", &format!("leader transfer {next}")).ok();
     let command = cluster.start(
         "cp1",
         "khactl",

@@ -6,7 +6,7 @@ use crate::state::node::Node;
 use crate::time;
 
 /// Hosts report every second, so a new leader has heard from every live host after this time.
-const COLLECT_MS: u64 = 2_000;
+pub(crate) const COLLECT_MS: u64 = 2_000;
 
 /// Waits until a new leader has heard from every live host: it must not take the others for dead.
 pub(crate) async fn heard_from_hosts(node: &Node) {

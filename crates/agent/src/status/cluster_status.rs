@@ -1,5 +1,7 @@
 //! Gathers the cluster's status: from the leader where one answers, and otherwise from this host.
 
+use std::time::Duration;
+
 use khactl_backup::Signer;
 use khactl_model::command::OperationKind;
 use khactl_model::state::Key;
@@ -9,6 +11,7 @@ use khactl_pki::ServiceAccountKeys;
 use crate::refused::{Refused, problem};
 use crate::state::agent::Agent;
 use crate::state::leader_status;
+use crate::state::new_leader::COLLECT_MS;
 use crate::state::node::Node;
 use crate::status::overview::{View, overview};
 use crate::status::{keys, workloads};
@@ -116,10 +119,18 @@ pub(crate) async fn of_damaged(agent: &Agent, damage: &Refused) -> ClusterStatus
     }
 }
 
-/// The cluster's status, for decisions.
+/// The cluster's status, for decisions. A new leader has no reports yet, so silent hosts get the time to send one.
 pub(crate) async fn of_cluster(node: &Node) -> ClusterStatus {
-    let read = leader_status::read(node).await;
-    read.unwrap_or_else(|| local(node))
+    let deadline_ms = time::boot_ms() + COLLECT_MS;
+    loop {
+        let last = time::boot_ms() >= deadline_ms;
+        let read = leader_status::read(node).await;
+        let status = read.unwrap_or_else(|| local(node));
+        if last || status.hosts.iter().all(|host| host.state != "silent") {
+            return status;
+        }
+        time::pause(Duration::from_millis(100)).await;
+    }
 }
 
 /// The cluster's status, for `khactl status`. It keeps the fields that only a newer leader knows.
