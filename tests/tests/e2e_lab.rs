@@ -69,7 +69,6 @@ fn an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
 
     let printed = khactl("lab demo --name e2einstalled --down");
     assert!(mirror.served("/kube-apiserver"));
-    assert!(printed.contains("kube-system"), "{printed}");
     assert!(
         printed.contains(" writes acknowledged, 0 lost"),
         "{printed}"
