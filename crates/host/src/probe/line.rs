@@ -145,7 +145,13 @@ fn explanation(status: StatusCode, body: &[u8]) -> String {
     if from_kubernetes {
         "normal while the API server starts; if it persists, check the RBAC rules".to_owned()
     } else {
-        super::reason(body)
+        // A health endpoint lists every check, and the passed ones would push the failed ones beyond the length limit.
+        let text = String::from_utf8_lossy(body);
+        let failed: Vec<_> = text
+            .lines()
+            .filter(|line| !line.starts_with("[+]"))
+            .collect();
+        super::reason(failed.join("\n").as_bytes())
     }
 }
 
@@ -159,6 +165,16 @@ async fn drive(driver: &mut Option<Driver>) -> hyper::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_failed_health_checks_are_shown() {
+        let passed = "[+]ping ok\n".repeat(100);
+        let body = format!("{passed}[-]etcd failed: reason withheld\n{passed}livez check failed\n");
+        assert_eq!(
+            explanation(StatusCode::INTERNAL_SERVER_ERROR, body.as_bytes()),
+            "[-]etcd failed: reason withheld livez check failed"
+        );
+    }
 
     #[test]
     fn the_403_body_of_an_api_server_is_not_shown() {
