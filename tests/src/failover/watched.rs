@@ -113,7 +113,7 @@ impl<'a> Watched<'a> {
         holder
     }
 
-    /// Inflicts a fault on the holder, mends it, and waits until all is healthy again. Panics unless the VIP stayed or moved
+    /// Injects a fault on the holder, undoes it, and waits until all is healthy again. Panics unless the VIP stayed or moved
     /// as the fault means it.
     #[track_caller]
     pub fn trial(&mut self, fault: Fault, random: &mut Random) -> Trial {
