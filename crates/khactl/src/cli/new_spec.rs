@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use khactl_model::spec::{AddressPrefix, KubernetesVersion};
+use khactl_model::spec::{AddressPrefix, KubernetesVersion, unusable_vip_address};
 
 use super::bundle::BUNDLES;
 
@@ -55,17 +55,17 @@ pub enum Vip {
 }
 
 impl Vip {
-    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(super) fn parse(text: &str) -> Result<Self, String> {
         let vip = text
             .parse()
             .map(Self::Bare)
             .or_else(|_| text.parse().map(Self::Prefixed))
             .map_err(|_| "expected an IP address, for example 10.77.0.100 or 10.77.0.100/24")?;
         let address = vip.address();
-        if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
-            return Err(
-                "expected a free address in the hosts' network, not a loopback, unspecified or multicast address",
-            );
+        if let Some(reason) = unusable_vip_address(address) {
+            return Err(format!(
+                "{address} {reason}; use a free address in the hosts' network"
+            ));
         }
         Ok(vip)
     }
@@ -136,6 +136,8 @@ mod tests {
             "khactl config init --vip 127.0.0.1",
             "khactl config init --vip ::",
             "khactl config init --vip 224.0.0.1",
+            "khactl config init --vip 169.254.0.9/16",
+            "khactl init --vip fe80::9",
             "khactl init --vip 10.0.0.9 --etcd ../3.5.30",
             "khactl config init",
         ] {

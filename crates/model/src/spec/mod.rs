@@ -74,4 +74,5 @@ pub use schedule::Schedule;
 pub use schema::json_schema;
 pub use security::{KeyType, RECOMMENDED_SECURITY, SecuritySpec};
 pub use valid::ValidSpec;
+pub use validation::unusable_vip_address;
 pub use vip_address::KnownNetworks;

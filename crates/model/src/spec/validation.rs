@@ -95,25 +95,27 @@ fn vip(spec: &ClusterSpec, r: &mut Reader) {
     }
 }
 
-/// Why an address cannot float, if it cannot.
-fn unusable(vip: AddressPrefix, interface: &Interface) -> Option<(String, String)> {
-    let address = vip.address();
-    let other = "Use a free address in the hosts' network.".to_owned();
+/// Why an address cannot be a VIP with any prefix length. The reason follows the address in a sentence.
+pub fn unusable_vip_address(address: IpAddr) -> Option<&'static str> {
     let link_local = match address {
         IpAddr::V4(v4) => v4.is_link_local() || v4.is_broadcast(),
         IpAddr::V6(v6) => v6.is_unicast_link_local() || v6.to_ipv4_mapped().is_some(),
     };
     if address.is_loopback() {
-        return Some((
-            format!("{vip} is a loopback address, which no other host can reach"),
-            other,
-        ));
+        Some("is a loopback address, which no other host can reach")
+    } else if address.is_multicast() {
+        Some("is a multicast address")
+    } else {
+        (address.is_unspecified() || link_local).then_some("is not a routable address")
     }
-    if address.is_multicast() {
-        return Some((format!("{vip} is a multicast address"), other));
-    }
-    if address.is_unspecified() || link_local {
-        return Some((format!("{vip} is not a routable address"), other));
+}
+
+/// Why an address cannot float, if it cannot.
+fn unusable(vip: AddressPrefix, interface: &Interface) -> Option<(String, String)> {
+    let address = vip.address();
+    let other = "Use a free address in the hosts' network.".to_owned();
+    if let Some(reason) = unusable_vip_address(address) {
+        return Some((format!("{vip} {reason}"), other));
     }
     // Shorter prefixes are slips of the pen: no link holds a sixteen-millionth of its hosts in one network.
     let shortest = if address.is_ipv4() { 8 } else { 16 };

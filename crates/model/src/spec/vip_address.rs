@@ -31,7 +31,13 @@ impl KnownNetworks {
             let cure = format!("Write it as ADDRESS/PREFIX, for example {example}.");
             Refusal::malformed(message, cure)
         };
-        let malformed = |_| refusal("is not an address with a prefix", "10.77.0.100/24");
+        let malformed = |_| {
+            let advice = "Write it as 10.77.0.100 or 10.77.0.100/24.";
+            Refusal::malformed(
+                "is not an IP address with an optional prefix length",
+                advice,
+            )
+        };
         let Ok(address) = scalar.text.parse::<IpAddr>() else {
             return scalar.text.parse::<AddressPrefix>().map_err(malformed);
         };
