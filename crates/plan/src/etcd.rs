@@ -53,6 +53,9 @@ impl Component for Etcd {
         }
         let member = &cx.host.etcd;
         let mut plan = process::keep(cx, spec(cx));
+        if let Some(why) = args::undetermined(cx) {
+            plan = hold(cx, self.name(), plan, why);
+        }
         if member.stage == EtcdStage::Absent {
             let why = "the leader has not added this host to etcd yet".to_owned();
             return hold(cx, self.name(), plan, why);

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use khactl_model::component::ComponentName;
 use khactl_model::spec::EtcdProfile;
 
 use crate::cx::Cx;
@@ -22,6 +23,14 @@ const WATCH_PROGRESS_INTERVAL: &str = "5s";
 const WATCH_PROGRESS_SINCE: Release = (3, 4, 11);
 /// The first release with feature gates, and with flags that lack the prefix `experimental-`. 3.7 has no others.
 const STABLE_FLAGS_SINCE: Release = (3, 6, 0);
+
+/// Why the arguments are not known yet. A bundle can arrive between planning and starting, and a member that started without
+/// its release's flags would then need a rollout.
+pub(super) fn undetermined(cx: &Cx<'_>) -> Option<String> {
+    let bundle = cx.bundle(ComponentName::Etcd)?;
+    (cx.state.feature_level > 0 && cx.facts.etcd_version.is_none())
+        .then(|| format!("the manifest of the bundle {bundle} is missing or unreadable"))
+}
 
 /// The arguments of this host's member.
 pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {

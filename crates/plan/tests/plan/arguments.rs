@@ -1,6 +1,7 @@
 //! The arguments of every component for every version that khactl promises, held by snapshots.
 
 use khactl_model::component::ComponentName;
+use khactl_model::state::{EtcdStage, Role};
 use khactl_plan::effect::{Effect, ProcessSpec};
 
 use crate::fake::{FakeCluster, parse, spec};
@@ -64,6 +65,24 @@ fn raising_the_level_restarts_each_etcd_and_api_server_once_and_nothing_else() {
         [ComponentName::Etcd, ComponentName::KubeApiserver].map(|name| ((host.to_owned(), name), 1))
     });
     assert_eq!(cluster.starts, once.collect());
+}
+
+#[test]
+fn etcd_waits_for_its_bundle_so_that_a_join_causes_no_rollout() {
+    let mut cluster = FakeCluster::at_level(1, 1);
+    let revisions = cluster.state.specs.len();
+    cluster.admit(2, Role::ControlPlane);
+    cluster.facts.get_mut("cp2").unwrap().etcd_version = None;
+    for _ in 0..30 {
+        cluster.round();
+    }
+    assert_eq!(cluster.host("cp2").etcd.stage, EtcdStage::Learner);
+    assert!(!cluster.runs("cp2", ComponentName::Etcd));
+
+    cluster.facts.get_mut("cp2").unwrap().etcd_version = Some("3.5.30".to_owned());
+    cluster.settle(200, |_| 1);
+    assert_eq!(cluster.starts[&("cp2".to_owned(), ComponentName::Etcd)], 1);
+    assert_eq!(cluster.state.specs.len(), revisions);
 }
 
 #[test]

@@ -131,7 +131,7 @@ impl FakeCluster {
                 public_pem: "public half of the service-account key\n".to_owned(),
             }],
         }));
-        cluster.facts.insert("cp1".to_owned(), Facts::default());
+        cluster.facts.insert("cp1".to_owned(), new_host());
         cluster.raft.voters.insert(1);
         cluster
     }
@@ -273,7 +273,7 @@ impl FakeCluster {
             address: address(number),
             key_pin: format!("pin-{name}"),
         }));
-        self.facts.insert(name, Facts::default());
+        self.facts.insert(name, new_host());
     }
 
     pub(crate) fn host(&self, name: &str) -> &Host {
@@ -806,4 +806,12 @@ pub(crate) fn status<'a>(plan: &'a HostPlan, name: &str) -> &'a Status {
         .find(|(other, _)| *other == name)
         .unwrap()
         .1
+}
+
+/// The facts of a host that has its bundle. This etcd release has the same arguments at every feature level.
+fn new_host() -> Facts {
+    Facts {
+        etcd_version: Some("3.4.10".to_owned()),
+        ..Facts::default()
+    }
 }
