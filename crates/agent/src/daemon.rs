@@ -1,6 +1,7 @@
 //! The process `khad`: reads its configuration, puts the layers together, and stops them gracefully.
 
 mod commands;
+mod log;
 mod member;
 mod quarantine;
 mod watchdog;
@@ -13,21 +14,12 @@ use anyhow::Context;
 use clap::Parser;
 use khactl_daemons::khad::{Arguments, Once};
 use khactl_host::process::Processes;
-use std::io::IsTerminal;
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
 /// Runs khad with the arguments of this process.
 pub fn main() -> anyhow::Result<()> {
     let arguments = Arguments::parse();
-    tracing_subscriber::fmt()
-        .with_env_filter(
-            EnvFilter::try_from_env("KHACTL_LOG")
-                .unwrap_or_else(|_| EnvFilter::new("info,openraft=warn,kube_client=off")),
-        )
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        .init();
+    log::init();
     rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
         .map_err(|_| anyhow::anyhow!("another TLS provider is already installed"))?;
