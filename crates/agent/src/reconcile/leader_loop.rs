@@ -184,11 +184,11 @@ impl LeaderLoop {
         for effect in plan.effects {
             let told = format!("{effect:?}");
             match self.execute(effect).await {
-                Ok(()) => tracing::info!(effect = told, "membership changed"),
+                Ok(()) => tracing::info!(effect = told, "the leader made a change"),
                 Err(refused) => {
                     waiting = format!("{}: {}", refused.doing, refused.wrong);
                     if self.node.leader_view.borrow().waiting != waiting {
-                        tracing::info!(%refused, "a membership change is waiting");
+                        tracing::info!(%refused, "a change is waiting");
                     }
                     problems.push(problem("", &refused));
                     for why in operations.values_mut() {

@@ -89,7 +89,7 @@ fn etcd_timing(status: &ClusterStatus) -> String {
 fn waiting(status: &ClusterStatus) -> String {
     match status.waiting.as_str() {
         "" => String::new(),
-        why => format!("membership change pending: {why}"),
+        why => format!("change pending: {why}"),
     }
 }
 
