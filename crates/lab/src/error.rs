@@ -57,10 +57,10 @@ pub enum LabError {
         missing: String,
     },
     /// Namespaces need root.
-    #[error("a lab needs root (namespaces, mounts, nftables): run it with sudo")]
+    #[error("a lab needs root (namespaces, mounts, nftables)")]
     NotRoot,
     /// No state of this lab.
-    #[error("no lab named {name} is up: start one with `khactl lab up`")]
+    #[error("no lab named {name} is up")]
     NotUp {
         /// The lab's name.
         name: String,
