@@ -99,6 +99,13 @@ fn what_stands_between_hosts_is_found_before_they_are_a_cluster_and_in_one() {
     assert_eq!(found.blocking, 0, "{found:?}");
     cluster.run("cp2", "nft", &OPENED).ok();
 
+    cluster.step("an invalid spec: the advice is printed once");
+    cluster.write("cp1", SPEC, &spec.clone().vip("10.77.0.300").yaml());
+    let printed = cluster.khactl("cp1", &["preflight", "-f", SPEC]);
+    for part in ["10.77.0.300 is not an IP address", "Write it as"] {
+        assert_eq!(printed.stdout.matches(part).count(), 1, "{printed}");
+    }
+
     cluster.step("a bundle that is nowhere");
     let without = spec.clone().bundle("/opt/khactl/nowhere");
     cluster.write("cp1", SPEC, &without.yaml());

@@ -6,6 +6,7 @@ mod backup;
 mod ending;
 mod engine;
 mod etcd_data;
+mod events;
 mod external;
 mod fake;
 mod feeding;
