@@ -45,7 +45,7 @@ build: rocksdb ## compile khad, khavip and khactl
 	@$(ENV); cargo build --locked --workspace --bins --test e2e_sizes
 
 package: rocksdb ## build the release .deb and tarball into packages/ in the cache
-	@echo "package: compiling the release build (about ten minutes the first time)"
+	@echo "package: compiling the release build (about 30 minutes on two cores, the first time)"
 	@$(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl --bins
 	@packaging/build
 
