@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::io::IsTerminal;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
 
 use tracing::callsite::Identifier;
 use tracing::{Event, Level, Metadata, Subscriber};
@@ -11,8 +10,10 @@ use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{EnvFilter, Layer};
 
+use crate::time;
+
 const DEFAULT_FILTER: &str = "info,openraft=warn,kube_client=off";
-const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
+const REPEAT_INTERVAL_MS: u64 = 60_000;
 
 /// Logs to standard error. With `KHACTL_LOG`, no message is rate-limited.
 pub(super) fn init() {
@@ -29,19 +30,19 @@ pub(super) fn init() {
 
 /// When each of openraft's warnings was last logged. It warns about every failed heartbeat while a host is down.
 #[derive(Debug, Default)]
-struct RaftWarningLimit(Mutex<HashMap<Identifier, Instant>>);
+struct RaftWarningLimit(Mutex<HashMap<Identifier, u64>>);
 
 impl RaftWarningLimit {
-    fn admits(&self, message: &Metadata<'_>, now: Instant) -> bool {
+    fn admits(&self, message: &Metadata<'_>, now_ms: u64) -> bool {
         if *message.level() != Level::WARN || !message.target().starts_with("openraft") {
             return true;
         }
         let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let due = logged
             .get(&message.callsite())
-            .is_none_or(|last| now.saturating_duration_since(*last) >= REPEAT_INTERVAL);
+            .is_none_or(|last_ms| now_ms >= last_ms + REPEAT_INTERVAL_MS);
         if due {
-            logged.insert(message.callsite(), now);
+            logged.insert(message.callsite(), now_ms);
         }
         due
     }
@@ -49,7 +50,7 @@ impl RaftWarningLimit {
 
 impl<S: Subscriber> Layer<S> for RaftWarningLimit {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
-        self.admits(event.metadata(), Instant::now())
+        self.admits(event.metadata(), time::boot_ms())
     }
 }
 
@@ -69,11 +70,9 @@ mod tests {
 
     #[test]
     fn only_repeated_raft_warnings_are_dropped() {
-        let (limit, start) = (RaftWarningLimit::default(), Instant::now());
-        let admitted = |message| {
-            [0, 1, 59, 60, 61]
-                .map(|seconds| limit.admits(message, start + Duration::from_secs(seconds)))
-        };
+        let limit = RaftWarningLimit::default();
+        let admitted =
+            |message| [0, 1, 59, 60, 61].map(|seconds| limit.admits(message, seconds * 1_000));
         let once_a_minute = [true, false, false, true, false];
         assert_eq!(
             admitted(message!("openraft::core", Level::WARN)),
