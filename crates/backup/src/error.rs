@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::io;
+use std::time::Duration;
 
 use crate::Range;
 
@@ -108,6 +109,26 @@ pub enum Error {
         /// Why it failed.
         cause: String,
     },
+    /// A target's directory is not on the file system that it should be on.
+    #[error("{cause}")]
+    NotMounted {
+        /// The path, and what shows it.
+        cause: String,
+    },
+    /// A backup does not fit into a target.
+    #[error("{cause}")]
+    TargetFull {
+        /// The path, and the sizes if they are known.
+        cause: String,
+    },
+    /// A target has stopped answering.
+    #[error("{what} has not responded for {limit:?}")]
+    Stalled {
+        /// Its path or URL.
+        what: String,
+        /// How long it was given.
+        limit: Duration,
+    },
     /// A recipient, identity file or credentials file is malformed.
     #[error("{what} is not valid: {cause}")]
     BadKey {
@@ -127,6 +148,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// The code of [`Error::NotMounted`].
+    pub const NOT_MOUNTED: &str = "KHA2550";
+    /// The code of [`Error::TargetFull`].
+    pub const TARGET_FULL: &str = "KHA2551";
+
     /// The operation `what` failed on a target.
     pub fn target(what: impl Display, cause: impl Display) -> Self {
         Self::Target {
@@ -171,6 +197,9 @@ impl Error {
             Self::SeveralClusters { .. } => "KHA2510",
             Self::DiskShort { .. } => "KHA2511",
             Self::Target { .. } => "KHA2512",
+            Self::NotMounted { .. } => Self::NOT_MOUNTED,
+            Self::TargetFull { .. } => Self::TARGET_FULL,
+            Self::Stalled { .. } => "KHA2552",
             Self::BadKey { .. } => "KHA2513",
             Self::Io { .. } => "KHA2514",
         }
@@ -203,6 +232,16 @@ impl Error {
             Self::DiskShort { .. } => "Free disk space, then rerun the command.",
             Self::Target { .. } => {
                 "Check the target's address, credentials, permissions and free space."
+            }
+            Self::NotMounted { .. } => {
+                "Mount the share on every control-plane host. If the target is meant to start empty, create the missing \
+                 directory with `mkdir -p`; if the mount is obsolete, remove it from /etc/fstab."
+            }
+            Self::TargetFull { .. } => {
+                "Lower `spec.backup.retention`, which deletes older backups, or add space to the target."
+            }
+            Self::Stalled { .. } => {
+                "Check the target's server and the network. If you have mounted a share again and this persists, restart khad."
             }
             Self::BadKey { .. } => {
                 "Use keys from `age-keygen`, and S3 credentials in the format of an AWS credentials file."

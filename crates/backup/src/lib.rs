@@ -33,4 +33,6 @@ pub use keys::{Keys, Recipients, Signer};
 pub use listing::{ListedFull, Listing};
 pub use names::{FullName, SegmentName, is_object_path};
 pub use segment::{Change, Mark, SEGMENT_BYTES_MAX, Segment, SegmentBuilder};
-pub use target::{Directory, S3, S3Credentials, S3Options, Target};
+pub use target::{
+    Directory, Reserve, S3, S3Credentials, S3Options, Safeguards, Supervised, Target,
+};

@@ -2,17 +2,19 @@
 
 mod directory;
 mod s3;
+mod supervised;
 
 use std::fmt::Debug;
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
 
-use crate::names::split_directory;
+use crate::names::{FULL_DIRECTORY, split_directory};
 use crate::{Error, Result, is_object_path};
 
-pub use directory::Directory;
+pub use directory::{Directory, Reserve, Safeguards};
 pub use s3::{S3, S3Credentials, S3Options};
+pub use supervised::Supervised;
 
 /// A store of immutable objects. Every `path` must satisfy [`is_object_path`].
 #[async_trait]
@@ -45,6 +47,13 @@ pub trait Target: Debug + Send + Sync {
 
     /// Deletes objects in the order given and stops at the first failure. A missing object is not an error.
     async fn delete(&self, paths: &[String]) -> Result<()>;
+
+    /// Checks, cheaply and without storing anything, that the target could take the cluster's next backup.
+    async fn probe(&self, cluster_id: &str) -> Result<()> {
+        // No name sorts after this one, so the answer is short.
+        let directory = format!("{cluster_id}/{FULL_DIRECTORY}");
+        self.list(&directory, "z", &mut |_, _| ()).await
+    }
 
     /// The file that holds the object, if it can be read in place.
     fn local_path(&self, _path: &str) -> Option<PathBuf> {

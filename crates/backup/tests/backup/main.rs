@@ -2,11 +2,13 @@
 
 mod archive;
 mod catalog;
+mod checksums;
 mod directory;
 mod fold;
 mod keys;
 mod minio;
 mod relay;
 mod s3;
+mod safeguards;
 mod segment;
 mod support;

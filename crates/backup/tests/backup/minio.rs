@@ -91,6 +91,16 @@ impl Minio {
         fs::read_to_string(self.directory.path().join(name)).unwrap()
     }
 
+    /// Creates the bucket `locked`, which retains every object for a day.
+    pub(crate) fn create_locked_bucket(&self) {
+        let enable = ["-XPUT", "-H", "x-amz-bucket-object-lock-enabled: true"];
+        run(self.curl("s3", "/locked").args(enable));
+        let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
+            <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+        let mut configure = self.curl("s3", "/locked?object-lock=");
+        run(configure.args(["-XPUT", "-d", rule]));
+    }
+
     pub(crate) fn unfinished_uploads(&self) -> usize {
         let listing = run(&mut self.curl("s3", "/backups?uploads="));
         listing.matches("<Upload>").count()

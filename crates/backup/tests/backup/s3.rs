@@ -1,14 +1,15 @@
 //! The S3 target against MinIO.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use khactl_backup::{Catalog, S3, S3Credentials, S3Options, Target};
+use khactl_backup::{Catalog, S3, S3Credentials, S3Options, Supervised, Target};
 use tokio::time::timeout;
 
 use crate::directory::{check_contract, get};
 use crate::minio::{Minio, free_address, options};
 use crate::relay::{Fault, Relay};
-use crate::support::{CLUSTER, full, message, noise, put};
+use crate::support::{CLUSTER, code, full, message, noise, put};
 
 const MIB: usize = 1 << 20;
 const ALWAYS: usize = usize::MAX;
@@ -127,6 +128,37 @@ async fn conda_stalls_time_out_and_slow_transfers_do_not() {
     assert_eq!((slow_relay.connections(), once_relay.connections()), (2, 2));
     assert!(message(listing).contains("stalled"));
     assert!(stalled_upload.is_err());
+}
+
+#[tokio::test]
+async fn conda_a_bucket_with_object_lock_is_written_and_pruned() {
+    let minio = Minio::start(false);
+    minio.create_locked_bucket();
+    let locked = edited(&minio, |options| options.url = "s3://locked".to_owned());
+    for bytes in [noise(100), noise(9 * MIB)] {
+        put(&locked, &path(), &bytes).await.unwrap();
+        assert!(get(&locked, &path()).await.unwrap() == bytes);
+        locked.delete(&[path()]).await.unwrap();
+        assert_eq!(Catalog::read(&locked, CLUSTER).await.unwrap().fulls, []);
+    }
+}
+
+#[tokio::test]
+async fn conda_supervision_ends_a_hung_upload_and_not_a_slow_one() {
+    let (minio, bytes) = (Minio::start(false), noise(3 * MIB));
+    let upload = async |fault| {
+        let (_relay, inner) = relayed(&minio, fault, ALWAYS, 600_000).await;
+        let target = Supervised {
+            inner: Arc::new(inner),
+            location: "s3://backups".to_owned(),
+            cluster_id: CLUSTER.to_owned(),
+            limit: Duration::from_secs(2),
+        };
+        code(put(&target, &path(), &bytes).await)
+    };
+    let slow = upload(Fault::Throttle(Duration::from_millis(35)));
+    let outcomes = tokio::join!(slow, upload(Fault::StallAfter(0)));
+    assert_eq!(outcomes, ("accepted", "KHA2552"));
 }
 
 #[tokio::test]

@@ -7,11 +7,13 @@ mod transport;
 
 use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{StreamExt, TryStreamExt, stream};
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path as Key;
 use object_store::{BackoffConfig, ListResult, ObjectStore, RetryConfig};
@@ -34,6 +36,10 @@ pub struct S3 {
     store: AmazonS3,
     /// Deletes one object per request, for services without `DeleteObjects`.
     single_deletes: AmazonS3,
+    /// Uploads with SHA-256 checksums, which buckets with Object Lock require and some services reject.
+    with_checksums: AmazonS3,
+    /// Whether the last upload that succeeded had none.
+    omits_checksums: Arc<AtomicBool>,
     bucket: String,
     /// Empty, or ends in a slash.
     prefix: String,
@@ -93,9 +99,12 @@ impl S3 {
         }
         let failed = |error| Error::target("cannot create the S3 client", error);
         let single_deletes = builder.clone().with_disable_bulk_delete(true);
+        let with_checksums = builder.clone().with_checksum_algorithm(Checksum::SHA256);
         Ok(Self {
             store: builder.build().map_err(failed)?,
             single_deletes: single_deletes.build().map_err(failed)?,
+            with_checksums: with_checksums.build().map_err(failed)?,
+            omits_checksums: Arc::default(),
             bucket: bucket.to_owned(),
             prefix: match prefix {
                 "" => String::new(),

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
 use object_store::multipart::MultipartStore;
@@ -20,25 +21,63 @@ const PART_BYTES: usize = 8 << 20;
 const PARTS_IN_FLIGHT: usize = 2;
 
 impl S3 {
+    /// Uploads with or without checksums, as last time, and the other way if the service rejects that.
     pub(super) async fn upload(&self, key: &Key, path: &Path) -> Result<()> {
+        let omits = self.omits_checksums.load(Ordering::Relaxed);
+        let rejected = AtomicBool::new(false);
+        let first = match self.upload_as(omits, key, path, &rejected).await {
+            Err(error) if rejected.load(Ordering::Relaxed) => error,
+            result => return result,
+        };
+        let Err(second) = self.upload_as(!omits, key, path, &rejected).await else {
+            self.omits_checksums.store(!omits, Ordering::Relaxed);
+            return Ok(());
+        };
+        // Either error may be the one that the operator can fix.
+        Err(match (first, second) {
+            (Error::Target { what, cause }, Error::Target { cause: other, .. })
+                if cause != other =>
+            {
+                let way = if omits { "with" } else { "without" };
+                Error::target(what, format!("{cause}; {way} a checksum: {other}"))
+            }
+            (first, _) => first,
+        })
+    }
+
+    async fn upload_as(
+        &self,
+        omits_checksums: bool,
+        key: &Key,
+        path: &Path,
+        rejected: &AtomicBool,
+    ) -> Result<()> {
+        let store = if omits_checksums {
+            &self.store
+        } else {
+            &self.with_checksums
+        };
         let file = tokio::fs::File::open(path)
             .await
             .map_err(read_error(path))?;
         let size = file.metadata().await.map_err(read_error(path))?.len();
         let file = Arc::new(file.into_std().await);
-        let failed = |error| self.failed("write", key.as_ref(), &error);
+        let failed = |error| {
+            rejected.fetch_or(is_rejection(&error), Ordering::Relaxed);
+            self.failed("write", key.as_ref(), &error)
+        };
         if size <= PART_BYTES as u64 {
             let payload = read_part(&file, path, 0, size).await?;
-            let put = self.store.put_opts(key, payload, PutOptions::default());
+            let put = store.put_opts(key, payload, PutOptions::default());
             return put.await.map(drop).map_err(failed);
         }
-        let id = self.store.create_multipart(key).await.map_err(failed)?;
+        let id = store.create_multipart(key).await.map_err(failed)?;
         let (id, file) = (&id, &file);
         let upload = async {
             let mut parts: Vec<_> = stream::iter((0..size).step_by(PART_BYTES).enumerate())
                 .map(|(index, offset)| async move {
                     let payload = read_part(file, path, offset, size).await?;
-                    let part = self.store.put_part(key, id, index, payload).await;
+                    let part = store.put_part(key, id, index, payload).await;
                     Ok::<_, Error>((index, part.map_err(failed)?))
                 })
                 .buffer_unordered(PARTS_IN_FLIGHT)
@@ -46,13 +85,13 @@ impl S3 {
                 .await?;
             parts.sort_unstable_by_key(|(index, _)| *index);
             let parts = parts.into_iter().map(|(_, part)| part).collect();
-            let complete = self.store.complete_multipart(key, id, parts);
+            let complete = store.complete_multipart(key, id, parts);
             complete.await.map(drop).map_err(failed)
         };
         let result = upload.await;
         if result.is_err() {
             // The upload's error is the one to report, and a stalled endpoint must not delay it further.
-            let _ = tokio::time::timeout(self.stall, self.store.abort_multipart(key, id)).await;
+            let _ = tokio::time::timeout(self.stall, store.abort_multipart(key, id)).await;
         }
         result
     }
@@ -103,6 +142,13 @@ impl S3 {
             options.range = Some(GetRange::Offset(received));
         }
     }
+}
+
+/// Whether the service may have objected to a checksum, or to its absence. Services share no error code for either.
+fn is_rejection(error: &object_store::Error) -> bool {
+    let text = error.to_string();
+    let has_status = |status| text.contains(&format!("status code: {status}"));
+    [400, 403, 501].into_iter().any(has_status)
 }
 
 /// Reads the part at `offset` of a file of `size` bytes.
