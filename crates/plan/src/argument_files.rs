@@ -1,5 +1,7 @@
 //! The files that components' `extraArgs` name, and what is wrong with them across the hosts.
 
+mod references;
+
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{ExtraArgs, ValidSpec};
 use khactl_model::state::Role;
@@ -7,6 +9,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::encryption::{self, EncryptionConfig};
+
+pub use references::References;
 
 /// Inputs that decide who may do what, or how data is stored: a request must get the same result on every host.
 const SHARED: [&str; 14] = [

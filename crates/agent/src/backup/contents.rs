@@ -1,4 +1,5 @@
-//! What an archive holds besides etcd's data: the cluster state, its sealing key, and the files that arguments name.
+//! What an archive holds besides etcd's data: the cluster state, its sealing key, and the files that arguments name or
+//! that those refer to.
 
 use khactl_host::access;
 use khactl_host::files::{self, Attributes};
@@ -8,9 +9,9 @@ use khactl_model::state::{ClusterState, IDENTITY_KEY, Key, READ_KEYS};
 use khactl_pki::SealingKey;
 use khactl_plan::argument_files::{Access, FileUse, uses};
 use khactl_plan::encryption::{FLAG, NO_ENCRYPTION, configuration, with_read_keys};
-use khactl_plan::sha256_hex;
+use khactl_plan::{sha256_hex, spec_files};
 use khactl_raft::Machine;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::sync::Arc;
 use zeroize::Zeroizing;
@@ -18,6 +19,7 @@ use zeroize::Zeroizing;
 use super::{io_refused, work};
 use crate::config::Config;
 use crate::pki::issue;
+use crate::preflight;
 use crate::refused::{Refused, host_refused};
 use crate::state::machine::{ClusterMachine, snapshot_of};
 use crate::state::node::Node;
@@ -50,24 +52,46 @@ impl Contents {
         spec: &ValidSpec,
     ) -> Result<(Self, Vec<String>), Refused> {
         let (mut files, mut warnings) = (Vec::new(), Vec::new());
-        for file in uses(spec) {
+        let mut seen = uses(spec);
+        let mut queue: VecDeque<_> = seen.iter().cloned().map(|file| (file, None)).collect();
+        while let Some((file, referrer)) = queue.pop_front() {
+            if !matches!(file.access, Access::Read | Access::ReadShared) {
+                continue;
+            }
             // khad writes the files below its own directory from the cluster state.
             let own = Path::new(&file.path).starts_with(node.config.data("pki"))
                 && !file.is_encryption_config();
-            if own || !matches!(file.access, Access::Read | Access::ReadShared) {
-                continue;
-            }
-            let user = file.component.user().unwrap_or_default();
-            let fault = match access::read_as(user, &file.path, FILE_BYTES_MAX + 1).await {
-                Ok(content) if content.len() <= FILE_BYTES_MAX => {
-                    files.push((file, Zeroizing::new(content)));
+            let read = if own {
+                let entry = spec_files::at(spec, file.component, &file.path);
+                let entry = entry.filter(|_| file.can_refer());
+                let content =
+                    entry.and_then(|entry| preflight::spec_files::content(Some(node), entry));
+                Ok(content.unwrap_or_default())
+            } else {
+                read(&file).await
+            };
+            let fault = match read {
+                Ok(content) => {
+                    let found = file.references(&content);
+                    warnings.extend(found.commands.iter().map(|command| {
+                        format!(
+                            "{} runs {command}, and backups contain no binaries",
+                            file.path
+                        )
+                    }));
+                    let new = found
+                        .files
+                        .into_iter()
+                        .filter(|other| seen.insert(other.clone()));
+                    queue.extend(new.map(|other| (other, Some(file.path.clone()))));
+                    files.extend((!own).then_some((file, content)));
                     continue;
                 }
-                Ok(_) => format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20),
                 Err(fault) => fault,
             };
+            let named = referrer.map_or_else(String::new, |path| format!("named in {path}, for "));
             let text = format!(
-                "{} (--{} of {}) cannot be backed up: {fault}",
+                "{} ({named}--{} of {}) cannot be backed up: {fault}",
                 file.path, file.flag, file.component
             );
             if file.is_encryption_config() {
@@ -89,6 +113,22 @@ impl Contents {
             },
             warnings,
         ))
+    }
+
+    /// The files that a host needs to run `spec`: those that its arguments name, and what the files of these flags referred to.
+    #[allow(dead_code)]
+    pub(crate) fn files_for(&self, spec: &ValidSpec) -> Vec<ArgumentFile> {
+        let former = self.state.spec_of_data();
+        let named: BTreeSet<_> = former.iter().flat_map(uses).collect();
+        let used = uses(spec);
+        let is_needed = |file: &FileUse| {
+            let same_flag =
+                |other: &FileUse| other.component == file.component && other.flag == file.flag;
+            used.contains(file)
+                || (file.can_refer() && !named.contains(file) && used.iter().any(same_flag))
+        };
+        let needed = self.files.iter().filter(|(file, _)| is_needed(file));
+        needed.cloned().collect()
     }
 
     /// As entries of an archive.
@@ -199,6 +239,16 @@ impl Contents {
     pub(crate) fn encryption(&self) -> Result<Secret, Refused> {
         effective_encryption(&self.state, &self.sealing, self.operator_encryption())
     }
+}
+
+/// Reads a file as its component's user, so that a backup holds nothing that the component could not read.
+async fn read(file: &FileUse) -> Result<Secret, String> {
+    let user = file.component.user().unwrap_or_default();
+    let content = Zeroizing::new(access::read_as(user, &file.path, FILE_BYTES_MAX + 1).await?);
+    if content.len() > FILE_BYTES_MAX {
+        return Err(format!("it is larger than {} MiB", FILE_BYTES_MAX >> 20));
+    }
+    Ok(content)
 }
 
 /// The configuration of khactl's keys, or else `operator`'s, with the cluster's read keys if it has any.

@@ -2,6 +2,7 @@
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::{EtcdStage, Role};
+use khactl_plan::argument_files::{Access, FileUse};
 use khactl_plan::effect::{Effect, ProcessSpec};
 
 use crate::fake::{FakeCluster, parse, spec};
@@ -162,4 +163,47 @@ fn each_apiserver_uses_its_own_hosts_etcd_only() {
             .iter()
             .any(|arg| arg == "--etcd-servers=https://127.0.0.1:2379")
     );
+}
+
+#[test]
+fn references_in_configuration_files_are_resolved_as_kubernetes_does() {
+    let references = |flag: &str, content: &str| {
+        let file = FileUse {
+            component: ComponentName::KubeApiserver,
+            flag: flag.to_owned(),
+            path: "/etc/k8s/main.yaml".to_owned(),
+            access: Access::ReadShared,
+        };
+        let found = file.references(content.as_bytes());
+        let paths = found.files.into_iter().map(|file| file.path);
+        paths.chain(found.commands).collect::<Vec<_>>().join(" ")
+    };
+    for (flag, content, expected) in [
+        (
+            "admission-control-config-file",
+            "plugins: [{path: ./a.yaml}, {path: /b}, {path: '', configuration: {kubeConfigFile: /c}}]",
+            "/b /c /etc/k8s/a.yaml",
+        ),
+        (
+            "authorization-config",
+            r#"{"authorizers": [{"webhook": {"connectionInfo": {"kubeConfigFile": "hook"}}}]}"#,
+            "/hook",
+        ),
+        (
+            "audit-webhook-config-file",
+            "clusters:\n- cluster: {certificate-authority: ../ca.crt, certificate-authority-data: AAAA}\n\
+             users:\n- user: {client-key: /k, exec: {command: login}}",
+            "/etc/ca.crt /k login",
+        ),
+        (
+            "authentication-config",
+            "anonymous: {conditions: [{path: /livez}]}",
+            "",
+        ),
+        ("cloud-config", "[Global]\nkubeconfig = x", ""),
+        ("audit-policy-file", "kubeconfig: /x", ""),
+        ("encryption-provider-config", "kubeconfig: /x", ""),
+    ] {
+        assert_eq!(references(flag, content), expected, "{flag}");
+    }
 }
