@@ -21,6 +21,17 @@ const URL: &str = "s3://backups/prod";
 const KEY: &str = "/etc/khactl/backup.key";
 const CREDENTIALS: &str = "/etc/khactl/s3.env";
 const ENCRYPTION: &str = "/etc/khactl/encryption.yaml";
+/// An argument names the first file, which refers to the second.
+const ADMISSION: [(&str, &str); 2] = [
+    (
+        "/etc/khactl/admission.yaml",
+        "apiVersion: apiserver.config.k8s.io/v1\nkind: AdmissionConfiguration\nplugins: [{name: PodSecurity, path: pods.yaml}]",
+    ),
+    (
+        "/etc/khactl/pods.yaml",
+        "apiVersion: pod-security.admission.config.k8s.io/v1\nkind: PodSecurityConfiguration",
+    ),
+];
 /// The etcd keys that only this test writes.
 const PREFIX: &str = "/khactl-test/";
 
@@ -44,6 +55,7 @@ fn conda_backups_survive_failures_and_bring_a_lost_cluster_back() {
     until("the problem is gone", SOON, || {
         cluster.problem("KHA3250").is_none().then_some(())
     });
+    a_missing_share_is_not_created_again(&site);
     a_killed_writer_leaves_no_gap_and_no_files(&site);
     a_drill_passes(&site);
     let mut random = Random::seeded();
@@ -52,6 +64,86 @@ fn conda_backups_survive_failures_and_bring_a_lost_cluster_back() {
         a_restore_to_a_revision_equals_the_live_dump(&site, &mut random);
     }
     the_runbook_restores_after_all_hosts_are_lost(&site, &mut random);
+}
+
+/// Without continuous backup, only probes notice a target that fails.
+#[test]
+fn long_a_hung_target_and_a_full_one_affect_no_other() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (cluster, share) = (Cluster::boot("e2etargets", 1), scratch.path().display());
+    let sh = |script: &str| cluster.sh("cp1", &format!("cd {share}; {script}"));
+    sh(
+        "mkdir hung small; mkfs.ext4 -q image 64M; mount -o loop image hung; mount -t tmpfs -o size=16m small small",
+    );
+    let recipient = sh(&format!(
+        "khactl backup keygen --out {KEY} >/dev/null; grep -oE -m1 'age1[0-9a-z]+' {KEY}"
+    ));
+    let spec = |count: u32| {
+        format!(
+            "{}  backup:\n\
+             \x20   recipients: [{recipient}]\n\
+             \x20   continuous: false\n\
+             \x20   schedule: '@yearly'\n\
+             \x20   retention: {{count: {count}, daily: 0, weekly: 0, monthly: 0}}\n\
+             \x20   targets: {{a-hung: {{directory: {share}/hung}}, good: {{directory: {share}/good}}, small: {{directory: {share}/small}}}}\n",
+            cluster.spec().yaml()
+        )
+    };
+    cluster.form_from(&spec(100));
+    let fulls = |target: &str| {
+        sh(&format!("find {target} -path '*/full/*' -type f"))
+            .lines()
+            .count()
+    };
+    let reported = |text: &str| {
+        let problems = cluster.status("cp1")?.problems;
+        Some(problems.iter().any(|problem| problem.text.contains(text)))
+    };
+    let await_report = |text: &str, present: bool| {
+        until(&format!("reported {text:?}: {present}"), SOON, || {
+            reported(text).filter(|found| *found == present)
+        });
+    };
+
+    cluster.step("a target fills up, and a lower retention frees it");
+    sh("for n in 1 2 3 4; do head -c 1000000 /dev/urandom | etcdctl put /khactl-test/$n; done");
+    sh("for n in 1 2 3 4 5; do khactl backup create; done");
+    await_report("target small", true);
+    assert!(fulls("good") > fulls("small") && fulls("small") > 1);
+    cluster.write("cp1", SPEC, &spec(1));
+    sh(&format!("khactl config apply -f {SPEC}"));
+    until("the old backups are gone", SOON, || {
+        (fulls("small") == 1).then_some(())
+    });
+    await_report("target small", false);
+
+    cluster.step("a target hangs");
+    let frozen = Frozen(&cluster, format!("{share}/hung"));
+    sh("mountpoint -q hung; fsfreeze --freeze hung");
+    await_report("target a-hung", true);
+    let created = sh("khactl backup create 2>&1");
+    assert!(
+        created.contains("has not responded") && created.contains("/good/"),
+        "{created}"
+    );
+    let listed = cluster.khactl("cp1", &["backup", "list"]).stdout;
+    assert!(
+        listed.contains("has not responded") && listed.contains("/full/"),
+        "{listed}"
+    );
+    let drill = sh("khactl backup drill 2>&1");
+    assert!(drill.contains("from target good"), "{drill}");
+    drop(frozen);
+    await_report("target a-hung", false);
+}
+
+/// Thaws a file system of cp1, whose agent could not exit otherwise.
+struct Frozen<'a>(&'a Cluster, String);
+
+impl Drop for Frozen<'_> {
+    fn drop(&mut self) {
+        let _ = self.0.run("cp1", "fsfreeze", &["--unfreeze", &self.1]);
+    }
 }
 
 /// Three hosts with backups, and what their operator keeps elsewhere.
@@ -77,18 +169,22 @@ impl<'a> Site<'a> {
         }
         for host in HOSTS {
             cluster.write_readable(host, ENCRYPTION, &encryption_configuration(&[1]));
+            for (path, text) in ADMISSION {
+                cluster.write_readable(host, path, text);
+            }
         }
         let recipient = cluster.sh("cp1", &format!("{keygen} -y {KEY}"));
         fs::create_dir(scratch.path().join("local")).expect("a directory");
         let spec = format!(
-            "{}    apiServer: {{extraArgs: {{encryption-provider-config: {ENCRYPTION}}}}}\n\
+            "{}    apiServer: {{extraArgs: {{encryption-provider-config: {ENCRYPTION}, admission-control-config-file: {}}}}}\n\
              \x20 backup:\n\
              \x20   recipients: [{recipient}]\n\
              \x20   targets:\n\
              \x20     local: {{directory: {share}/local}}\n\
              \x20     hosts: {{directory: /var/lib/khactl/backups, allHosts: true}}\n\
              \x20     offsite: {{url: '{URL}', endpoint: '{endpoint}'}}\n",
-            cluster.spec().yaml()
+            cluster.spec().yaml(),
+            ADMISSION[0].0
         );
         cluster.write("cp1", SPEC, &spec);
         cluster.sh("cp1", &format!("khactl init -f {SPEC} --no-wait"));
@@ -246,6 +342,20 @@ fn await_no_temporary_files(cluster: &Cluster, host: &str) {
     });
 }
 
+fn a_missing_share_is_not_created_again(site: &Site) {
+    let cluster = site.cluster;
+    cluster.step("the share disappears, and catches up afterwards");
+    let [local, away] = ["local", "away"].map(|name| format!("{}/{name}", site.share));
+    fs::rename(&local, &away).expect("a rename");
+    cluster.put("without-the-share");
+    until("the share is reported", SOON, || {
+        let problem = cluster.problem("KHA3250")?;
+        problem.text.contains("may not be mounted").then_some(())
+    });
+    assert!(!fs::exists(&local).expect("an answer"));
+    fs::rename(&away, &local).expect("a rename");
+}
+
 fn a_killed_writer_leaves_no_gap_and_no_files(site: &Site) {
     let cluster = site.cluster;
     let writer = until("there is a backup host", SOON, || site.backup_host());
@@ -366,6 +476,10 @@ fn the_runbook_restores_after_all_hosts_are_lost(site: &Site, random: &mut Rando
     // The operator copies the files that the restore has brought back.
     let restored = cluster.sh("cp4", &format!("cat {ENCRYPTION}"));
     cluster.write_readable("cp5", ENCRYPTION, &format!("{restored}\n"));
+    for (path, text) in ADMISSION {
+        assert_eq!(cluster.sh("cp4", &format!("cat {path}")), text);
+        cluster.write_readable("cp5", path, text);
+    }
     let token = cluster.follow_runbook("3. Create a join token", &[]);
     cluster.follow_runbook("4. Join", &[("TOKEN", token.trim())]);
     cluster.await_ready(2);

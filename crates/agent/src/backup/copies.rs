@@ -44,7 +44,14 @@ impl PeerCopies {
     }
 
     fn failed(&self, status: &Status) -> Error {
-        Error::target(&self.host, Refused::of_call("", status).wrong)
+        let refused = Refused::of_call("", status);
+        let cause = format!("{}: {}", self.host, refused.wrong);
+        match refused.code.as_str() {
+            Error::NOT_MOUNTED => Error::NotMounted { cause },
+            // Version 0.2.0 reports a full disk with the general code.
+            Error::TARGET_FULL | "KHA2511" => Error::TargetFull { cause },
+            _ => Error::target(&self.host, refused.wrong),
+        }
     }
 
     fn unreadable<T>(&self) -> Result<T, Error> {
@@ -135,6 +142,16 @@ impl Target for PeerCopies {
             self.step(self.client.clone().delete(request)).await?;
         }
         Ok(())
+    }
+
+    /// The other end takes a request to delete nothing as a probe.
+    async fn probe(&self, _: &str) -> Result<(), Error> {
+        let request = v1::DeleteCopiesRequest {
+            target: self.target.clone(),
+            paths: Vec::new(),
+        };
+        let answer = self.step(self.client.clone().delete(request)).await;
+        answer.map(drop)
     }
 
     async fn clusters(&self) -> Result<Vec<String>, Error> {

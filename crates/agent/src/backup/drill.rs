@@ -2,7 +2,7 @@
 
 mod control_plane;
 
-use khactl_backup::{Keys, Signer};
+use khactl_backup::{Catalog, Keys, Signer};
 use khactl_model::command::Command;
 use khactl_model::spec::BackupSpec;
 use khactl_model::state::{DrillRecord, DrillResult};
@@ -39,7 +39,7 @@ pub(super) async fn on_schedule(agent: &Agent, node: &Node, spec: &BackupSpec) {
     }
 }
 
-/// Runs a drill on the first of `places` that has a backup, and records it.
+/// Runs a drill on the first of `places` that can be listed and has a backup, and records it.
 ///
 /// # Errors
 /// The result could not be recorded. A drill that fails is a result.
@@ -58,12 +58,19 @@ pub(crate) async fn run(
         "",
     ));
     for place in places.iter().filter(|place| place.readable) {
-        outcome = restore(agent, node, place, detail)
-            .await
-            .map_err(|refused| Refused {
-                wrong: format!("target {}: {}", place.id, refused.wrong),
-                ..refused
-            });
+        let named = |refused: Refused| Refused {
+            wrong: format!("target {}: {}", place.id, refused.wrong),
+            ..refused
+        };
+        let cluster_id = &node.member.cluster_id;
+        let listed =
+            place.with(|target| async move { Catalog::read_fulls(&*target, cluster_id).await });
+        // A target that is down has a problem of its own, and must not keep the others from being tested.
+        if let Err(refused) = listed.await {
+            outcome = Err(named(refused));
+            continue;
+        }
+        outcome = restore(agent, node, place, detail).await.map_err(named);
         if !outcome
             .as_ref()
             .is_err_and(|refused| refused.code == NO_BACKUP)

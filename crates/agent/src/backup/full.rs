@@ -1,14 +1,20 @@
 //! Stores a full backup in targets, and prunes them.
 
-use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use khactl_backup::{Catalog, FullName, Manifest, Retention};
+use futures::{FutureExt, StreamExt};
+use khactl_backup::{Error, FullName, Manifest};
 use khactl_host::files::Owner;
 use khactl_model::command::Command;
 use khactl_model::spec::BackupSpec;
 use khactl_model::state::BackupRecord;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
 
 use super::create::{self, DOING};
+use super::prune::{Newest, prune};
 use super::targets::Place;
 use super::work::{WorkDir, require_room};
 use crate::refused::Refused;
@@ -16,6 +22,23 @@ use crate::state::backup::Activity;
 use crate::state::node::Node;
 
 const ARCHIVE: &str = "archive";
+/// How long a backup waits for a target that is still receiving an earlier one. Meanwhile it takes room on etcd's disk.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A place's ID, and where the backup is or why it is not.
+type Outcome = (String, Result<String, Refused>);
+
+/// Uploads in progress. Each sets or clears the problems of its place.
+pub(super) type Uploads<'a> = FuturesUnordered<BoxFuture<'a, Outcome>>;
+
+/// A backup that has been taken, and may still be on its way to some places.
+pub(super) struct Started<'a> {
+    pub manifest: Manifest,
+    pub warnings: Vec<String>,
+    pub uploads: Uploads<'a>,
+    /// Those of the uploads that have ended.
+    outcomes: Vec<Outcome>,
+}
 
 /// A backup that has reached at least one place.
 #[derive(Debug)]
@@ -37,52 +60,13 @@ pub(crate) async fn store(
     record: bool,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Stored, Refused> {
-    let _one = node.backup.full.lock().await;
-    let work = WorkDir::new(&node.config)?;
-    // The archive shares a disk with etcd, and may not compress at all.
-    let size = create::etcd(DOING, node)?
-        .status()
-        .await
-        .map_or(0, |status| status.db_size);
-    require_room(DOING, &work.path(""), size)?;
-    let recipients = create::recipients(&spec.recipients)?;
-    let taken = create::take(
-        node,
-        Some(recipients),
-        work.create(ARCHIVE, Owner::ROOT)?,
-        progress,
-    )
-    .await?;
-    let description = &taken.manifest.description;
-    let (path, file) = (
-        FullName::of(description).path(&description.cluster_id),
-        work.path(ARCHIVE),
-    );
-    let mut unrecorded = record.then(|| BackupRecord {
-        created_at_ms: description.created_at_ms,
-        host_name: description.host.clone(),
-        revision: description.revision,
-        inputs: taken.inputs.clone(),
-    });
-    let (mut outcomes, mut warnings) = (Vec::new(), taken.warnings.clone());
-    let mut uploads = FuturesUnordered::new();
-    for place in places {
-        uploads.push(upload(node, spec, place, &path, &file));
-    }
-    while let Some((id, outcome)) = uploads.next().await {
-        if let Some(record) = unrecorded.take_if(|_| outcome.is_ok()) {
-            let actor = format!("host:{}", node.member.host_name);
-            match node.propose(&actor, Command::RecordBackup(record)).await {
-                Ok(_) => drop(node.barrier().await),
-                Err(refused) => warnings.push(format!(
-                    "the backup is stored, but `status` will not show it: {}",
-                    refused.wrong
-                )),
-            }
-        }
-        outcomes.push((id, outcome));
-    }
-    drop(uploads);
+    let Started {
+        manifest,
+        mut warnings,
+        uploads,
+        mut outcomes,
+    } = start(node, spec, places, record, progress).await?;
+    outcomes.extend(uploads.collect::<Vec<_>>().await);
     let failures: Vec<_> = outcomes
         .iter()
         .filter_map(|(id, outcome)| Some((id, outcome.as_ref().err()?)))
@@ -100,9 +84,8 @@ pub(crate) async fn store(
         ));
     }
     warnings.extend(lines);
-    tracing::info!(path, "a full backup was stored");
     Ok(Stored {
-        manifest: taken.manifest,
+        manifest,
         locations: outcomes
             .into_iter()
             .filter_map(|(id, outcome)| Some(format!("{id}: {}", outcome.ok()?)))
@@ -111,38 +94,105 @@ pub(crate) async fn store(
     })
 }
 
-/// Prunes only after a success, so a failing target keeps what it has.
+/// The first part of [`store`]: takes the backup and, with `record`, waits until one place has it or all have failed. The caller
+/// drives the remaining uploads, so a slow place delays neither the next backup nor the other places.
+///
+/// # Errors
+/// It could not be taken.
+pub(super) async fn start<'a>(
+    node: &'a Node,
+    spec: &'a BackupSpec,
+    places: &[Place],
+    record: bool,
+    progress: &(dyn Fn(u64, u64) + Send + Sync),
+) -> Result<Started<'a>, Refused> {
+    let _one = node.backup.full.lock().await;
+    let work = Arc::new(WorkDir::new(&node.config)?);
+    // The archive shares a disk with etcd, and may not compress at all.
+    let size = create::etcd(DOING, node)?
+        .status()
+        .await
+        .map_or(0, |status| status.db_size);
+    require_room(DOING, &work.path(""), size)?;
+    let recipients = create::recipients(&spec.recipients)?;
+    let taken = create::take(
+        node,
+        Some(recipients),
+        work.create(ARCHIVE, Owner::ROOT)?,
+        progress,
+    )
+    .await?;
+    let description = &taken.manifest.description;
+    let path = FullName::of(description).path(&description.cluster_id);
+    let mut unrecorded = record.then(|| BackupRecord {
+        created_at_ms: description.created_at_ms,
+        host_name: description.host.clone(),
+        revision: description.revision,
+        inputs: taken.inputs.clone(),
+    });
+    let (mut outcomes, mut warnings) = (Vec::new(), taken.warnings.clone());
+    let mut uploads = Uploads::new();
+    for place in places.iter().cloned() {
+        let (work, path) = (Arc::clone(&work), path.clone());
+        let uploaded = async move {
+            let stored = upload(node, spec, &place, &path, &work.path(ARCHIVE)).await;
+            (
+                place.id,
+                stored.map(|()| format!("{}/{path}", place.location)),
+            )
+        };
+        uploads.push(uploaded.boxed());
+    }
+    while unrecorded.is_some()
+        && let Some((id, outcome)) = uploads.next().await
+    {
+        if let Some(record) = unrecorded.take_if(|_| outcome.is_ok()) {
+            let actor = format!("host:{}", node.member.host_name);
+            match node.propose(&actor, Command::RecordBackup(record)).await {
+                Ok(_) => drop(node.barrier().await),
+                Err(refused) => warnings.push(format!(
+                    "the backup is stored, but `status` will not show it: {}",
+                    refused.wrong
+                )),
+            }
+        }
+        outcomes.push((id, outcome));
+    }
+    Ok(Started {
+        manifest: taken.manifest,
+        warnings,
+        uploads,
+        outcomes,
+    })
+}
+
+/// Stores an archive and prunes. A place without room is pruned first; one that fails otherwise keeps what it has.
 async fn upload(
     node: &Node,
     spec: &BackupSpec,
     place: &Place,
     path: &str,
-    file: &std::path::Path,
-) -> (String, Result<String, Refused>) {
-    let stored = place
-        .with(|target| async move { target.put(path, file).await })
-        .await;
-    place.note(node, Activity::Full, stored.as_ref().err());
-    if stored.is_ok() {
-        let kept = spec.retention;
-        let retention = Retention {
-            count: kept.count,
-            hourly: kept.hourly,
-            daily: kept.daily,
-            weekly: kept.weekly,
-            monthly: kept.monthly,
-        };
-        let cluster_id = &node.member.cluster_id;
-        let pruned = place.with(|target| async move {
-            let old = Catalog::read(&*target, cluster_id)
-                .await?
-                .prunable(&retention, cluster_id);
-            target.delete(&old).await
-        });
-        place.note(node, Activity::Prune, pruned.await.err().as_ref());
+    file: &Path,
+) -> Result<(), Refused> {
+    let turn = timeout(QUEUE_TIMEOUT, place.upload.lock()).await;
+    let put = || place.with(|target| async move { target.put(path, file).await });
+    let mut stored = if turn.is_ok() {
+        put().await
+    } else {
+        Err(Refused::new(
+            "KHA2552",
+            DOING,
+            "it is still receiving an earlier backup",
+            "check the target's speed, or take full backups less often",
+        ))
+    };
+    let is_full = |failure: &Refused| failure.code == Error::TARGET_FULL;
+    if stored.as_ref().is_err_and(is_full) && prune(node, spec, place, Newest::Unverified).await {
+        stored = put().await;
     }
-    (
-        place.id.clone(),
-        stored.map(|()| format!("{}/{path}", place.location)),
-    )
+    place.note(node, Activity::Full, stored.as_ref().err());
+    stored?;
+    tracing::info!(place = place.id, path, "a full backup was stored");
+    prune(node, spec, place, Newest::JustStored).await;
+    Ok(())
 }

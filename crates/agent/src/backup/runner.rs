@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::spool::Spool;
-use super::targets::{Place, places};
-use super::{drill, schedule, shipper};
+use super::targets::{Place, places, reserve};
+use super::{drill, monitor, schedule, shipper};
 use crate::state::agent::Agent;
 use crate::state::backup::Activity;
 use crate::state::current_spec::CurrentSpec;
@@ -76,7 +76,7 @@ fn setup(node: &Node, current: &mut CurrentSpec) -> Option<Setup> {
 async fn serve(agent: &Agent, node: &Node, spec: &ValidSpec) {
     let Some(backup) = &spec.backup else { return };
     let places = places(node, backup);
-    let spool = Spool::new(&node.config, &places);
+    let spool = Spool::new(&node.config, &places, reserve(node));
     let uploads = join_all(places.iter().map(|place| spool.upload(node, place)));
     let lead = async {
         loop {
@@ -99,12 +99,16 @@ async fn take_backups(
     spool: &Spool,
 ) {
     let Some(backup) = &spec.backup else { return };
+    for place in places {
+        place.update_share(node);
+    }
     // Counts the times that the shipper has started. A full backup must not precede the first, or its chain would have a gap.
     let (started, starts) = watch::channel(0);
     tokio::join!(
         shipper::run(node, spec, backup, places, spool, &started),
         schedule::run(node, spec, backup, places, spool, starts),
         drill::on_schedule(agent, node, backup),
+        join_all(places.iter().map(|place| monitor::run(node, backup, place))),
     );
 }
 

@@ -1,16 +1,18 @@
 //! Takes full backups when they are due, and for a target that lacks the newest or has a gap after it.
 
+use futures::StreamExt;
 use futures::future::join_all;
 use khactl_backup::Catalog;
 use khactl_model::spec::{BackupSpec, ValidSpec};
+use khactl_model::status::Problem;
 use khactl_plan::backup::full_is_due;
 use khactl_plan::problem::BACKUP_FAILING;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use super::contents::Contents;
 use super::create::{self, DOING};
-use super::full;
+use super::full::{self, Uploads};
 use super::spool::Spool;
 use super::targets::Place;
 use crate::refused::{Refused, problem};
@@ -18,6 +20,8 @@ use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
 
+/// An advisory: full backups lack a file that a component needs.
+const FILE_LEFT_OUT: &str = "KHA3265";
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// How often the files that arguments name are read for changes.
 const INPUTS_EVERY_MS: u64 = 30_000;
@@ -54,7 +58,33 @@ pub(super) async fn run(
     backup: &BackupSpec,
     places: &[Place],
     spool: &Spool,
+    starts: watch::Receiver<u64>,
+) {
+    let (sender, mut started) = mpsc::channel(1);
+    let finish_uploads = async {
+        let mut running = Uploads::new();
+        loop {
+            tokio::select! {
+                Some(uploads) = started.recv() => running.extend::<Uploads<'_>>(uploads),
+                Some(_) = running.next() => {}
+            }
+        }
+    };
+    tokio::select! {
+        () = finish_uploads => {}
+        () = take_when_due(node, spec, backup, places, spool, starts, &sender) => {}
+    }
+}
+
+/// Never returns. Sends unfinished uploads to `background`.
+async fn take_when_due<'a>(
+    node: &'a Node,
+    spec: &ValidSpec,
+    backup: &'a BackupSpec,
+    places: &[Place],
+    spool: &Spool,
     mut starts: watch::Receiver<u64>,
+    background: &mpsc::Sender<Uploads<'a>>,
 ) {
     let _ = starts.wait_for(|count| *count > 0).await;
     let (mut retry, mut checks) = (Backoff::default(), vec![Backoff::default(); places.len()]);
@@ -69,9 +99,11 @@ pub(super) async fn run(
             inputs_due_ms = time::boot_ms() + INPUTS_EVERY_MS;
             // Files that cannot be read make a backup due, whose failure then says why.
             let gathered = Contents::gather(DOING, node, spec).await;
-            inputs = gathered
-                .map(|(contents, _)| contents.inputs())
+            let warnings;
+            (inputs, warnings) = gathered
+                .map(|(contents, warnings)| (contents.inputs(), warnings))
                 .unwrap_or_default();
+            advise(node, warnings);
         }
         if !is_due(&inputs) {
             retry = Backoff::default();
@@ -79,10 +111,10 @@ pub(super) async fn run(
             if lacking.is_empty() {
                 node.backup.note("", Activity::Full, None);
             } else {
-                take(node, backup, &lacking, false).await;
+                take(node, backup, &lacking, false, background).await;
             }
         } else if retry.is_over() {
-            take(node, backup, places, true).await;
+            take(node, backup, places, true, background).await;
             checks.fill(Backoff::default());
             // Forgotten as soon as no backup is due.
             retry.wait(RETRY_MAX_MS);
@@ -91,16 +123,34 @@ pub(super) async fn run(
     }
 }
 
-async fn take(node: &Node, backup: &BackupSpec, places: &[Place], record: bool) {
-    let stored = full::store(node, backup, places, record, &|_, _| {}).await;
-    for warning in stored.iter().flat_map(|stored| &stored.warnings) {
-        tracing::warn!("{warning}");
-    }
+async fn take<'a>(
+    node: &'a Node,
+    backup: &'a BackupSpec,
+    places: &[Place],
+    record: bool,
+    background: &mpsc::Sender<Uploads<'a>>,
+) {
+    let started = full::start(node, backup, places, record, &|_, _| {}).await;
     // Each failing target has a problem of its own.
-    let failure = stored
-        .err()
-        .filter(|failure| !failure.wrong.starts_with("target "));
-    note_failure(node, Activity::Full, failure);
+    note_failure(node, Activity::Full, started.as_ref().err().cloned());
+    if let Ok(started) = started {
+        for warning in &started.warnings {
+            tracing::warn!("{warning}");
+        }
+        let _ = background.send(started.uploads).await;
+    }
+}
+
+/// Shows in `status` which files the backups lack.
+fn advise(node: &Node, warnings: Vec<String>) {
+    let advisories = warnings.into_iter().map(|text| Problem {
+        code: FILE_LEFT_OUT.to_owned(),
+        host: node.member.host_name.clone(),
+        text,
+        advice: "make the file readable or move it to `spec.files`; otherwise keep a copy, which a restore on a clean host needs"
+            .to_owned(),
+    });
+    node.backup.advise(advisories.collect());
 }
 
 /// Sets or clears the problem that a backup cannot be taken from etcd.
@@ -112,14 +162,24 @@ pub(super) fn note_failure(node: &Node, activity: Activity, failure: Option<Refu
     node.backup.note("", activity, found);
 }
 
-/// Lists the places whose turn it is, and gives those that need a full backup.
+/// Returns the targets that need a full backup, among those due for a check.
 async fn lacking(
     node: &Node,
     places: &[Place],
     spool: &Spool,
     checks: &mut [Backoff],
 ) -> Vec<Place> {
-    if !checks.iter().any(|check| check.is_over()) {
+    // A target that fails its probe could not take a backup, and listing it could delay the next one.
+    let is_due = |place: &Place, check: &Backoff| {
+        check.is_over()
+            && !place.is_uploading()
+            && !node.backup.is_failing(&place.id, Activity::Probe)
+    };
+    if !places
+        .iter()
+        .zip(&*checks)
+        .any(|(place, check)| is_due(place, check))
+    {
         return Vec::new();
     }
     let position = async { create::etcd(DOING, node).ok()?.position().await.ok() };
@@ -137,7 +197,7 @@ async fn lacking(
     for (place, check) in places
         .iter()
         .zip(checks)
-        .filter(|(_, check)| check.is_over())
+        .filter(|(place, check)| is_due(place, check))
     {
         looks.push(async move {
             let catching_up = spool.has_backlog(place);

@@ -2,11 +2,13 @@
 //! up later, also if this host no longer takes the backups.
 
 use futures::future::join_all;
-use khactl_backup::SegmentName;
+use khactl_backup::{Reserve, SegmentName};
+use khactl_host::network::disk_space;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -22,6 +24,9 @@ use crate::time;
 const DOING: &str = "spool a backup segment";
 /// Beyond this the oldest segments are dropped. The target then has a gap, and gets a full backup.
 const BYTES_MAX: u64 = 1 << 30;
+/// The limit while the disk is down to etcd's reserve: enough for a target that keeps up.
+const BYTES_MAX_WHEN_SHORT: u64 = 64 << 20;
+const BLOCK_BYTES: u64 = 4096;
 const UPLOADS_AT_ONCE: usize = 8;
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(15);
@@ -31,11 +36,14 @@ pub(super) struct Spool {
     root: PathBuf,
     queues: Vec<PathBuf>,
     added: watch::Sender<()>,
+    reserve: Reserve,
+    /// At least the disk space of the longest queue, so that most additions need no scan.
+    bytes: AtomicU64,
 }
 
 impl Spool {
     /// Drops the queues of places that are gone.
-    pub(super) fn new(config: &Config, places: &[Place]) -> Self {
+    pub(super) fn new(config: &Config, places: &[Place], reserve: Reserve) -> Self {
         let root = config.data(BACKUP_SPOOL);
         let queues: Vec<PathBuf> = places.iter().map(|place| root.join(&place.id)).collect();
         for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
@@ -47,11 +55,14 @@ impl Spool {
             root,
             queues,
             added: watch::Sender::default(),
+            reserve,
+            bytes: BYTES_MAX.into(),
         }
     }
 
     /// Queues the segment with that object path for every place. The queues share one copy.
     pub(super) async fn add(&self, path: &str, bytes: Vec<u8>) -> Result<(), Refused> {
+        self.make_room(bytes.len() as u64).await;
         require_room(DOING, &self.root, bytes.len() as u64)?;
         let name = path.rsplit('/').next().unwrap_or_default().to_owned();
         let (root, queues) = (self.root.clone(), self.queues.clone());
@@ -83,6 +94,25 @@ impl Spool {
             .map_err(|error| io_refused(DOING, &self.root, &error))?;
         self.added.send_replace(());
         Ok(())
+    }
+
+    /// Drops the backlog of targets that do not keep up, so that it takes room neither from etcd nor from the other targets.
+    async fn make_room(&self, size: u64) {
+        let short =
+            disk_space(&self.root).is_ok_and(|space| space.free < self.reserve.bytes(space.total));
+        let limit = if short {
+            BYTES_MAX_WHEN_SHORT
+        } else {
+            BYTES_MAX
+        };
+        let size = size.next_multiple_of(BLOCK_BYTES);
+        if self.bytes.fetch_add(size, Ordering::Relaxed) + size > limit {
+            let queues = self.queues.clone();
+            let longest =
+                blocking(move || queues.iter().map(|queue| trim(queue, size, limit)).max());
+            self.bytes
+                .store(longest.await.unwrap_or(0) + size, Ordering::Relaxed);
+        }
     }
 
     /// Whether more is waiting for a place than the segment that has just been cut.
@@ -138,27 +168,66 @@ async fn drain(
     Ok(())
 }
 
-/// The segments of a queue, oldest first, after those beyond its limit have been dropped.
+/// The segments of a queue, oldest first.
 fn waiting(queue: &Path) -> Vec<(SegmentName, PathBuf)> {
     let entries = fs::read_dir(queue).into_iter().flatten().flatten();
     let mut found: Vec<_> = entries
         .filter_map(|entry| {
-            let name = SegmentName::parse(entry.file_name().to_str()?)?;
-            Some((name, entry.path(), entry.metadata().ok()?.len()))
+            Some((
+                SegmentName::parse(entry.file_name().to_str()?)?,
+                entry.path(),
+            ))
         })
         .collect();
-    found.sort_unstable_by_key(|(name, ..)| (name.last, name.to_ms));
-    let mut total: u64 = found.iter().map(|(.., size)| size).sum();
-    found.retain(|(_, file, size)| {
-        let keep = total <= BYTES_MAX;
-        if !keep {
-            remove(file);
-            total -= size;
-        }
-        keep
-    });
+    found.sort_unstable_by_key(|(name, _)| (name.last, name.to_ms));
     found
-        .into_iter()
-        .map(|(name, file, _)| (name, file))
-        .collect()
+}
+
+/// If `size` more bytes would take a queue beyond `limit`, drops its oldest segments down to half of that. Returns the disk space
+/// of the rest.
+fn trim(queue: &Path, size: u64, limit: u64) -> u64 {
+    let files = waiting(queue).into_iter().filter_map(|(_, file)| {
+        let space = file.metadata().ok()?.len().next_multiple_of(BLOCK_BYTES);
+        Some((file, space))
+    });
+    let files: Vec<_> = files.collect();
+    let mut total: u64 = files.iter().map(|(_, space)| space).sum();
+    if total + size > limit {
+        tracing::warn!(queue = %queue.display(), "dropping the oldest segments of a backup target that does not keep up");
+        for (file, space) in files {
+            if total <= limit / 2 {
+                break;
+            }
+            remove(&file);
+            total -= space;
+        }
+    }
+    total
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queue_at_its_limit_loses_its_oldest_segments() {
+        let queue = tempfile::tempdir().unwrap();
+        for revision in 1..=8 {
+            let name = SegmentName {
+                timeline: 1,
+                first: revision,
+                last: revision,
+                from_ms: revision,
+                to_ms: revision,
+            };
+            fs::write(queue.path().join(name.file_name()), "small").unwrap();
+        }
+        let trimmed = |limit| trim(queue.path(), BLOCK_BYTES, limit * BLOCK_BYTES) / BLOCK_BYTES;
+        assert_eq!((trimmed(9), trimmed(8)), (8, 4));
+        let left: Vec<_> = waiting(queue.path())
+            .iter()
+            .map(|(name, _)| name.last)
+            .collect();
+        assert_eq!(left, [5, 6, 7, 8]);
+    }
 }

@@ -1,11 +1,16 @@
 //! The places that `spec.backup.targets` stands for on this host.
 
-use khactl_backup::{Directory, S3, S3Credentials, S3Options, Target};
+use khactl_backup::{
+    Directory, Reserve, S3, S3Credentials, S3Options, Safeguards, Supervised, Target,
+};
 use khactl_model::spec::{BackupSpec, S3Spec, TargetSpec, ValidSpec};
 use khactl_model::state::Role;
 use khactl_model::status::Problem;
-use khactl_plan::problem;
+use khactl_plan::{etcd_quota_bytes, problem};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::sync::Mutex;
 
 use super::copies::PeerCopies;
 use super::refused;
@@ -15,6 +20,8 @@ use crate::state::backup::Activity;
 use crate::state::node::Node;
 
 const DOING: &str = "open a backup target";
+/// How long a bucket or another host may take to answer a probe. Longer than the limit of that host's own directory.
+pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
 /// One place that holds backups. A target with `allHosts` is one for each control-plane host, so that each fails alone.
 #[derive(Debug, Clone)]
@@ -27,9 +34,25 @@ pub(crate) struct Place {
     pub readable: bool,
     /// The error says why it cannot be used at all.
     pub target: Result<Arc<dyn Target>, Refused>,
+    /// Held while a full backup is stored here and the older ones are pruned.
+    pub upload: Arc<Mutex<()>>,
+    /// For a share: its spec, and [`Safeguards::established`].
+    share: Option<(TargetSpec, Arc<AtomicBool>)>,
 }
 
 impl Place {
+    /// Whether a full backup is being stored here.
+    pub(super) fn is_uploading(&self) -> bool {
+        self.upload.try_lock().is_err()
+    }
+
+    /// Learns from the cluster state whether a share already has backups, which another host may have written.
+    pub(super) fn update_share(&self, node: &Node) {
+        if let Some((spec, established)) = &self.share {
+            established.fetch_or(spec.is_established_share(&node.state()), Ordering::Relaxed);
+        }
+    }
+
     /// Sets or clears the problem of an activity in this place.
     pub(crate) fn note(&self, node: &Node, activity: Activity, failure: Option<&Refused>) {
         let (code, what) = match activity {
@@ -87,24 +110,34 @@ pub(crate) fn places(node: &Node, spec: &BackupSpec) -> Vec<Place> {
     let state = node.state();
     let mut places = Vec::new();
     for (name, target) in &spec.targets {
+        let share = target.is_share().then(|| (target.clone(), Arc::default()));
         let place = |id: String, readable, found| Place {
             id,
             location: target.location().to_owned(),
             readable,
             target: found,
+            upload: Arc::default(),
+            share: share.clone(),
+        };
+        let supervised = |inner, location: &str| -> Arc<dyn Target> {
+            Arc::new(Supervised {
+                inner,
+                location: location.to_owned(),
+                cluster_id: node.member.cluster_id.clone(),
+                limit: ANSWER_TIMEOUT,
+            })
         };
         match target {
             TargetSpec::S3(bucket) => {
-                let opened =
-                    credentials(node, name, bucket).and_then(|found| open_s3(bucket, found));
+                let opened = credentials(node, name, bucket)
+                    .and_then(|found| open_s3(bucket, found))
+                    .map(|opened| supervised(opened, target.location()));
                 places.insert(0, place(name.clone(), true, opened));
             }
             TargetSpec::Directory(directory) if !directory.all_hosts => {
-                places.push(place(
-                    name.clone(),
-                    true,
-                    Ok(Arc::new(Directory::new(&directory.directory))),
-                ));
+                let established = share.as_ref().map(|(_, flag)| Arc::clone(flag));
+                let opened = open_directory(node, &directory.directory, established);
+                places.push(place(name.clone(), true, Ok(Arc::new(opened))));
             }
             TargetSpec::Directory(directory) => {
                 let hosts = state.hosts.values();
@@ -113,16 +146,42 @@ pub(crate) fn places(node: &Node, spec: &BackupSpec) -> Vec<Place> {
                 {
                     let own = host.id == node.member.host_id;
                     let found: Arc<dyn Target> = if own {
-                        Arc::new(Directory::new(&directory.directory))
+                        Arc::new(open_directory(node, &directory.directory, None))
                     } else {
-                        Arc::new(PeerCopies::new(node, host, name))
+                        supervised(Arc::new(PeerCopies::new(node, host, name)), &host.name)
                     };
                     places.push(place(format!("{name}@{}", host.name), own, Ok(found)));
                 }
             }
         }
     }
+    for place in &places {
+        place.update_share(node);
+    }
     places
+}
+
+/// A directory target on this host.
+pub(crate) fn open_directory(
+    node: &Node,
+    path: &str,
+    established: Option<Arc<AtomicBool>>,
+) -> Directory {
+    Directory::new(path).with_safeguards(Safeguards {
+        cluster_id: node.member.cluster_id.clone(),
+        reserve: reserve(node),
+        established,
+        fstab: "/etc/fstab".into(),
+    })
+}
+
+/// The space that backups leave to this host's etcd.
+pub(super) fn reserve(node: &Node) -> Reserve {
+    let spec = node.state().readable_spec();
+    Reserve {
+        etcd_directory: node.config.data("etcd"),
+        quota_bytes: spec.map_or(0, |spec| etcd_quota_bytes(&spec)),
+    }
 }
 
 /// The name under which a target's credentials are sealed.

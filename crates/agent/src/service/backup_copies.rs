@@ -1,21 +1,20 @@
 //! Keeps the copies of backups that the backup host sends. Only the spec says where: a caller names a target, never a directory.
 
 use khactl_backup::{Directory, Target};
-use khactl_host::files::Owner;
 use khactl_model::spec::TargetSpec;
 use khactl_proto::v1::{self, backup_copies_server::BackupCopies};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::backup::work::{WorkDir, require_room};
-use crate::backup::{io_refused, refused};
+use crate::backup::refused;
+use crate::backup::targets::open_directory;
 use crate::refused::Refused;
 use crate::state::node::Node;
 
 const DOING: &str = "keep a copy of a backup";
-const COPY: &str = "copy";
+const CHUNKS_QUEUED: usize = 4;
 const NAMES_PER_PAGE: usize = 5_000;
 const STALL: Duration = Duration::from_mins(1);
 
@@ -48,7 +47,7 @@ impl BackupCopiesService {
             .and_then(|spec| spec.backup.as_ref()?.targets.get(name))
         {
             Some(TargetSpec::Directory(target)) if target.all_hosts => {
-                Ok(Directory::new(&target.directory))
+                Ok(open_directory(&self.node, &target.directory, None))
             }
             _ => {
                 let wrong = format!("this host's spec has no target {name:?} on all hosts");
@@ -94,24 +93,20 @@ impl BackupCopies for BackupCopiesService {
         let mut chunks = request.into_inner();
         let first = next(&mut chunks).await?.unwrap_or_default();
         let directory = self.directory(&first.target, [&first.path])?;
-        let work = WorkDir::new(&self.node.config)?;
-        require_room(DOING, &work.path(""), first.size)?;
-        let failed = |error| io_refused(DOING, &work.path(COPY), &error);
-        let mut file = tokio::fs::File::from_std(work.create(COPY, Owner::ROOT)?);
-        let (mut received, mut data) = (0, Some(first.data));
-        while let Some(bytes) = data.filter(|_| received <= first.size) {
-            received += bytes.len() as u64;
-            file.write_all(&bytes).await.map_err(failed)?;
-            data = next(&mut chunks).await?.map(|chunk| chunk.data);
-        }
-        file.flush().await.map_err(failed)?;
-        if received != first.size {
-            return Err(Status::data_loss(format!(
-                "received {received} bytes, but expected {}",
-                first.size
-            )));
-        }
-        let stored = directory.put(&first.path, &work.path(COPY)).await;
+        let (sender, received) = mpsc::channel(CHUNKS_QUEUED);
+        let receive = async move {
+            let mut data = Some(first.data);
+            while let Some(bytes) = data
+                && sender.send(bytes).await.is_ok()
+            {
+                data = next(&mut chunks).await?.map(|chunk| chunk.data);
+            }
+            Ok::<_, Status>(())
+        };
+        let stored = tokio::select! {
+            stored = directory.put_chunks(&first.path, first.size, received) => stored,
+            Err(status) = receive => return Err(status),
+        };
         stored.map_err(|error| refused(DOING, &error))?;
         Ok(Response::new(v1::PutCopyResponse {}))
     }
@@ -121,10 +116,13 @@ impl BackupCopies for BackupCopiesService {
         request: Request<v1::DeleteCopiesRequest>,
     ) -> Result<Response<v1::DeleteCopiesResponse>, Status> {
         let request = request.into_inner();
-        let deleted = self
-            .directory(&request.target, &request.paths)?
-            .delete(&request.paths)
-            .await;
+        let directory = self.directory(&request.target, &request.paths)?;
+        // A request without paths is a probe. Version 0.2.0 accepts it and does nothing.
+        let deleted = if request.paths.is_empty() {
+            directory.probe(&self.node.member.cluster_id).await
+        } else {
+            directory.delete(&request.paths).await
+        };
         deleted.map_err(|error| refused(DOING, &error))?;
         Ok(Response::new(v1::DeleteCopiesResponse {}))
     }

@@ -16,6 +16,8 @@ pub enum Activity {
     Full,
     /// Listing a target.
     List,
+    /// Checking that a target responds and has room.
+    Probe,
     /// Deleting old backups.
     Prune,
     /// Following etcd's changes.
@@ -39,6 +41,7 @@ struct Memory {
     shipped_until_ms: Option<i64>,
     /// By target, or under the empty name.
     problems: BTreeMap<(String, Activity), Problem>,
+    advisories: Vec<Problem>,
 }
 
 impl BackupView {
@@ -81,11 +84,31 @@ impl BackupView {
         memory.problems.insert(key, problem);
     }
 
+    /// Whether an activity has a problem in a target.
+    pub fn is_failing(&self, target: &str, activity: Activity) -> bool {
+        let key = (target.to_owned(), activity);
+        self.memory().problems.contains_key(&key)
+    }
+
     /// Clears the problems of the activities that have stopped.
     pub fn forget(&self, stopped: impl Fn(Activity) -> bool) {
-        self.memory()
+        let mut memory = self.memory();
+        memory
             .problems
             .retain(|(_, activity), _| !stopped(*activity));
+        if stopped(Activity::Full) {
+            memory.advisories.clear();
+        }
+    }
+
+    /// Replaces the advisories about what full backups lack.
+    pub fn advise(&self, advisories: Vec<Problem>) {
+        self.memory().advisories = advisories;
+    }
+
+    /// Those advisories.
+    pub fn advisories(&self) -> Vec<Problem> {
+        self.memory().advisories.clone()
     }
 
     /// One problem for each target and code.

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::ClusterSpec;
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::problem::Code;
 use super::scalars;
 use super::schedule::Schedule;
+use crate::state::ClusterState;
 
 const TARGETS_MAX: usize = 8;
 const RECIPIENTS_MAX: usize = 16;
@@ -143,6 +145,25 @@ impl TargetSpec {
             Self::Directory(spec) => spec.directory.trim_end_matches('/'),
             Self::S3(spec) => spec.url.trim_end_matches('/'),
         }
+    }
+
+    /// Whether it is one directory that all hosts are expected to see.
+    pub fn is_share(&self) -> bool {
+        matches!(self, Self::Directory(spec) if !spec.all_hosts)
+    }
+
+    /// Whether the spec had this share, under any name, when the last full backup was taken. If so, the cluster's directory must
+    /// exist in it. This is false for a new target, and after a restore on a clean host until its first backup.
+    pub fn is_established_share(&self, state: &ClusterState) -> bool {
+        let Some(last) = &state.backups.last_full else {
+            return false;
+        };
+        let mut revisions = state.specs.iter();
+        let active = revisions.rfind(|revision| revision.at_ms <= last.created_at_ms);
+        let spec = active.and_then(|revision| ClusterSpec::parse_in_force(&revision.yaml).ok());
+        let backup = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+        let mut targets = backup.iter().flat_map(|backup| backup.targets.values());
+        self.is_share() && targets.any(|other| other.is_share() && same_place(self, other))
     }
 }
 

@@ -3,6 +3,7 @@
 use khactl_model::command::{ChangeFiles, Command, SealedSecret};
 use khactl_model::component::ComponentName::{self, KubeApiserver, KubeScheduler};
 use khactl_model::spec::{AddressPrefix, HostFactsForSpec, InterfaceFacts, ValidSpec};
+use khactl_model::state::{BackupRecord, SpecRevision};
 use khactl_plan::addresses::{move_fault, next_address, vip_faults, vip_notes};
 use khactl_plan::effect::Effect;
 use khactl_plan::features::spec_requirement;
@@ -424,4 +425,55 @@ fn a_moved_host_gets_new_certificates_before_etcd_starts_and_no_address_is_share
     assert!(crate::fake::started(&cluster.plan("cp1")).is_empty());
     let members = vip_feed(&cluster.cx("cp2")).members;
     assert_eq!(members[0].address.ip(), address);
+}
+
+#[test]
+fn a_share_is_established_by_the_first_backup_after_it_enters_the_spec() {
+    let mut cluster = FakeCluster::of(1);
+    let mut tree = serde_json::to_value(&cluster.spec).unwrap();
+    let mut revise = |at_ms, targets| {
+        tree["spec"]["backup"] = serde_json::json!({
+            "recipients": ["age1gpvcd93nejcaet4a84s5s7w2smrpmg67qkngxjjhjya22zan0djsnt094t"],
+            "targets": targets,
+        });
+        SpecRevision {
+            revision: 0,
+            yaml: tree.to_string(),
+            actor: String::new(),
+            at_ms,
+        }
+    };
+    cluster.state.specs = vec![
+        revise(
+            10,
+            serde_json::json!({"a": {"directory": "/a"}, "b": {"directory": "/b", "allHosts": true}}),
+        ),
+        revise(
+            20,
+            serde_json::json!({"a2": {"directory": "/a/"}, "b": {"directory": "/b"}, "c": {"directory": "/c", "allHosts": true}}),
+        ),
+    ];
+    let backup = cluster
+        .state
+        .readable_spec()
+        .unwrap()
+        .backup
+        .clone()
+        .unwrap();
+    for (last_ms, expected) in [
+        (None, ""),
+        (Some(5), ""),
+        (Some(15), "a2"),
+        (Some(25), "a2 b"),
+    ] {
+        cluster.state.backups.last_full = last_ms.map(|created_at_ms| BackupRecord {
+            created_at_ms,
+            host_name: "cp1".to_owned(),
+            revision: 5,
+            inputs: String::new(),
+        });
+        let mut targets = backup.targets.clone();
+        targets.retain(|_, target| target.is_established_share(&cluster.state));
+        assert_eq!(targets.into_keys().collect::<Vec<_>>().join(" "), expected);
+    }
 }

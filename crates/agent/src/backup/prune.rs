@@ -1,0 +1,80 @@
+//! Deletes the backups of a target that the retention no longer keeps.
+
+use khactl_backup::{Catalog, Keys, Retention, read_archive};
+use khactl_model::spec::BackupSpec;
+use std::fs::File;
+
+use super::targets::Place;
+use super::work::{WorkDir, require_room};
+use super::{blocking, create, io_refused, refused};
+use crate::refused::Refused;
+use crate::state::backup::Activity;
+use crate::state::node::Node;
+
+const DOING: &str = "prune a backup target";
+
+/// What is known of the newest full backup in a target.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Newest {
+    /// This host has just stored it.
+    JustStored,
+    /// It may have been damaged since it was stored.
+    Unverified,
+}
+
+/// Prunes a target, and sets or clears its problem. Returns whether that succeeded.
+pub(super) async fn prune(node: &Node, spec: &BackupSpec, place: &Place, newest: Newest) -> bool {
+    let failure = delete_expired(node, spec, place, newest).await.err();
+    place.note(node, Activity::Prune, failure.as_ref());
+    failure.is_none()
+}
+
+async fn delete_expired(
+    node: &Node,
+    spec: &BackupSpec,
+    place: &Place,
+    newest: Newest,
+) -> Result<(), Refused> {
+    let (kept, unverified) = (spec.retention, newest == Newest::Unverified);
+    // Another host's copy cannot be verified from here, so the one before it stays too.
+    let least = if unverified && !place.readable { 2 } else { 1 };
+    let retention = Retention {
+        count: kept.count.max(least),
+        hourly: kept.hourly,
+        daily: kept.daily,
+        weekly: kept.weekly,
+        monthly: kept.monthly,
+    };
+    let cluster_id = &node.member.cluster_id;
+    let read = place.with(|target| async move { Catalog::read(&*target, cluster_id).await });
+    let catalog = read.await?;
+    let expired = &catalog.prunable(&retention, cluster_id);
+    if unverified && place.readable && !expired.is_empty() {
+        let fulls = catalog.fulls.iter();
+        let mut fulls = fulls.map(|(full, size)| (full.path(cluster_id), *size));
+        if let Some((path, size)) = fulls.rfind(|(path, _)| !expired.contains(path)) {
+            verify(node, place, &path, size).await?;
+        }
+    }
+    place
+        .with(|target| async move { target.delete(expired).await })
+        .await
+}
+
+/// Reads a whole archive.
+async fn verify(node: &Node, place: &Place, path: &str, size: u64) -> Result<(), Refused> {
+    let work = WorkDir::new(&node.config)?;
+    require_room(DOING, &work.path(""), size)?;
+    let copy = &work.path("archive");
+    place
+        .with(|target| async move { target.get(path, copy, &|_| ()).await })
+        .await?;
+    let input = File::open(copy).map_err(|error| io_refused(DOING, copy, &error))?;
+    let keys = create::with_cluster_keys(node, Keys::default());
+    let read = blocking(move || read_archive(input, &keys, None, &mut std::io::sink(), u64::MAX));
+    read.await.map(drop).map_err(|error| Refused {
+        wrong: format!("the newest one, {path}, cannot be verified: {error}"),
+        advice: "run `khactl backup create`; if the target has no room for it, move that file elsewhere first".to_owned(),
+        ..refused(DOING, &error)
+    })
+}
