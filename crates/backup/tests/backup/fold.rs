@@ -149,7 +149,7 @@ proptest! {
         steps in vec((btree_map(0..6_u8, any::<(bool, bool)>(), 1..4), 0..16_u8, -12..5_i64), 8..18),
         bounds in prop::array::uniform3(1..8_i64),
     ) {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
         runtime.block_on(compare_with_the_model(steps, bounds));
     }
 }

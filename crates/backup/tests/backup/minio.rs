@@ -98,6 +98,7 @@ impl Minio {
         let rule = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
             <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
         let mut configure = self.curl("s3", "/locked?object-lock=");
+        configure.args(["-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"]);
         run(configure.args(["-XPUT", "-d", rule]));
     }
 
