@@ -1,7 +1,7 @@
 //! Damaged hosts are rebuilt from the others, and only then. Each test uses one cluster under a writer.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt, chown};
+use std::os::unix::fs::{FileExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -321,10 +321,104 @@ fn two_damaged_hosts_are_not_repaired(cluster: &Cluster) {
         .khactl("cp1", &["repair", "cp2"])
         .refused_with("KHA2601");
     assert_eq!(cluster.operations("repair").unwrap().len(), before);
+    let advice = cluster
+        .khactl("cp2", &["recover", "--yes"])
+        .refused_with("KHA2541")
+        .advice;
+    assert!(
+        advice.starts_with("cp1 has the best") && !advice.contains("--force"),
+        "{advice}"
+    );
+    let wrong = cluster
+        .khactl("cp1", &["reset", "--yes"])
+        .refused_with("KHA2090")
+        .wrong;
+    assert!(wrong.starts_with("cp1 has the only intact copy"), "{wrong}");
+    let prompt = cluster.sh(
+        "cp1",
+        "echo no | script -qc 'khactl reset --force' /dev/null || true",
+    );
+    assert!(
+        prompt.contains("WARNING: cp1 has the only intact copy"),
+        "{prompt}"
+    );
     cluster.apply_with("  repair: {automatic: false}\n");
     for host in ["cp2", "cp3"] {
         let [member, aside] = paths(host);
         fs::rename(aside, member.join("wal")).unwrap();
     }
     cluster.await_ready(HOSTS);
+}
+
+const GOOD: &str = "original-value-0123456789";
+const BAD: &str = "ALTERED!-value-0123456789";
+
+fn value(cluster: &Cluster, host: &str) -> String {
+    let get = "etcdctl get --consistency s --print-value-only /test/value";
+    cluster.sh(host, get).trim().to_owned()
+}
+
+/// Makes the member of cp3 etcd's leader, and changes the value in its file as a faulty disk would.
+fn corrupt_the_leader(cluster: &Cluster) {
+    let members = cluster.leaders_status().unwrap().etcd;
+    let urls =
+        ["cp1", "cp2", "cp3"].map(|host| format!("https://{}:2379", cluster.host(host).address()));
+    let (urls, id) = (urls.join(","), &members[2].member_id);
+    cluster.sh(
+        "cp1",
+        &format!("etcdctl --endpoints {urls} move-leader {id}"),
+    );
+    let path = at(cluster, "cp3", "etcd/member/snap/db");
+    until("cp3 serves the altered value", SOON, || {
+        let (bytes, file) = (
+            fs::read(&path).ok()?,
+            fs::File::options().write(true).open(&path).ok()?,
+        );
+        for (offset, window) in (0..).zip(bytes.windows(GOOD.len())) {
+            if window == GOOD.as_bytes() {
+                file.write_all_at(BAD.as_bytes(), offset).unwrap();
+            }
+        }
+        (value(cluster, "cp3") == BAD).then_some(())
+    });
+}
+
+#[test]
+fn long_a_silently_corrupt_member_is_never_copied() {
+    let cluster = Cluster::boot("e2ecorrupt", HOSTS);
+    // etcd 3.5 compares hashes at startup only once it has a Raft snapshot.
+    let etcd = "  controlPlane:\n    etcd: {extraArgs: {snapshot-count: '10'}}\n";
+    let spec = cluster.spec().yaml().replace("  controlPlane:\n", etcd);
+    cluster.form_from(&format!("{spec}{NO_LIMIT}"));
+    cluster.sh("cp1", &format!("etcdctl put /test/value {GOOD} && for n in $(seq 30); do etcdctl put /test/other $n; done"));
+    let assert_good = || {
+        for host in cluster.names() {
+            assert_eq!(value(&cluster, &host), GOOD, "{host}");
+        }
+    };
+
+    cluster.step("a healthy host reboots");
+    cluster.await_repairs("cp3", 1, || {
+        corrupt_the_leader(&cluster);
+        while_off(&cluster, "cp1", |_| {});
+    });
+    assert_good();
+
+    cluster.step("a backup and a removal find the difference");
+    cluster.await_repairs("cp3", 1, || {
+        corrupt_the_leader(&cluster);
+        let told = cluster.sh(
+            "cp3",
+            "khactl backup create --unencrypted --out /run/backup.tar.zst 2>&1",
+        );
+        assert!(
+            told.contains("cp3 has hash") && told.contains("taken from the majority"),
+            "{told}"
+        );
+        cluster
+            .khactl("cp2", &["remove", "cp1", "--yes", "--force"])
+            .refused_with("KHA2543");
+        assert_eq!(cluster.await_problem("KHA3261").host, "cp3");
+    });
+    assert_good();
 }

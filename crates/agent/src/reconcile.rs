@@ -1,5 +1,6 @@
 //! The loops that compare what is with what should be, and execute the effects that `khactl_plan` returns.
 
+mod comparison_loop;
 pub(crate) mod endpoints;
 mod etcd_access;
 pub(crate) mod etcd_loop;

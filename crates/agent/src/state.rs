@@ -5,6 +5,7 @@ pub(crate) mod agent;
 pub(crate) mod backup;
 pub(crate) mod current_spec;
 pub(crate) mod etcd_client;
+pub(crate) mod etcd_hashes;
 pub(crate) mod features;
 pub(crate) mod fences;
 pub(crate) mod identities;

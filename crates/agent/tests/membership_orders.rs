@@ -281,6 +281,7 @@ impl World {
             raft: &self.raft,
             leader_id: self.leader_id,
             etcd_members: None,
+            etcd_hashes: None,
             fence_majority_since_ms: self.reports.fence_majority_since_ms(),
             unheard_ms: const { &BTreeMap::new() },
             turn_since_ms: None,

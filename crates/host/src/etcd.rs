@@ -57,6 +57,8 @@ pub struct EtcdStatus {
     pub member_id: u64,
     /// Its cluster's id.
     pub cluster_id: u64,
+    /// The revision of its own store.
+    pub revision: i64,
     /// Its version, for example `3.5.16`.
     pub version: String,
     /// Bytes of its database on disk.
@@ -198,6 +200,7 @@ impl EtcdClient {
         Ok(EtcdStatus {
             member_id: header.member_id,
             cluster_id: header.cluster_id,
+            revision: header.revision,
             version: answer.version,
             db_size: u64::try_from(answer.db_size).unwrap_or(0),
             db_size_in_use: u64::try_from(answer.db_size_in_use).unwrap_or(0),

@@ -368,6 +368,15 @@ pub struct HostReport {
     /// The directory of the bundle of the upgrade in progress, once this host has verified it.
     #[serde(default)]
     pub next_bundle: String,
+    /// The free space of the file system with etcd's data, also while etcd is down; `None` from older agents.
+    #[serde(default)]
+    pub etcd_free_bytes: Option<u64>,
+    /// The size of etcd's data directory, with a database that is still being received; `None` from older agents.
+    #[serde(default)]
+    pub etcd_data_bytes: Option<u64>,
+    /// The revision, compacted revision and hash that etcd logged when its startup check found a peer with another hash.
+    #[serde(default)]
+    pub etcd_startup_hash: Option<(i64, i64, u32)>,
 }
 
 /// How a component of a host is.

@@ -41,7 +41,7 @@ pub use journal::{DRAIN, RESTART};
 pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};
 pub use operation::{Operation, OperationState, Step};
 pub use removal::{ABORTED, IRREVOCABLE, Removal, RemovedHost};
-pub use repair::{CAUSE, COMPACT, DEFRAGMENT, EVICT, PART, Part, SET_ASIDE};
+pub use repair::{CAUSE, COMPACT, DEFRAGMENT, EVICT, OUTVOTED, PART, Part, SET_ASIDE};
 pub use token::{Token, TokenFault};
 pub use upgrade::{Release, Stage, Upgrade, Upgrades, minor_of};
 pub use users::{User, UserRole};

@@ -7,9 +7,11 @@
 //! an effect which was lost or carried out twice does no harm.
 
 pub mod addresses;
+pub mod agreement;
 pub mod alerts;
 pub mod argument_files;
 pub mod backup;
+pub mod copies;
 pub mod effect;
 pub mod encryption;
 pub mod endpoints;
@@ -52,7 +54,7 @@ pub use cause::{probable_cause, taken_address};
 pub use component::{Component, Plan, Status};
 pub use cx::{Cx, Paths};
 pub use digest::{digest, feed_digest, sha256_hex};
-pub use etcd::damage::{ROLLED_BACK, blames_data};
+pub use etcd::damage::{ROLLED_BACK, blames_data, startup_hash};
 pub use etcd::quota_bytes as etcd_quota_bytes;
 pub use host_plan::{HostPlan, plan_host};
 pub use khavip::{Silence, confirm_readiness, plan_khavip, vip_feed};

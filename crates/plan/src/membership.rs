@@ -21,6 +21,7 @@ pub(crate) mod raft;
 use khactl_model::spec::Mode;
 use khactl_model::status::Problem;
 
+use crate::agreement;
 use crate::component::{Plan, Status};
 use crate::effect::Effect;
 use crate::operation;
@@ -56,7 +57,12 @@ pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
         stages.extend(operation::restarts(cx));
     }
     if cx.spec.control_plane.mode == Mode::Managed && !cx.state.restore_stops_etcd() {
-        stages.extend([alarms::disarm(cx), etcd::step(cx), operation::defrag(cx)]);
+        stages.extend([
+            alarms::disarm(cx),
+            agreement::move_leader(cx),
+            etcd::step(cx),
+            operation::defrag(cx),
+        ]);
     }
     let mut plan = Plan::only(Status::Ready);
     plan.problems = problems(cx);
@@ -85,6 +91,7 @@ pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
 fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let mut problems = etcd::problems(cx);
     problems.extend(alarms::problems(cx));
+    problems.extend(agreement::problems(cx));
     problems.extend(operation::problems(cx));
     problems.extend(external::problems(cx));
     let hosts = cx.state.hosts.len();

@@ -58,6 +58,12 @@ pub const RESTORED: &str = "KHA3257";
 pub const REPLACED_DATA: &str = "KHA3258";
 /// An advisory: a recovery could not bump the revision.
 pub const NOT_BUMPED: &str = "KHA3259";
+/// etcd exits because its startup check found a peer with another hash.
+pub const ETCD_MISMATCH: &str = "KHA3260";
+/// An etcd member's hash differs from that of a majority.
+pub const ETCD_OUTVOTED: &str = "KHA3261";
+/// The etcd members' hashes differ, and no majority agrees.
+pub const ETCD_NO_MAJORITY: &str = "KHA3262";
 /// etcd has a NOSPACE alarm.
 pub const ETCD_NOSPACE: &str = "KHA3131";
 /// A host reports, and not all of its components serve.

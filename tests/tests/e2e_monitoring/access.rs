@@ -22,7 +22,8 @@ use crate::events;
 const READER: &str = "Admin/Status Admin/Backends Admin/ReadJournal Backups/List Monitoring/Events";
 const OPERATOR: &str = "Admin/Logs Admin/Restart Admin/TransferVip Admin/TransferLeader Admin/ListTokens Admin/RevokeToken Backups/Create \
     Backups/Drill Keys/Encryption Keys/Renew Maintenance/Repair Maintenance/Defragment Maintenance/Disarm Monitoring/SupportFiles";
-const ROOT: &str = "Admin/Init Admin/Join Admin/Leave Admin/Recover Admin/Reset Admin/EndComponents Backups/Restore";
+const ROOT: &str = "Admin/Init Admin/Join Admin/Leave Admin/Recover Admin/Reset Admin/EndComponents Backups/Restore \
+    Backups/Rehearse Maintenance/CheckReset";
 const FOR_USERS: [&str; 7] = [
     "Admin",
     "Backups",

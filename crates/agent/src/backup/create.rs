@@ -4,8 +4,10 @@ use khactl_backup::{Description, Keys, Manifest, Recipients, Signer, write_archi
 use khactl_host::bundle::{MANIFEST, Manifest as BundleManifest};
 use khactl_host::etcd::EtcdClient;
 use khactl_model::spec::ValidSpec;
-use khactl_model::state::{ClusterState, Key, Role};
+use khactl_model::state::{ClusterState, Host, Key, Role};
+use khactl_plan::agreement::NO_MAJORITY_ADVICE;
 use khactl_plan::sha256_hex;
+use std::collections::BTreeSet;
 use std::io::{self, Cursor, Read, Write};
 use std::path::Path;
 use tokio::sync::mpsc;
@@ -14,8 +16,8 @@ use super::contents::Contents;
 use super::{blocking, managed_spec, refused};
 use crate::pki::issue::LEASE_KEY;
 use crate::refused::{Refused, host_refused};
-use crate::state::etcd_client;
 use crate::state::node::Node;
+use crate::state::{etcd_client, etcd_hashes};
 use crate::time;
 
 pub(crate) const DOING: &str = "take a backup";
@@ -32,13 +34,51 @@ pub(crate) struct Taken<W> {
     pub warnings: Vec<String>,
 }
 
-/// A client of the cluster's etcd.
+/// The hosts whose etcd data must not be backed up, by this host's last comparison of the members' hashes.
+pub(crate) fn suspects(node: &Node) -> BTreeSet<u64> {
+    let comparison = node.etcd_view.borrow().comparison.clone();
+    let current = comparison.filter(|found| found.is_current(&node.state()));
+    current.map(|found| found.suspects()).unwrap_or_default()
+}
+
+/// A client of the members that are not among the [`suspects`].
 ///
 /// # Errors
-/// This host has no certificate for it yet.
+/// All members are suspect, or this host has no certificate for etcd yet.
 pub(crate) fn etcd(doing: &str, node: &Node) -> Result<EtcdClient, Refused> {
-    let endpoints = etcd_client::voters(&node.state(), node.member.host_id);
+    etcd_without(doing, node, &suspects(node))
+}
+
+fn etcd_without(doing: &str, node: &Node, excluded: &BTreeSet<u64>) -> Result<EtcdClient, Refused> {
+    let state = node.state();
+    let hosts = excluded.iter().filter_map(|id| state.host_by_id(*id));
+    let urls: Vec<_> = hosts.map(Host::etcd_client_url).collect();
+    let mut endpoints = etcd_client::voters(&state, node.member.host_id);
+    endpoints.retain(|endpoint| !urls.contains(endpoint));
+    if endpoints.is_empty() && !excluded.is_empty() {
+        let wrong = "etcd has a CORRUPT alarm or members with different data, and no majority shows which data is good";
+        return Err(Refused::new("KHA2540", doing, wrong, NO_MAJORITY_ADVICE));
+    }
     etcd_client::connect(&node.config, &endpoints, doing)
+}
+
+/// Compares the members. Returns a client of those that a snapshot may come from, and a warning if they differ.
+async fn snapshot_source(node: &Node) -> Result<(EtcdClient, Option<String>), Refused> {
+    let found = etcd_hashes::compare(node).await;
+    let warning = found.differs().then(|| {
+        format!(
+            "the etcd members have different data ({}), so the backup is taken from the majority; run `khactl repair` for the \
+             member that differs",
+            found.describe(&node.state())
+        )
+    });
+    // A member that gave no hash is used only if there is no majority to prefer.
+    let (mut excluded, majority) = (found.suspects(), found.majority());
+    if !majority.is_empty() {
+        let voters = found.voters.iter().map(|(id, _)| *id);
+        excluded.extend(voters.filter(|id| !majority.contains(id)));
+    }
+    Ok((etcd_without(DOING, node, &excluded)?, warning))
 }
 
 /// Names one history of revisions. A restore changes etcd's cluster ID. A recovery in place does not, though it may serve the
@@ -101,7 +141,7 @@ pub(crate) fn require_control_plane(doing: &str, node: &Node) -> Result<(), Refu
 /// Writes an archive to `out`. `progress` gets the snapshot's bytes so far and in all.
 ///
 /// # Errors
-/// etcd has no quorum, a file is missing, or `out` fails.
+/// etcd has no quorum or no member with trusted data, a file is missing, or `out` fails.
 pub(crate) async fn take<W: Write + Send + 'static>(
     node: &Node,
     recipients: Option<Recipients>,
@@ -110,12 +150,14 @@ pub(crate) async fn take<W: Write + Send + 'static>(
 ) -> Result<Taken<W>, Refused> {
     let spec = managed_spec(DOING, &node.state())?;
     require_control_plane(DOING, node)?;
-    let (contents, warnings) = Contents::gather(DOING, node, &spec).await?;
+    let (source, differs) = snapshot_source(node).await?;
+    let (contents, mut warnings) = Contents::gather(DOING, node, &spec).await?;
+    warnings.extend(differs);
     let etcd_failed = |error| Refused {
         advice: "`khactl status` shows whether etcd has a quorum".to_owned(),
         ..host_refused(DOING, &error)
     };
-    let mut snapshot = etcd(DOING, node)?.snapshot().await.map_err(etcd_failed)?;
+    let mut snapshot = source.snapshot().await.map_err(etcd_failed)?;
     let (bundle_digest, etcd) = bundle_facts(&spec);
     let description = Description {
         cluster_id: node.member.cluster_id.clone(),

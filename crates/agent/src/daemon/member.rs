@@ -264,7 +264,8 @@ async fn start_member(
         let name = &member.host_name;
         let advice = format!(
             "`khactl status` on another host shows whether it is being repaired; if it cannot be, run \
-             `khactl remove {name} --force` there, then `khactl reset --force` and `khactl join` here"
+             `khactl remove {name} --force` there, and only once that has succeeded, `khactl reset --force` and `khactl join` \
+             here. Without another host, copy /var/lib/khactl/etcd to a safe place before you restore a backup"
         );
         Refused::new(STORE_DAMAGED, doing, chain(&error), advice)
     })?;

@@ -12,6 +12,7 @@ use khactl_host::HostError;
 use khactl_host::files::{self, Attributes};
 use khactl_host::process::Processes;
 use khactl_model::component::ComponentName;
+use khactl_plan::copies::reset_warning;
 use khactl_sys::tree;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,8 +20,8 @@ use std::time::Duration;
 
 use crate::bundle::fetched;
 use crate::config::{BACKUP_SPOOL, BACKUP_WORK, Config};
-use crate::lifecycle::membership;
 use crate::lifecycle::post_removal::clear_kernel;
+use crate::lifecycle::{copies, membership};
 use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 use crate::state::local_store::IDENTITY;
@@ -57,6 +58,14 @@ const ORDER: [ComponentName; 5] = [
     ComponentName::Etcd,
 ];
 
+/// A warning if a reset may delete the last intact copy of the cluster's etcd data.
+pub(crate) async fn warning(agent: &Agent) -> Option<String> {
+    let node = agent
+        .node()
+        .filter(|_| agent.post_removal.known().is_none())?;
+    reset_warning(&copies::survey(&node).await, &node.member.host_name)
+}
+
 /// Whether this host may be cleaned, as its running agent sees it.
 ///
 /// # Errors
@@ -89,6 +98,10 @@ pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), Refused> {
     let name = &node.member.host_name;
     if removed || !state.hosts.contains_key(name) {
         return Ok(());
+    }
+    if let Some(warning) = warning(agent).await {
+        let advice = "keep this host's data: see docs/troubleshooting.md, A lost quorum. Use `--force` only to destroy the cluster";
+        return Err(Refused::new("KHA2090", DOING, warning, advice));
     }
     let (hosts, rest) = (state.hosts.len(), state.hosts.len() - 1);
     Err(Refused::new(
@@ -132,8 +145,8 @@ fn nobody_tells(why: &str) -> Refused {
         "KHA2091",
         DOING,
         format!("{why}: cannot determine whether the other hosts need it for quorum"),
-        "run `khactl leave` or `khactl reset` once khad is running and can reach them; or use `--force` if the cluster no \
-         longer exists or this host was removed",
+        "run `khactl leave` or `khactl reset` once khad is running and can reach them; or use `--force` if this host was \
+         removed or the cluster is no longer needed. If the other hosts are lost, this one may have the last copy of the data",
     )
 }
 

@@ -13,7 +13,7 @@ use crate::reconcile::leader_loop;
 use crate::refused::{Refused, host_refused};
 use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
-use crate::state::{etcd_client, features};
+use crate::state::{etcd_client, etcd_hashes, features};
 use crate::time;
 
 pub(crate) const DISARMING: &str = "disarm etcd's alarms";
@@ -112,6 +112,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
     };
     let command = match (work, host) {
         (Work::Repair(ask), Some(host)) => {
+            etcd_hashes::compare_briefly(node).await;
             let verdict =
                 leader_loop::judge(node, doing, |cx| plan::begin_repair(cx, host, ask.force))?;
             verdict.map_err(|refusal| match refusal {

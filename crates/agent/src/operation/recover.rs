@@ -12,8 +12,10 @@
 
 use futures::future::join_all;
 use khactl_model::command::{Command, Entry, OperationKind, Recover, SealedSecret};
+use khactl_model::facts::Facts;
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::LEASE_S_MS;
+use khactl_plan::copies::{Copies, DataCopy, better_host};
 use khactl_proto::entry;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use super::init::{me, warn_of_certificate};
 use super::progress::Progress;
 use super::{applied, one_at_a_time, resumable};
 use crate::backup::etcd_data;
-use crate::lifecycle::post_removal;
+use crate::lifecycle::{copies, post_removal};
 use crate::operation::ProgressSender;
 use crate::pki::issue;
 use crate::pki::issue::LEASE_KEY;
@@ -45,6 +47,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const HEARD_MS: u32 = 2_500;
 /// Where etcd's members meet.
 pub(super) const ETCD_PEER_PORT: u16 = 2380;
+/// The other hosts may have data that this one lacks, so the advice never deletes it.
+const STOP_OTHERS: &str = "shut the other hosts down and keep their disks, or copy /var/lib/khactl/etcd from each to a safe place and \
+    then run `khactl reset --force` there";
 
 /// Runs or resumes it.
 ///
@@ -97,7 +102,7 @@ pub(crate) async fn run(
     let joins = format!("run `khactl reset`, then `khactl join {next} --token TOKEN`");
     if node.host().is_some_and(|host| host.role == Role::Witness) {
         let text = format!(
-            "{name} has the data, but is a witness and does not serve the API. On another host, {joins}"
+            "{name} has the data, but is a witness and does not serve the API. On another host, copy /var/lib/khactl/etcd to a safe place, {joins}"
         );
         progress.done(&text).await;
         return Ok(());
@@ -107,7 +112,7 @@ pub(crate) async fn run(
     }
     let cluster = &node.member.cluster_name;
     let text = format!(
-        "{name} is now the only host of cluster {cluster}, which tolerates no failures. On each other host, {joins}"
+        "{name} is now the only host of cluster {cluster}, which tolerates no failures. Check that its data is complete. Then, on each other host, {joins}"
     );
     progress.done(&text).await;
     Ok(())
@@ -130,7 +135,16 @@ async fn go_on_alone(
         }),
     };
     let rehearsed = ClusterState::clone(&node.state()).apply(&entry);
-    rehearsed.map_err(|r| Refused::new(r.code, DOING, r.wrong, r.advice))?;
+    let mut copies = copies::survey(node).await;
+    if let Some(why) = fault_on_disk(node) {
+        copies.insert(node.member.host_name.clone(), DataCopy::Unusable(why));
+    }
+    let better = better_host(&copies, &node.member.host_name);
+    rehearsed.map_err(|r| {
+        let advice = better.map_or(r.advice, recover_on);
+        Refused::new(r.code, DOING, r.wrong, advice)
+    })?;
+    check_data(node, &copies)?;
     judge(node).await?;
     progress.finish("check").await;
 
@@ -169,6 +183,49 @@ async fn go_on_alone(
     })
 }
 
+/// Why the files of this host are no use. An agent that has just started has no report that would say so.
+fn fault_on_disk(node: &Node) -> Option<String> {
+    let host = node.host().filter(|_| node.state().runs_etcd())?;
+    let (root, mut facts) = (node.config.data("etcd"), Facts::default());
+    etcd_data::observe(&root, &mut facts);
+    if facts.etcd_rolled_back {
+        return Some("it was rolled back to an older copy".to_owned());
+    }
+    // A restore that has not committed keeps the data in another directory.
+    let missing = host.etcd.started && !facts.etcd_data && !node.state().restore_stops_api();
+    missing.then(|| format!("{} has no member data", root.display()))
+}
+
+fn recover_on(host: &str) -> String {
+    format!(
+        "{host} has the best etcd data: do not reset it, and run `khactl recover` there; nothing was changed"
+    )
+}
+
+/// Refuses unless this host's etcd data is usable, and no other host is known to have better data.
+fn check_data(node: &Node, copies: &Copies) -> Result<(), Refused> {
+    let name = &node.member.host_name;
+    let better = better_host(copies, name).map(recover_on);
+    match (copies.get(name), better) {
+        (Some(DataCopy::Unusable(why)), better) => {
+            let advice = better.unwrap_or_else(|| {
+                "no other host that answers has usable data either. Start the other hosts and try there, or restore a backup; do \
+                 not reset any host. See docs/troubleshooting.md, A lost quorum; nothing was changed"
+                    .to_owned()
+            });
+            let wrong = format!("the etcd data on {name} cannot be used: {why}");
+            Err(Refused::new("KHA2541", DOING, wrong, advice))
+        }
+        (Some(_), Some(advice)) => {
+            let wrong = format!(
+                "the etcd member on {name} is behind that of another host, or is not running"
+            );
+            Err(Refused::new("KHA2542", DOING, wrong, advice))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Refuses while the cluster has a majority, or may get one back.
 async fn judge(node: &Node) -> Result<(), Refused> {
     if node.barrier().await.is_ok() {
@@ -176,9 +233,10 @@ async fn judge(node: &Node) -> Result<(), Refused> {
             "KHA2094",
             DOING,
             format!("cluster {} has a majority", node.member.cluster_name),
-            "remove individual hosts with `khactl remove HOST`. If that fails or never finishes because etcd or the lease \
-             has permanently lost its majority, run `khactl reset --force` on every other running host, then run this \
-             command again",
+            format!(
+                "remove individual hosts with `khactl remove HOST`. If that fails or never finishes because etcd or the lease \
+                 has permanently lost its majority, {STOP_OTHERS}. Then run this command again"
+            ),
         ));
     }
     let runs_etcd = node.state().runs_etcd();
@@ -212,9 +270,11 @@ async fn refuse_living(node: &Node, living: &[String]) -> Result<(), Refused> {
              {index}{etcd}",
             living.join(", "),
         ),
-        "bring a majority of the hosts back; no recovery is needed then. If those hosts are permanently lost, recover on \
-         the surviving host with the highest etcd index or, if that is equal or unknown, with the highest term and then \
-         index of its last log entry. Run `khactl reset --force` on the others, or shut them down; nothing was changed",
+        format!(
+            "bring a majority of the hosts back; no recovery is needed then. If those hosts are permanently lost, recover on \
+             the surviving host with the highest etcd index or, if that is equal or unknown, with the highest term and then \
+             index of its last log entry. If that is this host, {STOP_OTHERS}; nothing was changed"
+        ),
     ))
 }
 

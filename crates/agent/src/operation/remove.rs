@@ -8,8 +8,10 @@
 //! This host only asks, waits and tells: the removal goes on without it.
 
 use khactl_model::command::{Command, OperationKind};
-use khactl_model::state::{ClusterState, OperationState};
-use khactl_plan::{Verdict, judge_removal};
+use khactl_model::facts::HostReport;
+use khactl_model::state::{ClusterState, Host, OperationState};
+use khactl_plan::agreement::blocks_removal;
+use khactl_plan::{REPORT_FRESH_MS, Verdict, judge_removal};
 use khactl_proto::v1;
 use std::sync::Arc;
 
@@ -20,8 +22,10 @@ use crate::operation::ProgressSender;
 use crate::reconcile::leader_loop;
 use crate::refused::Refused;
 use crate::state::agent::Agent;
+use crate::state::etcd_hashes;
 use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
+use crate::time;
 
 const DOING: &str = "remove a host";
 const LEAVING: &str = "leave the cluster";
@@ -102,6 +106,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, Re
         ask.refuse(leader_loop::judge(node, "validate a removal", |cx| {
             judge_removal(cx, host.id)
         })?)?;
+        refuse_loss_of_good_data(node, host, ask).await?;
     }
     let command = Command::StartRemoval {
         host_name: host_name.clone(),
@@ -114,6 +119,20 @@ pub(crate) async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, Re
         .map_err(|r| r.while_doing(ask.doing()))?;
     node.cluster_changed.notify_one();
     Ok(operation)
+}
+
+/// The operator resets a removed host next, so its etcd data must not be the last good copy.
+async fn refuse_loss_of_good_data(node: &Node, host: &Host, ask: &Ask) -> Result<(), Refused> {
+    let reports = node.reports().aged(time::boot_ms());
+    let answers =
+        |(report, age_ms): &(HostReport, u64)| *age_ms <= REPORT_FRESH_MS && report.etcd.is_some();
+    if reports.get(&host.id).is_some_and(answers) {
+        etcd_hashes::compare_briefly(node).await;
+    }
+    let blocker = leader_loop::judge(node, ask.doing(), |cx| blocks_removal(cx, host, ask.force))?;
+    blocker.map_or(Ok(()), |(why, advice)| {
+        Err(Refused::new("KHA2543", ask.doing(), why, advice))
+    })
 }
 
 /// Which host is to go, and how it was asked for.

@@ -15,12 +15,12 @@ use crate::refused::{Refused, host_refused};
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::etcd_client;
+use crate::state::etcd_hashes::HASH_TIMEOUT;
 use crate::state::node::Node;
 use crate::time;
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-const HASH_TIMEOUT: Duration = Duration::from_mins(2);
 /// Ample for the largest database that etcd supports.
 const DEFRAGMENT_TIMEOUT: Duration = Duration::from_mins(9);
 const READ_EVERY_MS: u64 = 10_000;
@@ -40,6 +40,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
         tokio::select! {
             () = Poller::default().run(&agent, &node) => {}
             () = take_turns(&agent, &node) => {}
+            () = super::comparison_loop::run(&node) => {}
             () = stopping => {}
         }
     });
@@ -156,7 +157,7 @@ impl Poller {
         match self.corrupt_since_ms {
             None => self.hash = None,
             Some(since_ms) if self.hash.is_none() && now_ms >= since_ms + HASH_AFTER_MS => {
-                self.hash = own_member(node, HASH_TIMEOUT).ok()?.hash().await.ok();
+                self.hash = own_member(node, HASH_TIMEOUT).ok()?.hash(0).await.ok();
             }
             Some(_) => {}
         }

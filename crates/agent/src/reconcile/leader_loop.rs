@@ -5,6 +5,7 @@ use khactl_host::etcd::EtcdClient;
 use khactl_model::facts::EtcdMemberFact;
 use khactl_model::spec::Mode;
 use khactl_model::state::{ClusterState, EtcdStage};
+use khactl_plan::agreement::Comparison;
 use khactl_plan::effect::Effect;
 use khactl_plan::operation::repair_needs_members;
 use khactl_plan::{ClusterCx, RaftFacts, Status as PlanStatus, fence_majority, plan_cluster};
@@ -120,7 +121,8 @@ impl LeaderLoop {
             return Turn::Rest(CHANGING);
         };
         let asked_of = self.generations(&state);
-        let repairs = repair_needs_members(&state, &self.node.reports().aged(now_ms));
+        let repairs = repair_needs_members(&state, &self.node.reports().aged(now_ms))
+            || comparison(&self.node).is_some_and(|found| found.differs());
         let etcd_members =
             if spec.control_plane.mode == Mode::Managed && (repairs || needs_etcd(&state)) {
                 self.etcd_members().await
@@ -150,6 +152,7 @@ impl LeaderLoop {
             .reports()
             .unheard(state.hosts.values().map(|host| host.id), now_ms);
         let quarantined = self.node.reports().quarantined(now_ms);
+        let etcd_hashes = comparison(&self.node);
         let cx = ClusterCx {
             quarantined: &quarantined,
             wall_ms: time::wall_ms(),
@@ -160,6 +163,7 @@ impl LeaderLoop {
             raft: &raft,
             leader_id: self.node.member.host_id,
             etcd_members: etcd_members.as_deref(),
+            etcd_hashes: etcd_hashes.as_ref(),
             fence_majority_since_ms,
             turn_since_ms,
             leader_since_ms,
@@ -407,6 +411,7 @@ pub(crate) fn judge<T>(
     let reports = node.reports().aged(now_ms);
     let etcd_members = node.leader_view.borrow().etcd_members.clone();
     let quarantined = node.reports().quarantined(now_ms);
+    let etcd_hashes = comparison(node);
     Ok(verdict(&ClusterCx {
         quarantined: &quarantined,
         wall_ms: time::wall_ms(),
@@ -417,11 +422,16 @@ pub(crate) fn judge<T>(
         raft: &raft_facts(&status),
         leader_id: node.member.host_id,
         etcd_members: etcd_members.as_deref(),
+        etcd_hashes: etcd_hashes.as_ref(),
         fence_majority_since_ms: None,
         turn_since_ms: None,
         leader_since_ms: now_ms,
         now_ms,
     }))
+}
+
+fn comparison(node: &Node) -> Option<Comparison> {
+    node.etcd_view.borrow().comparison.clone()
 }
 
 fn raft_facts(status: &khactl_raft::Status) -> RaftFacts {

@@ -5,6 +5,7 @@ use tonic::{Request, Response, Status};
 
 use super::access;
 use super::admin::{AdminService, ProgressStream};
+use crate::lifecycle::reset;
 use crate::net::{self, Caller};
 use crate::operation::maintenance;
 
@@ -51,5 +52,13 @@ impl Maintenance for AdminService {
         maintenance::disarm(&*self.node(maintenance::DISARMING)?).await?;
         tracing::info!(actor, "etcd's alarms were disarmed");
         Ok(Response::new(v1::DisarmResponse {}))
+    }
+
+    async fn check_reset(
+        &self,
+        _: Request<v1::CheckResetRequest>,
+    ) -> Result<Response<v1::CheckResetResponse>, Status> {
+        let warning = reset::warning(&self.agent).await.unwrap_or_default();
+        Ok(Response::new(v1::CheckResetResponse { warning }))
     }
 }

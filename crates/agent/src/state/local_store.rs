@@ -32,8 +32,9 @@ pub(crate) const IDENTITY: &str = "identity";
 /// The directory of the unencrypted backup that an upgrade takes if the spec has no backup targets.
 pub(crate) const SAFETY_BACKUP: &str = "safety-backup";
 const COPY: &str = "identity/copy";
-const REJOIN: &str = "restore the file; or run `khactl remove HOST --force` for this host on another one, then `khactl reset --force` and \
- `khactl join` here; without another host, restore a backup";
+const REJOIN: &str = "restore the file; or run `khactl remove HOST --force` for this host on another one, and only once that has \
+ succeeded, `khactl reset --force` and `khactl join` here. Without another host, copy /var/lib/khactl/etcd to a safe place before you \
+ restore a backup";
 /// Empty; it is there once the consensus store is.
 const HAS_STORE: &str = "state/has-store";
 /// The kind of this host's own operation, from its start until a command has reported its end.

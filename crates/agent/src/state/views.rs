@@ -5,6 +5,7 @@ use khactl_model::etcd::{Defragmented, EtcdHealth};
 use khactl_model::facts::{EtcdMemberFact, HealthCaFact, HostReport, VipFact};
 use khactl_model::status::Problem;
 use khactl_plan::HostPlan;
+use khactl_plan::agreement::Comparison;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// What the host loop last saw and planned.
@@ -64,6 +65,8 @@ pub struct EtcdView {
     pub stalled: Option<u32>,
     /// How this host's last turn in a defragmentation ended.
     pub defragmented: Option<Defragmented>,
+    /// The last comparison of all members' hashes, while it is needed or shows a difference.
+    pub comparison: Option<Comparison>,
 }
 
 /// What is known of the agent's own certificate.

@@ -40,15 +40,16 @@ impl EtcdClient {
         }
     }
 
-    /// The revision, the compacted revision, and the hash of all keys in between.
-    pub async fn hash(&self) -> Result<(i64, i64, u32), HostError> {
+    /// The revision, the compacted revision, and the hash of all keys in between. A `revision` of 0 is the current one.
+    pub async fn hash(&self, revision: i64) -> Result<(i64, i64, u32), HostError> {
         let answer = self
             .call("hashing the keys", |channel| async move {
                 let mut client = MaintenanceClient::new(channel);
-                client.hash_kv(pb::HashKvRequest {}).await
+                client.hash_kv(pb::HashKvRequest { revision }).await
             })
             .await?;
-        let revision = answer.header.unwrap_or_default().revision;
+        let current = answer.header.unwrap_or_default().revision;
+        let revision = if revision == 0 { current } else { revision };
         Ok((revision, answer.compact_revision, answer.hash))
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Output as Ended, Stdio};
 use std::time::Duration;
 
-use khactl_proto::v1::{ResetRequest, StatusRequest};
+use khactl_proto::v1::{CheckResetRequest, ResetRequest, StatusRequest};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
@@ -23,6 +23,7 @@ const IDLE: &str = "KHA3050";
 /// Nobody answers on the socket.
 const NO_AGENT: &str = "KHA0901";
 const ASK_EVERY: Duration = Duration::from_millis(200);
+const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is left on the host.
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,8 +55,12 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
     };
     if !args.yes {
         let logs = if args.logs { ", logs" } else { "" };
+        let warning = warning(agent)
+            .await
+            .map(|text| format!("WARNING: {text}.\n"))
+            .unwrap_or_default();
         let what = format!(
-            "This removes everything that khactl created on this host: processes, keys, etcd and Raft data{logs}"
+            "{warning}This removes everything that khactl created on this host: processes, keys, etcd and Raft data{logs}"
         );
         confirm(DOING, &what, "reset")?;
     }
@@ -99,6 +104,16 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
             cleaned.kept.join("\n  ")
         )
     })
+}
+
+/// What the agent knows would be lost. One that is older, stopped or hung gives no warning.
+async fn warning(agent: &Agent) -> Option<String> {
+    let ask = async {
+        let mut client = agent.maintenance().await.ok()?;
+        client.check_reset(CheckResetRequest {}).await.ok()
+    };
+    let answer = tokio::time::timeout(WARNING_TIMEOUT, ask).await.ok()??;
+    Some(answer.into_inner().warning).filter(|text| !text.is_empty())
 }
 
 /// The agent cleans the host without answering, and then is a new one that is no member.

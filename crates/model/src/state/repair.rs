@@ -1,12 +1,15 @@
 //! What the journal says about repairs and defragmentations.
 
-use super::{ClusterState, EtcdMember, Operation, Role};
+use super::{ClusterState, EtcdMember, Operation, OperationState, Role};
 use crate::command::OperationKind;
 
 /// The parameter of an operation that the leader began by itself: why it did.
 pub const CAUSE: &str = "cause";
 /// The parameter of a repair that names its [`Part`].
 pub const PART: &str = "part";
+/// The parameter of a repair whose etcd member differs from the majority. The host stops that member before the eviction, because
+/// etcd's startup check keeps healthy members from starting beside it.
+pub const OUTVOTED: &str = "outvoted";
 /// The step of a repair that takes the damaged member out of its group.
 pub const EVICT: &str = "evict";
 /// The step of a repair in which the host moves the damaged data aside.
@@ -58,6 +61,15 @@ impl ClusterState {
     pub fn repair_of(&self, host_name: &str, part: Part) -> Option<&Operation> {
         let (_, repair) = self.running(OperationKind::Repair)?;
         (repair.host_name == host_name && repair.part() == Some(part)).then_some(repair)
+    }
+
+    /// The ID of the last completed repair of an etcd member. A full backup from before it may hold that member's damage.
+    pub fn last_etcd_repair(&self) -> Option<u64> {
+        let mut operations = self.operations.iter();
+        let (id, _) = operations.rfind(|(_, known)| {
+            known.part() == Some(Part::Etcd) && known.state == OperationState::Done
+        })?;
+        Some(*id)
     }
 
     /// The defragmentation that has told this host to do its part.

@@ -1,9 +1,12 @@
 //! Evidence that this host's etcd data is damaged. A slow or partitioned member gives none: it neither loses files nor crashes.
 
 use khactl_model::component::ComponentName;
+use khactl_model::facts::Facts;
+use khactl_model::state::{OUTVOTED, Part, SET_ASIDE};
 use khactl_model::status::Problem;
 
-use crate::component::Plan;
+use crate::agreement::Hash;
+use crate::component::{Plan, Status};
 use crate::cx::Cx;
 use crate::effect::{Content, Effect};
 use crate::host_plan::hold;
@@ -18,6 +21,12 @@ const EXITS: u32 = 3;
 const RUN_BEGINS: [&str; 2] = ["\"Running: \"", "etcd Version:"];
 /// The leader's heartbeat named an entry that the member had acknowledged and no longer has.
 const LOST_ENTRIES: &str = "Was the raft log corrupted, truncated, or lost";
+/// The startup check fails if any one peer has another hash, so this does not say which member is corrupt.
+const MISMATCH: &str = "data inconsistency";
+/// The warning before that, with the member's own hash.
+const OTHER_HASH: &str = "found different hash values from remote peer";
+/// An outvoted member's data is about to be set aside.
+const STOP_GRACE_MS: u64 = 2_000;
 /// Messages of a member that exits because of its data or its membership.
 const DATA_FAULTS: [&str; 8] = [
     "crc mismatch",
@@ -25,7 +34,7 @@ const DATA_FAULTS: [&str; 8] = [
     "\"error\":\"snap: ",
     "failed to read WAL",
     "invalid database",
-    "data inconsistency",
+    MISMATCH,
     "has already been bootstrapped",
     "permanently removed from the cluster",
 ];
@@ -54,12 +63,39 @@ pub fn blames_data(log: &[String]) -> Option<String> {
     let crash = |line: &&String| line.starts_with("panic: ") || line.starts_with("fatal error: ");
     let fault = |line: &&String| has(line, &DATA_FAULTS);
     let line = run.iter().find(crash).or_else(|| run.iter().rfind(fault))?;
+    let hashes = run.iter().rfind(|line| line.contains(OTHER_HASH));
+    if let Some(hashes) = hashes.filter(|_| line.contains(MISMATCH)) {
+        return Some(hashes.clone());
+    }
     let quoted = line.split(",\"stacktrace\"").next().unwrap_or(line);
     Some(quoted.chars().take(QUOTED_CHARS_MAX).collect())
 }
 
+/// Whether a text quotes the failure of etcd's startup check.
+pub(crate) fn is_mismatch(text: &str) -> bool {
+    text.contains(MISMATCH) || text.contains(OTHER_HASH)
+}
+
+/// The member's own hash, if its last run failed the startup check.
+pub fn startup_hash(facts: &Facts) -> Option<Hash> {
+    let line = facts
+        .etcd_damage
+        .as_deref()
+        .filter(|line| is_mismatch(line))?;
+    let fields: serde_json::Value = serde_json::from_str(&line[line.find('{')?..]).ok()?;
+    let field = |name: &str| fields[format!("local-member-{name}")].as_i64();
+    let hash = u32::try_from(field("hash")?).ok()?;
+    Some((field("revision")?, field("compact-revision")?, hash))
+}
+
 /// Adds the evidence to etcd's plan. A rolled-back member is not started again, because under a new leader it would vote.
 pub(super) fn consider(cx: &Cx<'_>, mut plan: Plan) -> Plan {
+    let repair = cx.state.repair_of(&cx.host.name, Part::Etcd);
+    if repair
+        .is_some_and(|repair| repair.params.contains_key(OUTVOTED) && !repair.step_began(SET_ASIDE))
+    {
+        return stop_outvoted(cx);
+    }
     let process = cx.process(ComponentName::Etcd);
     let exited = process.filter(|process| !process.running && cx.facts.etcd_data);
     let evidence = exited.and(cx.facts.etcd_damage.as_deref());
@@ -78,10 +114,36 @@ pub(super) fn consider(cx: &Cx<'_>, mut plan: Plan) -> Plan {
             });
         }
     } else if let Some(line) = evidence.filter(|_| exited.is_some_and(|p| p.quick_exits >= EXITS)) {
-        let cause = format!("it keeps exiting because of its data: {line}");
-        plan.problems.push(damaged(cx, &cause));
+        plan.problems.push(if is_mismatch(line) {
+            mismatch(cx)
+        } else {
+            damaged(cx, &format!("it keeps exiting because of its data: {line}"))
+        });
     }
     plan
+}
+
+fn stop_outvoted(cx: &Cx<'_>) -> Plan {
+    let (name, grace_ms) = (ComponentName::Etcd, STOP_GRACE_MS);
+    let mut plan = Plan::only(Status::waiting(
+        "its data differs from that of the majority",
+    ));
+    plan.effects.extend(
+        cx.runs(name)
+            .then_some(Effect::StopProcess { name, grace_ms }),
+    );
+    plan
+}
+
+/// It has a code of its own, because a leader of khactl 0.2.0 replaces any member that reports damage.
+fn mismatch(cx: &Cx<'_>) -> Problem {
+    Problem {
+        code: problem::ETCD_MISMATCH.to_owned(),
+        host: cx.host.name.clone(),
+        text: "etcd does not start, because its data differs from that of another member; either one may be corrupt".to_owned(),
+        advice: "keep this host's data: the leader compares all members, and repairs the one that differs from a majority. See \
+            docs/repair.md, Members that differ".to_owned(),
+    }
 }
 
 fn damaged(cx: &Cx<'_>, cause: &str) -> Problem {

@@ -133,7 +133,7 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
             ),
             None => (
                 "no majority of the members is known to have the same data".to_owned(),
-                "start all members so that they can be compared; if no majority agrees, restore a backup".to_owned(),
+                crate::agreement::NO_MAJORITY_ADVICE.to_owned(),
             ),
         };
         let text = format!("etcd rejects requests because of its CORRUPT alarm: {cause}");

@@ -7,6 +7,8 @@ use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::agreement::Comparison;
+
 /// A report older than that says nothing of the present. Hosts report about once a second; the
 /// status calls a host silent after the same time.
 pub const REPORT_FRESH_MS: u64 = 4_000;
@@ -31,6 +33,8 @@ pub struct ClusterCx<'a> {
     pub leader_id: u64,
     /// etcd's own list, read linearizably; `None`: it did not answer.
     pub etcd_members: Option<&'a [EtcdMemberFact]>,
+    /// The last comparison of the members' hashes; `None`: there is no recent one.
+    pub etcd_hashes: Option<&'a Comparison>,
     /// Since when [`crate::fence_majority`] has held without a break, as this leader saw it;
     /// `None`: it does not hold. In milliseconds of CLOCK_BOOTTIME.
     pub fence_majority_since_ms: Option<u64>,

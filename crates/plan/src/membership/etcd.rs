@@ -157,6 +157,9 @@ fn add(cx: &ClusterCx<'_>, host: &Host, hosts: &[&Host], members: &[EtcdMemberFa
         );
         return Step::Wait(why, None);
     }
+    if let Some(condition) = crate::agreement::blocks_learner(cx) {
+        return Step::Wait(format!("{name} joins etcd when {condition}"), None);
+    }
     Step::Do(
         Effect::EtcdAddLearner {
             host_name: name.clone(),

@@ -5,14 +5,16 @@ use khactl_model::command::{Command, OperationKind};
 use khactl_model::etcd::CORRUPT;
 use khactl_model::facts::HostReport;
 use khactl_model::state::{
-    CAUSE, ClusterState, EVICT, EtcdStage, GENERATION, Host, Operation, PART, Part, SET_ASIDE,
+    CAUSE, ClusterState, EVICT, EtcdStage, GENERATION, Host, OUTVOTED, Operation, PART, Part,
+    SET_ASIDE,
 };
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
 use super::{Journal, Run, StepDef, Table, advance, rolling, unless_stalled};
+use crate::agreement::{self, Doubt, NO_MAJORITY_ADVICE};
 use crate::effect::Effect;
-use crate::etcd::damage::advice;
+use crate::etcd::damage::{advice, is_mismatch};
 use crate::membership::quorum::Group;
 use crate::membership::{ClusterCx, REPORT_FRESH_MS, Step, alarms, etcd};
 use crate::problem;
@@ -37,9 +39,19 @@ pub enum RepairRefusal {
 
 /// The cause of a repair without evidence.
 const FORCED: &str = "--force";
+/// The cause of a repair after a comparison of hashes.
+const DIFFERS: &str = "the etcd member's hash differs from that of the majority";
+const NO_QUORUM_ADVICE: &str = "the repair starts once that is resolved; if a majority is permanently lost, run `khactl recover` \
+    on a host with intact data, or restore a backup";
+/// What must stay free beside a second database: etcd allocates its log in files of 64 MB.
+const RESERVE_BYTES: u64 = 128 << 20;
 
 fn reported_damage(report: &HostReport) -> Option<&Problem> {
-    let codes = [problem::ETCD_DATA_LOST, problem::ETCD_DAMAGED];
+    let codes = [
+        problem::ETCD_DATA_LOST,
+        problem::ETCD_DAMAGED,
+        problem::ETCD_MISMATCH,
+    ];
     let mut problems = report.problems.iter();
     problems.find(|found| codes.contains(&found.code.as_str()))
 }
@@ -66,12 +78,23 @@ fn damage(cx: &ClusterCx<'_>, host: &Host) -> Option<(Part, String)> {
     if host.etcd.stage == EtcdStage::Absent || report.etcd_generation != host.etcd.generation {
         return None;
     }
-    let reported = reported_damage(report);
+    // A failed startup check counts against this member only if no other one can be the cause. Older agents report it as damage.
+    let reported = reported_damage(report).filter(|found| {
+        let mismatch = found.code == problem::ETCD_MISMATCH || is_mismatch(&found.text);
+        !mismatch || agreement::all_others_agree(cx, host)
+    });
+    let outvoted = || {
+        (agreement::is_outvoted(cx, host) && agreement::is_confirmed(cx))
+            .then(|| DIFFERS.to_owned())
+    };
     let corrupt = || {
         let corrupt = alarms::corrupt(cx).iter().any(|found| found.id == host.id);
         corrupt.then(|| "etcd has a CORRUPT alarm, and this member is at fault".to_owned())
     };
-    let cause = reported.map(|found| found.text.clone()).or_else(corrupt)?;
+    let cause = reported
+        .map(|found| found.text.clone())
+        .or_else(corrupt)
+        .or_else(outvoted)?;
     Some((Part::Etcd, cause))
 }
 
@@ -88,37 +111,84 @@ fn lacks_quorum(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<String> {
     })
 }
 
-fn hindrance(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<String> {
+/// Whether the majority that outvotes a member has a quorum once that member stops, and the others pass their startup check.
+fn quorum_returns(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    let Some(found) = agreement::current(cx).filter(|_| agreement::is_outvoted(cx, host)) else {
+        return false;
+    };
+    let blocked = agreement::startup_hashes(cx.state, cx.reports);
+    let majority = found.majority().into_iter();
+    let able = majority
+        .filter_map(|id| cx.state.host_by_id(id))
+        .filter(|other| cx.etcd_ready(other) || blocked.contains_key(&other.id));
+    able.count() > found.voters.len() / 2
+}
+
+/// Why the host could not store a new database beside the one that it sets aside.
+fn lacks_room(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
+    let of_member = cx.etcd_health(host).map(|health| health.free_bytes);
+    let free = cx.report(host.id)?.etcd_free_bytes.or(of_member)?;
+    let others = alarms::answering(cx)
+        .into_iter()
+        .filter(|(other, _)| other.id != host.id);
+    let needed = others.map(|(_, health)| health.db_bytes).max()? + RESERVE_BYTES;
+    (free < needed).then(|| {
+        format!(
+            "{} has {} MiB free for etcd, and needs {} MiB for a second database",
+            host.name,
+            free >> 20,
+            needed >> 20
+        )
+    })
+}
+
+/// Why no repair may begin, even on request, with what the operator can do.
+fn blocker(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String, &'static str)> {
+    let wait = "the repair starts once that operation has finished";
     if let Some((id, other)) = cx.state.running(OperationKind::Repair) {
-        return Some(format!("operation {id} is repairing {}", other.host_name));
+        return Some((
+            format!("operation {id} is repairing {}", other.host_name),
+            wait,
+        ));
     }
-    if let Some((id, _)) = cx
-        .state
-        .running(OperationKind::Restore)
-        .filter(|_| part == Part::Etcd)
-    {
-        return Some(format!("operation {id} is restoring a backup"));
+    let no_quorum = lacks_quorum(cx, host, part).map(|why| (why, NO_QUORUM_ADVICE));
+    if part == Part::Store {
+        return no_quorum;
     }
-    lacks_quorum(cx, host, part)
+    if cx.state.uncommitted_restore().is_some() || cx.state.restore_stops_api() {
+        return Some(("a restore is replacing etcd's data".to_owned(), wait));
+    }
+    if no_quorum.is_some() && !quorum_returns(cx, host) {
+        return no_quorum;
+    }
+    if let Some(Doubt::Differ(why)) = agreement::doubt_without(cx, host) {
+        return Some((why, NO_MAJORITY_ADVICE));
+    }
+    let advice = "free disk space on that host, but keep etcd's `member` directory";
+    lacks_room(cx, host).map(|why| (why, advice))
 }
 
 /// Why the leader does not begin a repair by itself, with what the operator can do.
 fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String, String)> {
     let name = &host.name;
     let by_hand = format!("run `khactl repair {name}`");
-    if cx.state.feature_level == 0 {
-        let advice = format!(
-            "run `khactl remove {name} --force`, then `khactl reset --force` and `khactl join` on {name}"
-        );
-        return Some(("repairs require feature level 1".to_owned(), advice));
+    if let Some((why, advice)) = blocker(cx, host, part) {
+        return Some((why, advice.to_owned()));
     }
     // Reports are up to some seconds old.
-    let unconfirmed = part == Part::Etcd && cx.etcd_members.is_none();
-    let unconfirmed = unconfirmed.then(|| "etcd has not confirmed its quorum".to_owned());
-    if let Some(why) = hindrance(cx, host, part).or(unconfirmed) {
-        let advice = "the repair starts once that is resolved; if a majority is permanently lost, run `khactl \
-            recover` or restore a backup";
+    if part == Part::Etcd && cx.etcd_members.is_none() {
+        let why = "etcd has not confirmed its quorum";
+        return Some((why.to_owned(), NO_QUORUM_ADVICE.to_owned()));
+    }
+    if let (Part::Etcd, Some(Doubt::Unknown(why))) = (part, agreement::doubt_without(cx, host)) {
+        let advice = "wait; `khactl etcd status` shows which members answer";
         return Some((why, advice.to_owned()));
+    }
+    if cx.state.feature_level == 0 {
+        let advice = format!(
+            "run `khactl remove {name} --force`. Once that has succeeded, run `khactl reset --force` and `khactl join` on {name}"
+        );
+        return Some(("repairs require feature level 1".to_owned(), advice));
     }
     let upgrade = cx.state.running(OperationKind::Upgrade);
     if let Some((id, _)) = upgrade.filter(|(_, record)| part == Part::Etcd && !record.paused) {
@@ -154,13 +224,16 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
     ))
 }
 
-fn begin(host: &Host, part: Part, cause: String) -> Command {
+fn begin(cx: &ClusterCx<'_>, host: &Host, part: Part, cause: String) -> Command {
     let mut params = BTreeMap::from([
         (PART.to_owned(), part.as_str().to_owned()),
         (CAUSE.to_owned(), cause),
     ]);
     if part == Part::Etcd {
         params.insert(GENERATION.to_owned(), host.etcd.generation.to_string());
+        if agreement::is_outvoted(cx, host) {
+            params.insert(OUTVOTED.to_owned(), "true".to_owned());
+        }
     }
     Command::BeginOperation {
         kind: OperationKind::Repair,
@@ -175,7 +248,8 @@ pub fn begin_repair(
     host: &Host,
     force: bool,
 ) -> Result<Command, RepairRefusal> {
-    let found = damage(cx, host);
+    let outvoted = || agreement::is_outvoted(cx, host).then(|| (Part::Etcd, DIFFERS.to_owned()));
+    let found = damage(cx, host).or_else(outvoted);
     let unsafe_now = |why| Err(RepairRefusal::Unsafe(why));
     if host.removal.is_some() {
         return unsafe_now(format!("{} is being removed", host.name));
@@ -183,6 +257,12 @@ pub fn begin_repair(
     if found.is_none() {
         if cx.report(host.id).is_none() {
             return unsafe_now(cx.not_reporting(host));
+        }
+        if let Some(found) = agreement::current(cx).filter(|found| found.differs()) {
+            let (name, hashes) = (&host.name, found.describe(cx.state));
+            return unsafe_now(format!(
+                "{name} may have good data, and the members differ: {hashes}"
+            ));
         }
         if !force || host.etcd.stage == EtcdStage::Absent {
             return Err(RepairRefusal::NoDamage);
@@ -192,7 +272,10 @@ pub fn begin_repair(
         }
     }
     let (part, cause) = found.unwrap_or((Part::Etcd, FORCED.to_owned()));
-    hindrance(cx, host, part).map_or_else(|| Ok(begin(host, part, cause)), unsafe_now)
+    match blocker(cx, host, part) {
+        Some((why, _)) => unsafe_now(why),
+        None => Ok(begin(cx, host, part, cause)),
+    }
 }
 
 /// Begins the first repair that is due.
@@ -200,7 +283,7 @@ pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
     let due = cx.staying().into_iter().find_map(|host| {
         let (part, cause) = damage(cx, host)?;
         let what = format!("the {} of {} is repaired", part.noun(), host.name);
-        let begin = Step::Do(Effect::Propose(begin(host, part, cause)), what);
+        let begin = Step::Do(Effect::Propose(begin(cx, host, part, cause)), what);
         not_automatic(cx, host, part).is_none().then_some(begin)
     });
     due.unwrap_or(Step::Passed)
@@ -272,24 +355,31 @@ fn evict(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {
             }),
         },
     };
+    let Some(effect) = effect else {
+        return Step::Passed;
+    };
     // An operator may have put the data back while this step waited.
     let serves = match repair.part {
         Part::Store => cx.report(host.id).is_some(),
         Part::Etcd => cx.etcd_ready(host),
     };
-    let forced = repair
-        .record
-        .params
-        .get(CAUSE)
-        .is_some_and(|cause| cause == FORCED);
-    match (effect, lacks_quorum(cx, host, repair.part)) {
-        (None, _) => Step::Passed,
-        _ if serves && !forced && damage(cx, host).is_none() => {
-            Step::Fail(format!("{} is intact again", host.name))
-        }
-        (_, Some(why)) => Step::Wait(why, None),
-        (Some(effect), None) => Step::Do(effect, format!("{} is evicted", host.name)),
+    let params = &repair.record.params;
+    let decided =
+        params.contains_key(OUTVOTED) || params.get(CAUSE).is_some_and(|cause| cause == FORCED);
+    if serves && !decided && damage(cx, host).is_none() {
+        return Step::Fail(format!("{} is intact again", host.name));
     }
+    if let Some(why) = lacks_quorum(cx, host, repair.part) {
+        return Step::Wait(why, None);
+    }
+    if repair.part == Part::Etcd {
+        match (agreement::doubt_without(cx, host), lacks_room(cx, host)) {
+            (Some(Doubt::Differ(why)), _) | (_, Some(why)) => return Step::Fail(why),
+            (Some(Doubt::Unknown(why)), None) => return Step::Wait(why, None),
+            (None, None) => {}
+        }
+    }
+    Step::Do(effect, format!("{} is evicted", host.name))
 }
 
 fn set_aside(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {

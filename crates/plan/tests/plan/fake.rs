@@ -13,11 +13,12 @@ use khactl_model::facts::{
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
 use khactl_model::state::EtcdStage;
 use khactl_model::state::{ClusterState, Host, Role};
+use khactl_plan::agreement::{self, Comparison};
 use khactl_plan::effect::{Content, Effect};
 use khactl_plan::operation::is_evicted;
 use khactl_plan::{
     ClusterCx, Cx, HostPlan, Paths, Plan, RaftFacts, Status, crash_of, digest, feed_digest,
-    fence_majority, plan_cluster, plan_host, sha256_hex, with_arguments_of,
+    fence_majority, plan_cluster, plan_host, sha256_hex, startup_hash, with_arguments_of,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,6 +65,10 @@ pub(crate) struct FakeCluster {
     /// What running etcd members say, where it is not [`healthy_etcd`].
     pub(crate) etcd_health: BTreeMap<u64, EtcdHealth>,
     pub(crate) etcd_leader: u64,
+    /// The hash of each host's etcd data, where it is not 0. A new member gets that of etcd's leader.
+    pub(crate) etcd_hashes: BTreeMap<u64, u32>,
+    /// For how long comparisons have outvoted the same members.
+    pub(crate) outvoted_for_ms: u64,
     /// The hosts whose members were defragmented, in that order.
     pub(crate) defragmented: Vec<String>,
     /// Why a recovery cannot bump etcd's revision.
@@ -101,6 +106,8 @@ impl FakeCluster {
             quarantined: BTreeMap::new(),
             etcd_health: BTreeMap::new(),
             etcd_leader: 1,
+            etcd_hashes: BTreeMap::new(),
+            outvoted_for_ms: 0,
             defragmented: Vec::new(),
             not_bumped: None,
             now_ms: 1_000,
@@ -301,6 +308,33 @@ impl FakeCluster {
         self.as_leader(plan_cluster)
     }
 
+    /// Compares the members that run, and those that have logged a hash.
+    pub(crate) fn comparison(&self) -> Comparison {
+        let hash = |host: &Host| {
+            let under_alarm = self
+                .etcd_health
+                .get(&host.id)
+                .and_then(|health| health.hash);
+            let own = self.etcd_hashes.get(&host.id).copied();
+            let hash = if self.runs(&host.name, ComponentName::Etcd) {
+                under_alarm.map(|hash| hash.2).or(own).unwrap_or(0)
+            } else {
+                startup_hash(&self.facts[&host.name])?.2
+            };
+            (!self.silent.contains(&host.id) || self.quarantined.contains_key(&host.id))
+                .then_some((host.id, hash))
+        };
+        Comparison {
+            voters: agreement::generations(&self.state),
+            hashes: agreement::voters(&self.state)
+                .into_iter()
+                .filter_map(hash)
+                .collect(),
+            outvoted_for_ms: self.outvoted_for_ms,
+            ..Comparison::default()
+        }
+    }
+
     pub(crate) fn as_leader<T>(&self, look: impl FnOnce(&ClusterCx<'_>) -> T) -> T {
         let reports = self.reports();
         look(&ClusterCx {
@@ -318,6 +352,7 @@ impl FakeCluster {
                         && self.runs(&host.name, ComponentName::Etcd)
                 })
                 .then_some(&self.etcd[..]),
+            etcd_hashes: Some(&self.comparison()),
             fence_majority_since_ms: self.fence_since_ms,
             unheard_ms: &self.unheard_ms,
             turn_since_ms: self.turn_since_ms,
@@ -507,6 +542,8 @@ impl FakeCluster {
                 khactl_plan::operation::CERTIFICATES.to_owned(),
                 certificates,
             )]),
+            etcd_startup_hash: startup_hash(facts),
+            ..HostReport::default()
         }
     }
 
@@ -675,9 +712,17 @@ impl FakeCluster {
             Effect::RaftTransfer { host_id } => self.leader_id = *host_id,
             Effect::EtcdRemove { member_id, .. } => {
                 self.etcd.retain(|member| member.id != *member_id);
+                if *member_id == 0xe7cd_0000 + self.etcd_leader
+                    && let Some(next) = self.etcd.first()
+                {
+                    self.etcd_leader = next.id - 0xe7cd_0000;
+                }
             }
             Effect::EtcdAddLearner { host_name, .. } => {
                 let member = self.member(host_name, true);
+                let copied = self.etcd_hashes.get(&self.etcd_leader).copied();
+                self.etcd_hashes
+                    .insert(self.host(host_name).id, copied.unwrap_or(0));
                 if !self.etcd.iter().any(|other| other.id == member.id) {
                     self.etcd.push(member);
                 }

@@ -99,6 +99,7 @@ fn cx<'a>(
     ClusterCx {
         quarantined: &cluster.quarantined,
         wall_ms: 0,
+        etcd_hashes: None,
         spec: &cluster.spec,
         state: &cluster.state,
         reports,

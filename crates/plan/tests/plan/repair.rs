@@ -1,5 +1,8 @@
 //! When the leader repairs a host, and when it must not.
 
+mod corruption;
+mod last_copy;
+
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName::{Etcd, KubeApiserver};
 use khactl_model::facts::ExitFact;

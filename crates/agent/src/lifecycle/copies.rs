@@ -1,0 +1,42 @@
+//! Asks every host about its etcd data. This needs no leader, and works with agents of every version.
+
+use futures::future::join_all;
+use khactl_model::state::Host;
+use khactl_model::status::ClusterStatus;
+use khactl_plan::agreement::voters;
+use khactl_plan::copies::{Copies, copy_of};
+use khactl_proto::v1;
+use std::time::Duration;
+
+use crate::state::node::Node;
+use crate::status::cluster_status;
+use crate::time;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The state of each voter's data; empty in external mode.
+pub(crate) async fn survey(node: &Node) -> Copies {
+    let state = node.state();
+    if !state.runs_etcd() {
+        return Copies::new();
+    }
+    let others = state
+        .hosts
+        .values()
+        .filter(|host| host.id != node.member.host_id);
+    let answers = join_all(others.map(|host| status_of(node, host))).await;
+    let mut statuses = vec![cluster_status::local(node)];
+    statuses.extend(answers.into_iter().flatten());
+    let copy = |host: &Host| (host.name.clone(), copy_of(&host.name, &statuses));
+    voters(&state).into_iter().map(copy).collect()
+}
+
+async fn status_of(node: &Node, host: &Host) -> Option<ClusterStatus> {
+    let mut peer = node.peer(host.agent_address());
+    let asked = peer.status(time::within(ANSWER_TIMEOUT, v1::StatusRequest {}));
+    let answer = tokio::time::timeout(ANSWER_TIMEOUT, asked)
+        .await
+        .ok()?
+        .ok()?;
+    serde_json::from_str(&answer.into_inner().json).ok()
+}

@@ -1,0 +1,52 @@
+//! Keeps a comparison of etcd's members current while the leader needs one, and on any host that has found a difference.
+
+use khactl_plan::agreement::{self, Comparison};
+use std::time::Duration;
+
+use crate::state::etcd_hashes;
+use crate::state::node::Node;
+use crate::time;
+
+const CHECK_EVERY: Duration = Duration::from_millis(500);
+/// The shortest pause between two comparisons of the same members, and the same as a multiple of the last one's duration.
+const REPEAT: (u64, u64) = (10_000, 20);
+/// The same after a comparison that lacks a running member.
+const RETRY: (u64, u64) = (500, 2);
+
+/// Never returns.
+pub(super) async fn run(node: &Node) {
+    let (mut compared, mut due_ms) = (None, 0);
+    loop {
+        time::pause(CHECK_EVERY).await;
+        let (state, now_ms) = (node.state(), time::boot_ms());
+        let reports = node.reports().aged(now_ms);
+        let suspicious = |found: &Comparison| !found.suspects().is_empty();
+        let mut needed = state.runs_etcd() && agreement::is_needed(&state, &reports);
+        node.etcd_view.send_if_modified(|view| {
+            needed |= view.comparison.as_ref().is_some_and(suspicious);
+            view.comparison.take_if(|_| !needed).is_some()
+        });
+        if !needed {
+            compared = None;
+            continue;
+        }
+        let answers = |id: &u64| {
+            let report = reports.get(id);
+            report.is_some_and(|(report, age_ms)| {
+                *age_ms <= khactl_plan::REPORT_FRESH_MS && report.etcd.is_some()
+            })
+        };
+        let voters = agreement::generations(&state);
+        let running: Vec<u64> = voters.iter().map(|(id, _)| *id).filter(answers).collect();
+        let logged = agreement::startup_hashes(&state, &reports);
+        let inputs = Some((voters, running.clone(), logged));
+        if inputs == compared && now_ms < due_ms {
+            continue;
+        }
+        let found = etcd_hashes::compare(node).await;
+        let complete = running.iter().all(|id| found.hashes.contains_key(id));
+        let (least_ms, factor) = if complete { REPEAT } else { RETRY };
+        due_ms = found.at_ms + least_ms.max(factor * (found.at_ms - now_ms));
+        compared = inputs;
+    }
+}

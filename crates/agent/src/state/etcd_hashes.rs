@@ -1,0 +1,124 @@
+//! Compares the hashes of etcd's voting members at one revision. `khactl_plan::agreement` draws the conclusions.
+
+use futures::future::join_all;
+use khactl_host::etcd::{EtcdClient, EtcdStatus};
+use khactl_model::etcd::{CORRUPT, EtcdAlarm};
+use khactl_model::state::Host;
+use khactl_plan::agreement::{self, Comparison, Hash};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::state::etcd_client;
+use crate::state::node::Node;
+use crate::time;
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// A hash reads the whole database.
+pub(crate) const HASH_TIMEOUT: Duration = Duration::from_mins(2);
+/// A compaction can come between two hashes, and a difference is checked again before it counts.
+const ATTEMPTS: u32 = 3;
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+/// How long a command waits for a comparison before the leader validates it.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Member {
+    host_id: u64,
+    client: EtcdClient,
+    status: EtcdStatus,
+}
+
+/// Compares the members that answer, and publishes the result in the node's etcd view.
+pub(crate) async fn compare(node: &Node) -> Comparison {
+    let state = node.state();
+    let voters = agreement::voters(&state);
+    let logged = agreement::startup_hashes(&state, &node.reports().aged(time::boot_ms()));
+    let mut found = Comparison {
+        voters: agreement::generations(&state),
+        ..Comparison::default()
+    };
+    for attempt in 1..=ATTEMPTS {
+        let members = join_all(voters.iter().map(|host| member(node, host))).await;
+        let members: Vec<_> = members.into_iter().flatten().collect();
+        let errors = members.iter().flat_map(|member| &member.status.errors);
+        let mut alarms = errors.filter_map(|error| EtcdAlarm::parse(error));
+        found.alarm = alarms.any(|alarm| alarm.kind == CORRUPT);
+        if voters.len() < 2 {
+            break;
+        }
+        found.hashes = match with_logged(&members, &logged).await {
+            Some(hashes) => hashes,
+            None => of_running(&members).await,
+        };
+        let complete = members
+            .iter()
+            .all(|m| found.hashes.contains_key(&m.host_id));
+        if attempt == ATTEMPTS || (complete && !found.differs()) {
+            break;
+        }
+        time::pause(RETRY_AFTER).await;
+    }
+    found.at_ms = time::boot_ms();
+    node.etcd_view.send_modify(|view| {
+        view.comparison = Some(found.clone().after(view.comparison.as_ref()));
+    });
+    node.cluster_changed.notify_one();
+    found
+}
+
+/// Compares them for a command that the leader is about to validate, unless that takes too long.
+pub(crate) async fn compare_briefly(node: &Node) {
+    let _ = tokio::time::timeout(COMMAND_TIMEOUT, compare(node)).await;
+}
+
+async fn member(node: &Node, host: &Host) -> Option<Member> {
+    let endpoint = [host.etcd_client_url()];
+    let doing = "compare etcd's members";
+    let client = etcd_client::connect_within(&node.config, &endpoint, doing, HASH_TIMEOUT).ok()?;
+    let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await;
+    Some(Member {
+        host_id: host.id,
+        status: status.ok()?.ok()?,
+        client,
+    })
+}
+
+/// Compares at the revision that a member logged when it failed to start, so that its hash counts too. `None` if the running
+/// members have compacted their history since.
+async fn with_logged(
+    members: &[Member],
+    logged: &BTreeMap<u64, Hash>,
+) -> Option<BTreeMap<u64, u32>> {
+    let (host_id, (revision, ..)) = logged.first_key_value()?;
+    let mut hashes = logged.clone();
+    hashes.extend(hashes_at(members, *revision).await);
+    let hashes = agreement::comparable(&hashes);
+    (hashes.len() > 1 && hashes.contains_key(host_id)).then_some(hashes)
+}
+
+/// Compares at the newest revision that all have reached. If that member lags behind the others' compaction, it is left out.
+async fn of_running(members: &[Member]) -> BTreeMap<u64, u32> {
+    let revisions: BTreeSet<_> = members.iter().map(|m| m.status.revision).collect();
+    let mut best = BTreeMap::new();
+    for (left_out, revision) in revisions.into_iter().enumerate() {
+        if best.len() + left_out >= members.len() {
+            break;
+        }
+        let hashes = agreement::comparable(&hashes_at(members, revision).await);
+        if hashes.len() > best.len() {
+            best = hashes;
+        }
+    }
+    best
+}
+
+async fn hashes_at(members: &[Member], revision: i64) -> BTreeMap<u64, Hash> {
+    let hashes = members.iter().map(|member| async move {
+        let hash = match member.client.hash(revision).await {
+            // Some releases refuse to hash at the compacted revision, unless it is asked for as the current one.
+            Err(_) if member.status.revision == revision => member.client.hash(0).await,
+            hash => hash,
+        };
+        Some((member.host_id, hash.ok()?))
+    });
+    join_all(hashes).await.into_iter().flatten().collect()
+}

@@ -1,0 +1,90 @@
+//! Which hosts have usable etcd data. `recover` and `reset` ask this before they advise or do something that loses a copy.
+
+use khactl_model::component::ComponentName;
+use khactl_model::status::ClusterStatus;
+use std::collections::BTreeMap;
+
+use crate::problem;
+
+/// The state of one host's etcd data.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum DataCopy {
+    /// The member runs. The index of its log is known if it answers, and is `u64::MAX` if it is in touch with a quorum.
+    Intact(Option<u64>),
+    /// It is missing, damaged or rolled back: why.
+    Unusable(String),
+    /// The host does not answer, or its member is not running for another reason.
+    Unknown,
+}
+
+/// The copies of the hosts with a voting member, by host name.
+pub type Copies = BTreeMap<String, DataCopy>;
+
+const UNUSABLE: [&str; 3] = [
+    problem::ETCD_DATA_LOST,
+    problem::ETCD_DAMAGED,
+    problem::ETCD_OUTVOTED,
+];
+
+/// What the statuses of several agents say about a host. Each agent knows its own host, and the leader also knows the hashes.
+pub fn copy_of(host: &str, statuses: &[ClusterStatus]) -> DataCopy {
+    let mut problems = statuses.iter().flat_map(|status| &status.problems);
+    if let Some(found) = problems.find(|p| p.host == host && UNUSABLE.contains(&p.code.as_str())) {
+        return DataCopy::Unusable(found.text.clone());
+    }
+    let members = statuses.iter().flat_map(|status| &status.etcd);
+    let mut answers = members.filter(|member| member.host == host);
+    if let Some(health) = answers.find_map(|member| member.health.as_ref()) {
+        let index = if health.has_leader {
+            u64::MAX
+        } else {
+            health.index
+        };
+        return DataCopy::Intact(Some(index));
+    }
+    let mut components = statuses.iter().flat_map(|status| &status.components);
+    let etcd =
+        components.find(|found| found.host == host && found.name == ComponentName::Etcd.as_str());
+    match etcd.map(|etcd| (etcd.pid, &etcd.crash)) {
+        // The problem that names the damage is absent during each attempt to start.
+        Some((pid, Some(crash))) if crash.looping || pid.is_none() => {
+            DataCopy::Unusable(format!("etcd exits soon after it starts ({})", crash.how))
+        }
+        Some((Some(_), _)) => DataCopy::Intact(None),
+        _ => DataCopy::Unknown,
+    }
+}
+
+/// The other host with the best data, if it is known to be better than this host's.
+pub fn better_host<'a>(copies: &'a Copies, own: &str) -> Option<&'a str> {
+    let intact = copies.iter().filter_map(|(name, copy)| match copy {
+        DataCopy::Intact(index) if name != own => Some((*index, name.as_str())),
+        _ => None,
+    });
+    let (best, name) = intact.rev().max_by_key(|(index, _)| *index)?;
+    match copies.get(own) {
+        Some(DataCopy::Intact(index)) => (index.is_some() && best > *index).then_some(name),
+        _ => Some(name),
+    }
+}
+
+/// A warning if resetting this host may delete the last usable etcd data.
+pub fn reset_warning(copies: &Copies, own: &str) -> Option<String> {
+    if matches!(copies.get(own)?, DataCopy::Unusable(_)) {
+        return None;
+    }
+    let others = || copies.iter().filter(|(name, _)| *name != own);
+    if others().any(|(_, copy)| matches!(copy, DataCopy::Intact(_))) {
+        return None;
+    }
+    let unknown = others().filter(|(_, copy)| **copy == DataCopy::Unknown);
+    let unknown: Vec<_> = unknown.map(|(name, _)| name.as_str()).collect();
+    Some(if unknown.is_empty() {
+        format!("{own} has the only intact copy of the cluster's etcd data")
+    } else {
+        format!(
+            "{own} may have the only intact copy of the cluster's etcd data, because {} could not be checked",
+            unknown.join(" and ")
+        )
+    })
+}

@@ -1,0 +1,85 @@
+//! Which host `recover` names, and when `reset` warns.
+
+use khactl_model::etcd::EtcdHealth;
+use khactl_model::facts::{ComponentState, CrashFact, MishapsFact};
+use khactl_model::status::{ClusterStatus, ComponentStatus, EtcdStatus, Problem};
+use khactl_plan::copies::DataCopy::{self, Intact, Unknown, Unusable};
+use khactl_plan::copies::{Copies, better_host, copy_of, reset_warning};
+
+fn lost() -> DataCopy {
+    Unusable("lost".to_owned())
+}
+
+fn copies(of: [DataCopy; 3]) -> Copies {
+    ["cp1", "cp2", "cp3"]
+        .map(str::to_owned)
+        .into_iter()
+        .zip(of)
+        .collect()
+}
+
+#[test]
+fn a_copy_is_intact_only_while_its_member_runs_without_a_known_fault() {
+    let mut status = ClusterStatus::default();
+    let copy = |status: &ClusterStatus| copy_of("cp1", std::slice::from_ref(status));
+    assert_eq!(copy(&status), Unknown);
+    status.components.push(ComponentStatus {
+        host: "cp1".to_owned(),
+        name: "etcd".to_owned(),
+        state: ComponentState::Starting,
+        detail: String::new(),
+        pid: Some(7),
+        crash: None,
+        mishaps: MishapsFact::default(),
+    });
+    assert_eq!(copy(&status), Intact(None));
+    status.components[0].crash = Some(CrashFact {
+        looping: true,
+        ..CrashFact::default()
+    });
+    assert!(matches!(copy(&status), Unusable(_)));
+    status.etcd.push(EtcdStatus {
+        host: "cp1".to_owned(),
+        member_id: String::new(),
+        stage: "voter".to_owned(),
+        health: Some(EtcdHealth {
+            index: 9,
+            ..EtcdHealth::default()
+        }),
+    });
+    assert_eq!(copy(&status), Intact(Some(9)));
+    for code in ["KHA3101", "KHA3291", "KHA3261"] {
+        status.problems = vec![Problem {
+            code: code.to_owned(),
+            host: "cp1".to_owned(),
+            text: "lost".to_owned(),
+            advice: String::new(),
+        }];
+        assert_eq!(copy(&status), lost());
+    }
+}
+
+#[test]
+fn recover_names_a_host_only_if_its_data_is_known_to_be_better() {
+    for (all, better) in [
+        ([lost(), lost(), Intact(None)], Some("cp3")),
+        ([lost(), Intact(Some(5)), Intact(Some(9))], Some("cp3")),
+        ([Intact(Some(5)), Intact(Some(9)), Unknown], Some("cp2")),
+        ([Unknown, Intact(Some(9)), Intact(Some(9))], Some("cp2")),
+        ([Intact(Some(9)), Intact(Some(9)), Intact(None)], None),
+        ([Intact(None), Intact(Some(9)), lost()], None),
+        ([lost(), Unknown, lost()], None),
+    ] {
+        assert_eq!(better_host(&copies(all.clone()), "cp1"), better, "{all:?}");
+    }
+}
+
+#[test]
+fn reset_warns_unless_another_copy_is_intact_or_this_one_is_not() {
+    let warning = |all| reset_warning(&copies(all), "cp1").unwrap_or_default();
+    assert!(warning([Intact(None), lost(), lost()]).starts_with("cp1 has the only intact copy"));
+    assert!(warning([Intact(None), lost(), Unknown]).contains("cp3 could not be checked"));
+    assert_eq!(warning([Intact(None), lost(), Intact(None)]), "");
+    assert_eq!(warning([lost(), lost(), Unknown]), "");
+    assert_eq!(reset_warning(&Copies::new(), "cp1"), None);
+}
