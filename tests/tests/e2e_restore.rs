@@ -7,6 +7,8 @@ use khactl_tests::{
 
 const DIRECTORY: &str = "/etc/kubernetes.import";
 const SNAPSHOT: &str = "/etc/kubernetes.db";
+/// The scheduler is ready only while this file exists, which keeps the import unfinished until then.
+const GATE: &str = "/etc/khactl/gate";
 /// Where an import puts the encryption configuration.
 const ENCRYPTION: &str = "/etc/khactl/encryption.yaml";
 
@@ -21,13 +23,31 @@ fn conda_a_kubeadm_cluster_is_imported_and_keeps_its_credentials() {
     kubeadm.retire(DIRECTORY, SNAPSHOT);
 
     cluster.step("the kubeadm cluster is imported");
-    cluster.write("cp1", SPEC, &cluster.spec().yaml());
-    let import = |directory| {
-        let from = ["--from-kubeadm", directory, "--etcd-snapshot", SNAPSHOT];
-        cluster.khactl("cp1", &[&["init", "-f", SPEC], &from[..]].concat())
+    let gate = format!(
+        "    scheduler: {{probes: {{readiness: {{exec: {{command: [/usr/bin/test, -e, {GATE}]}}, periodMs: 1000}}}}}}\n"
+    );
+    cluster.write("cp1", SPEC, &(cluster.spec().yaml() + &gate));
+    let import = |directory, snapshot| {
+        [
+            "init",
+            "-f",
+            SPEC,
+            "--from-kubeadm",
+            directory,
+            "--etcd-snapshot",
+            snapshot,
+        ]
     };
-    import("/etc/khactl").refused_with("KHA2529");
-    import(DIRECTORY).ok();
+    cluster
+        .khactl("cp1", &import("/etc/khactl", SNAPSHOT))
+        .refused_with("KHA2529");
+    let running = cluster.start("cp1", "khactl", &import(DIRECTORY, SNAPSHOT));
+    assert!(running.shows(LONG, |line| line.contains("etcd: started")));
+    cluster
+        .khactl("cp1", &import(DIRECTORY, "/etc/another.db"))
+        .refused_with("KHA2580");
+    cluster.write("cp1", GATE, "");
+    running.wait(LONG).ok();
     cluster.await_ready(1);
     // The client still has kubeadm's admin.conf.
     cluster.assert_shop(&token);

@@ -14,6 +14,7 @@ pub(crate) mod manifests;
 mod progress;
 pub(crate) mod recover;
 pub(crate) mod remove;
+mod rerun;
 pub(crate) mod restart;
 pub(crate) mod restore;
 pub(crate) mod rotate;
@@ -53,8 +54,9 @@ fn resumable(
 ) -> Option<u64> {
     let (id, known) = state.operation_of(kind, &node.member.host_name)?;
     let host = state.host_by_id(node.member.host_id)?;
-    let finished =
-        known.state == OperationState::Done && known.started_at_ms >= host.admitted_at_ms;
+    // A restore or an import begins its operation before the cluster has a host.
+    let since_admission = kind == OperationKind::Init || known.started_at_ms >= host.admitted_at_ms;
+    let finished = known.state == OperationState::Done && since_admission;
     (known.state == OperationState::Running || (finished && unreported)).then_some(id)
 }
 

@@ -1,6 +1,7 @@
 //! The nouns of khactl: the declared cluster, its replicated state, what hosts report, and
 //! the timing they share. No async, no IO, no clock: time is an argument.
 
+pub mod carried_keys;
 pub mod command;
 pub mod component;
 pub mod etcd;
@@ -10,6 +11,7 @@ pub mod leader_lease;
 pub mod manifests;
 pub mod metrics;
 pub mod preflight;
+pub mod rehearsal;
 pub mod spec;
 pub mod state;
 pub mod status;

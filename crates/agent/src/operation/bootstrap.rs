@@ -3,6 +3,7 @@
 //! with the same. In external mode there is nothing of Kubernetes in it.
 
 use khactl_host::files::{self, Attributes};
+use khactl_model::carried_keys::{InterruptedRotation, split_secrets};
 use khactl_model::command::{SealedAuthority, SealedSecret};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::Origin;
@@ -11,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use super::rerun::Params;
 use super::seed::Seed;
 use crate::net::TlsFiles;
 use crate::pki::issue;
@@ -36,7 +38,13 @@ pub struct Bootstrap {
     pub authorities: Vec<SealedAuthority>,
     /// Sealed.
     pub secrets: Vec<SealedSecret>,
-    /// See [`Seed::source`].
+    /// The rotation that a restored backup was taken in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotation: Option<InterruptedRotation>,
+    /// The keys of that rotation that are not active yet.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub next_keys: Vec<SealedSecret>,
+    /// [`Seed::params`] as text.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     source: String,
     /// The cluster that it is restored from.
@@ -46,6 +54,11 @@ pub struct Bootstrap {
 
 fn path(agent: &Agent) -> PathBuf {
     agent.config.data("state/founding.json")
+}
+
+fn source_of(params: &Params) -> String {
+    let lines = params.iter().map(|(name, value)| format!("{name}={value}"));
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 impl Bootstrap {
@@ -78,7 +91,7 @@ impl Bootstrap {
         if let Some(left) = left
             && left.host_name == host_name
             && left.address == address
-            && left.source == seed.source
+            && left.source == source_of(&seed.params)
             && left.spec_yaml == spec.to_yaml()
             && running.is_none_or(|cluster_id| cluster_id == left.cluster_id)
             && ours(&left)
@@ -138,16 +151,19 @@ impl Bootstrap {
             key_pem: key.pem(),
         };
         agent.store.save_identity(&tls, &seed.sealing).await?;
+        let (secrets, next_keys) = split_secrets(seed.secrets);
         Ok(Self {
             cluster_id: seed.cluster_id,
-            source: seed.source,
+            source: source_of(&seed.params),
+            rotation: seed.rotation,
+            next_keys,
             origin: seed.origin,
             host_name: host_name.to_owned(),
             address,
             spec_yaml: spec.to_yaml(),
             key_pin: key.pin().to_hex(),
             authorities: seed.authorities.into_values().collect(),
-            secrets: seed.secrets.into_values().collect(),
+            secrets,
         })
     }
 }

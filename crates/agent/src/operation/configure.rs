@@ -2,6 +2,7 @@
 
 use khactl_host::bundle::DigestCache;
 use khactl_model::command::Command;
+use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{BalanceMethod, ClusterSpec, SecuritySpec, ValidSpec};
 use khactl_model::state::ClusterState;
 use khactl_plan::addresses::vip_notes;
@@ -85,11 +86,13 @@ pub(crate) async fn apply(
         };
         next = next.with_security(security);
     }
+    let rehearsal_note = keep_rehearsal(node, &state, &mut next);
     let mut changes = spec_changes(&present, &next);
     refuse_weights_of_strangers(&mut changes, |host| state.hosts.contains_key(host));
     let mode = request.mode();
     let restarts = changes_arguments(&changes);
     let mut notes = notes(&state, &next, restarts);
+    notes.extend(rehearsal_note);
     notes.extend(vip_notes(&present, &next));
     notes.extend((!encrypts && next.security.encrypt_secrets).then(|| {
 "turning encryption on restarts each API server three times, which interrupts the API if there is only one; `khactl \
@@ -145,6 +148,15 @@ pub(crate) async fn apply(
         revision,
         notes,
         changes: changes.into_iter().map(shown).collect(),
+    })
+}
+
+/// Removes from `next` what a rehearsal copy must not have, and returns a note if there was any.
+fn keep_rehearsal(node: &Node, state: &ClusterState, next: &mut ValidSpec) -> Option<String> {
+    let kept = is_rehearsal(state).then(|| next.clone().for_rehearsal(node.member.address))?;
+    let given = std::mem::replace(next, kept);
+    (given != *next).then(|| {
+        "this is a rehearsal copy: the VIP, spec.endpoint, spec.backup and spec.alerts are ignored".to_owned()
     })
 }
 

@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::progress::Progress;
+use super::rerun::{self, Params};
 use super::seed::{Prepared, Seed};
 use crate::backup::contents::{self, ArgumentFile};
 use crate::backup::rebuild::{Data, SNAPSHOT};
@@ -44,9 +45,22 @@ pub(super) struct Import {
 }
 
 impl Import {
+    /// What a request imports, as parameters of the init operation. The source is empty if it asks for no import.
+    pub(super) async fn params(request: &v1::InitRequest) -> Params {
+        let snapshot = &request.etcd_snapshot;
+        let mut params = Params::from([
+            (rerun::SOURCE.to_owned(), request.kubeadm_directory.clone()),
+            ("snapshot".to_owned(), snapshot.clone()),
+        ]);
+        let content = rerun::fingerprint(Path::new(snapshot)).await;
+        params.extend(content.map(|content| (rerun::CONTENT.to_owned(), content)));
+        params
+    }
+
     /// `None` if the request asks for no import. Writes nothing.
     pub(super) fn read(
         request: &v1::InitRequest,
+        params: &Params,
         spec: &ValidSpec,
     ) -> Result<Option<Self>, Refused> {
         let (directory, snapshot) = (
@@ -64,7 +78,7 @@ impl Import {
                 "an import needs kubeadm's directory, an etcd snapshot, and a spec in managed mode",
             ));
         }
-        let mut seed = Seed::new("kubeadm")?;
+        let mut seed = Seed::new(params.clone())?;
         for (name, file) in [
             (AuthorityName::Kubernetes, "ca"),
             (AuthorityName::FrontProxy, "front-proxy-ca"),

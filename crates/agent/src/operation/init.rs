@@ -22,6 +22,7 @@ use tokio::sync::MutexGuard;
 use super::follow::Follower;
 use super::import::Import;
 use super::progress::Progress;
+use super::rerun::{self, Params};
 use super::seed::{Prepared, Seed};
 use super::{caught_up, one_at_a_time, own_operation, resumable};
 use crate::backup::etcd_data;
@@ -55,7 +56,8 @@ pub(crate) async fn run(
     let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let spec = parse(agent, &request.spec_yaml, &request.file)?;
-    let import = Import::read(request, &spec)?;
+    let params = Import::params(request).await;
+    let import = Import::read(request, &params, &spec)?;
     let spec = import.as_ref().map_or(spec, |import| import.spec.clone());
     let unreported = agent.store.is_unreported(OperationKind::Init).await?;
     let node = match agent.node() {
@@ -65,6 +67,7 @@ pub(crate) async fn run(
             // Refused above without a quorum where what is known is enough; what is not known yet is waited for.
             caught_up(&node, DOING, LOG_TIMEOUT).await?;
             may_resume(&node.state(), &node, &spec, unreported)?;
+            rerun::refuse_different(&node, DOING, &params)?;
             Some(node)
         }
         None => None,
@@ -86,7 +89,10 @@ pub(crate) async fn run(
             let (seed, data) = import.prepare(agent, &progress).await?;
             found(agent, actor, &spec, (seed, Some(data)), node, &progress).await?
         }
-        (node, None) => found(agent, actor, &spec, (Seed::new("")?, None), node, &progress).await?,
+        (node, None) => {
+            let seed = Seed::new(Params::new())?;
+            found(agent, actor, &spec, (seed, None), node, &progress).await?
+        }
     };
     follow(agent, &node, actor, one, &progress, resumed).await?;
     warn_of_certificate(&progress, &spec).await;
@@ -260,6 +266,8 @@ pub(super) async fn found(
     let begun = running.as_ref().map(|node| node.member.cluster_id.as_str());
     let tokens = std::mem::take(&mut seed.tokens);
     let sets = std::mem::take(&mut seed.manifests);
+    let mut params = seed.params.clone();
+    params.retain(|_, value| !value.is_empty());
     let bootstrap = Bootstrap::prepare(agent, spec, seed, &host_name, address, begun).await?;
     progress.finish("authorities").await;
 
@@ -289,6 +297,21 @@ pub(super) async fn found(
     if node.state().cluster.is_none() {
         // First, so that no crash leaves a new cluster below the highest level.
         features::raise(&node, actor).await?;
+        // Before the cluster exists, so that a rerun always finds them.
+        if !params.is_empty() {
+            let init = Command::BeginOperation {
+                kind: OperationKind::Init,
+                host_name: host_name.clone(),
+                params,
+            };
+            node.propose(actor, init).await?;
+        }
+        if let Some(rotation) = &bootstrap.rotation {
+            caught_up(&node, DOING, LOG_TIMEOUT).await?;
+            for entry in rotation.entries(&node.state(), &bootstrap.next_keys, &host_name) {
+                node.propose(actor, entry).await?;
+            }
+        }
         if let Some(data) = data {
             etcd_data::stage(&agent.config, &data.rebuilt.member, 0).await?;
             etcd_data::switch(&agent.config, 0).await?;

@@ -10,6 +10,7 @@ mod running;
 
 use khactl_backup::{Directory, Keys, Point, S3Credentials};
 use khactl_model::command::OperationKind;
+use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{S3Spec, TargetSpec, ValidSpec};
 use khactl_model::state::OperationState;
 use khactl_plan::encryption::storage_prefix;
@@ -30,7 +31,7 @@ use crate::time;
 const DOING: &str = "restore a backup";
 const VERIFY: &str = "verify";
 
-/// Runs it, or follows the one that is in progress.
+/// Runs it, or follows the one that is in progress. A `rehearsal` makes a copy; see [`khactl_model::rehearsal`].
 ///
 /// # Errors
 /// It is refused, not confirmed, has failed or was aborted.
@@ -38,24 +39,53 @@ pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
     request: &v1::RestoreRequest,
+    rehearsal: bool,
     sender: &ProgressSender,
 ) -> Result<(), Refused> {
     let progress = Progress::new(sender);
     let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let Some(node) = agent.node() else {
-        return clean::run(agent, actor, request, one, &progress).await;
+        return clean::run(agent, actor, request, rehearsal, one, &progress).await;
     };
     init::resume_consensus(&node).await?;
+    // Also without a quorum, where the advice below would lead to a recovery.
+    if rehearsal && node.state().cluster.is_some() && !is_being_created(&node) {
+        return Err(not_clean(&node));
+    }
     caught_up(&node, DOING, init::LOG_TIMEOUT).await.map_err(|refused| Refused {
         advice: "bring a majority of the hosts back, or run `khactl recover` first; see docs/disaster-recovery.md".to_owned(),
         ..refused
     })?;
     if is_being_created(&node) {
-        clean::run(agent, actor, request, one, &progress).await
-    } else {
-        running::run(agent, &node, actor, request, one, &progress).await
+        return clean::run(agent, actor, request, rehearsal, one, &progress).await;
     }
+    if rehearsal {
+        return Err(not_clean(&node));
+    }
+    if is_rehearsal(&node.state()) {
+        let text = "this host is a rehearsal copy, and remains one after this restore";
+        progress.warn(VERIFY, text).await;
+    }
+    running::run(agent, &node, actor, request, one, &progress).await
+}
+
+fn not_clean(node: &Node) -> Refused {
+    let name = &node.member.cluster_name;
+    let (wrong, advice) = if is_rehearsal(&node.state()) {
+        (
+            format!("this host is already a rehearsal copy of cluster {name}"),
+            "use `khactl status` to see it; for another rehearsal, run `khactl reset` on this host first",
+        )
+    } else {
+        (
+            format!(
+                "`--rehearsal` needs a clean host, and this host is a member of cluster {name}"
+            ),
+            "run the command on a host that is in no cluster, or test the backups here with `khactl backup drill`; nothing was changed",
+        )
+    };
+    Refused::new("KHA2581", DOING, wrong, advice)
 }
 
 /// Whether a restore on this host, then clean, was interrupted.

@@ -1,5 +1,6 @@
 //! What a new cluster takes over from a backup or from kubeadm. Whatever is missing is generated.
 
+use khactl_model::carried_keys::InterruptedRotation;
 use khactl_model::command::{AddToken, SealedAuthority, SealedSecret};
 use khactl_model::manifests::ManifestSet;
 use khactl_model::spec::{FILE_SECRET, Mode, ValidSpec};
@@ -9,6 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::progress::Progress;
+use super::rerun::Params;
 use crate::backup::rebuild::{Data, EtcdTools, Rebuilt};
 use crate::pki::{issue, new_keys};
 use crate::preflight;
@@ -21,12 +23,14 @@ const PREPARE: &str = "prepare";
 
 /// The identity and the keys.
 pub(super) struct Seed {
-    /// Where it comes from; empty for a plain `init`. Only a command with the same source continues an interrupted one.
-    pub source: String,
+    /// The parameters of the init operation, which say where it comes from; empty for a plain `init`. Only a command with the same
+    /// parameters continues an interrupted one.
+    pub params: Params,
     pub cluster_id: String,
     pub sealing: SealingKey,
     pub authorities: BTreeMap<String, SealedAuthority>,
     pub secrets: BTreeMap<String, SealedSecret>,
+    pub rotation: Option<InterruptedRotation>,
     pub origin: Option<Origin>,
     pub tokens: Vec<AddToken>,
     pub manifests: BTreeMap<String, ManifestSet>,
@@ -34,13 +38,14 @@ pub(super) struct Seed {
 
 impl Seed {
     /// A new identity without keys.
-    pub(super) fn new(source: &str) -> Result<Self, Refused> {
+    pub(super) fn new(params: Params) -> Result<Self, Refused> {
         Ok(Self {
-            source: source.to_owned(),
+            params,
             cluster_id: hex::encode(issue::entropy::<16>()?),
             sealing: SealingKey::new(issue::entropy()?),
             authorities: BTreeMap::new(),
             secrets: BTreeMap::new(),
+            rotation: None,
             origin: None,
             tokens: Vec::new(),
             manifests: BTreeMap::new(),
@@ -106,14 +111,9 @@ impl Seed {
         let is_used = |name: &String| spec.files.values().any(|file| file.secret_name() == *name);
         self.secrets
             .retain(|name, _| !name.starts_with(FILE_SECRET) || is_used(name));
-        // An archive lacks a sealing key that was not active yet.
-        let ([lease_next, lease_previous], [sealing_next, _]) =
-            (Key::Lease.slots(), Key::Sealing.slots());
-        for name in [lease_next, lease_previous, sealing_next] {
-            self.secrets.remove(&name);
-        }
+        self.prepare_second_keys(spec)?;
         // Data that is taken over is not encrypted yet: the leader turns that on as in a running cluster.
-        let encrypts = spec.security.encrypt_secrets && self.source.is_empty();
+        let encrypts = spec.security.encrypt_secrets && self.params.is_empty();
         let keys = [
             (Key::Lease, true),
             (
@@ -135,6 +135,34 @@ impl Seed {
             &agents.sealed_key,
         )
         .map_err(pki)
+    }
+
+    /// Replaces those second keys of an interrupted rotation that cannot be taken over as they are.
+    fn prepare_second_keys(&mut self, spec: &ValidSpec) -> Result<(), Refused> {
+        // The former hosts know both lease keys.
+        for slot in Key::Lease.slots() {
+            if let Some(key) = self.secrets.get_mut(&slot) {
+                *key = new_keys::generate(Key::Lease, spec, &self.sealing, &self.cluster_id)?;
+            }
+        }
+        // An archive lacks a sealing key that was not active yet. Nothing is sealed with it.
+        let [next_sealing, _] = Key::Sealing.slots();
+        if let Some(entry) = self.secrets.get_mut(&next_sealing) {
+            let key = zeroize::Zeroizing::new(issue::entropy()?);
+            self.sealing = self.sealing.with(&key);
+            *entry = new_keys::sealing_entry(&key);
+        }
+        // A previous key is renamed to its slot, and encryption keys are unsealed under their own names.
+        let [_, slot] = Key::Encryption.slots();
+        let previous = self.secrets.get(&slot).cloned();
+        if let Some(key) = previous.filter(|key| !key.sealed.is_empty()) {
+            let secret = self
+                .sealing
+                .unseal(&self.cluster_id, &key.name, &key.sealed)
+                .map_err(|error| issue::pki_refused(DOING, &error))?;
+            self.add_secret(&slot, &key.public_pem, &secret)?;
+        }
+        Ok(())
     }
 }
 

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use zeroize::Zeroizing;
 
+use crate::backup::contents::Contents as Backup;
 use crate::config::Config;
 use crate::pki::issue;
 use crate::refused::Refused;
@@ -28,6 +29,12 @@ pub(crate) fn content(node: Option<&Node>, file: &FileSpec) -> Option<Zeroizing<
         }
         (None, None) => None,
     }
+}
+
+/// The content of a file: from the spec, or else from the secrets in a backup.
+pub(crate) fn content_in(backup: &Backup, file: &FileSpec) -> Option<Zeroizing<Vec<u8>>> {
+    let stored = || issue::secret(&backup.state, &backup.sealing, &file.secret_name()).ok();
+    content(None, file).or_else(stored)
 }
 
 /// What a component will find at a path: an entry of `spec.files`, or else this host's file.
@@ -55,9 +62,42 @@ pub(crate) fn refuse_faults(
     node: Option<&Node>,
     spec: &ValidSpec,
 ) -> Result<(), Refused> {
+    check_files(doing, config, spec, |file| content(node, file))
+}
+
+/// The checks of [`refuse_faults`] and [`refuse_overrides`] for a spec that replaces the one in a backup.
+///
+/// # Errors
+/// As those.
+pub(crate) fn refuse_in_restore(
+    doing: &str,
+    config: &Config,
+    backup: &Backup,
+    next: &ValidSpec,
+) -> Result<(), Refused> {
+    check_files(doing, config, next, |file| content_in(backup, file))?;
+    // The restore writes the backup's files where this host has none.
+    let found = |component, path: &str| match spec_files::at(next, component, path) {
+        Some(file) => content_in(backup, file),
+        None => read(None, next, component, path).or_else(|| {
+            let archived = backup.files.iter().find(|(file, _)| file.path == path);
+            archived.map(|(_, content)| content.clone())
+        }),
+    };
+    let present = backup.state.readable_spec();
+    let cluster = Some(&*backup.state).zip(present.as_ref());
+    check_overrides(doing, config, cluster, next, found)
+}
+
+fn check_files(
+    doing: &str,
+    config: &Config,
+    spec: &ValidSpec,
+    content_of: impl Fn(&FileSpec) -> Option<Zeroizing<Vec<u8>>>,
+) -> Result<(), Refused> {
     let files = spec.files.values();
     let contents: Contents = files
-        .filter_map(|file| Some((file.sha256.clone(), content(node, file)?)))
+        .filter_map(|file| Some((file.sha256.clone(), content_of(file)?)))
         .collect();
     let data_dir = config.data_dir.to_string_lossy();
     refuse(
@@ -90,16 +130,30 @@ pub(crate) fn refuse_overrides(
     next: &ValidSpec,
 ) -> Result<(), Refused> {
     let (node, present) = running.unzip();
+    let state = node.map(Node::state);
+    let found = |component, path: &str| read(node, next, component, path);
+    check_overrides(doing, config, state.as_deref().zip(present), next, found)
+}
+
+/// `found` gives what a component will find at a path.
+fn check_overrides(
+    doing: &str,
+    config: &Config,
+    cluster: Option<(&ClusterState, &ValidSpec)>,
+    next: &ValidSpec,
+    found: impl Fn(ComponentName, &str) -> Option<Zeroizing<Vec<u8>>>,
+) -> Result<(), Refused> {
+    let (state, present) = cluster.unzip();
     let includes = |component: ComponentName, path: &str, anchor| {
         let own = match anchor {
             Anchor::KubernetesCa => "kubernetes-ca.crt",
             Anchor::ServiceAccountKey => "service-account.pub",
         };
         let compact = |text: &str| text.split_whitespace().collect::<String>();
-        let wanted = node.and_then(|node| public_pem(&node.state(), anchor));
+        let wanted = state.and_then(|state| public_pem(state, anchor));
         Path::new(path) == config.data(&format!("pki/{component}/{own}"))
             || wanted
-                .zip(read(node, next, component, path))
+                .zip(found(component, path))
                 .is_some_and(|(wanted, found)| {
                     compact(&String::from_utf8_lossy(&found)).contains(&compact(&wanted))
                 })

@@ -75,7 +75,9 @@ fn required(call: &str) -> Option<Level> {
         | "Admin/Recover"
         | "Admin/Reset"
         | "Admin/EndComponents"
-        | "Backups/Restore" => Level::Root,
+        | "Maintenance/CheckReset"
+        | "Backups/Restore"
+        | "Backups/Rehearse" => Level::Root,
         _ => return None,
     })
 }

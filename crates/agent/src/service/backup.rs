@@ -59,7 +59,19 @@ impl Backups for AdminService {
     ) -> Result<Response<Self::RestoreStream>, Status> {
         let (actor, request) = (self.actor(&request), request.into_inner());
         Ok(self.carry_out("restore", |agent, sender| async move {
-            restore::run(&agent, &actor, &request, &sender).await
+            restore::run(&agent, &actor, &request, false, &sender).await
+        }))
+    }
+
+    type RehearseStream = ProgressStream;
+
+    async fn rehearse(
+        &self,
+        request: Request<v1::RestoreRequest>,
+    ) -> Result<Response<Self::RehearseStream>, Status> {
+        let (actor, request) = (self.actor(&request), request.into_inner());
+        Ok(self.carry_out("restore", |agent, sender| async move {
+            restore::run(&agent, &actor, &request, true, &sender).await
         }))
     }
 

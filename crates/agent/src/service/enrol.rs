@@ -1,7 +1,8 @@
 //! Admits hosts. On the leader it decides; elsewhere it passes the request on.
 
 use khactl_model::command::{AdmitHost, Command, OperationKind};
-use khactl_model::state::Key;
+use khactl_model::rehearsal::is_rehearsal;
+use khactl_model::state::{ClusterState, Key};
 use khactl_pki::JoinToken;
 use khactl_proto::v1::{self, enrol_client::EnrolClient, enrol_server::Enrol};
 use std::net::{IpAddr, SocketAddr};
@@ -65,6 +66,7 @@ impl EnrolService {
                 "create a new token on a member with `khactl token create`",
             ));
         }
+        refuse_in_rehearsal(DOING, &state)?;
         // This also keeps out a host that does not support the cluster's feature level.
         if request.version != env!("CARGO_PKG_VERSION") {
             return Err(Refused::new(
@@ -98,7 +100,7 @@ impl EnrolService {
             key_pin: key_pin.clone(),
         };
         // What the state would refuse is refused before the host is asked back.
-        let mut rehearsal = khactl_model::state::ClusterState::clone(&state);
+        let mut rehearsal = ClusterState::clone(&state);
         rehearsal
             .apply(&khactl_model::command::Entry {
                 actor: String::new(),
@@ -189,6 +191,22 @@ impl EnrolService {
             files_json: String::new(),
         })
     }
+}
+
+/// Refuses a join, or a token for one, in a rehearsal copy.
+///
+/// # Errors
+/// That refusal.
+pub(super) fn refuse_in_rehearsal(doing: &str, state: &ClusterState) -> Result<(), Refused> {
+    if !is_rehearsal(state) {
+        return Ok(());
+    }
+    Err(Refused::new(
+        "KHA2582",
+        doing,
+        "the cluster is a rehearsal copy, which accepts no joins",
+        "use a host of the original cluster; if that cluster is lost, restore it on a clean host without `--rehearsal`",
+    ))
 }
 
 /// A state without a cluster admits nobody; a member knows its cluster's name all the same.

@@ -98,6 +98,9 @@ pub struct BackupRestoreArgs {
     /// On a clean host, use this spec instead of the one in the backup; - for standard input
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+    /// On a clean host, make a copy with no backups, alerts, VIP or joins
+    #[arg(long)]
+    pub rehearsal: bool,
     /// Do not ask for confirmation
     #[arg(long)]
     pub yes: bool,

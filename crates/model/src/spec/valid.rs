@@ -1,6 +1,7 @@
 //! A spec that has passed validation.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::ops::Deref;
 
 use serde::{Serialize, Serializer};
@@ -80,6 +81,23 @@ impl ValidSpec {
     #[must_use]
     pub fn with_security(mut self, security: super::SecuritySpec) -> Self {
         self.spec.security = security;
+        self
+    }
+
+    /// The same for a rehearsal copy, which serves at `address` and has no VIP, backup target or alert receiver.
+    #[must_use]
+    pub fn for_rehearsal(mut self, address: IpAddr) -> Self {
+        let spec = &mut self.spec;
+        spec.vip.addresses.clear();
+        spec.vip.interface = super::cluster::Interface::Auto;
+        spec.vip.preference.clear();
+        spec.vip.failback = false;
+        spec.endpoint = Some(Endpoint {
+            host: address.to_string(),
+            port: None,
+        });
+        spec.backup = None;
+        spec.alerts = super::AlertsSpec::default();
         self
     }
 

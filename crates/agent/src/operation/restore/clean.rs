@@ -1,20 +1,29 @@
 //! A restore on a clean host, which becomes the first host of the cluster again.
 
 use futures::future::join_all;
-use khactl_model::command::AddToken;
-use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
-use khactl_model::state::{ClusterState, Origin, PENDING_READ_KEYS, READ_KEYS};
+use khactl_backup::Point;
+use khactl_model::carried_keys::InterruptedRotation;
+use khactl_model::command::{AddToken, OperationKind};
+use khactl_model::component::ComponentName;
+use khactl_model::rehearsal::{self, LIMITS};
+use khactl_model::spec::{ClusterSpec, Mode, TargetSpec, ValidSpec};
+use khactl_model::state::{ClusterState, Key, Origin, PENDING_READ_KEYS, READ_KEYS};
 use khactl_plan::argument_files::uses;
 use khactl_plan::backup::reused_address;
-use khactl_plan::encryption;
+use khactl_plan::{encryption, spec_files};
 use khactl_proto::v1;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::MutexGuard;
+use zeroize::Zeroizing;
 
-use super::{DOING, VERIFY, described, require_compatible, unconfirmed, verify};
-use crate::backup::contents::{self, Contents};
+use super::{DOING, VERIFY, described, point, require_compatible, unconfirmed, verify};
+use crate::backup::contents::{self, ArgumentFile, Contents};
+use crate::backup::source::Verified;
+use crate::backup::targets::credentials_name;
 use crate::operation::progress::Progress;
+use crate::operation::rerun::{self, Params};
 use crate::operation::seed::{Prepared, Seed};
 use crate::operation::{init, recover};
 use crate::preflight::{self, argument_files};
@@ -23,40 +32,106 @@ use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
 
+const CLUSTER: &str = "cluster";
+const SIGNER: &str = "signer";
+/// The parameter that says which time and revision were restored.
+const RESTORED: &str = "restored";
+
 pub(super) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
     request: &v1::RestoreRequest,
+    rehearsal: bool,
     one: MutexGuard<'_, ()>,
     progress: &Progress<'_>,
 ) -> Result<(), Refused> {
-    let (node, restored) = match agent.node().filter(|node| node.state().cluster.is_some()) {
-        Some(node) => (node, None),
-        None => create(agent, actor, request, progress)
-            .await
-            .map(|(node, text)| (node, Some(text)))?,
-    };
-    init::follow(agent, &node, actor, one, progress, restored.is_none()).await?;
-    let state = node.state();
-    if let Some(warning) = node.host().and_then(|host| reused_address(&state, &host)) {
-        progress.warn("vip", &warning).await;
+    let asked = params(request, rehearsal).await;
+    if let Some(node) = agent.node() {
+        rerun::refuse_different(&node, DOING, &asked)?;
     }
-    let next = state
-        .readable_spec()
-        .map(|spec| init::what_next(&node, &spec))
-        .unwrap_or_default();
+    let recorded = agent.node().filter(|node| node.state().cluster.is_some());
+    let resumed = recorded.is_some();
+    let node = match recorded {
+        Some(node) => node,
+        None => create(agent, actor, request, rehearsal, asked, progress).await?,
+    };
+    init::follow(agent, &node, actor, one, progress, resumed).await?;
+    let state = node.state();
+    let init = state.operation_of(OperationKind::Init, &node.member.host_name);
+    let restored = init.and_then(|(_, init)| init.params.get(RESTORED).cloned());
     let restored = restored.unwrap_or_else(|| format!("cluster {}", node.member.cluster_name));
-    progress.done(&format!("restored {restored}; {next}")).await;
+    let spec = state.readable_spec();
+    let text = if rehearsal {
+        format!(
+            "restored a rehearsal copy of {restored}; it {LIMITS}. The API is available at https://{}. Next: \
+             `(umask 077; khactl kubeconfig > rehearsal.conf)`, and `khactl reset` on this host when you are done",
+            spec.map(|spec| spec.api_endpoint()).unwrap_or_default()
+        )
+    } else {
+        if let Some(warning) = node.host().and_then(|host| reused_address(&state, &host)) {
+            progress.warn("vip", &warning).await;
+        }
+        let next = spec.map(|spec| init::what_next(&node, &spec));
+        format!("restored {restored}; {}", next.unwrap_or_default())
+    };
+    progress.done(&text).await;
     Ok(())
 }
 
-/// Up to a state in the log. Gives a description of what was restored.
+/// What a request asks for. The cluster, the signer and the content are included only if it names them.
+async fn params(request: &v1::RestoreRequest, rehearsal: bool) -> Params {
+    let point = match point(request) {
+        Point::Latest => "latest".to_owned(),
+        Point::Time(at_ms) if at_ms % 1000 == 0 => time::utc_text(at_ms),
+        Point::Time(at_ms) => {
+            time::utc_text(at_ms).replace('Z', &format!(".{:03}Z", at_ms.rem_euclid(1000)))
+        }
+        Point::Revision(revision) => format!("revision {revision}"),
+    };
+    // Comments and the layout make no difference.
+    let text = &request.spec_yaml;
+    let spec = match preflight::parse_spec(text, None) {
+        _ if text.is_empty() => "the backup's".to_owned(),
+        Ok(spec) => rerun::short_digest(spec.to_yaml().as_bytes()),
+        Err(_) => rerun::short_digest(text.as_bytes()),
+    };
+    let endpoint = request.s3.as_ref().map(|s3| s3.endpoint.clone());
+    let content = rerun::fingerprint(&Path::new("/").join(&request.source)).await;
+    let always = [
+        (
+            rerun::SOURCE,
+            request.source.trim_end_matches('/').to_owned(),
+        ),
+        ("s3-endpoint", endpoint.unwrap_or_default()),
+        ("point", point),
+        ("spec", spec),
+        ("rehearsal", if rehearsal { "yes" } else { "no" }.to_owned()),
+    ];
+    let if_named = [
+        (rerun::CONTENT, content.unwrap_or_default()),
+        (CLUSTER, request.cluster_id.clone()),
+        (SIGNER, signer_digits(&request.signer)),
+    ];
+    let named = if_named.into_iter().filter(|(_, value)| !value.is_empty());
+    let all = always.into_iter().chain(named);
+    all.map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+fn signer_digits(fingerprint: &str) -> String {
+    fingerprint
+        .trim_start_matches("sha256:")
+        .to_ascii_lowercase()
+}
+
+/// Up to a state in the log.
 async fn create(
     agent: &Arc<Agent>,
     actor: &str,
     request: &v1::RestoreRequest,
+    rehearsal: bool,
+    mut params: Params,
     progress: &Progress<'_>,
-) -> Result<(Arc<Node>, String), Refused> {
+) -> Result<Arc<Node>, Refused> {
     let verified = verify(agent, None, request, progress).await?;
     if request.signer.is_empty() {
         let text = format!(
@@ -66,58 +141,124 @@ async fn create(
         );
         progress.warn(VERIFY, &text).await;
     }
-    let state = Arc::clone(&verified.contents.state);
-    let (spec, file) = spec_of(request, &state)?;
+    let (backup, manifest) = (&verified.contents, &verified.manifest);
+    let own_address = preflight::own_address(agent, DOING)?;
+    let (mut spec, file) = spec_of(request, &backup.state)?;
+    if rehearsal {
+        spec = spec.for_rehearsal(own_address);
+    }
     require_compatible(&verified, &spec)?;
+    if !request.spec_yaml.is_empty() {
+        preflight::spec_files::refuse_in_restore(DOING, &agent.config, backup, &spec)?;
+    }
     let tools = Prepared::check(agent, &spec, &verified.data).await?;
-    refuse_living(&state, preflight::own_address(agent, DOING)?).await?;
+    refuse_living(&backup.state, own_address, rehearsal).await?;
     if agent.node().is_none() {
         init::check_host(agent, &spec, file, DOING).await?;
     }
-    let mut files = verified.contents.files.clone();
+    let mut files = backup.files.clone();
     let used = uses(&spec);
     files.retain(|(file, _)| used.contains(file));
     contents::refuse_different_files(DOING, &files)?;
-    let named = spec
-        .control_plane
-        .api_server
-        .extra_args
-        .get(encryption::FLAG);
-    let live = match files.iter().find(|(file, _)| file.is_encryption_config()) {
-        Some((_, content)) => content.clone(),
-        None => contents::read_encryption(DOING, named.map(String::as_str))?,
-    };
-    let managed = contents::managed_encryption(&state, &verified.contents.sealing)?;
-    if managed.is_some() {
-        contents::refuse_second_encryption(DOING, &spec)?;
+    let cluster_id = &manifest.description.cluster_id;
+    params.extend([
+        (CLUSTER.to_owned(), cluster_id.clone()),
+        (SIGNER.to_owned(), signer_digits(&manifest.signer)),
+        (RESTORED.to_owned(), described(&verified)),
+    ]);
+    let live = live_encryption(backup, &spec, &files)?;
+    let mut seed = seed(backup, &live, cluster_id, params)?;
+    if rehearsal {
+        let credentials = credentials_name("");
+        seed.secrets
+            .retain(|name, _| !name.starts_with(&credentials));
+        seed.add_secret(rehearsal::MARKER, "", b"yes")?;
     }
-    let seed = seed(
-        &verified.contents,
-        &managed.unwrap_or(live),
-        &verified.manifest.description.cluster_id,
-    )?;
-    let restored = described(&verified);
+    for warning in interrupted(&backup.state, &spec, seed.rotation.as_ref()) {
+        progress.warn(VERIFY, &warning).await;
+    }
     if !request.confirmed {
-        let hosts = state.hosts.keys().cloned().collect::<Vec<_>>().join(", ");
-        return Err(unconfirmed(format!(
-            "this host would become the only host of {restored}. Its former hosts ({hosts}) must be permanently shut down"
-        )));
+        return Err(unconfirmed(consequences(&verified, &spec, rehearsal)));
     }
     progress.finish(VERIFY).await;
 
     let data = Prepared::of(agent, &spec, verified.data, &tools, progress).await?;
     contents::write_missing_files(DOING, &agent.config, &files).await?;
     argument_files::check_first_host(DOING, &agent.config, &spec).await?;
-    let node = init::found(
-        agent,
-        actor,
-        &spec,
-        (seed, Some(data)),
-        agent.node(),
-        progress,
+    let (seed, running) = ((seed, Some(data)), agent.node());
+    init::found(agent, actor, &spec, seed, running, progress).await
+}
+
+/// What the operator is asked to confirm.
+fn consequences(verified: &Verified, spec: &ValidSpec, rehearsal: bool) -> String {
+    let restored = described(verified);
+    if rehearsal {
+        return format!("this host would become a rehearsal copy of {restored}, which {LIMITS}");
+    }
+    let hosts: Vec<_> = verified.contents.state.hosts.keys().cloned().collect();
+    let targets = spec
+        .backup
+        .iter()
+        .flat_map(|backup| backup.targets.values());
+    let targets: Vec<_> = targets.map(TargetSpec::location).collect();
+    let targets = if targets.is_empty() {
+        "it has none yet".to_owned()
+    } else {
+        targets.join(", ")
+    };
+    format!(
+        "this host would become the only host of {restored}. Its former hosts ({}) must be permanently shut down. The restored \
+         cluster will write to and prune its backup targets ({targets}). To test a backup of a cluster that is still in use, add \
+         `--rehearsal`",
+        hosts.join(", ")
     )
-    .await?;
-    Ok((node, restored))
+}
+
+/// Warnings about the operations that were in progress when the backup was taken.
+fn interrupted(
+    backup: &ClusterState,
+    spec: &ValidSpec,
+    rotation: Option<&InterruptedRotation>,
+) -> impl Iterator<Item = String> {
+    let rotation = rotation.map(|rotation| {
+        let next = if rotation.paused {
+            "stays paused until `khactl certs continue`"
+        } else {
+            "resumes up to its next pause, and may restart the API server"
+        };
+        format!(
+            "the backup was taken during a rotation of {}, which {next}",
+            rotation.keys
+        )
+    });
+    let upgrade = backup.upgrades.current.as_ref().map(|upgrade| {
+        format!(
+            "the backup was taken during the upgrade from {}, which does not resume: the restored cluster runs {}",
+            upgrade.from.bundle,
+            spec.control_plane.bundle.as_deref().unwrap_or_default()
+        )
+    });
+    rotation.into_iter().chain(upgrade)
+}
+
+/// The encryption configuration that the API servers will be given.
+fn live_encryption(
+    backup: &Contents,
+    spec: &ValidSpec,
+    files: &[ArgumentFile],
+) -> Result<Zeroizing<Vec<u8>>, Refused> {
+    if let Some(managed) = contents::managed_encryption(&backup.state, &backup.sealing)? {
+        contents::refuse_second_encryption(DOING, spec)?;
+        return Ok(managed);
+    }
+    if let Some((_, content)) = files.iter().find(|(file, _)| file.is_encryption_config()) {
+        return Ok(content.clone());
+    }
+    let arguments = &spec.control_plane.api_server.extra_args;
+    let named = arguments.get(encryption::FLAG).map(String::as_str);
+    let entry = named.and_then(|path| spec_files::at(spec, ComponentName::KubeApiserver, path));
+    let content = entry.and_then(|entry| preflight::spec_files::content_in(backup, entry));
+    content.map_or_else(|| contents::read_encryption(DOING, named), Ok)
 }
 
 /// The operator's spec or else the backup's, and its name for messages.
@@ -154,14 +295,21 @@ fn spec_of<'a>(
     Ok((spec, file))
 }
 
-/// Nobody can tell a lost host from one that is cut off, but one that answers is not lost.
-async fn refuse_living(state: &ClusterState, own: IpAddr) -> Result<(), Refused> {
+/// Refuses the restore if a former host still answers. A partitioned one cannot be detected.
+async fn refuse_living(state: &ClusterState, own: IpAddr, rehearsal: bool) -> Result<(), Refused> {
     let others = state.hosts.values().filter(|host| host.address != own);
     let answers = join_all(others.map(|host| recover::answers(host, true))).await;
     let living: Vec<String> = answers.into_iter().flatten().collect();
     if living.is_empty() {
         return Ok(());
     }
+    // Those hosts may have the only copy of everything since the backup.
+    let advice = if rehearsal {
+        "isolate this host from them, with a separate network or a firewall, and leave them running; nothing was changed"
+    } else {
+        "restore on one of them instead, or power them off and keep their disks until you have verified the restored cluster. To \
+         test the backup, use `--rehearsal` on a host that is isolated from them; nothing was changed"
+    };
     Err(Refused::new(
         "KHA2522",
         DOING,
@@ -169,12 +317,17 @@ async fn refuse_living(state: &ClusterState, own: IpAddr) -> Result<(), Refused>
             "some of the cluster's former hosts are still running: {}",
             living.join(", ")
         ),
-        "restore on one of them instead, or run `khactl reset --force` on them or shut them down; nothing was changed",
+        advice,
     ))
 }
 
 /// `live` is the encryption configuration that the API servers will be given.
-fn seed(contents: &Contents, live: &[u8], cluster_id: &str) -> Result<Seed, Refused> {
+fn seed(
+    contents: &Contents,
+    live: &[u8],
+    cluster_id: &str,
+    params: Params,
+) -> Result<Seed, Refused> {
     let (state, now_ms) = (&contents.state, time::wall_ms());
     let earlier = state.backups.origin.as_ref();
     let mut former_hosts = earlier
@@ -199,11 +352,12 @@ fn seed(contents: &Contents, live: &[u8], cluster_id: &str) -> Result<Seed, Refu
         uses: token.uses_left,
     });
     let mut seed = Seed {
-        source: format!("restore of {cluster_id}"),
+        params,
         cluster_id: cluster_id.to_owned(),
         sealing: contents.sealing.clone(),
         authorities: state.authorities.clone(),
         secrets: state.secrets.clone(),
+        rotation: InterruptedRotation::of(state),
         origin: Some(Origin {
             // Later than an earlier restore, whatever the clock says.
             restored_at_ms: now_ms.max(earlier.map_or(1, |origin| origin.restored_at_ms + 1)),
@@ -212,10 +366,13 @@ fn seed(contents: &Contents, live: &[u8], cluster_id: &str) -> Result<Seed, Refu
         tokens: tokens.collect(),
         manifests: state.manifests.sets.clone(),
     };
+    let dropped = [READ_KEYS, PENDING_READ_KEYS, rehearsal::MARKER];
     seed.secrets
-        .retain(|name, _| name != READ_KEYS && name != PENDING_READ_KEYS);
+        .retain(|name, _| !dropped.contains(&name.as_str()));
     let restored = contents.encryption()?;
-    if contents::add_read_keys(live, &restored)?.1 {
+    // Segments may hold Secrets under the next key, and an abort of the rotation would discard it.
+    let may_discard = state.next_key(Key::Encryption).is_some();
+    if contents::add_read_keys(live, &restored)?.1 || may_discard {
         seed.add_secret(READ_KEYS, "", &restored)?;
     }
     Ok(seed)

@@ -25,10 +25,17 @@ pub(super) async fn run(
     let request = request(args)?;
     let restore = async |confirmed| {
         let mut client = agent.backups().await?;
-        let answer = client.restore(RestoreRequest {
+        let request = RestoreRequest {
             confirmed,
             ..request.clone()
-        });
+        };
+        let answer = async {
+            if args.rehearsal {
+                client.rehearse(request).await
+            } else {
+                client.restore(request).await
+            }
+        };
         operation::follow("restore", agent, answer, args.timeout, output).await
     };
     match restore(args.yes).await {

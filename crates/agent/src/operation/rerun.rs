@@ -1,0 +1,119 @@
+//! What an init takes its data from, as parameters of its operation. While it is unfinished, only the same request follows it.
+
+use khactl_model::command::OperationKind;
+use khactl_model::state::OperationState;
+use khactl_plan::sha256_hex;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use crate::backup::blocking;
+use crate::refused::Refused;
+use crate::state::node::Node;
+
+/// By name. An empty value equals a missing one.
+pub(super) type Params = BTreeMap<String, String>;
+
+/// The archive, the target or kubeadm's directory; empty for a plain `init`.
+pub(super) const SOURCE: &str = "source";
+/// The [`fingerprint`] of the archive or the snapshot.
+pub(super) const CONTENT: &str = "content";
+
+const SAMPLE_BYTES: u64 = 1 << 16;
+
+/// Refuses a request that differs from this host's unfinished init in one of the `asked` parameters.
+///
+/// # Errors
+/// Each difference.
+pub(super) fn refuse_different(node: &Node, doing: &str, asked: &Params) -> Result<(), Refused> {
+    let state = node.state();
+    let init = state.operation_of(OperationKind::Init, &node.member.host_name);
+    let Some((id, init)) = init.filter(|(_, init)| init.state == OperationState::Running) else {
+        return Ok(());
+    };
+    let lines = differences(&init.params, asked);
+    if lines.is_empty() {
+        return Ok(());
+    }
+    Err(Refused::new(
+        "KHA2580",
+        doing,
+        format!(
+            "operation {id}, an init, import or restore with other settings, is not complete on this host:\n{}",
+            lines.join("\n")
+        ),
+        "run the original command to follow it. To use the new settings, first run `khactl reset` on this host, which \
+         deletes its data, including anything written since; nothing was changed",
+    ))
+}
+
+fn differences(recorded: &Params, asked: &Params) -> Vec<String> {
+    let shown = |value: &str| if value.is_empty() { "none" } else { value }.to_owned();
+    let lines = asked.iter().filter_map(|(name, value)| {
+        let before = recorded.get(name).map_or("", String::as_str);
+        (before != value).then(|| format!("{name}: {}, not {}", shown(before), shown(value)))
+    });
+    lines.collect()
+}
+
+/// Tells two files at one path apart without reading all of them: an encrypted archive begins with a random key, and archives and
+/// snapshots end with a checksum. `None` unless it is a readable regular file.
+pub(super) async fn fingerprint(path: &Path) -> Option<String> {
+    let path = path.to_owned();
+    blocking(move || {
+        let size = path
+            .metadata()
+            .ok()
+            .filter(std::fs::Metadata::is_file)?
+            .len();
+        let (file, length) = (File::open(path).ok()?, size.min(SAMPLE_BYTES));
+        let mut sampled = size.to_be_bytes().to_vec();
+        for offset in [0, size - length] {
+            let mut sample = vec![0; usize::try_from(length).ok()?];
+            file.read_exact_at(&mut sample, offset).ok()?;
+            sampled.append(&mut sample);
+        }
+        Some(short_digest(&sampled))
+    })
+    .await
+}
+
+/// A digest that is short enough for messages.
+pub(super) fn short_digest(bytes: &[u8]) -> String {
+    format!("digest {}", &sha256_hex(bytes)[..12])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn params(pairs: &[(&str, &str)]) -> Params {
+        let pairs = pairs.iter();
+        pairs
+            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
+            .collect()
+    }
+
+    #[test]
+    fn only_what_a_request_names_is_compared_and_empty_equals_missing() {
+        let recorded = params(&[(SOURCE, "/a"), ("point", "latest")]);
+        assert!(differences(&recorded, &params(&[(SOURCE, "/a"), ("spec", "")])).is_empty());
+        assert_eq!(
+            differences(&recorded, &params(&[(SOURCE, ""), ("spec", "other")])),
+            ["source: /a, not none", "spec: none, not other"]
+        );
+    }
+
+    #[tokio::test]
+    async fn another_file_at_the_same_path_has_another_fingerprint() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("archive");
+        let mut seen = std::collections::BTreeSet::new();
+        for (first, last) in [(0, 0), (1, 0), (0, 1)] {
+            std::fs::write(&path, [&[first][..], &vec![7; 200_000], &[last]].concat()).unwrap();
+            assert!(seen.insert(fingerprint(&path).await.unwrap()));
+        }
+        assert_eq!(fingerprint(directory.path()).await, None);
+    }
+}
