@@ -8,7 +8,6 @@ use khactl_model::component::ComponentName;
 use khactl_model::rehearsal::{self, LIMITS};
 use khactl_model::spec::{ClusterSpec, Mode, TargetSpec, ValidSpec};
 use khactl_model::state::{ClusterState, Key, Origin, PENDING_READ_KEYS, READ_KEYS};
-use khactl_plan::argument_files::uses;
 use khactl_plan::backup::reused_address;
 use khactl_plan::{encryption, spec_files};
 use khactl_proto::v1;
@@ -156,9 +155,7 @@ async fn create(
     if agent.node().is_none() {
         init::check_host(agent, &spec, file, DOING).await?;
     }
-    let mut files = backup.files.clone();
-    let used = uses(&spec);
-    files.retain(|(file, _)| used.contains(file));
+    let files = backup.files_for(&spec);
     contents::refuse_different_files(DOING, &files)?;
     let cluster_id = &manifest.description.cluster_id;
     params.extend([
