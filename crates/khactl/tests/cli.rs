@@ -107,6 +107,7 @@ fn cluster() -> ClusterStatus {
             feature_level: Some(0),
             lease_refused: 12,
             lease_replayed: 3,
+            etcd_free_bytes: None,
         }],
         problems: vec![Problem {
             code: "KHA3100".into(),

@@ -174,6 +174,9 @@ pub struct HostStatus {
     /// The highest feature level that its agent supports; `None` while it does not report.
     #[serde(default)]
     pub feature_level: Option<u32>,
+    /// The free space of the file system with its etcd data; absent while it does not report that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_free_bytes: Option<u64>,
 }
 
 /// A component of a host.

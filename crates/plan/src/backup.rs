@@ -1,6 +1,8 @@
 //! Decisions about backups: who takes them, when one is due, what `status` says, and the revision after a restore. Times are
 //! milliseconds since the Unix epoch.
 
+pub mod restore;
+
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentState, Facts, HostReport};
 use khactl_model::spec::{BackupSpec, Schedule};
@@ -183,14 +185,19 @@ pub fn reused_address(state: &ClusterState, host: &Host) -> Option<String> {
 /// What a restore or a recovery has left on a host.
 pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
     let replaced = facts.etcd_replaced.iter().map(|path| {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        if name.starts_with("staged-") {
+            let text = format!("{path} holds etcd data that a restore or a recovery prepared");
+            let advice = "delete it if it remains when no restore or recovery is running";
+            return note(problem::REPLACED_DATA, host, text, advice);
+        }
         let text =
             format!("{path} holds etcd data that a restore, a recovery or a repair set aside");
-        note(
-            problem::REPLACED_DATA,
-            host,
-            text,
-            "delete it once no restore is running and you have verified the cluster",
-        )
+        let advice = format!(
+            "it may be the only copy of that data, and `khactl backup restore {path}` on {host} brings it back; delete it \
+             only after you have checked the cluster's data and `khactl backup verify` has passed for a newer backup"
+        );
+        note(problem::REPLACED_DATA, host, text, &advice)
     });
     let not_bumped = facts.etcd_recovery.iter().filter_map(|recovery| {
         let text = format!(

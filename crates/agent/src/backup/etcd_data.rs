@@ -3,12 +3,15 @@
 //! ```text
 //! etcd/member        in use; its file khactl-generation says which generation it is (none: 0)
 //! etcd/staged-N      restored data that is about to be used
-//! etcd/replaced-N    data that was set aside; only the newest is kept
+//! etcd/replaced-N    data that was set aside; only an operator deletes it, because it may be the last good copy
 //! ```
+
+pub(crate) mod replaced;
 
 use khactl_host::files::{self, Attributes, Owner};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, RecoveryFact};
+use khactl_plan::backup::restore::is_unserved_copy;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown};
@@ -64,6 +67,11 @@ pub(crate) fn observe(root: &Path, facts: &mut Facts) {
         .iter()
         .map(|path| path.display().to_string())
         .collect();
+}
+
+/// The size of the data in use, with a database that is still being received.
+pub(crate) fn size(config: &Config) -> u64 {
+    tree_size(&config.data("etcd").join(MEMBER))
 }
 
 /// Without a write-ahead log etcd would start as a new member. An error such as a lack of file descriptors proves no loss.
@@ -128,6 +136,23 @@ pub(crate) fn unstage(config: &Config, generation: u64) {
     work::remove(&config.data(&format!("etcd/{STAGED}{generation}")));
 }
 
+/// [`switch`] on a member of a cluster. The data that is set aside keeps its encryption keys.
+///
+/// # Errors
+/// The file system's.
+pub(crate) async fn replace(node: &Node, generation: u64) -> Result<(), Refused> {
+    let root = node.config.data("etcd");
+    let present = generation_of(&root.join(MEMBER));
+    replaced::note_keys(node).await;
+    switch(&node.config, generation).await?;
+    let state = node.state();
+    let host = state.host_by_id(node.member.host_id);
+    if host.is_some_and(|host| is_unserved_copy(&state, host, present)) {
+        blocking(move || work::remove(&root.join(format!("{REPLACED}{present}")))).await;
+    }
+    Ok(())
+}
+
 /// Makes that generation the one in use: its staged data, or what was set aside of it, or an empty directory. etcd must not run.
 ///
 /// # Errors
@@ -159,23 +184,25 @@ fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Res
         create_dir(&next, owner)?;
     }
     mark_generation(&next, generation)?;
-    // A directory that etcd has never used must not displace the data that is kept.
+    // A directory that etcd has never used is not worth keeping.
     let unused_directory = fs::read_dir(&member).is_ok_and(|mut entries| {
         entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == GENERATION))
     });
     if unused_directory {
         work::remove(&member);
     } else if let Some(present) = present {
-        for older in set_aside(root).iter().filter(|path| **path != next) {
-            work::remove(older);
-        }
-        // A recovery keeps the generation, and what it replaces must never be taken back.
-        let name = if present == generation {
-            unused
+        let [own_name, spare_name] =
+            [present, unused].map(|number| root.join(format!("{REPLACED}{number}")));
+        if present == generation {
+            // A recovery keeps the generation, and what it replaces must never be taken back.
+            fs::rename(&member, spare_name)?;
         } else {
-            present
-        };
-        fs::rename(&member, root.join(format!("{REPLACED}{name}")))?;
+            // A rollback looks for the newer data under this name.
+            if own_name.exists() {
+                fs::rename(&own_name, spare_name)?;
+            }
+            fs::rename(&member, own_name)?;
+        }
     }
     fs::rename(next, member)?;
     sync(root)
@@ -203,16 +230,17 @@ pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Resul
     let prepare = async {
         let work = WorkDir::new(config)?;
         let tools = EtcdTools::of(spec, &agent.digests, &work).await?;
-        let data = snapshot_of_copy(config, work, &tools).await?;
+        let data = snapshot_of_copy(&config.data("etcd").join(MEMBER), work, &tools).await?;
         let member = (host.name.as_str(), host.etcd_peer_url());
+        // Data that is over the quota must be recovered too.
         let rebuilt = data
-            .rebuild(&tools, spec, (member.0, &member.1), &Note::default())
+            .rebuild_any_size(&tools, spec, (member.0, &member.1), &Note::default())
             .await?;
         mark(&rebuilt.member, None).await?;
         stage(config, &rebuilt.member, host.etcd.generation).await
     };
     match prepare.await {
-        Ok(()) => switch(config, host.etcd.generation).await,
+        Ok(()) => replace(node, host.etcd.generation).await,
         Err(refused) => {
             tracing::warn!(%refused, "etcd's revision cannot be bumped; its data is recovered in place");
             mark(&config.data("etcd").join(MEMBER), Some(refused.wrong)).await
@@ -222,21 +250,20 @@ pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Resul
 
 /// The database file alone lacks the newest writes. A copy is started instead, so that etcd replays its write-ahead log.
 async fn snapshot_of_copy(
-    config: &Config,
+    member: &Path,
     work: WorkDir,
     tools: &EtcdTools,
 ) -> Result<Data, Refused> {
-    let member = config.data("etcd").join(MEMBER);
-    let size = tree_size(&member);
+    let size = tree_size(member);
     require_room(DOING, &work.path(""), 2 * size)?;
     let (copy, user) = (work.create_dir("copy", tools.user)?.join(DATA), tools.user);
-    let from = member.clone();
+    let from = member.to_owned();
     let copied = blocking(move || {
         create_dir(&copy, user).and_then(|()| copy_tree(&from, &copy.join(MEMBER), user))
     });
     copied
         .await
-        .map_err(|error| io_refused(DOING, &member, &error))?;
+        .map_err(|error| io_refused(DOING, member, &error))?;
     let etcd = tools
         .start(&work, "copy", size, "", &["--force-new-cluster"])
         .await?;
@@ -368,17 +395,26 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_can_be_repeated_and_rolled_back_and_keeps_one_earlier_generation() {
+    fn a_switch_can_be_repeated_and_rolled_back_and_keeps_all_earlier_data() {
         let disk = Disk::with(&[("member", "old"), ("staged-7", "restored")]);
         assert_eq!(disk.switch(7), ("restored".into(), 1));
         assert_eq!(disk.switch(7), ("restored".into(), 1));
         assert_eq!(disk.switch(0), ("old".into(), 1));
         assert_eq!(
             disk.switch(8),
-            (String::new(), 1),
+            (String::new(), 2),
             "a host that joins the restored member"
         );
-        assert_eq!(disk.switch(0), ("old".into(), 0));
+        assert_eq!(disk.switch(0), ("old".into(), 1));
+        assert_eq!(disk.switch(7), ("restored".into(), 1));
+    }
+
+    #[test]
+    fn data_is_kept_when_its_name_is_taken() {
+        let disk = Disk::with(&[("member", "copied back"), ("replaced-0", "original")]);
+        assert_eq!(disk.switch(7), (String::new(), 2));
+        assert_eq!(disk.switch(0), ("copied back".into(), 1));
+        assert_eq!(disk.switch(99).0, "original");
     }
 
     #[test]

@@ -19,6 +19,8 @@ pub(super) const DATA: &str = "data";
 /// Room above the data's size, so that data which has filled its quota can still be prepared.
 const HEADROOM: u64 = 256 << 20;
 const CALL_TIMEOUT: Duration = Duration::from_mins(1);
+/// Ample for compacting or rewriting the largest database that etcd supports.
+const MAINTENANCE_TIMEOUT: Duration = Duration::from_mins(20);
 const START_TIMEOUT: Duration = Duration::from_mins(10);
 
 /// etcd's binaries and user, and the cluster's limits.
@@ -35,6 +37,7 @@ pub(crate) struct EtcdTools {
 #[derive(Debug)]
 pub(super) struct PrivateEtcd {
     pub client: EtcdClient,
+    socket: PathBuf,
     process: PrivateProcess,
 }
 
@@ -98,7 +101,8 @@ impl EtcdTools {
         arguments.extend(self.request_limits.iter().cloned());
         let mut process =
             PrivateProcess::start(work, &self.etcd, &arguments, self.user, &directory)?;
-        let client = EtcdClient::unix(&directory.join(CLIENT_SOCKET), CALL_TIMEOUT);
+        let socket = directory.join(CLIENT_SOCKET);
+        let client = EtcdClient::unix(&socket, CALL_TIMEOUT);
         // An alarm survives a restore, and would block reads or writes.
         let ready = || async {
             client
@@ -107,11 +111,20 @@ impl EtcdTools {
                 .map_err(|error| chain(&error))
         };
         process.wait_until(START_TIMEOUT, ready).await?;
-        Ok(PrivateEtcd { client, process })
+        Ok(PrivateEtcd {
+            client,
+            socket,
+            process,
+        })
     }
 }
 
 impl PrivateEtcd {
+    /// A client for calls whose duration grows with the database.
+    pub(super) fn maintenance_client(&self) -> EtcdClient {
+        EtcdClient::unix(&self.socket, MAINTENANCE_TIMEOUT)
+    }
+
     pub(super) async fn stop(self) {
         drop(self.client);
         self.process.stop().await;

@@ -11,8 +11,8 @@ use khactl_plan::encryption::storage_prefix;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use super::private_etcd::DATA;
 pub(crate) use super::private_etcd::EtcdTools;
+use super::private_etcd::{DATA, PrivateEtcd};
 use super::private_process::PrivateProcess;
 use super::work::{self, WorkDir, require_room};
 use super::{Note, blocking, io_refused, refused};
@@ -32,6 +32,8 @@ const BATCH_BYTES: usize = 1 << 20;
 const LEASE_SECONDS: i64 = 3_600;
 /// The two write-ahead log files that etcd allocates.
 const WAL_BYTES: u64 = 128 << 20;
+/// A database above this share of the quota is defragmented. `status` warns from the same share on.
+const DEFRAGMENT_PERCENT: u64 = 80;
 
 /// A verified snapshot, and perhaps changes, in a temporary directory.
 #[derive(Debug)]
@@ -48,6 +50,8 @@ pub(crate) struct Data {
 pub(crate) struct Rebuilt {
     /// Its `member` directory, inside the temporary directory.
     pub member: PathBuf,
+    /// The size of its database.
+    pub bytes: u64,
     pub nodes: Vec<String>,
     pub secrets: usize,
     pub warnings: Vec<String>,
@@ -77,8 +81,30 @@ impl Data {
     /// Makes the data directory for the member of that name and peer URL. The snapshot is deleted.
     ///
     /// # Errors
-    /// etcd's.
+    /// etcd's, or the data does not fit into the quota.
     pub(crate) async fn rebuild(
+        &self,
+        tools: &EtcdTools,
+        spec: &ValidSpec,
+        member: (&str, &str),
+        note: &Note,
+    ) -> Result<Rebuilt, Refused> {
+        let rebuilt = self.rebuild_any_size(tools, spec, member, note).await?;
+        if rebuilt.bytes < tools.quota {
+            return Ok(rebuilt);
+        }
+        let wrong = format!(
+            "the defragmented database has {} MiB, and etcd's quota is {} MiB, so etcd would refuse every write",
+            rebuilt.bytes.div_ceil(1 << 20),
+            tools.quota >> 20
+        );
+        let advice = "raise quota-backend-bytes in `spec.controlPlane.etcd.extraArgs`, with `khactl config apply` or, on a \
+                      clean host, with `--file`; nothing was changed";
+        Err(Refused::new("KHA2571", DOING, wrong, advice))
+    }
+
+    /// [`Self::rebuild`] without the limit of the quota.
+    pub(super) async fn rebuild_any_size(
         &self,
         tools: &EtcdTools,
         spec: &ValidSpec,
@@ -126,20 +152,18 @@ impl Data {
             .delete_prefix(&format!("{prefix}masterleases/"))
             .await
             .map_err(etcd_refused)?;
-        client
-            .compact(revision, false)
-            .await
-            .map_err(etcd_refused)?;
-        let stored = client.status().await.map_err(etcd_refused)?.db_size;
-        let over_quota = (stored > tools.quota).then(|| {
+        let limit = tools.quota / 100 * DEFRAGMENT_PERCENT;
+        let bytes = shrink(&etcd, work, revision, limit, note).await?;
+        let nearly_full = (bytes >= limit).then(|| {
             format!(
-                "the database has {} MiB, more than etcd's quota of {} MiB: raise quota-backend-bytes, or etcd will refuse writes",
-                stored >> 20,
+                "the database has {} MiB, close to etcd's quota of {} MiB: raise quota-backend-bytes soon",
+                bytes >> 20,
                 tools.quota >> 20
             )
         });
         let rebuilt = Rebuilt {
             member: directory.join(DATA).join("member"),
+            bytes,
             nodes: client
                 .keys(&format!("{prefix}minions/"))
                 .await
@@ -149,11 +173,35 @@ impl Data {
                 .await
                 .map_err(etcd_refused)?
                 .len(),
-            warnings: over_quota.into_iter().collect(),
+            warnings: nearly_full.into_iter().collect(),
         };
         etcd.stop().await;
         Ok(rebuilt)
     }
+}
+
+/// Discards the history before `revision`, and gives the database's size. Replayed changes lie beside their old versions, and a
+/// compaction does not shrink the file, so a database near the quota is defragmented too.
+async fn shrink(
+    etcd: &PrivateEtcd,
+    work: &WorkDir,
+    revision: i64,
+    limit: u64,
+    note: &Note,
+) -> Result<u64, Refused> {
+    let client = etcd.maintenance_client();
+    let status = async || client.status().await.map_err(etcd_refused);
+    let is_large = status().await?.db_size >= limit;
+    client
+        .compact(revision, is_large)
+        .await
+        .map_err(etcd_refused)?;
+    if is_large {
+        note.send_replace("defragmenting the database".to_owned());
+        require_room(DOING, &work.path(""), status().await?.db_size_in_use)?;
+        client.defragment().await.map_err(etcd_refused)?;
+    }
+    Ok(status().await?.db_size)
 }
 
 /// Verifies the snapshot's trailing hash as the file is now.

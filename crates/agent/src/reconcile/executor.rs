@@ -86,7 +86,7 @@ impl EffectExecutor {
                 .await
                 .map_err(|error| host_refused("kill a hung component", &error)),
             Effect::SwitchEtcdData { generation } => {
-                etcd_data::switch(&self.agent.config, generation).await
+                etcd_data::replace(&self.node, generation).await
             }
             Effect::RecoverEtcdData { operation } => {
                 etcd_data::recover(&self.agent, &self.node, operation).await

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::backup::etcd_data;
 use crate::bundle;
 use crate::reconcile::executor::EffectExecutor;
 use crate::reconcile::observe::{Looked, Observer};
@@ -228,6 +229,7 @@ impl HostLoop {
         report.problems.extend(self.node.backup.problems());
         report.shipped_until_ms = self.node.backup.shipped_until_ms();
         report.advisories = khactl_plan::backup::host_advisories(&host.name, &facts);
+        report.advisories.extend(self.node.backup.advisories());
         report
             .problems
             .extend(self.node.workloads.host_problems.borrow().clone());
@@ -251,6 +253,9 @@ impl HostLoop {
             .next_bundle
             .clone_from(&self.node.next_bundle.borrow());
         report.etcd.clone_from(&looked.etcd.health);
+        let space = khactl_host::network::disk_space(&self.agent.config.data("etcd"));
+        report.etcd_free_bytes = space.ok().map(|space| space.free);
+        report.etcd_data_bytes = Some(etcd_data::size(&self.agent.config));
         report.defragmented.clone_from(&facts.defragmented);
         report.restarts.clone_from(&host.restarts);
         report.steps.clone_from(&self.node.own_steps.borrow());
@@ -472,6 +477,7 @@ fn report(
             .get(&ComponentName::KubeApiserver)
             .is_some_and(|probe| probe.failing),
         etcd_generation: facts.etcd_generation,
+        etcd_startup_hash: khactl_plan::startup_hash(facts),
         feature_level: khactl_plan::features::SUPPORTED_LEVEL,
         ..HostReport::default()
     }

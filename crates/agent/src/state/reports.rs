@@ -180,6 +180,7 @@ impl Reports {
 fn told(report: &HostReport) -> HostReport {
     let mut told = report.clone();
     told.shipped_until_ms = None;
+    (told.etcd_free_bytes, told.etcd_data_bytes) = (None, None);
     if let Some(etcd) = &mut told.etcd {
         (etcd.index, etcd.db_bytes, etcd.used_bytes, etcd.free_bytes) = (0, 0, 0, 0);
         etcd.fsync_p99_us = None;

@@ -286,6 +286,7 @@ fn host_status(view: &View<'_>, host: &Host, report: Option<&HostReport>) -> Hos
         lease_refused: measured.map_or(0, |m| m.refused),
         lease_replayed: measured.map_or(0, |m| m.replayed),
         feature_level: report.map(|r| r.feature_level),
+        etcd_free_bytes: report.and_then(|r| r.etcd_free_bytes),
     }
 }
 

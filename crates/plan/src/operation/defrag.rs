@@ -45,8 +45,9 @@ fn is_fragmented(health: &EtcdHealth) -> bool {
 
 /// Why no member may be taken out of service now.
 fn hindrance(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<String> {
-    let busy = [OperationKind::Repair, OperationKind::Restore];
-    if let Some((id, other)) = busy.into_iter().find_map(|kind| cx.state.running(kind)) {
+    // A committed restore may be waiting for the defragmentation.
+    let repair = cx.state.running(OperationKind::Repair);
+    if let Some((id, other)) = repair.or(cx.state.uncommitted_restore()) {
         return Some(format!(
             "operation {id} ({}) is running",
             other.kind.as_str()

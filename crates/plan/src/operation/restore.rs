@@ -1,19 +1,32 @@
 //! `restore` on a running cluster. One host has staged the restored data. It starts etcd with that as the only member, and the
-//! others join it like new hosts. Every host keeps its earlier data, and no API server runs until the commit, so an abort or a
-//! failure before then loses nothing.
+//! others join it like new hosts. Every host keeps its earlier data, and no API server runs until the commit, so an abort, a
+//! failure or a stall before then loses nothing. After the commit, a restore is never rolled back and blocks nothing.
 
-use khactl_model::command::{Command, OperationKind, RestoreStep};
+use khactl_model::command::{Command, OperationKind, RestoreStep, StepState};
 use khactl_model::component::ComponentName;
+use khactl_model::facts::ComponentState;
 use khactl_model::state::{EtcdStage, Host, STOP};
 
-use super::rolling::{is_crash_looping, is_well};
-use super::{Journal, Run, StepDef, Table};
+use super::rolling::is_crash_looping;
+use super::{Journal, Run, StepDef, Table, record};
+use crate::backup::restore::BYTES;
 use crate::effect::Effect;
 use crate::membership::{ClusterCx, Step};
 use crate::problem;
 
 /// The API is down meanwhile, so the host with the data is not awaited for longer than a quick reboot.
 const SILENT_MAX_MS: u64 = 120_000;
+/// A step before the commit fails when it has made no progress for so long, plus the time for the database's size.
+const STALLED_MS: u64 = 120_000;
+/// etcd shows no progress while it opens a database. Bytes per millisecond on a slow disk.
+const OPEN_RATE: u64 = 16 << 10;
+/// An older agent does not report how much it has received. Bytes per millisecond on a slow network.
+const COPY_RATE: u64 = 1 << 10;
+/// The least time between two records of progress in the journal.
+const RECORD_EVERY_MS: i64 = 10_000;
+
+const ETCD: &str = "etcd";
+const MEMBERS: &str = "members";
 
 pub(super) static TABLE: Table = Table {
     recheck: false,
@@ -21,14 +34,18 @@ pub(super) static TABLE: Table = Table {
         StepDef::new("present", present)
             .reversible()
             .journal(Journal::Never),
-        StepDef::new(STOP, stop).reversible(),
+        StepDef::new(STOP, |cx, run| unless_stalled(cx, run, STOP, stop(cx), 0)).reversible(),
         StepDef::new(RestoreStep::Switch.as_str(), |_, run| {
             propose(run, RestoreStep::Switch)
         })
         .reversible()
         .journal(Journal::WhenPassed),
-        StepDef::new("etcd", etcd).reversible(),
-        StepDef::new("members", members).reversible(),
+        StepDef::new(ETCD, |cx, run| {
+            let open_ms = database_bytes(cx, run) / OPEN_RATE;
+            unless_stalled(cx, run, ETCD, etcd(cx, run), open_ms)
+        })
+        .reversible(),
+        StepDef::new(MEMBERS, members).reversible(),
         StepDef::new(RestoreStep::Commit.as_str(), |_, run| {
             propose(run, RestoreStep::Commit)
         })
@@ -79,7 +96,7 @@ fn present(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
 }
 
 /// A minority may be silent: its members cannot form a quorum, and their hosts switch when they return.
-fn stop(cx: &ClusterCx<'_>, _: &Run<'_>) -> Step {
+fn stop(cx: &ClusterCx<'_>) -> Step {
     if !cx.state.restore_stops_etcd() {
         return Step::Wait(
             "the hosts are told to stop their components".to_owned(),
@@ -134,12 +151,86 @@ fn etcd(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
 }
 
 /// The first write after the restore must survive the loss of a host, like any other.
-fn members(cx: &ClusterCx<'_>, _: &Run<'_>) -> Step {
+fn members(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    let step = quorum(cx);
+    if matches!(step, Step::Passed) {
+        return step;
+    }
+    let receivers = cx.staying().into_iter().filter(|host| {
+        host.etcd.stage != EtcdStage::Absent && run.host.is_none_or(|first| first.id != host.id)
+    });
+    let received: Vec<Option<u64>> = receivers
+        .filter_map(|host| {
+            let report = cx.report(host.id)?;
+            (report.etcd_generation == host.etcd.generation).then_some(report.etcd_data_bytes)
+        })
+        .collect();
+    if let Some(record) = record_progress(cx, run, received.iter().flatten().sum::<u64>() >> 20) {
+        return record;
+    }
+    let bytes = database_bytes(cx, run);
+    let unreported = received.iter().filter(|bytes| bytes.is_none()).count() as u64;
+    let extra_ms = bytes / OPEN_RATE + unreported * (bytes / COPY_RATE);
+    unless_stalled(cx, run, MEMBERS, step, extra_ms)
+}
+
+/// Journals a new maximum of the data that the other hosts have received, which restarts the step's time limit. A transfer that
+/// fails and starts over reaches no new maximum.
+fn record_progress(cx: &ClusterCx<'_>, run: &Run<'_>, received_mib: u64) -> Option<Step> {
+    let (id, restore) = run.record?;
+    let step = restore.steps.iter().find(|step| step.name == MEMBERS)?;
+    let recorded = step.text.split(' ').next();
+    let recorded_mib = recorded.and_then(|text| text.parse().ok()).unwrap_or(0);
+    let is_recent = (0..RECORD_EVERY_MS).contains(&(cx.wall_ms - step.changed_at_ms));
+    (received_mib > recorded_mib && !is_recent).then(|| {
+        let text = format!("{received_mib} MiB copied");
+        let command = record(id, MEMBERS, StepState::Started, text.clone());
+        Step::Do(Effect::Propose(command), text)
+    })
+}
+
+/// Fails a step that has waited for too long since the journal last recorded it. Time without this leader does not count: the
+/// hosts may have been switched off.
+fn unless_stalled(
+    cx: &ClusterCx<'_>,
+    run: &Run<'_>,
+    name: &str,
+    step: Step,
+    extra_ms: u64,
+) -> Step {
+    let mut steps = run.record.into_iter().flat_map(|(_, known)| &known.steps);
+    let since_ms = steps
+        .find(|step| step.name == name)
+        .map_or(cx.wall_ms, |step| step.changed_at_ms);
+    let leading_ms = cx.now_ms.saturating_sub(cx.leader_since_ms);
+    let waited_ms = leading_ms.min(cx.wall_ms.abs_diff(since_ms));
+    match step {
+        Step::Wait(why, _) if waited_ms > STALLED_MS + extra_ms => Step::Fail(format!(
+            "the step {name} made no progress for {} s ({why}), so the previous data is put back",
+            waited_ms / 1000
+        )),
+        step => step,
+    }
+}
+
+/// An older agent does not record the size, which the quota limits.
+fn database_bytes(cx: &ClusterCx<'_>, run: &Run<'_>) -> u64 {
+    let recorded = run.record.and_then(|(_, known)| known.params.get(BYTES));
+    let bytes = recorded.and_then(|text| text.parse().ok());
+    bytes.unwrap_or_else(|| crate::etcd::quota_bytes(cx.spec))
+}
+
+fn quorum(cx: &ClusterCx<'_>) -> Step {
     let mut hosts = cx.staying();
     hosts.retain(|host| cx.raft.voters.contains(&host.id));
     majority(&hosts, "have the restored data", |host| {
-        host.etcd.stage == EtcdStage::Voter && cx.etcd_ready(host)
+        host.etcd.stage == EtcdStage::Voter && has_switched(cx, host) && cx.etcd_ready(host)
     })
+}
+
+fn has_switched(cx: &ClusterCx<'_>, host: &Host) -> bool {
+    cx.report(host.id)
+        .is_some_and(|report| report.etcd_generation == host.etcd.generation)
 }
 
 fn majority(hosts: &[&Host], what: &str, holds: impl Fn(&Host) -> bool) -> Step {
@@ -156,22 +247,23 @@ fn majority(hosts: &[&Host], what: &str, holds: impl Fn(&Host) -> bool) -> Step 
     )
 }
 
+/// Whatever else is not ready is a problem in `status`, like at any other time.
 fn serving(cx: &ClusterCx<'_>, _: &Run<'_>) -> Step {
-    let hosts = cx.staying();
-    for host in &hosts {
-        let Some(report) = cx.report(host.id) else {
-            continue;
-        };
-        if report.etcd_generation != host.etcd.generation {
-            return Step::Wait(format!("{} is switching its etcd data", host.name), None);
-        }
-        if let Some(found) = report.components.iter().find(|found| !is_well(found)) {
-            let why = format!(
-                "{} of {} is not ready: {}",
-                found.name, host.name, found.detail
-            );
-            return Step::Wait(why, None);
+    let mut voters = cx.hosts();
+    voters.retain(|host| host.etcd.stage == EtcdStage::Voter);
+    let is_member = |host: &Host| has_switched(cx, host) && cx.etcd_ready(host);
+    if let wait @ Step::Wait(..) = majority(&voters, "have a ready etcd member", is_member) {
+        return wait;
+    }
+    let mut why = "no API server serves yet".to_owned();
+    for host in cx.hosts().into_iter().filter(|host| has_switched(cx, host)) {
+        match cx.component(host.id, ComponentName::KubeApiserver) {
+            Some(found) if found.state == ComponentState::Ready => return Step::Passed,
+            Some(found) if found.state != ComponentState::Absent => {
+                why = format!("{why}; {}: {}", host.name, found.detail);
+            }
+            _ => {}
         }
     }
-    majority(&hosts, "report", |host| cx.report(host.id).is_some())
+    Step::Wait(why, None)
 }

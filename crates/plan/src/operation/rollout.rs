@@ -17,6 +17,7 @@
 
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
+use khactl_model::etcd::NOSPACE;
 use khactl_model::facts::{ComponentReport, ComponentState, HostReport};
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::{DRAIN, Host, HostArguments, RESTART};
@@ -27,7 +28,8 @@ use super::rolling::{self, has_ended_too_often, is_crash_looping, is_well};
 use super::{Journal, Run, StepDef, Table};
 use crate::effect::Effect;
 use crate::encryption;
-use crate::membership::{ClusterCx, Step};
+use crate::etcd::quota_bytes;
+use crate::membership::{ClusterCx, Step, alarms};
 use crate::problem;
 use crate::spec_change::{restarted_components, storage_flag_changed, with_arguments_of};
 
@@ -110,8 +112,10 @@ fn verify(cx: &ClusterCx<'_>) -> Option<Step> {
         return Some(Step::Wait(why, None));
     };
     let how = format!("with the arguments of revision {newest}");
+    let components = report.components.iter();
+    let components = components.filter(|found| !awaits_quota(cx, found));
     back(cx, host, report, before)
-        .or_else(|| rolling::unverified(cx, host, report.components.iter(), &how))
+        .or_else(|| rolling::unverified(cx, host, components, &how))
         .or_else(|| Some(keep(cx, host, newest)))
 }
 
@@ -300,7 +304,10 @@ fn regret(cx: &ClusterCx<'_>) -> Option<Step> {
 fn unproven(cx: &ClusterCx<'_>) -> Option<String> {
     let (host, ended) = having(cx).into_iter().find_map(|(host, report)| {
         let mut found = report.components.iter();
-        Some((host, found.find(|found| found.crash.is_some())?))
+        Some((
+            host,
+            found.find(|found| found.crash.is_some() && !awaits_quota(cx, found))?,
+        ))
     })?;
     let before = before(cx)?;
     if cx.state.arguments.rolled_back.is_some() {
@@ -350,7 +357,8 @@ fn back(cx: &ClusterCx<'_>, host: &Host, report: &HostReport, before: u64) -> Op
     let mut ended = report
         .components
         .iter()
-        .filter(|found| is_crash_looping(found));
+        .filter(|found| is_crash_looping(found))
+        .filter(|found| found.name == ComponentName::Etcd || !only_raises_quota(&next, cx.spec));
     let ended = ended.find(|found| changed.iter().any(|name| bears(*name, found.name)))?;
     if let Some(flag) = storage_flag_changed(&next, cx.spec) {
         let why = format!(
@@ -400,7 +408,7 @@ fn unwell(cx: &ClusterCx<'_>, host: &Host, failing: &BTreeSet<ComponentName>) ->
         let waits = found.state == ComponentState::Waiting && found.name != ComponentName::Etcd;
         let stuck =
             does_not_serve(report, found) && failing.iter().any(|name| bears(*name, found.name));
-        fails || stuck || (waits && !failing.is_empty())
+        fails || stuck || (waits && !failing.is_empty()) || awaits_quota(cx, found)
     };
     let mut wrong = report.components.iter().filter(|found| !is_well(found));
     let found = wrong.find(|found| !forgiven(found))?;
@@ -437,6 +445,28 @@ fn does_not_serve(report: &HostReport, component: &ComponentReport) -> bool {
     problems.any(|found| {
         found.code == problem::DOES_NOT_SERVE && found.text.starts_with(component.name.as_str())
     })
+}
+
+/// Whether a component may be unable to run until every etcd member has the higher quota that is being rolled out. An API server
+/// may not start under NOSPACE, and the controllers need it.
+fn awaits_quota(cx: &ClusterCx<'_>, component: &ComponentReport) -> bool {
+    !matches!(component.name, ComponentName::Etcd | ComponentName::Khavip)
+        && alarms::has_alarm(cx, NOSPACE)
+        && before(cx)
+            .and_then(|before| with_those_of(cx, before))
+            .is_some_and(|previous| only_raises_quota(&previous, cx.spec))
+}
+
+/// Such a change cannot be what makes another component than etcd exit.
+fn only_raises_quota(previous: &ValidSpec, next: &ValidSpec) -> bool {
+    let [one, other] = [previous, next].map(|spec| {
+        let mut etcd = spec.control_plane.etcd.clone();
+        etcd.extra_args.set("quota-backend-bytes", Vec::new());
+        etcd
+    });
+    one == other
+        && quota_bytes(previous) < quota_bytes(next)
+        && restarted_components(previous, next) == BTreeSet::from([ComponentName::Etcd])
 }
 
 /// Whether a running API server still has the earlier encryption configuration. If it has started since others began to encrypt,

@@ -21,6 +21,7 @@ mod reconfiguring;
 mod recovering;
 mod removal;
 mod repair;
+mod restoring;
 mod rolling;
 mod rotating;
 mod steadiness;

@@ -1,18 +1,24 @@
 //! A restore on a running cluster: this host stages the data and begins the operation, which the leader drives.
 
+mod input;
+
 use khactl_backup::Point;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{GENERATION, Key, OperationState, PENDING_READ_KEYS, READ_KEYS, STOP};
+use khactl_plan::backup::restore::{
+    self, ARCHIVE, Admission, BYTES, POINT, REPLACED, RESTORED, SOURCE,
+};
 use khactl_plan::encryption::{self, storage_prefix};
 use khactl_plan::features::requirement;
 use khactl_proto::v1;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-use super::{DOING, VERIFY, described, point, require_compatible, unconfirmed, verify};
-use crate::backup::contents::{self, Contents};
-use crate::backup::{create, etcd_data, managed_spec};
+use super::{DOING, VERIFY, point, unconfirmed};
+use crate::backup::etcd_data::{self, replaced};
+use crate::backup::{contents, create, managed_spec};
 use crate::operation::follow::Follower;
 use crate::operation::progress::Progress;
 use crate::operation::seed::Prepared;
@@ -22,12 +28,16 @@ use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::features;
 use crate::state::node::Node;
+use crate::status::cluster_status;
 use crate::time;
 
-const SOURCE: &str = "source";
-const POINT: &str = "point";
 /// So many Nodes are named in a warning.
 const NODES_NAMED: usize = 20;
+/// After the operation has ended, the command waits so long for hosts that are still starting.
+const SETTLE_MS: u64 = 30_000;
+const SETTLE_POLL: Duration = Duration::from_millis(250);
+
+type Params = BTreeMap<String, String>;
 
 pub(super) async fn run(
     agent: &Agent,
@@ -37,67 +47,6 @@ pub(super) async fn run(
     one: MutexGuard<'_, ()>,
     progress: &Progress<'_>,
 ) -> Result<(), Refused> {
-    let point = match point(request) {
-        Point::Latest => "latest".to_owned(),
-        Point::Time(at_ms) => time::utc_text(at_ms),
-        Point::Revision(revision) => format!("revision {revision}"),
-    };
-    let params = BTreeMap::from([
-        (SOURCE.to_owned(), request.source.clone()),
-        (POINT.to_owned(), point),
-    ]);
-    let state = node.state();
-    let same = state.running(OperationKind::Restore).filter(|(_, known)| {
-        params
-            .iter()
-            .all(|(name, value)| known.params.get(name) == Some(value))
-    });
-    let (id, text) = match same {
-        Some((id, _)) => (id, "restored the backup".to_owned()),
-        None => begin(agent, node, actor, request, params, progress).await?,
-    };
-    drop(one);
-    let followed = Follower::new(node, progress, id, same.is_some())
-        .steps_from(STOP)
-        .await;
-    let state = node.state();
-    if let Some(failed) = state
-        .operations
-        .get(&id)
-        .filter(|known| known.state == OperationState::Failed)
-    {
-        let generation = failed
-            .params
-            .get(GENERATION)
-            .and_then(|text| text.parse().ok());
-        if let Some(generation) = generation {
-            etcd_data::unstage(&agent.config, generation);
-        }
-    }
-    followed?;
-    progress.done(&text).await;
-    Ok(())
-}
-
-/// Gives the operation's id, and what to say when it is done.
-async fn begin(
-    agent: &Agent,
-    node: &Node,
-    actor: &str,
-    request: &v1::RestoreRequest,
-    mut params: BTreeMap<String, String>,
-    progress: &Progress<'_>,
-) -> Result<(u64, String), Refused> {
-    let generation = etcd_data::new_generation();
-    params.insert(GENERATION.to_owned(), generation.to_string());
-    let command = Command::BeginOperation {
-        kind: OperationKind::Restore,
-        host_name: node.member.host_name.clone(),
-        params,
-    };
-    features::require(node, DOING, requirement(&command)).await?;
-    let spec = managed_spec(DOING, &node.state())?;
-    create::require_control_plane(DOING, node)?;
     if !request.spec_yaml.is_empty() {
         let advice = "omit `--file`, and change the spec with `khactl config apply`";
         return Err(Refused::new(
@@ -107,32 +56,119 @@ async fn begin(
             advice,
         ));
     }
-    refuse_other_restore(node)?;
-    let verified = verify(agent, Some(node), request, progress).await?;
-    require_compatible(&verified, &spec)?;
-    let read_keys = read_keys(node, &spec, &verified.contents)?;
-    let tools = Prepared::check(agent, &spec, &verified.data).await?;
-    let restored = described(&verified);
+    let params = asked_for(request);
+    let (id, resumed) = match admit(node, &params)? {
+        Admission::Follow(id) => (id, true),
+        _ => (
+            begin(agent, node, actor, request, params, progress).await?,
+            false,
+        ),
+    };
+    drop(one);
+    let followed = Follower::new(node, progress, id, resumed)
+        .steps_from(STOP)
+        .await;
+    let state = node.state();
+    let record = state.operations.get(&id);
+    let failed = record.filter(|known| known.state == OperationState::Failed);
+    if let Some(generation) = failed.and_then(|failed| failed.params.get(GENERATION)?.parse().ok())
+    {
+        etcd_data::unstage(&agent.config, generation);
+    }
+    followed?;
+    warn_of_unready_hosts(node, progress).await;
+    progress
+        .done(&record.map(restore::summary).unwrap_or_default())
+        .await;
+    Ok(())
+}
+
+/// The parameters by which a command that is run again finds its operation.
+fn asked_for(request: &v1::RestoreRequest) -> Params {
+    let point = match point(request) {
+        Point::Latest => "latest".to_owned(),
+        Point::Time(at_ms) => time::utc_text(at_ms),
+        Point::Revision(revision) => format!("revision {revision}"),
+    };
+    let mut params = BTreeMap::from([
+        (SOURCE.to_owned(), request.source.clone()),
+        (POINT.to_owned(), point),
+    ]);
+    params.extend(input::fingerprint(&request.source).map(|digest| (ARCHIVE.to_owned(), digest)));
+    params
+}
+
+fn admit(node: &Node, params: &Params) -> Result<Admission, Refused> {
+    match restore::admit(&node.state(), params, time::wall_ms()) {
+        Admission::Refuse { cause, advice } => Err(Refused::new("KHA2352", DOING, cause, advice)),
+        admitted => Ok(admitted),
+    }
+}
+
+/// Gives the operation's id.
+async fn begin(
+    agent: &Agent,
+    node: &Node,
+    actor: &str,
+    request: &v1::RestoreRequest,
+    mut params: Params,
+    progress: &Progress<'_>,
+) -> Result<u64, Refused> {
+    let host_name = &node.member.host_name;
+    let command = |params| Command::BeginOperation {
+        kind: OperationKind::Restore,
+        host_name: host_name.clone(),
+        params,
+    };
+    features::require(node, DOING, requirement(&command(Params::new()))).await?;
+    let spec = managed_spec(DOING, &node.state())?;
+    create::require_control_plane(DOING, node)?;
+    let input = input::load(agent, node, &spec, request, progress).await?;
+    let read_keys = read_keys(node, &spec, &input.encryption)?;
+    let tools = Prepared::check(agent, &spec, &input.data).await?;
+    // A database that is larger than the quota is defragmented, or refused.
+    let estimate = input.data.size().min(khactl_plan::etcd_quota_bytes(&spec));
+    for host in require_disk_space(node, estimate).await? {
+        let text = format!("{host} does not report its free disk space, so that was not checked");
+        progress.warn(VERIFY, &text).await;
+    }
+    let previous = || replaced::next_path(&agent.config).map(|path| path.display().to_string());
     if !request.confirmed {
         return Err(unconfirmed(format!(
-            "this would restore {restored}. Every later change to Kubernetes objects is lost, and the API is unavailable meanwhile"
+            "this would restore {}. Every later change to Kubernetes objects is undone, and the API is unavailable meanwhile. {}",
+            input.described,
+            restore::way_back(host_name, previous().as_deref())
         )));
     }
     progress.finish(VERIFY).await;
 
-    let data = Prepared::of(agent, &spec, verified.data, &tools, progress).await?;
+    let data = Prepared::of(agent, &spec, input.data, &tools, progress).await?;
+    require_disk_space(node, data.rebuilt.bytes).await?;
     warn_of_newer_nodes(node, &spec, &data.rebuilt.nodes, progress).await;
+    let generation = etcd_data::new_generation();
     etcd_data::stage(&agent.config, &data.rebuilt.member, generation).await?;
+    params.extend([
+        (GENERATION.to_owned(), generation.to_string()),
+        (BYTES.to_owned(), data.rebuilt.bytes.to_string()),
+        (RESTORED.to_owned(), input.described),
+    ]);
+    params.extend(previous().map(|path| (REPLACED.to_owned(), path)));
     let begun = async {
         node.barrier().await?;
-        refuse_other_restore(node)?;
-        // One that has committed may be the very reason for this one.
-        if let Some((id, _)) = node.state().running(OperationKind::Restore) {
-            node.propose(actor, khactl_plan::operation::supersede_restore(id))
-                .await?;
+        match admit(node, &params)? {
+            // Another host has begun the same restore meanwhile.
+            Admission::Follow(id) => {
+                etcd_data::unstage(&agent.config, generation);
+                return Ok(id);
+            }
+            Admission::Supersede(id) => {
+                node.propose(actor, khactl_plan::operation::supersede_restore(id))
+                    .await?;
+            }
+            _ => {}
         }
         node.propose(actor, read_keys).await?;
-        node.propose(actor, command).await
+        node.propose(actor, command(params)).await
     };
     let id = begun.await.map_err(|refused| {
         // Where the outcome is unknown, the operation may have begun and need the data.
@@ -145,33 +181,33 @@ async fn begin(
         state.operations.contains_key(&id)
     })
     .await?;
-    Ok((id, format!("restored {restored}")))
+    Ok(id)
 }
 
-fn refuse_other_restore(node: &Node) -> Result<(), Refused> {
-    let state = node.state();
-    let (wrong, advice) = match state.uncommitted_restore() {
-        Some((id, _)) => (
-            format!("operation {id}, another restore, is still running"),
-            format!("wait until it has finished, or run `khactl operation abort {id}`"),
-        ),
-        None if state.restore_needs_rollback() => (
-            "another restore is being rolled back".to_owned(),
-            "try again shortly".to_owned(),
-        ),
-        None => return Ok(()),
-    };
-    Err(Refused::new("KHA2352", DOING, wrong, advice))
+/// Refuses if another host has no room for a database of that size. Gives the hosts that cannot be checked.
+async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, Refused> {
+    let status = cluster_status::of_cluster(node).await;
+    let check = restore::check_disks(&status, &node.member.host_name, bytes);
+    if check.short.is_empty() {
+        return Ok(check.unknown);
+    }
+    Err(Refused::new(
+        "KHA2511",
+        DOING,
+        check.short.join("\n"),
+        "free or add space on the file system of etcd's data there; nothing was changed",
+    ))
 }
 
-/// Stores the backup's encryption keys for the commit, or that the cluster has them all.
-fn read_keys(node: &Node, spec: &ValidSpec, backup: &Contents) -> Result<Command, Refused> {
+/// Stores the restored data's encryption keys for the commit, or that the cluster has them all. They replace the read keys of an
+/// earlier restore, which stay with the data that is set aside.
+fn read_keys(node: &Node, spec: &ValidSpec, restored: &[u8]) -> Result<Command, Refused> {
     let named = spec
         .control_plane
         .api_server
         .extra_args
         .get(encryption::FLAG);
-    let (state, restored) = (node.state(), backup.encryption()?);
+    let state = node.state();
     let live = match contents::managed_encryption(&state, &node.sealing())? {
         Some(managed) => managed,
         None => contents::read_encryption(DOING, named.map(String::as_str))?,
@@ -182,13 +218,29 @@ fn read_keys(node: &Node, spec: &ValidSpec, backup: &Contents) -> Result<Command
         &node.sealing(),
         &node.member.cluster_id,
         READ_KEYS,
-        &restored,
+        restored,
     )?;
     PENDING_READ_KEYS.clone_into(&mut secret.name);
-    if !contents::add_read_keys(&live, &restored)?.1 && !rotates {
+    if !contents::add_read_keys(&live, restored)?.1 && !rotates {
         secret.sealed.clear();
     }
     Ok(Command::SetSecret(secret))
+}
+
+/// The operation ends as soon as one API server serves.
+async fn warn_of_unready_hosts(node: &Node, progress: &Progress<'_>) {
+    let deadline_ms = time::boot_ms() + SETTLE_MS;
+    let lines = loop {
+        let remaining = restore::remaining(&cluster_status::of_cluster(node).await);
+        if !remaining.starting || time::boot_ms() >= deadline_ms {
+            break remaining.lines;
+        }
+        time::pause(SETTLE_POLL).await;
+    };
+    for line in lines {
+        let text = format!("{line}; see `khactl status`");
+        progress.warn("kube-apiserver", &text).await;
+    }
 }
 
 /// A kubelet registers its Node only when it starts.

@@ -310,6 +310,7 @@ mod tests {
             feature_level: Some(0),
             lease_refused: 0,
             lease_replayed: 0,
+            etcd_free_bytes: None,
         }
     }
 

@@ -1,0 +1,152 @@
+//! Data that was set aside, as the source of a restore. Before a host sets data aside, it adds a note with the encryption keys that
+//! read it, because a later restore or rotation deletes them from the cluster state.
+
+use khactl_host::files::{self, Attributes};
+use khactl_model::spec::{KubernetesVersion, ValidSpec};
+use khactl_plan::encryption::FLAG;
+use serde::{Deserialize, Serialize};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+use zeroize::Zeroizing;
+
+use super::{DOING, MEMBER, REPLACED, generation_of, may_have_log, set_aside, snapshot_of_copy};
+use crate::backup::rebuild::{Data, EtcdTools};
+use crate::backup::work::WorkDir;
+use crate::backup::{contents, managed_spec};
+use crate::config::Config;
+use crate::pki::issue;
+use crate::refused::{Refused, host_refused};
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+
+/// The file with the [`KeysNote`], and the name under which its keys are sealed.
+const KEYS: &str = "khactl-keys";
+const NOTE_BYTES_MAX: u64 = 4 << 20;
+
+#[derive(Serialize, Deserialize)]
+struct KeysNote {
+    /// The version of the API servers that wrote the data.
+    kubernetes: Option<String>,
+    /// Their encryption configuration, sealed, in hexadecimal.
+    encryption: String,
+}
+
+/// A snapshot of data that was set aside.
+pub(crate) struct Replaced {
+    pub data: Data,
+    /// When etcd last wrote to it, in milliseconds since the Unix epoch.
+    pub at_ms: i64,
+    pub kubernetes: Option<KubernetesVersion>,
+    /// The encryption configuration that reads it; the cluster's current one if it has no note.
+    pub encryption: Zeroizing<Vec<u8>>,
+    pub has_note: bool,
+}
+
+/// Where the data in use will be after the next switch; `None` if this host has none.
+pub(crate) fn next_path(config: &Config) -> Option<PathBuf> {
+    let root = config.data("etcd");
+    let member = root.join(MEMBER);
+    may_have_log(&member).then(|| root.join(format!("{REPLACED}{}", generation_of(&member))))
+}
+
+/// The directory with replaced data that `source` names, if it names one.
+pub(crate) fn find(config: &Config, source: &str) -> Option<PathBuf> {
+    let source = Path::new("/").join(source).canonicalize().ok()?;
+    set_aside(&config.data("etcd")).into_iter().find(|path| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with(REPLACED) && path.canonicalize().is_ok_and(|path| path == source)
+    })
+}
+
+/// Adds the note to the data in use. A full disk must not prevent the switch that follows, so a failure is only logged.
+pub(super) async fn note_keys(node: &Node) {
+    let member = node.config.data("etcd").join(MEMBER);
+    let write = async {
+        let spec = managed_spec(DOING, &node.state())?;
+        let keys = current_encryption(node, &spec)?;
+        let sealed = issue::seal(&node.sealing(), &node.member.cluster_id, KEYS, &keys)?;
+        let version = spec.control_plane.kubernetes_version;
+        let content = KeysNote {
+            kubernetes: version.map(|version| version.to_string()),
+            encryption: hex::encode(sealed.sealed),
+        };
+        let text = serde_json::to_vec(&content).expect("it has text keys alone");
+        let written = files::write(member.join(KEYS), text, Attributes::mode(0o600)).await;
+        written.map_err(|error| host_refused(DOING, &error))
+    };
+    if may_have_log(&member)
+        && let Err(refused) = write.await
+    {
+        tracing::warn!(%refused, "etcd's data is set aside without its encryption keys");
+    }
+}
+
+/// Takes a snapshot of a copy of the data in `directory`, which stays as it is.
+///
+/// # Errors
+/// It holds no data, etcd does not start with it, or there is no room for the copy.
+pub(crate) async fn open(
+    agent: &Agent,
+    node: &Node,
+    spec: &ValidSpec,
+    directory: &Path,
+) -> Result<Replaced, Refused> {
+    let empty = || {
+        Refused::new(
+            "KHA2570",
+            "read replaced etcd data",
+            format!("{} holds no Kubernetes data", directory.display()),
+            "use the directory of another host, which `khactl status` lists, or a backup; nothing was changed",
+        )
+    };
+    let at_ms = last_write_ms(directory).ok_or_else(empty)?;
+    let work = WorkDir::new(&agent.config)?;
+    let tools = EtcdTools::of(spec, &agent.digests, &work).await?;
+    let data = snapshot_of_copy(directory, work, &tools).await?;
+    // A member that was set aside before it had received the database.
+    if data.snapshot_revision <= 1 {
+        return Err(empty());
+    }
+    let noted = read_note(node, directory).await;
+    let has_note = noted.is_some();
+    let (kubernetes, encryption) = match noted {
+        Some(noted) => noted,
+        None => (None, current_encryption(node, spec)?),
+    };
+    Ok(Replaced {
+        data,
+        at_ms,
+        kubernetes,
+        encryption,
+        has_note,
+    })
+}
+
+async fn read_note(
+    node: &Node,
+    directory: &Path,
+) -> Option<(Option<KubernetesVersion>, Zeroizing<Vec<u8>>)> {
+    let text = files::read(directory.join(KEYS), NOTE_BYTES_MAX).await;
+    let content: KeysNote = serde_json::from_slice(&text.ok()??).ok()?;
+    let sealed = hex::decode(content.encryption).ok()?;
+    let keys = issue::unseal(&node.state(), &node.sealing(), KEYS, &sealed).ok()?;
+    let version = content.kubernetes.as_deref();
+    Some((version.and_then(KubernetesVersion::parse), keys))
+}
+
+/// The configuration that the API servers run with, including the read keys of the last restore.
+fn current_encryption(node: &Node, spec: &ValidSpec) -> Result<Zeroizing<Vec<u8>>, Refused> {
+    let named = spec.control_plane.api_server.extra_args.get(FLAG);
+    let operator = contents::read_encryption(DOING, named.map(String::as_str))?;
+    contents::effective_encryption(&node.state(), &node.sealing(), &operator)
+}
+
+fn last_write_ms(member: &Path) -> Option<i64> {
+    let logs = fs::read_dir(member.join("wal")).ok()?.flatten();
+    let logs = logs.filter(|log| log.path().extension().is_some_and(|end| end == "wal"));
+    let newest = logs
+        .filter_map(|log| log.metadata().ok()?.modified().ok())
+        .max()?;
+    i64::try_from(newest.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok()
+}

@@ -1,0 +1,108 @@
+//! What a running cluster is restored from: a backup, or data that this host set aside earlier.
+
+use khactl_model::spec::ValidSpec;
+use khactl_plan::sha256_hex;
+use khactl_proto::v1;
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+use zeroize::Zeroizing;
+
+use super::super::{DOING, VERIFY, described, require_compatible, verify};
+use crate::backup::Note;
+use crate::backup::etcd_data::replaced;
+use crate::backup::rebuild::Data;
+use crate::operation::progress::Progress;
+use crate::refused::Refused;
+use crate::state::agent::Agent;
+use crate::state::node::Node;
+use crate::time;
+
+/// Enough to tell archives apart: an encrypted one has a random header, and a plain one begins with the cluster state.
+const FINGERPRINT_BYTES: u64 = 1 << 20;
+
+/// Data that this cluster's API servers can serve.
+pub(super) struct Input {
+    pub data: Data,
+    /// The encryption configuration that reads it.
+    pub encryption: Zeroizing<Vec<u8>>,
+    /// What it is, with its time.
+    pub described: String,
+}
+
+/// Reads and checks the source of a request. Only a temporary directory is written.
+pub(super) async fn load(
+    agent: &Agent,
+    node: &Node,
+    spec: &ValidSpec,
+    request: &v1::RestoreRequest,
+    progress: &Progress<'_>,
+) -> Result<Input, Refused> {
+    if let Some(directory) = replaced::find(&agent.config, &request.source) {
+        if request.point.is_some() {
+            return Err(Refused::new(
+                "KHA2508",
+                DOING,
+                "replaced data can be restored only to the time at which it was replaced",
+                "omit `--to-time` and `--to-revision`",
+            ));
+        }
+        return load_replaced(agent, node, spec, &directory, progress).await;
+    }
+    let verified = verify(agent, Some(node), request, progress).await?;
+    require_compatible(&verified, spec)?;
+    Ok(Input {
+        encryption: verified.contents.encryption()?,
+        described: described(&verified),
+        data: verified.data,
+    })
+}
+
+async fn load_replaced(
+    agent: &Agent,
+    node: &Node,
+    spec: &ValidSpec,
+    directory: &Path,
+    progress: &Progress<'_>,
+) -> Result<Input, Refused> {
+    let open = Box::pin(replaced::open(agent, node, spec, directory));
+    let found = progress.during(VERIFY, &Note::default(), open).await?;
+    if let Some((theirs, ours)) = found.kubernetes.zip(spec.control_plane.kubernetes_version)
+        && !(theirs.minor..=theirs.minor + 1).contains(&ours.minor)
+    {
+        return Err(Refused::new(
+            "KHA2523",
+            DOING,
+            format!("the data is from Kubernetes {theirs}, and {ours} may not be able to read it"),
+            "restore a backup of that time on a clean host, with a bundle of its minor version",
+        ));
+    }
+    let unchecked = "unlike a backup, replaced data has no checksum; if a repair set it aside, it is probably damaged";
+    progress.warn(VERIFY, unchecked).await;
+    if !found.has_note {
+        let text = "the data was set aside without its encryption keys: Secrets under a key that the cluster no longer has \
+                    will be unreadable";
+        progress.warn(VERIFY, text).await;
+    }
+    let described = format!(
+        "cluster {} as of {} (revision {})",
+        node.member.cluster_name,
+        time::utc_text(found.at_ms),
+        found.data.snapshot_revision
+    );
+    Ok(Input {
+        data: found.data,
+        encryption: found.encryption,
+        described,
+    })
+}
+
+/// A short digest of the archive at that path; `None` if this host has no regular file there.
+pub(super) fn fingerprint(source: &str) -> Option<String> {
+    let path = Path::new("/").join(source);
+    let found = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+    let mut start = Zeroizing::new(found.len().to_be_bytes().to_vec());
+    let mut file = File::open(path).ok()?.take(FINGERPRINT_BYTES);
+    file.read_to_end(&mut start).ok()?;
+    Some(format!("{:.16}", sha256_hex(&start)))
+}
