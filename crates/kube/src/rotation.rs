@@ -24,7 +24,7 @@ pub async fn rewrite_secret(api: &Api, namespace: &str, name: &str) -> Result<()
         escape(namespace),
         escape(name)
     );
-    merge_if_present(api, &path, &json!({})).await
+    api.merge(&path, &json!({})).await
 }
 
 /// The Secrets that hold service account tokens, as `NAMESPACE/NAME`.
@@ -44,11 +44,7 @@ pub async fn token_secrets(api: &Api) -> Result<Vec<String>, ApiError> {
 pub async fn publish_cas(api: &Api, bundles: &[(&str, String)]) -> Result<(), ApiError> {
     let data: Value = bundles.iter().cloned().collect();
     let path = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
-    merge_if_present(api, path, &json!({"data": data})).await
-}
-
-async fn merge_if_present(api: &Api, path: &str, changes: &Value) -> Result<(), ApiError> {
-    match api.merge(path, changes).await {
+    match api.merge(path, &json!({"data": data})).await {
         Err(error) if error.code() == Some(404) => Ok(()),
         outcome => outcome,
     }

@@ -1,5 +1,7 @@
 //! Decisions about keys: whether a rotation may begin, which certificates it supersedes, and what `status` says.
 
+pub mod requested;
+
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName::{
     self, KubeApiserver, KubeControllerManager, KubeScheduler,
@@ -120,6 +122,26 @@ pub fn next_command(record: &Operation) -> &'static str {
         Some(step) if step.name == CONFIRM_DROP => "khactl certs continue --drop",
         _ => "khactl certs continue",
     }
+}
+
+/// Why a Secret (`NAMESPACE/NAME`) is still stored under `key` after a rewrite, and what to do about it. `not_found` is the API
+/// server's message if it answered the rewrite with 404.
+pub fn why_not_rewritten(secret: &str, key: &str, not_found: Option<&str>) -> String {
+    let namespace = secret.split('/').next().unwrap_or_default();
+    let cause = match not_found {
+        Some(message) if message.starts_with("namespaces ") => format!(
+            "its namespace no longer exists ({message}); run `kubectl create namespace {namespace}`, which makes the Secret \
+             writable again"
+        ),
+        Some(message) => format!(
+            "etcd holds it, but the API server does not find it ({message}); check the API server's etcd-prefix and \
+             etcd-servers-overrides"
+        ),
+        None => "the API server accepts the rewrite but does not store it with the active key; check its encryption \
+                 configuration with `khactl logs kube-apiserver`"
+            .to_owned(),
+    };
+    format!("Secret {secret} keeps its old key ({key}) because {cause}")
 }
 
 /// Adds the paused rotation and the missing hardening to a status. `has_rsa` is about the active service account key.

@@ -4,7 +4,7 @@ use khactl_model::command::{Command, KeyCommand, OperationKind};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Key, Role, SealedSecret, TRUST};
 use khactl_plan::features::requirement;
-use khactl_plan::keys::{next_command, obstacles, rotatable};
+use khactl_plan::keys::{next_command, obstacles, requested, rotatable};
 use khactl_plan::operation::{CONFIRM_DROP, CONFIRM_SWITCH, restarted_for};
 use khactl_plan::upgrade::unhealthy;
 use khactl_proto::v1;
@@ -19,6 +19,7 @@ use crate::state::agent::Agent;
 use crate::state::features;
 use crate::state::node::Node;
 use crate::status::cluster_status;
+use crate::time;
 
 pub(crate) const DOING: &str = "rotate keys";
 
@@ -60,6 +61,7 @@ pub(crate) async fn run(
                 request.accept_interruption,
             )
             .await?;
+            record_request(node, actor, &stages[first..]).await?;
         }
         for keys in &stages[first..] {
             let next = generate(agent, node, &spec, keys).await?;
@@ -74,7 +76,17 @@ pub(crate) async fn run(
         }
         Ok(())
     };
-    let outcome = outcome.await;
+    let outcome = outcome.await.map_err(|mut refused: Refused| {
+        let left = requested::remaining(&node.state());
+        if !left.is_empty() {
+            refused.advice = format!(
+                "{}. The remaining keys are not rotated automatically: afterwards, run `{}`",
+                refused.advice,
+                requested::command(&left)
+            );
+        }
+        refused
+    });
     if state.runs_etcd() && node.state().sealing_fingerprint() != state.sealing_fingerprint() {
         let signer = khactl_backup::Signer::derive(node.sealing().bytes()).fingerprint();
         progress
@@ -92,6 +104,25 @@ pub(crate) async fn run(
 fn stages(keys: &[Key]) -> Vec<Vec<Key>> {
     let together = |one: &Key, _: &Key| ![Key::Sealing, Key::Agents].contains(one);
     keys.chunk_by(together).map(<[Key]>::to_vec).collect()
+}
+
+/// Records the keys of all stages, so that `status` reports those that this command does not get to.
+async fn record_request(node: &Node, actor: &str, stages: &[Vec<Key>]) -> Result<(), Refused> {
+    let state = node.state();
+    if stages.len() < 2 && requested::remaining(&state).is_empty() {
+        return Ok(());
+    }
+    let secret = SealedSecret {
+        public_pem: requested::record(&state, &stages.concat(), time::wall_ms()),
+        ..issue::seal(
+            &node.sealing(),
+            &node.member.cluster_id,
+            requested::SECRET,
+            &[],
+        )?
+    };
+    let stored = node.propose(actor, Command::SetSecret(secret)).await;
+    stored.map(drop).map_err(|r| r.while_doing(DOING))
 }
 
 async fn generate(

@@ -7,8 +7,9 @@ use khactl_model::state::{
     ClusterState, Key, Operation, PENDING_READ_KEYS, READ_KEYS, SealedSecret,
 };
 use khactl_pki::{NONCE_BYTES, SealingKey};
-use khactl_plan::keys::{lacks_encryption, was_aborted};
+use khactl_plan::keys::{lacks_encryption, requested, was_aborted, why_not_rewritten};
 use khactl_plan::operation::{CONFIRM_DROP, RotationTask, instructions};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -59,7 +60,7 @@ async fn run(node: &Node) {
                 () = superseded => None,
             }
         } else {
-            begin(node, &mut spec)
+            forget_request(node).or_else(|| begin(node, &mut spec))
         };
         node.rotation_task.send_replace(String::new());
         if let Some(command) = command
@@ -78,6 +79,20 @@ fn due(node: &Node) -> Option<(u64, Operation, RotationTask)> {
         .filter(|(_, record)| !record.paused)?;
     let task = RotationTask::of(record).filter(|_| node.raft_view().leading)?;
     Some((id, record.clone(), task))
+}
+
+/// Deletes the record of a request that has no keys left.
+fn forget_request(node: &Node) -> Option<Command> {
+    (node.raft_view().leading && requested::is_obsolete(&node.state()))
+        .then(|| delete_secret(requested::SECRET))
+}
+
+fn delete_secret(name: &str) -> Command {
+    Command::SetSecret(SealedSecret {
+        name: name.to_owned(),
+        sealed: Vec::new(),
+        public_pem: String::new(),
+    })
 }
 
 /// Takes up a rotation that a recovery or a restore has interrupted, or turns encryption on.
@@ -219,19 +234,18 @@ async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
         .state()
         .active_key(Key::Encryption)
         .map(|key| key.public_pem);
-    let mut before = Vec::new();
+    let (mut before, mut not_found) = (Vec::new(), BTreeMap::new());
     loop {
         let (before_scan, mut stale) = (node.state(), Vec::new());
         let scanned = encryption::scan(node, |name, key| {
-            stale.extend((Some(key) != active).then(|| name.to_owned()));
+            stale.extend((Some(&key) != active.as_ref()).then(|| (name.to_owned(), key)));
         });
         scanned.await.map_err(|refused| refused.wrong)?;
         match stale.first() {
             None => return forget_read_keys(node, actor, &before_scan).await,
-            Some(first) if stale == before => {
-                return Err(format!(
-                    "Secret {first} keeps its old key when it is rewritten"
-                ));
+            Some((secret, key)) if stale == before => {
+                let answer = not_found.get(secret).map(String::as_str);
+                return Err(why_not_rewritten(secret, key, answer));
             }
             Some(_) => before.clone_from(&stale),
         }
@@ -239,17 +253,23 @@ async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
             &api(node).await.map_err(|refused| refused.wrong)?,
             stale.len(),
         );
-        let rewrite = |secret: String| async move {
+        let rewrite = |(secret, key): (String, String)| async move {
             let (namespace, name) = secret.split_once('/').unwrap_or_default();
-            let rewritten = rotation::rewrite_secret(api, namespace, name).await;
-            rewritten.map_err(|error| format!("Secret {secret} cannot be rewritten: {error}"))
+            match rotation::rewrite_secret(api, namespace, name).await {
+                Ok(()) => Ok(None),
+                // Usually it was deleted meanwhile. The next scan tells.
+                Err(error) if error.code() == Some(404) => Ok(Some((secret, error.to_string()))),
+                Err(error) => Err(format!(
+                    "Secret {secret}, stored under the key {key}, cannot be rewritten: {error}"
+                )),
+            }
         };
         let mut outcomes = stream::iter(stale)
             .map(rewrite)
             .buffer_unordered(REWRITES_AT_ONCE)
             .enumerate();
         while let Some((done, outcome)) = outcomes.next().await {
-            outcome?;
+            not_found.extend(outcome?);
             node.rotation_task
                 .send_replace(format!("{} of {total} Secrets are rewritten", done + 1));
         }
@@ -272,12 +292,7 @@ async fn forget_read_keys(node: &Node, actor: &str, scanned: &ClusterState) -> R
         .ok()
         .filter(|_| undisturbed);
     if keys.is_some_and(|keys| khactl_plan::encryption::is_for_secrets_alone(&keys)) {
-        let empty = SealedSecret {
-            name: READ_KEYS.to_owned(),
-            sealed: Vec::new(),
-            public_pem: String::new(),
-        };
-        node.propose_here(actor, Command::SetSecret(empty))
+        node.propose_here(actor, delete_secret(READ_KEYS))
             .await
             .map_err(|refused| refused.wrong)?;
     }

@@ -71,6 +71,7 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
             .active_key(Key::ServiceAccount)
             .is_some_and(|key| ServiceAccountKeys::is_rsa(&key.public_pem));
         khactl_plan::keys::describe(&mut status, spec, &state, has_rsa);
+        khactl_plan::keys::requested::describe(&mut status, &state, time::wall_ms());
         khactl_plan::upgrade::describe(&mut status, &state);
         if state.runs_etcd() {
             khactl_plan::etcd_timing::describe(

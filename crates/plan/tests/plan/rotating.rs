@@ -3,6 +3,8 @@
 use khactl_model::command::{Command, KeyCommand, OperationKind, SealedSecret};
 use khactl_model::component::ComponentName::{Etcd, KubeApiserver};
 use khactl_model::state::Key;
+use khactl_model::status::ClusterStatus;
+use khactl_plan::keys::{requested, why_not_rewritten};
 
 use crate::fake::FakeCluster;
 
@@ -95,4 +97,73 @@ fn the_kubernetes_ca_waits_for_the_operator_before_the_switch() {
         "{record:?}"
     );
     assert!(!is_active(&cluster, Key::Kubernetes));
+}
+
+fn request(cluster: &mut FakeCluster, keys: &[Key]) {
+    cluster.propose(Command::SetSecret(SealedSecret {
+        name: requested::SECRET.to_owned(),
+        sealed: vec![1],
+        public_pem: requested::record(&cluster.state, keys, 0),
+    }));
+}
+
+fn finish(cluster: &mut FakeCluster, key: Key) {
+    cluster.propose(begin(key));
+    (0..300).for_each(|_| cluster.round());
+    assert!(cluster.state.running(OperationKind::Rotate).is_none());
+}
+
+/// The advice of the problems, and the number of advisories.
+fn reported(cluster: &FakeCluster, now_ms: i64) -> (String, usize) {
+    let mut status = ClusterStatus::default();
+    requested::describe(&mut status, &cluster.state, now_ms);
+    let advice = status.problems.into_iter().map(|found| found.advice);
+    (advice.collect(), status.advisories.len())
+}
+
+#[test]
+fn requested_keys_are_reported_until_their_rotation_begins() {
+    const LATER_MS: i64 = 3_600_000;
+    let mut cluster = FakeCluster::at_level(1, 3);
+    finish(&mut cluster, Key::Lease);
+    request(&mut cluster, &[Key::FrontProxy, Key::Etcd, Key::Lease]);
+    assert_eq!(reported(&cluster, 1_000), (String::new(), 1));
+
+    cluster.propose(begin(Key::FrontProxy));
+    assert_eq!(reported(&cluster, LATER_MS), (String::new(), 1));
+    let (operation, _) = cluster.state.running(OperationKind::Rotate).unwrap();
+    let mut aborted = cluster.clone();
+    aborted.propose(Command::Keys(KeyCommand::Discard { operation }));
+    assert!(requested::is_obsolete(&aborted.state));
+
+    let mut cluster = FakeCluster::at_level(1, 3);
+    finish(&mut cluster, Key::Lease);
+    request(&mut cluster, &[Key::Agents, Key::Etcd, Key::Lease]);
+    finish(&mut cluster, Key::Etcd);
+    let advice = "run `khactl certs rotate-ca khactl-ca lease-key`";
+    assert_eq!(reported(&cluster, LATER_MS), (advice.to_owned(), 0));
+
+    // Another request keeps what the first has left.
+    request(&mut cluster, &[Key::Etcd]);
+    for key in [Key::Etcd, Key::Agents, Key::Lease] {
+        assert!(!requested::is_obsolete(&cluster.state), "before {key:?}");
+        finish(&mut cluster, key);
+    }
+    assert!(requested::is_obsolete(&cluster.state));
+    assert_eq!(reported(&cluster, LATER_MS), (String::new(), 0));
+}
+
+#[test]
+fn a_secret_that_keeps_its_key_is_explained() {
+    for (answer, cause) in [
+        (
+            Some(r#"namespaces "shop" not found"#),
+            "kubectl create namespace shop",
+        ),
+        (Some(r#"secrets "till" not found"#), "does not find it"),
+        (None, "accepts the rewrite"),
+    ] {
+        let why = why_not_rewritten("shop/till", "key-1", answer);
+        assert!(why.contains("shop/till") && why.contains(cause), "{why}");
+    }
 }
