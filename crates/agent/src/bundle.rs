@@ -54,10 +54,10 @@ impl Wanted {
 
     /// Of the upgrade in progress.
     fn of_upgrade(state: &ClusterState) -> Option<Self> {
-        let to = &state.upgrades.current.as_ref()?.to;
+        let to = state.upgrade_target()?;
         Some(Self {
-            folder: PathBuf::from(&to.bundle),
-            kubernetes: to.kubernetes.clone(),
+            folder: PathBuf::from(to.bundle),
+            kubernetes: to.kubernetes,
         })
     }
 

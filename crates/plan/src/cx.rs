@@ -44,8 +44,8 @@ impl<'a> Cx<'a> {
     /// The version of Kubernetes that a component runs, which decides its arguments.
     pub fn kubernetes(&self, component: ComponentName) -> KubernetesVersion {
         let upgraded = self.state.upgraded(self.host.id, component);
-        let new =
-            upgraded.and_then(|(upgrade, _)| KubernetesVersion::parse(&upgrade.to.kubernetes));
+        let new = upgraded
+            .and_then(|_| KubernetesVersion::parse(&self.state.upgrade_target()?.kubernetes));
         // Validation gives every managed cluster a version; an external one renders nothing.
         new.or(self.spec.control_plane.kubernetes_version)
             .unwrap_or(KubernetesVersion {

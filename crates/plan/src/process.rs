@@ -139,8 +139,9 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) 
                     let old = cx.now_ms.saturating_sub(process.started_at_ms) >= STABLE_MS;
                     let idle = old && probe.failing && !probe.ready;
                     let idle = idle.then(|| does_not_serve(cx, name, &probe.detail));
-                    let rotating = cx.state.running(OperationKind::Rotate).is_some();
-                    let other = (other && !rotating).then(|| has_others_arguments(cx, name));
+                    let expected = cx.state.running(OperationKind::Rotate).is_some()
+                        || cx.state.upgrade_bundle_is_replaced();
+                    let other = (other && !expected).then(|| has_others_arguments(cx, name));
                     Plan {
                         problems: doubted.into_iter().chain(idle).chain(other).collect(),
                         ..Plan::only(status)
@@ -195,7 +196,8 @@ fn awaits_turn(cx: &Cx<'_>, process: &ProcessFact, name: ComponentName) -> bool 
     let others = hosts.any(|other| other.etcd.started && other.id != host);
     let known = !process.digest.is_empty() && name != ComponentName::Khavip;
     let rotating = cx.state.running(OperationKind::Rotate).is_some();
-    known && (others || rotating) && !in_turn && !cx.state.is_restarting(host, name)
+    let staged = rotating || cx.state.upgrade_bundle_is_replaced();
+    known && (others || staged) && !in_turn && !cx.state.is_restarting(host, name)
 }
 
 /// How long a process is left alone from the moment at which it passes for hung.

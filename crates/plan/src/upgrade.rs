@@ -1,5 +1,6 @@
 //! Decisions about an upgrade before it begins, and what `status` says of one.
 
+pub mod replacement;
 mod status;
 
 use khactl_model::command::OperationKind;

@@ -63,6 +63,7 @@ async fn keep(node: &Node, digests: &DigestCache) {
             former::prune(&node.config, &node.state()).await;
         }
         let problem = outcome
+            .and(check_manifest(&state, digests).await)
             .err()
             .map(|refused| crate::refused::problem(&node.member.host_name, &refused));
         let pause = if problem.is_some() { AGAIN } else { LOOK_EVERY };
@@ -91,12 +92,17 @@ async fn provide(
             node.changed.notify_one();
         }
     }
-    let Some(to) = upgrade.map(|upgrade| &upgrade.to) else {
+    let Some(to) = upgrade.and(state.upgrade_target()) else {
         return Ok(String::new());
     };
     let refused = |why: String| {
+        let otherwise = if state.upgrade_is_reversible() {
+            "`khactl upgrade rollback`"
+        } else {
+            "`khactl upgrade apply` with the bundle of another patch release"
+        };
         let advice = format!(
-            "delete {} on this host, which then fetches it again; or run `khactl upgrade rollback`",
+            "move {} away on this host, which then fetches it from another; or run {otherwise}",
             to.bundle
         );
         Refused::new("KHA3071", "verify the bundle of the upgrade", why, advice)
@@ -115,8 +121,24 @@ async fn provide(
     }
     match bundle.verify_all().await.first() {
         Some(fault) => Err(refused(chain(fault))),
-        None => Ok(to.bundle.clone()),
+        None => Ok(to.bundle),
     }
+}
+
+/// Running components do not notice a damaged manifest, but none of them can be started again.
+async fn check_manifest(state: &ClusterState, digests: &DigestCache) -> Result<(), Refused> {
+    let Some(Wanted { folder, .. }) = Wanted::of_state(state) else {
+        return Ok(());
+    };
+    let opened = Bundle::open(&folder, digests).await;
+    opened.map(drop).map_err(|error| {
+        let advice = format!(
+            "no component can start until this is fixed: move {} away on this host, which then fetches it from another, \
+             or import it again with `khactl bundle import`",
+            folder.display()
+        );
+        Refused::new("KHA3272", "read the bundle's manifest", chain(&error), advice)
+    })
 }
 
 /// Logs a problem once, and lets whoever waits see it.

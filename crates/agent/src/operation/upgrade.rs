@@ -6,8 +6,8 @@ mod checks;
 use khactl_host::files::{self, Attributes};
 use khactl_model::command::{Command, UpgradeCommand};
 use khactl_model::spec::{KubernetesVersion, ValidSpec};
-use khactl_model::state::{Stage, minor_of};
-use khactl_plan::upgrade::{kubelet_skew, unhealthy};
+use khactl_model::state::{Release, Stage, Upgrade, minor_of};
+use khactl_plan::upgrade::{kubelet_skew, replacement, unhealthy};
 use khactl_proto::v1;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -44,16 +44,19 @@ pub(crate) async fn apply(
     let progress = Progress::new(sender);
     progress.begin(CHECK).await;
     let (spec, bundle) = checks::prepare(node, request).await?;
-    let begin = match node.state().upgrades.current.clone() {
-        Some(upgrade) if upgrade.to.bundle == bundle => {
+    let state = node.state();
+    let resume = |upgrade: &Upgrade| UpgradeCommand::Begin {
+        from: upgrade.from.clone(),
+        to: upgrade.to.clone(),
+        emulate: upgrade.goal == Stage::Emulated,
+    };
+    let is_target = state.upgrade_target().is_some_and(|to| to.bundle == bundle);
+    let begin = match &state.upgrades.current {
+        Some(upgrade) if is_target => {
             progress.finished(CHECK, true).await;
-            UpgradeCommand::Begin {
-                from: upgrade.from,
-                to: upgrade.to,
-                emulate: upgrade.goal == Stage::Emulated,
-            }
+            resume(upgrade)
         }
-        _ => {
+        unfinished => {
             let plan = plan(agent, node, request).await?;
             refuse(&plan.blockers)?;
             for warning in &plan.warnings {
@@ -64,15 +67,35 @@ pub(crate) async fn apply(
                 progress.done("nothing was changed").await;
                 return Ok(());
             }
-            back_up(node, &spec, &progress).await?;
-            UpgradeCommand::Begin {
-                from: plan.from,
-                to: plan.to,
-                emulate: plan.emulate,
+            if let Some(upgrade) = unfinished {
+                replace_bundle(node, actor, &plan.to).await?;
+                resume(upgrade)
+            } else {
+                back_up(node, &spec, &progress).await?;
+                UpgradeCommand::Begin {
+                    from: plan.from,
+                    to: plan.to,
+                    emulate: plan.emulate,
+                }
             }
         }
     };
     follow(node, actor, begin, &bundle, &progress).await
+}
+
+/// Begins an operation that completes the unfinished upgrade with another bundle.
+async fn replace_bundle(node: &Node, actor: &str, to: &Release) -> Result<(), Refused> {
+    // The upgrade may have been resumed or completed during the checks.
+    let state = node.state();
+    refuse(&replacement::plan(&state, to).map_or_else(
+        || vec!["the upgrade in progress has changed during the checks".to_owned()],
+        |plan| plan.blockers,
+    ))?;
+    for command in replacement::commands(&state, to) {
+        let proposed = node.propose(actor, command).await;
+        proposed.map_err(|r| r.while_doing(DOING))?;
+    }
+    Ok(())
 }
 
 /// Returns to the old binaries.
@@ -157,7 +180,7 @@ pub(crate) async fn finalize(
     {
         refuse(&unhealthy(&cluster_status::of_cluster(node).await))?;
     }
-    let bundle = upgrade.map(|upgrade| upgrade.to.bundle).unwrap_or_default();
+    let bundle = node.state().upgrade_target().unwrap_or_default().bundle;
     follow(node, actor, UpgradeCommand::Finalize, &bundle, &progress).await
 }
 

@@ -130,7 +130,7 @@ impl Observer {
         facts
     }
 
-    /// Read once, so that etcd's arguments do not change while the bundle is unreadable.
+    /// Read once, so that etcd's arguments do not change while the bundle is unreadable. `bundle::pull` reports why it is.
     async fn etcd_version(&mut self, agent: &Agent, at: &Looked<'_>) -> Option<String> {
         let directory = at
             .state

@@ -290,7 +290,10 @@ impl Peer for PeerService {
         let fault = bundle::obstacle(request.get_ref())
             .await
             .unwrap_or_default();
-        Ok(Response::new(v1::CheckBundleResponse { fault }))
+        Ok(Response::new(v1::CheckBundleResponse {
+            fault,
+            follows_replacement: true,
+        }))
     }
 
     async fn sealing_keys(

@@ -2,7 +2,9 @@
 
 use std::fmt::Write;
 use std::io::{self, IsTerminal};
+use std::path::Path;
 
+use khactl_model::status::UpgradeStatus;
 use khactl_model::upgrade_plan::UpgradePlan;
 use khactl_proto::v1::{FinalizeUpgradeRequest, RollBackUpgradeRequest, UpgradeRequest};
 
@@ -31,7 +33,10 @@ pub(super) async fn run(
             refuse_blocked(&plan)
         }
         UpgradeCommand::Apply { target, args } => {
-            if !args.yes && status::read(agent).await?.upgrade.is_none() {
+            let bundle = request(target).bundle;
+            let resumes =
+                |upgrade: UpgradeStatus| Path::new(&upgrade.to.bundle) == Path::new(&bundle);
+            if !args.yes && !status::read(agent).await?.upgrade.is_some_and(resumes) {
                 let plan = plan(agent, target).await?;
                 if output.format == Format::Table && io::stdin().is_terminal() {
                     line(&page(&plan))?;

@@ -13,6 +13,8 @@ use crate::spec::{ClusterSpec, KubernetesVersion, ValidSpec};
 
 /// Bundles that are remembered after the cluster has stopped using them.
 const FORMER_MAX: usize = 10;
+/// The parameters of an operation that completes an upgrade with another bundle: its directory and its versions.
+const REPLACEMENT: [&str; 3] = ["bundle", "kubernetes", "etcd"];
 
 /// A bundle and the versions in it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +25,24 @@ pub struct Release {
     pub kubernetes: String,
     /// As `3.5.30`.
     pub etcd: String,
+}
+
+impl Release {
+    /// Whether the two differ at most in patch releases.
+    pub fn has_minor_versions_of(&self, other: &Self) -> bool {
+        minor_of(&self.kubernetes) == minor_of(&other.kubernetes)
+            && minor_of(&self.etcd) == minor_of(&other.etcd)
+    }
+
+    /// The parameters of an operation that completes the upgrade in progress with this bundle.
+    pub fn as_replacement(&self) -> BTreeMap<String, String> {
+        let values = [&self.bundle, &self.kubernetes, &self.etcd].map(String::clone);
+        REPLACEMENT
+            .map(str::to_owned)
+            .into_iter()
+            .zip(values)
+            .collect()
+    }
 }
 
 /// What a component runs.
@@ -42,7 +62,7 @@ pub enum Stage {
 pub struct Upgrade {
     /// What the spec names.
     pub from: Release,
-    /// The target.
+    /// The target with which it began; see [`ClusterState::upgrade_target`].
     pub to: Release,
     /// Where the components are heading; [`Stage::Old`] in a rollback.
     pub goal: Stage,
@@ -128,6 +148,38 @@ impl ClusterState {
         (stage != Stage::Old).then_some((upgrade, stage))
     }
 
+    /// What the upgrade in progress leads to: the bundle with which it began, or the one that has replaced it.
+    pub fn upgrade_target(&self) -> Option<Release> {
+        let Some([bundle, kubernetes, etcd]) = self.replacement() else {
+            return Some(self.upgrades.current.as_ref()?.to.clone());
+        };
+        Some(Release {
+            bundle: bundle.clone(),
+            kubernetes: kubernetes.clone(),
+            etcd: etcd.clone(),
+        })
+    }
+
+    /// Whether another bundle has replaced the one with which the upgrade in progress began.
+    pub fn upgrade_bundle_is_replaced(&self) -> bool {
+        self.replacement().is_some()
+    }
+
+    /// The values of [`REPLACEMENT`]. They are in the journal because no log entry changes an upgrade's target, so `apply` must
+    /// not depend on them. An irreversible upgrade raises a minor version, which tells its operations from those of earlier ones.
+    fn replacement(&self) -> Option<[&String; 3]> {
+        let upgrade = self.upgrades.current.as_ref();
+        let to = &upgrade.filter(|_| !self.upgrade_is_reversible())?.to;
+        let newest_first = self.operations.values().rev();
+        let mut upgrades = newest_first.filter(|record| record.kind == OperationKind::Upgrade);
+        upgrades.find_map(|record| {
+            let [bundle, kubernetes, etcd] = REPLACEMENT.map(|name| record.params.get(name));
+            let fits = minor_of(kubernetes?) == minor_of(&to.kubernetes)
+                && minor_of(etcd?) == minor_of(&to.etcd);
+            fits.then_some([bundle?, kubernetes?, etcd?])
+        })
+    }
+
     /// The directory of the bundle that a host's component runs from.
     pub fn bundle_of<'a>(
         &'a self,
@@ -136,7 +188,10 @@ impl ClusterState {
         component: ComponentName,
     ) -> Option<&'a String> {
         let upgraded = self.upgraded(host_id, component);
-        let new = upgraded.map(|(upgrade, _)| &upgrade.to.bundle);
+        let new = upgraded.map(|(upgrade, _)| {
+            self.replacement()
+                .map_or(&upgrade.to.bundle, |[bundle, ..]| bundle)
+        });
         new.or(spec.control_plane.bundle.as_ref())
     }
 
@@ -164,7 +219,7 @@ impl ClusterState {
 
     /// A spec with the bundle that the upgrade in progress leads to.
     pub fn upgraded_spec(&self, spec: &ValidSpec) -> Option<ValidSpec> {
-        let to = &self.upgrades.current.as_ref()?.to;
+        let to = self.upgrade_target()?;
         Some(
             spec.clone()
                 .with_bundle(&to.bundle, KubernetesVersion::parse(&to.kubernetes)?),

@@ -1,5 +1,6 @@
 //! `upgrade`: etcd, the API servers and then the controllers move to another bundle, one host at a time. A rollback takes the same
 //! turns in the reverse order, so no controller is ever newer than an API server. Finalizing takes them again, without emulation.
+//! After the bundle is replaced, every component takes its turn again.
 
 use khactl_model::command::{Command, UpgradeCommand};
 use khactl_model::component::ComponentName::{
@@ -7,7 +8,7 @@ use khactl_model::component::ComponentName::{
 };
 use khactl_model::facts::ComponentReport;
 use khactl_model::spec::KubernetesVersion;
-use khactl_model::state::{Host, Stage, Upgrade};
+use khactl_model::state::{Host, RESTART, Stage, Upgrade};
 
 use super::rolling::{is_crash_looping, is_well};
 use super::turns::{Gate, READY_WITHIN_MS, Turns, failure, unready};
@@ -43,7 +44,12 @@ fn plan(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
         return Step::Fail("there is no upgrade".to_owned());
     };
     let back = upgrade.goal == Stage::Old;
-    let gate = if back { Gate::Safe } else { Gate::AllReady };
+    // Both have to get past a component that has failed.
+    let gate = if back || cx.state.upgrade_bundle_is_replaced() {
+        Gate::Safe
+    } else {
+        Gate::AllReady
+    };
     let turns = Turns { id, record, gate };
     if back && !cx.state.upgrade_is_reversible() {
         let why = "the last etcd member of the old minor version is gone, so the rollback cannot continue; \
@@ -62,7 +68,7 @@ fn plan(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
             format!("operation {id}: {first}"),
         );
     }
-    if let Some(why) = lacking_bundle(cx, upgrade).filter(|_| !back) {
+    if let Some(why) = lacking_bundle(cx).filter(|_| !back) {
         return Step::Wait(why, None);
     }
     if let Some(step) = regression(cx, &turns, upgrade).filter(|_| !back) {
@@ -70,7 +76,7 @@ fn plan(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     }
     let turn = |(group, components): Group, chosen: &dyn Fn(&Host) -> bool| {
         let mut due = cx.staying();
-        due.retain(|host| upgrade.is_due(host.id, components[0]) && chosen(host));
+        due.retain(|host| is_due(cx, &turns, upgrade, host, components[0]) && chosen(host));
         turns.begin(cx, Some(group), components, due)
     };
     let next = if back {
@@ -97,13 +103,34 @@ fn plan(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     next.unwrap_or_else(|| conclude(cx, &turns, upgrade))
 }
 
+/// Whether a host's component has yet to restart. After the bundle is replaced, the journal tells which ones have.
+fn is_due(
+    cx: &ClusterCx<'_>,
+    turns: &Turns<'_>,
+    upgrade: &Upgrade,
+    host: &Host,
+    component: ComponentName,
+) -> bool {
+    // The last group, because etcd's turn does not upgrade the API server.
+    let group = GROUPS.iter().rfind(|(_, of)| of.contains(&component));
+    let lacks_turn = |(group, _): &Group| {
+        let name = format!("{RESTART}-{group}");
+        let mut steps = turns.record.steps.iter();
+        !steps.any(|step| step.name == name && step.text == host.name)
+    };
+    upgrade.is_due(host.id, component)
+        || (cx.state.upgrade_bundle_is_replaced()
+            && upgrade.stage(host.id, component).is_some()
+            && group.is_some_and(lacks_turn))
+}
+
 /// A component may fail after its turn, for example when it comes to lead. After one exit it has to prove itself again.
 fn regression(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Option<Step> {
     let mut exited: Vec<(&Host, &ComponentReport)> = Vec::new();
     for host in cx.staying() {
         let moved = host
             .bundled_components()
-            .filter(|name| !upgrade.is_due(host.id, *name));
+            .filter(|name| !is_due(cx, turns, upgrade, host, *name));
         let reports = moved.filter_map(|name| cx.component(host.id, name));
         exited.extend(
             reports
@@ -163,36 +190,30 @@ fn fail(cx: &ClusterCx<'_>, turns: &Turns<'_>, why: String) -> Step {
     )
 }
 
-fn lacking_bundle(cx: &ClusterCx<'_>, upgrade: &Upgrade) -> Option<String> {
-    let bundle = &upgrade.to.bundle;
+fn lacking_bundle(cx: &ClusterCx<'_>) -> Option<String> {
+    let bundle = cx.state.upgrade_target()?.bundle;
     cx.staying()
         .into_iter()
         .find_map(|host| match cx.report(host.id) {
             None => Some(cx.not_reporting(host)),
-            Some(report) => (report.next_bundle != *bundle)
+            Some(report) => (report.next_bundle != bundle)
                 .then(|| format!("{} is fetching and verifying {bundle}", host.name)),
         })
 }
 
 fn conclude(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
-    if let Some(why) = unready(cx).filter(|_| turns.gate == Gate::AllReady) {
+    if let Some(why) = unready(cx).filter(|_| upgrade.goal != Stage::Old) {
         return Step::Wait(why, None);
     }
     let based_on = cx.state.specs.last().map_or(0, |spec| spec.revision);
-    let yaml = match (
-        upgrade.goal,
-        KubernetesVersion::parse(&upgrade.to.kubernetes),
-    ) {
+    let to = cx.state.upgrade_target().unwrap_or_default();
+    let yaml = match (upgrade.goal, KubernetesVersion::parse(&to.kubernetes)) {
         // The operation ends, and the upgrade awaits finalizing.
         (Stage::Emulated, _) => return super::finish(turns.id, turns.record),
         (Stage::Old, _) => String::new(),
-        (Stage::New, Some(version)) => cx
-            .spec
-            .clone()
-            .with_bundle(&upgrade.to.bundle, version)
-            .to_yaml(),
+        (Stage::New, Some(version)) => cx.spec.clone().with_bundle(&to.bundle, version).to_yaml(),
         (Stage::New, None) => {
-            return Step::Fail(format!("{} is not a version", upgrade.to.kubernetes));
+            return Step::Fail(format!("{} is not a version", to.kubernetes));
         }
     };
     propose(

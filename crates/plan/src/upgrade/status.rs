@@ -14,7 +14,7 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
         text,
         advice,
     };
-    let Some(upgrade) = &state.upgrades.current else {
+    let (Some(upgrade), Some(to)) = (&state.upgrades.current, state.upgrade_target()) else {
         let why = &state.upgrades.last_failure;
         status.advisories.extend((!why.is_empty()).then(|| {
             let advice = "fix the cause, then run `khactl upgrade apply` again".to_owned();
@@ -26,13 +26,18 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
         }));
         return;
     };
-    let (from, to) = (&upgrade.from, &upgrade.to);
+    let from = &upgrade.from;
     let word = match state.running(OperationKind::Upgrade) {
         Some((id, record)) if record.paused => {
             status.problems.extend((!record.note.is_empty()).then(|| {
                 let text = format!("operation {id} (upgrade) is paused: {}", record.note);
+                let replace = if upgrade.goal == Stage::New && !state.upgrade_is_reversible() {
+                    ", or run `khactl upgrade apply` with the bundle of another patch release"
+                } else {
+                    ""
+                };
                 let advice = format!(
-                    "fix the cause, then run `khactl operation resume {id}`; see docs/upgrades.md"
+                    "fix the cause, then run `khactl operation resume {id}`{replace}; see docs/upgrades.md"
                 );
                 found(problem::OPERATION_HALTED, text, advice)
             }));
@@ -67,7 +72,7 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
     };
     status.upgrade = Some(UpgradeStatus {
         from: from.clone(),
-        to: to.clone(),
+        to,
         state: word.to_owned(),
         reversible: state.upgrade_is_reversible(),
     });

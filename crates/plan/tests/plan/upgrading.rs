@@ -5,7 +5,8 @@ use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver, KubeCont
 use khactl_model::state::{Release, Stage};
 use khactl_model::status::ClusterStatus;
 use khactl_model::upgrade_plan::UpgradePlan;
-use khactl_plan::upgrade::{Evidence, plan};
+use khactl_plan::upgrade::{Evidence, plan, replacement};
+use khactl_plan::{ClusterCx, plan_cluster};
 
 use crate::fake::{FakeCluster, spec};
 
@@ -268,4 +269,111 @@ fn a_pause_lets_the_turn_end_and_begins_no_other() {
             .count(),
         1
     );
+}
+
+/// Replaces the bundle, and runs as [`run`] does. If it is broken, an API server keeps exiting. Gives the largest number
+/// of hosts whose etcd members restarted in one round.
+fn replace(cluster: &mut FakeCluster, to: &Release, is_broken: bool) -> usize {
+    assert_eq!(
+        replacement::plan(&cluster.state, to).unwrap().blockers,
+        [""; 0]
+    );
+    for command in replacement::commands(&cluster.state, to) {
+        cluster.propose(command);
+    }
+    let mut at_once = 0;
+    for round in 0..2_000 {
+        let before = cluster.starts.clone();
+        cluster.hosts_act();
+        let started = cluster.starts.iter();
+        let members = started.filter(|(of, count)| of.1 == Etcd && before.get(of) != Some(count));
+        let members = members.count();
+        assert!(
+            round >= 20 || members == 0,
+            "before every host has the bundle"
+        );
+        at_once = at_once.max(members);
+        if is_broken && cluster.runs("cp1", KubeApiserver) {
+            cluster.end("cp1", KubeApiserver, 3);
+        }
+        let mut reports = cluster.reports();
+        for (report, _) in reports.values_mut().filter(|_| round >= 20) {
+            report.next_bundle.clone_from(&to.bundle);
+        }
+        let planned = cluster.as_leader(|cx| {
+            plan_cluster(&ClusterCx {
+                reports: &reports,
+                ..*cx
+            })
+        });
+        for effect in planned.effects {
+            cluster.carry_out("cp1", &effect);
+        }
+        let running = cluster.state.running(OperationKind::Upgrade);
+        if running.is_none_or(|(_, record)| record.paused) {
+            return at_once;
+        }
+    }
+    panic!(
+        "it does not end: {:?}",
+        cluster.state.operations.last_key_value()
+    );
+}
+
+#[test]
+fn after_an_irreversible_step_another_patch_release_completes_the_upgrade() {
+    for etcd in ["3.5.40", "3.6.6"] {
+        let mut cluster = upgrading(etcd, false);
+        run(&mut cluster, |_, _| true);
+        assert_eq!(replace(&mut cluster, &release("v1.35.1", etcd), true), 1);
+        let (_, record) = cluster.state.running(OperationKind::Upgrade).unwrap();
+        assert!(record.note.contains("keeps exiting"), "{record:?}");
+
+        let good = release("v1.35.2", etcd);
+        assert_eq!(replace(&mut cluster, &good, false), 1);
+        assert_eq!(turns(&cluster), ["etcd", "kube-apiserver", "controllers"]);
+        assert_eq!(cluster.spec.control_plane.bundle, Some(good.bundle));
+        assert_eq!(
+            (cluster.state.upgrade_target(), version(&cluster)),
+            (None, good.kubernetes)
+        );
+        cluster.starts.clear();
+        cluster.settle(20, |_| 1);
+        assert!(cluster.starts.is_empty(), "{:?}", cluster.starts);
+    }
+}
+
+#[test]
+fn only_a_patch_release_replaces_the_bundle_of_a_paused_irreversible_upgrade() {
+    let blockers = |cluster: &FakeCluster, kubernetes, etcd| {
+        replacement::plan(&cluster.state, &release(kubernetes, etcd))
+            .map(|plan| plan.blockers.concat())
+    };
+    let mut cluster = upgrading("3.5.40", false);
+    assert_eq!(blockers(&cluster, "v1.35.1", "3.5.40"), None);
+    while cluster.state.upgrade_is_reversible() {
+        cluster.round();
+    }
+    assert!(
+        blockers(&cluster, "v1.35.1", "3.5.40")
+            .unwrap()
+            .contains("operation pause")
+    );
+    run(&mut cluster, |_, _| true);
+    for (kubernetes, etcd) in [
+        ("v1.34.4", "3.5.40"),
+        ("v1.36.0", "3.5.40"),
+        ("v1.35.1", "3.6.6"),
+    ] {
+        let found = blockers(&cluster, kubernetes, etcd).unwrap();
+        assert!(found.contains("only other patch releases"), "{found}");
+    }
+
+    // A backup names the replacement, which is the bundle that works.
+    let good = release("v1.35.1", "3.5.41");
+    for command in replacement::commands(&cluster.state, &good) {
+        cluster.propose(command);
+    }
+    let spec = cluster.state.spec_of_data().unwrap();
+    assert_eq!(spec.control_plane.bundle, Some(good.bundle));
 }

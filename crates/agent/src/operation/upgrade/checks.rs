@@ -80,9 +80,15 @@ pub(crate) async fn plan(
 ) -> Result<UpgradePlan, Refused> {
     let (spec, directory) = prepare(node, request).await?;
     let present = spec.control_plane.bundle.clone().unwrap_or_default();
-    let ((from, _), (to, manifest)) =
-        (open(agent, &present).await?, open(agent, &directory).await?);
-    let unfinished = node.state().upgrades.current.clone();
+    let (to, manifest) = open(agent, &directory).await?;
+    if let Some(mut plan) = upgrade::replacement::plan(&node.state(), &to) {
+        plan.blockers
+            .extend(other_hosts(node, &to, &manifest, true).await);
+        check_binaries(agent, &spec, &mut plan).await;
+        return Ok(plan);
+    }
+    let (from, _) = open(agent, &present).await?;
+    let unfinished = node.state().upgrade_target();
     if Path::new(&present) == Path::new(&directory) && unfinished.is_none() {
         let warnings = vec![format!("the cluster already runs {directory}")];
         return Ok(UpgradePlan {
@@ -96,7 +102,7 @@ pub(crate) async fn plan(
     let (kubelets, metrics, elsewhere) = tokio::join!(
         kubelets(node),
         metrics(node, &spec),
-        other_hosts(node, &to, &manifest)
+        other_hosts(node, &to, &manifest, false)
     );
     let evidence = Evidence {
         spec: &spec,
@@ -107,10 +113,10 @@ pub(crate) async fn plan(
         allow_removed_apis: request.allow_removed_apis,
     };
     let mut plan = upgrade::plan(from, to, &evidence);
-    plan.blockers.extend(unfinished.map(|upgrade| {
+    plan.blockers.extend(unfinished.map(|target| {
         format!(
             "the upgrade to {} is neither finalized nor rolled back",
-            upgrade.to.bundle
+            target.bundle
         )
     }));
     plan.blockers.extend(
@@ -129,9 +135,7 @@ pub(crate) async fn plan(
         room.err()
             .map(|refused| format!("for the backup, {}", refused.wrong)),
     );
-    if let Some(version) = KubernetesVersion::parse(&plan.to.kubernetes) {
-        check_binaries(agent, &spec.with_bundle(&directory, version), &mut plan).await;
-    }
+    check_binaries(agent, &spec, &mut plan).await;
     Ok(plan)
 }
 
@@ -148,8 +152,11 @@ async fn open(agent: &Agent, directory: &str) -> Result<(Release, Manifest), Ref
     Ok((release, manifest))
 }
 
-/// `next` is the spec after the upgrade.
-async fn check_binaries(agent: &Agent, next: &ValidSpec, plan: &mut UpgradePlan) {
+async fn check_binaries(agent: &Agent, spec: &ValidSpec, plan: &mut UpgradePlan) {
+    let Some(version) = KubernetesVersion::parse(&plan.to.kubernetes) else {
+        return;
+    };
+    let next = &spec.clone().with_bundle(&plan.to.bundle, version);
     if let Err(problems) = ClusterSpec::parse(&next.to_yaml()) {
         plan.blockers
             .push(preflight::spec_refused(&problems, "the spec after the upgrade", DOING).wrong);
@@ -219,7 +226,13 @@ async fn metrics(node: &Node, spec: &ValidSpec) -> Result<String, String> {
     Ok(all)
 }
 
-async fn other_hosts(node: &Node, to: &Release, manifest: &Manifest) -> Vec<String> {
+/// `replaces`: the bundle is to replace that of the upgrade in progress.
+async fn other_hosts(
+    node: &Node,
+    to: &Release,
+    manifest: &Manifest,
+    replaces: bool,
+) -> Vec<String> {
     let request = v1::CheckBundleRequest {
         bundle: to.bundle.clone(),
         kubernetes: to.kubernetes.clone(),
@@ -236,6 +249,10 @@ async fn other_hosts(node: &Node, to: &Release, manifest: &Manifest) -> Vec<Stri
         let request = time::within(ANSWER_TIMEOUT, request.clone());
         questions.push(async move {
             let fault = match node.peer(host.agent_address()).check_bundle(request).await {
+                Ok(answer) if replaces && !answer.get_ref().follows_replacement => {
+                    "its khad cannot replace the bundle of an upgrade; upgrade khactl there first"
+                        .to_owned()
+                }
                 Ok(answer) => answer.into_inner().fault,
                 Err(status) => Refused::of_call(DOING, &status).wrong,
             };
