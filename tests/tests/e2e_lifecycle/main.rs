@@ -1,7 +1,9 @@
 //! Upgrades of Kubernetes, rotations of keys and the secure settings. Durations and gaps are printed and not asserted, because they
 //! depend on the machine.
 
+mod interrupted;
 mod one_host;
+mod phases;
 mod rotation;
 mod traffic;
 mod upgrade;
@@ -10,6 +12,10 @@ use std::time::Duration;
 
 use khactl_tests::{Cluster, Outcome, SOON, until};
 use serde_json::Value;
+
+/// The release that is upgraded to the bundle under test.
+const OLD: &str = "v1.33.4";
+const ENCRYPTED: &str = "  security: {encryptSecrets: true}\n";
 
 /// The longest that a command with several rolling restarts may take.
 const ROLLING: Duration = Duration::from_mins(12);

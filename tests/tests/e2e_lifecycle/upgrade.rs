@@ -7,9 +7,8 @@ use khactl_tests::{BundleCopy, Cluster, LONG, SOON, bundle_of, bundle_versions, 
 use serde_json::json;
 
 use crate::traffic::Traffic;
-use crate::{ROLLING, arguments, khactl, kubectl};
+use crate::{OLD, ROLLING, arguments, khactl, kubectl};
 
-const OLD: &str = "v1.33.4";
 /// Only cp1 has it at first.
 const NEW: &str = "/var/lib/khactl/bundles/new";
 
