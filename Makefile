@@ -15,7 +15,8 @@ UPGRADE := binary(e2e_upgrade)
 LONG := test(kubernetes_1_20) or test(a_joiner_that_vanishes) or binary(e2e_watch) or test(taken_down_to_one) or \
   test(come_back_with_an_old_membership) or (binary(e2e_bad_input) and test(a_full_disk)) or binary(e2e_partition) or \
   binary(e2e_etcd) or test(other_damage_is_repaired) or test(three_hosts_change_their_names) or \
-  (binary(e2e_lifecycle) and test(under_traffic)) or binary(e2e_clients) or binary(e2e_writes) or binary(e2e_lab)
+  (binary(e2e_lifecycle) and test(under_traffic)) or binary(e2e_clients) or binary(e2e_writes) or binary(e2e_lab) or \
+  test(/(^|::)long_/)
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)
@@ -64,12 +65,12 @@ test-long: rocksdb kube ## the tests of `make test` with repetitions and every v
 	@scripts/browser setup
 	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test 'not ($(ROLLOUT) or $(UPGRADE))'
 
-test-upgrade: rocksdb kube ## upgrade a cluster from the released khactl one host at a time, then downgrade it
+test-upgrade: rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
 	@scripts/released
 	@scripts/test '$(UPGRADE)'
 
 test-rollout: rocksdb kube ## test the packages, the playbooks and the quick start on hosts with systemd
-	@scripts/released
+	@scripts/released 7028f28
 	@scripts/test '$(ROLLOUT)'
 
 lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their book, playbooks

@@ -60,10 +60,10 @@ pub fn bundle_of(release: &str) -> PathBuf {
     cache().join("kube/bundles").join(release)
 }
 
-/// The directory with the binaries of the released version.
+/// The directory with the binaries of a released commit.
 #[track_caller]
-pub(crate) fn released_programs() -> PathBuf {
-    let dir = cache().join("released");
+pub(crate) fn released_programs(commit: &str) -> PathBuf {
+    let dir = cache().join("released").join(commit);
     assert!(
         dir.join("khad").is_file(),
         "there is no khad in {}: run `scripts/released` first",

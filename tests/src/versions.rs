@@ -1,4 +1,4 @@
-//! A cluster whose hosts each run the released khactl or the one under test.
+//! A cluster whose hosts each run a released khactl or the one under test.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -16,8 +16,10 @@ const INSTALLED: &str = "/etc/khactl/installed";
 /// Which khactl a host runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Version {
-    /// Commit 7028f28.
-    Released,
+    /// The release of feature level 0.
+    V0_1,
+    /// The release of feature level 1.
+    V0_2,
     /// The one under test.
     Current,
 }
@@ -26,7 +28,8 @@ impl Version {
     /// As `khad --version` prints it.
     pub fn number(self) -> &'static str {
         match self {
-            Self::Released => "0.1.0",
+            Self::V0_1 => "0.1.0",
+            Self::V0_2 => "0.2.0",
             Self::Current => env!("CARGO_PKG_VERSION"),
         }
     }
@@ -34,13 +37,14 @@ impl Version {
     /// The directory of its binaries.
     pub fn programs(self) -> PathBuf {
         match self {
-            Self::Released => released_programs(),
+            Self::V0_1 => released_programs("7028f28"),
+            Self::V0_2 => released_programs("f91fb41"),
             Self::Current => programs_dir(),
         }
     }
 }
 
-/// Idle hosts that start with the released version. What is installed on a host survives its reboot.
+/// Idle hosts that start with a released version. What is installed on a host survives its reboot.
 #[derive(Debug)]
 pub struct MixedCluster {
     /// The hosts.
@@ -52,9 +56,9 @@ pub struct MixedCluster {
 impl MixedCluster {
     /// Boots the hosts.
     #[track_caller]
-    pub fn boot(name: &str, hosts: usize) -> Self {
+    pub fn boot(name: &str, hosts: usize, released: Version) -> Self {
         let launchers = tempfile::tempdir().expect("a directory for the launchers");
-        let released = Version::Released.programs();
+        let released = released.programs();
         for program in ["khad", "khavip", "khactl"] {
             let script = format!(
                 "#!/bin/sh\nat='{}'\n[ ! -e {INSTALLED} ] || read -r at <{INSTALLED}\nexec \"$at/{program}\" \"$@\"\n",

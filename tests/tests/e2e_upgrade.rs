@@ -1,4 +1,4 @@
-//! A cluster of the released binaries is upgraded host by host under a writer, and can go back until its feature level is raised.
+//! A cluster of released binaries is upgraded host by host under a writer, and can go back until its feature level is raised.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,8 +16,8 @@ const ENCRYPTED: &str =
     "    apiServer: {extraArgs: {encryption-provider-config: /etc/khactl/encryption.yaml}}\n";
 
 #[test]
-fn a_released_cluster_is_upgraded_host_by_host_and_downgrades_end_with_the_feature_level() {
-    let mixed = MixedCluster::boot("e2eupgrade", HOSTS);
+fn a_cluster_of_0_1_is_upgraded_host_by_host_and_downgrades_end_with_the_feature_level() {
+    let mixed = MixedCluster::boot("e2eupgrade", HOSTS, Version::V0_1);
     let cluster = &mixed.cluster;
     cluster.form(&cluster.spec());
     let writer = Writer::start(cluster);
@@ -40,8 +40,63 @@ fn a_released_cluster_is_upgraded_host_by_host_and_downgrades_end_with_the_featu
 }
 
 #[test]
-fn the_vip_never_has_two_holders_while_it_moves_between_versions() {
-    let mixed = MixedCluster::boot("e2emixedvip", HOSTS);
+fn a_cluster_of_0_2_is_upgraded_host_by_host_and_downgraded() {
+    let mixed = MixedCluster::boot("e2eupgrade2", HOSTS, Version::V0_2);
+    let cluster = &mixed.cluster;
+    let directory = tempfile::tempdir().expect("a directory");
+    let at = directory.path().display();
+    let recipient = cluster.sh(
+        "cp1",
+        &format!("mkdir {at}/target; khactl backup keygen --out {at}/key >&2; grep -oEm1 'age1[0-9a-z]+' {at}/key"),
+    );
+    cluster.form_from(&format!(
+        "{}  security: {{encryptSecrets: true}}\n  backup: {{recipients: [{}], targets: {{share: {{directory: {at}/target}}}}}}\n",
+        cluster.spec().yaml(),
+        recipient.trim()
+    ));
+    let token = cluster.create_shop();
+    let writer = Writer::start(cluster);
+    // The leader is the backup host, so each version writes to the target, and reads what the other has written.
+    let exercise = |leader: &str, other: &str| {
+        lead(cluster, leader, HOSTS);
+        cluster.step(&format!(
+            "{other} rotates keys and reads the backups of {leader}"
+        ));
+        cluster.sh(other, "khactl certs rotate-ca sealing-key lease-key");
+        cluster.sh(leader, "khactl backup create");
+        writer.await_writes(WRITES);
+        cluster.sh(
+            other,
+            &format!("khactl backup verify {at}/target --key {at}/key"),
+        );
+        cluster.assert_shop(&token);
+    };
+    replace(&mixed, "cp1", Version::Current);
+    exercise("cp2", "cp1");
+    exercise("cp1", "cp2");
+    for host in ["cp2", "cp3"] {
+        replace(&mixed, host, Version::Current);
+    }
+    cluster.reboot("cp3", HOSTS);
+    replace(&mixed, "cp1", Version::V0_2);
+    exercise("cp1", "cp3");
+    let (acknowledged, lost) = writer.verify(cluster);
+    cluster.step(&format!("{acknowledged} writes were acknowledged"));
+    assert_eq!(lost, [""; 0], "acknowledged and lost");
+}
+
+#[test]
+fn the_vip_never_has_two_holders_beside_0_1() {
+    the_vip_moves_between_versions("e2emixedvip", Version::V0_1);
+}
+
+#[test]
+fn the_vip_never_has_two_holders_beside_0_2() {
+    the_vip_moves_between_versions("e2emixedvip2", Version::V0_2);
+}
+
+fn the_vip_moves_between_versions(name: &str, released: Version) {
+    let mixed = MixedCluster::boot(name, HOSTS, released);
     let cluster = &mixed.cluster;
     cluster.form(&cluster.spec());
     let oracle = Oracle::start(cluster.lab(), &[VIP.into()]).unwrap();
@@ -70,7 +125,7 @@ fn the_vip_never_has_two_holders_while_it_moves_between_versions() {
 
 #[test]
 fn operations_cross_versions_in_both_directions() {
-    let mixed = MixedCluster::boot("e2ecross", 4);
+    let mixed = MixedCluster::boot("e2ecross", 4, Version::V0_1);
     let cluster = &mixed.cluster;
     cluster.init("cp1").ok();
     let token = cluster.token("cp1", &["--uses", "3"]);
@@ -185,7 +240,7 @@ fn hosts_of_both_versions_reboot(mixed: &MixedCluster) {
 
 fn an_upgraded_host_is_downgraded(mixed: &MixedCluster) {
     let cluster = &mixed.cluster;
-    replace(mixed, "cp1", Version::Released);
+    replace(mixed, "cp1", Version::V0_1);
     lead(cluster, "cp1", HOSTS);
     cluster.step("the downgraded host leads, and changes the spec");
     apply(cluster, "cp1", "").ok();
@@ -250,7 +305,7 @@ fn the_released_version_refuses_the_raised_log(mixed: &MixedCluster) {
     // A read through the quorum: cp3 has the entry.
     cluster.active_spec("cp3");
     cluster.end_agent("cp3", Signal::TERM);
-    let released = Version::Released.programs().join("khad");
+    let released = Version::V0_1.programs().join("khad");
     let started = cluster.run("cp3", &released.to_string_lossy(), &[]);
     assert!(
         !started.is_ok() && started.stderr.contains("upgrade khad"),
@@ -272,7 +327,12 @@ fn replace(mixed: &MixedCluster, host: &str, version: Version) {
     };
     let before = others();
     mixed.install(host, version);
-    if version == Version::Released {
+    // The current khad cannot tell a khavip with its own version number from its own.
+    if version != Version::Current
+        || cluster
+            .vip_status(host)
+            .is_some_and(|vip| vip.version == version.number())
+    {
         // As its package does; the current khad replaces khavip by itself.
         cluster.host(host).signal("khavip", Signal::TERM);
     }

@@ -1,4 +1,4 @@
-//! What the released version (commit 7028f28) stored opens whole. `released/README.md` says how the files were made.
+//! What the released versions stored opens whole. `released/README.md` says how the files were made.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,15 +10,25 @@ use khactl_agent::Bootstrap;
 use khactl_agent::ClusterMachine;
 use khactl_agent::Config;
 use khactl_agent::LocalStore;
+use khactl_backup::{
+    Catalog, Directory, Keys, Manifest, Point, Target, check_snapshot, fold, read_archive,
+    read_changes,
+};
 use khactl_host::process::Processes;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ClusterSpec;
+use khactl_model::state::{ClusterState, Key};
+use khactl_pki::SealingKey;
+use khactl_plan::encryption::key_of;
 use khactl_plan::features::spec_requirement;
 use khactl_raft::{Dial, Machine, Peer, Raft, Replica};
 use serde::Serialize;
 use serde_json::Value;
 use tempfile::TempDir;
 use tonic::transport::{Channel, Endpoint};
+
+const V0_1: &str = "7028f28";
+const V0_2: &str = "f91fb41";
 
 /// The stored host is the only member.
 struct Nobody;
@@ -29,10 +39,10 @@ impl Dial for Nobody {
     }
 }
 
-fn unpack() -> TempDir {
+fn unpack(commit: &str) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     let archive = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap())
-        .join("tests/released/7028f28.tar.gz");
+        .join(format!("tests/released/{commit}.tar.gz"));
     let mut tar = Command::new("tar");
     tar.args(["--no-same-owner", "-xzf"]).arg(archive);
     assert!(tar.current_dir(&directory).status().unwrap().success());
@@ -80,8 +90,8 @@ fn assert_read_whole(read: &impl Serialize, file: &Path) {
 }
 
 /// Starts consensus on a stored data directory, and compares the state with the one that the released version reaches.
-async fn opens_whole(name: &str, has_snapshot: bool) {
-    let fixture = unpack();
+async fn opens_whole(commit: &str, name: &str, has_snapshot: bool) {
+    let fixture = unpack(commit);
     let data = fixture.path().join(name);
     let store = store_in(&data);
     let member = store.member().await.unwrap().unwrap();
@@ -105,7 +115,7 @@ async fn opens_whole(name: &str, has_snapshot: bool) {
     assert_eq!(replayed.unwrap().unwrap().snapshot > 0, has_snapshot);
     raft.shutdown().await.unwrap();
 
-    // The snapshot's version is compared too: at level 0 the released version must be able to read it.
+    // The snapshot's version is compared too: the released version must be able to read it.
     let snapshot: Value = serde_json::from_slice(&machine.read(Machine::snapshot)).unwrap();
     assert_read_whole(&snapshot, &fixture.path().join(format!("{name}.json")));
     let state = machine.read(|machine| Arc::clone(machine.state()));
@@ -114,35 +124,114 @@ async fn opens_whole(name: &str, has_snapshot: bool) {
         let count = |snapshot: &Value| snapshot["state"][list].as_object().unwrap().len();
         assert_eq!(count(&snapshot), count(&then), "{list}");
     }
-    assert_eq!(state.feature_level, 0);
-    assert_eq!(state.specs.len(), 3);
+    let (level, specs) = if commit == V0_1 { (0, 3) } else { (1, 2) };
+    assert_eq!((state.feature_level, state.specs.len()), (level, specs));
     for stored in &state.specs {
         let written = ClusterSpec::parse_in_force(&stored.yaml).unwrap().to_yaml();
         assert_eq!(written, stored.yaml);
-        assert_eq!(spec_requirement(&written), None);
+        assert_eq!(
+            spec_requirement(&written).map_or(0, |found| found.level),
+            level
+        );
     }
-    let sealing = store.sealing_key().await.unwrap();
-    for name in state.secrets.keys() {
-        khactl_agent::secret(&state, &sealing, name).unwrap();
+    assert_unseals(&state, &store.sealing_key().await.unwrap());
+}
+
+/// Every key opens, also the second ones of a rotation, which are sealed under the plain name.
+#[track_caller]
+fn assert_unseals(state: &ClusterState, sealing: &SealingKey) {
+    let sealing = sealing.activate(state.sealing_fingerprint());
+    let cluster_id = &state.cluster.as_ref().unwrap().id;
+    // The entries of the sealing key hold only its fingerprint.
+    for (slot, secret) in state
+        .secrets
+        .iter()
+        .filter(|(_, secret)| secret.name != Key::Sealing.name())
+    {
+        if *slot == secret.name {
+            khactl_agent::secret(state, &sealing, slot).unwrap();
+        } else {
+            sealing
+                .unseal(cluster_id, &secret.name, &secret.sealed)
+                .unwrap();
+        }
     }
     for name in state.authorities.keys() {
-        khactl_agent::authority_key(&state, &sealing, name).unwrap();
+        khactl_agent::authority_key(state, &sealing, name).unwrap();
     }
+}
+
+/// The manifest and the cluster state of an archive, whose keys must open.
+fn open_archive(path: &Path, keys: &Keys) -> (Manifest, Arc<ClusterState>) {
+    let mut snapshot = Vec::new();
+    let file = fs::File::open(path).unwrap();
+    let opened = read_archive(file, keys, None, &mut snapshot, u64::MAX).unwrap();
+    check_snapshot(snapshot.as_slice()).unwrap();
+    let mut machine = ClusterMachine::default();
+    machine.restore(&opened.entries["state.json"]).unwrap();
+    let sealing = SealingKey::from_slice(&opened.entries["sealing.key"]).unwrap();
+    assert_unseals(machine.state(), &sealing);
+    (opened.manifest, Arc::clone(machine.state()))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_target_from_a_rotation_restores_each_secret_with_its_key() {
+    let fixture = unpack(V0_2);
+    let root = fixture.path().join("target");
+    let keys =
+        Keys::parse(&fs::read_to_string(fixture.path().join("backup.key")).unwrap()).unwrap();
+    let target = Directory::new(&root);
+    let cluster_id = target.clusters().await.unwrap().remove(0);
+    let catalog = Catalog::read(&target, &cluster_id).await.unwrap();
+    let times = fs::read_to_string(fixture.path().join("times.txt")).unwrap();
+    let points = times.lines().map(|line| {
+        let (secret, at_ms) = line.split_once(' ').unwrap();
+        (secret, Point::Time(at_ms.parse().unwrap()))
+    });
+    for (number, (secret, point)) in points.chain([("switch", Point::Latest)]).enumerate() {
+        let chain = catalog.choose(point).unwrap();
+        let (manifest, state) = open_archive(&root.join(chain.full.path(&cluster_id)), &keys);
+        let rotating = if secret == "before-rotation" {
+            &[]
+        } else {
+            &Key::ALL[2..]
+        };
+        assert_eq!(state.rotating(), rotating, "{secret}");
+        let changes = fixture.path().join(format!("changes-{number}"));
+        fold(&target, &chain, &manifest, &keys, &changes, &|_, _| ())
+            .await
+            .unwrap();
+        let name = format!("/registry/secrets/default/{secret}");
+        let mut changes = read_changes(&changes).unwrap().map(Result::unwrap);
+        let stored = changes.find(|change| change.key == name.as_bytes());
+        let stored =
+            stored.unwrap_or_else(|| panic!("{secret} is not in the segments up to {point}"));
+        assert_eq!(
+            key_of(&stored.value),
+            state.active_key(Key::Encryption).unwrap().public_pem,
+            "{secret}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_with_an_upgrade_and_a_rotation_replays_to_the_same_state() {
+    opens_whole(V0_2, "log", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_with_every_kind_of_entry_replays_to_the_same_state() {
-    opens_whole("log", false).await;
+    opens_whole(V0_1, "log", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_and_the_entries_after_it_give_the_same_state() {
-    opens_whole("snapshot", true).await;
+    opens_whole(V0_1, "snapshot", true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn state_files_are_read_whole() {
-    let fixture = unpack();
+    let fixture = unpack(V0_1);
     let at = |path: &str| fixture.path().join(path);
     let store = store_in(&at("log"));
     let member = store.member().await.unwrap().unwrap();

@@ -33,7 +33,7 @@ const STAYS: [&str; 8] = [
 #[test]
 fn the_tarball_is_installed_upgraded_and_removed() {
     let hosts = Hosts::up("e2etarball", 1);
-    let first = Packages::build(hosts.scratch(), Version::Released).tarball;
+    let first = Packages::build(hosts.scratch(), Version::V0_1).tarball;
     let next = Packages::build(hosts.scratch(), Version::Current).tarball;
     let own = format!("mkdir /etc/khactl && echo '{OWN}' > /etc/khactl/khad.yaml");
     hosts.sh(HOST, &own).ok();
