@@ -223,23 +223,12 @@ impl<'a> Source<'a> {
 }
 
 fn assert_keys_and_version(cluster: &Cluster, backup: &Backup) {
-    let mut expected = backup.keys.clone();
-    // The restored cluster completes a rotation that needs no operator.
-    if let Some(name) = ALONE.iter().find(|key| backup.phase.starts_with(**key)) {
-        let newest = if backup.phase.ends_with("trust") {
-            "next"
-        } else {
-            "active"
-        };
-        expected.retain(|key| key.name != *name || key.state == newest);
-        for key in &mut expected {
-            "active".clone_into(&mut key.state);
-        }
-        until("the rotation is complete", LONG, || {
-            (keys(cluster, "cp2").len() == expected.len()).then_some(())
-        });
+    assert_eq!(keys(cluster, "cp2"), backup.keys, "{}", backup.phase);
+    // The rotation is paused as it was. These need only a moment to finish.
+    if ALONE.iter().any(|key| backup.phase.starts_with(key)) {
+        khactl(cluster, "cp2", "certs continue").ok();
+        assert!(keys(cluster, "cp2").iter().all(|key| key.state == "active"));
     }
-    assert_eq!(keys(cluster, "cp2"), expected, "{}", backup.phase);
     let version = match backup.phase.as_str() {
         "upgrade-finalize" => bundle_versions().0,
         _ => OLD.to_owned(),
@@ -293,10 +282,15 @@ fn status(cluster: &Cluster, host: &str) -> ClusterStatus {
     until("a status", SOON, || cluster.status(host))
 }
 
-/// Without the lease key, which a restore replaces.
+/// Without what a restore generates anew: the lease keys, and the value of a sealing key that has sealed nothing yet.
 fn keys(cluster: &Cluster, host: &str) -> Vec<KeyStatus> {
     let mut keys = status(cluster, host).keys;
     keys.retain(|key| key.name != "lease-key");
+    for key in &mut keys {
+        if key.name == "sealing-key" && key.state == "next" {
+            key.id.clear();
+        }
+    }
     keys
 }
 
