@@ -73,7 +73,7 @@ fn long_a_hung_target_and_a_full_one_affect_no_other() {
     let (cluster, share) = (Cluster::boot("e2etargets", 1), scratch.path().display());
     let sh = |script: &str| cluster.sh("cp1", &format!("cd {share}; {script}"));
     sh(
-        "mkdir hung small; mkfs.ext4 -q image 64M; mount -o loop image hung; mount -t tmpfs -o size=16m small small",
+        "mkdir hung small; mkfs.ext4 -q image 64M; mount -o loop image hung; mount -t tmpfs -o size=20m small small",
     );
     let recipient = sh(&format!(
         "khactl backup keygen --out {KEY} >/dev/null; grep -oE -m1 'age1[0-9a-z]+' {KEY}"
@@ -107,13 +107,14 @@ fn long_a_hung_target_and_a_full_one_affect_no_other() {
 
     cluster.step("a target fills up, and a lower retention frees it");
     sh("for n in 1 2 3 4; do head -c 1000000 /dev/urandom | etcdctl put /khactl-test/$n; done");
-    sh("for n in 1 2 3 4 5; do khactl backup create; done");
+    sh("for n in 1 2 3 4 5 6; do khactl backup create; done");
     await_report("target small", true);
-    assert!(fulls("good") > fulls("small") && fulls("small") > 1);
+    assert!(fulls("good") > fulls("small") && fulls("small") > 2);
     cluster.write("cp1", SPEC, &spec(1));
     sh(&format!("khactl config apply -f {SPEC}"));
+    // The last requested backup stays, with the one that the change of the spec triggers.
     until("the old backups are gone", SOON, || {
-        (fulls("small") == 1).then_some(())
+        (fulls("good") == 2 && fulls("small") <= 2).then_some(())
     });
     await_report("target small", false);
 

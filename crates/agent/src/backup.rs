@@ -6,12 +6,15 @@
 //!      └ watch ────▶ shipper ─▶ spool (per target) ─┘
 //! ```
 
+pub(crate) mod ancestors;
 pub(crate) mod contents;
+mod context;
 mod copies;
 pub(crate) mod create;
 pub(crate) mod drill;
 pub(crate) mod etcd_data;
 pub(crate) mod full;
+pub(crate) mod histories;
 mod monitor;
 mod private_etcd;
 mod private_process;

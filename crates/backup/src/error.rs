@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io;
 use std::time::Duration;
 
-use crate::Range;
+use crate::{History, Range};
 
 /// The result of every fallible function in this crate.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -92,6 +92,23 @@ pub enum Error {
     SeveralClusters {
         /// Their cluster IDs.
         ids: Vec<String>,
+    },
+    /// More than one cluster with this ID has written to the target, and none was selected.
+    #[error(
+        "the target holds several histories of this cluster: {}",
+        list(histories)
+    )]
+    SeveralHistories {
+        /// Oldest first.
+        histories: Vec<History>,
+    },
+    /// The selected history is not in the target.
+    #[error("the target has no history {id:?}; it has: {}", list(histories))]
+    NoSuchHistory {
+        /// What was asked for.
+        id: String,
+        /// Oldest first.
+        histories: Vec<History>,
     },
     /// The snapshot does not fit on the disk.
     #[error("the etcd snapshot needs {needed} bytes of disk space, but only {room} are available")]
@@ -202,6 +219,7 @@ impl Error {
             Self::Stalled { .. } => "KHA2552",
             Self::BadKey { .. } => "KHA2513",
             Self::Io { .. } => "KHA2514",
+            Self::SeveralHistories { .. } | Self::NoSuchHistory { .. } => "KHA2515",
         }
     }
 
@@ -229,6 +247,9 @@ impl Error {
             Self::SeveralClusters { .. } => {
                 "Append one of the cluster IDs to the directory or URL."
             }
+            Self::SeveralHistories { .. } | Self::NoSuchHistory { .. } => {
+                "Choose one with `--history ID`. A rehearsal is a history that was restored while the older one continued."
+            }
             Self::DiskShort { .. } => "Free disk space, then rerun the command.",
             Self::Target { .. } => {
                 "Check the target's address, credentials, permissions and free space."
@@ -251,10 +272,10 @@ impl Error {
     }
 }
 
-fn list(ranges: &[Range]) -> String {
+fn list(items: &[impl ToString]) -> String {
     const SHOWN: usize = 10;
-    let omitted = ranges.len().saturating_sub(SHOWN);
-    let mut parts: Vec<_> = ranges[omitted..].iter().map(Range::to_string).collect();
+    let omitted = items.len().saturating_sub(SHOWN);
+    let mut parts: Vec<_> = items[omitted..].iter().map(ToString::to_string).collect();
     if omitted > 0 {
         parts.push(format!("and {omitted} older ones"));
     }

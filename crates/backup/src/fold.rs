@@ -3,7 +3,7 @@
 //! The result is a file of changes, each a 4-byte little-endian length and a protobuf message. A length of 0 ends it.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
@@ -13,6 +13,7 @@ use aws_lc_rs::digest::{SHA256, digest};
 use futures::{StreamExt, stream};
 use prost::Message;
 use tokio::io::{AsyncWriteExt, BufWriter};
+use zeroize::Zeroizing;
 
 use crate::files::{self, blocking, read_error, write_error};
 use crate::{
@@ -23,7 +24,7 @@ use crate::{
 const DOWNLOADS: usize = 8;
 
 /// The state that a snapshot and its folded changes add up to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Folded {
     /// The revision of the backed-up cluster.
     pub revision: i64,
@@ -31,6 +32,10 @@ pub struct Folded {
     pub at_ms: i64,
     /// The number of changes written, one per key.
     pub keys: u64,
+    /// The different encryption configurations that the segments were written under, newest first.
+    pub encryption: Vec<Zeroizing<Vec<u8>>>,
+    /// [`crate::Context::tokens`] of the last segment, if it has a context and is newer than the full backup.
+    pub tokens: Option<BTreeMap<String, u32>>,
 }
 
 /// Downloads and verifies the segments of `chain`, and writes the last change of each key to the 0600 file `into`.
@@ -114,7 +119,7 @@ async fn write_changes(
 ) -> Result<Folded> {
     let mut out = BufWriter::with_capacity(256 * 1024, files::create_output(into).await?);
     let mut names = chain.segments.clone();
-    names.sort_unstable_by_key(|name| Reverse(*name));
+    names.sort_unstable_by_key(|name| Reverse(name.order()));
     let total = names.len();
     let mut downloads = stream::iter(names)
         .map(|name| async move { (name, source.download(name).await) })
@@ -122,7 +127,7 @@ async fn write_changes(
         .enumerate();
     // 128 bits of each key's hash take less memory than the keys.
     let mut seen = HashSet::<[u8; 16]>::new();
-    let mut at_ms = 0;
+    let (mut at_ms, mut encryption, mut tokens) = (0, Vec::new(), None);
     // Every revision above this one is done; overlapping segments repeat some of them.
     let mut pending = revision;
     progress(0, total);
@@ -130,6 +135,15 @@ async fn write_changes(
         let segment = source.open(name, bytes?).await?;
         let included = segment.marks.iter().filter(|m| m.revision <= revision);
         at_ms = included.map(|mark| mark.at_ms).fold(at_ms, i64::max);
+        if let Some(context) = segment.context {
+            if index == 0 && name.to_ms >= chain.full.created_at_ms {
+                tokens = Some(context.tokens);
+            }
+            let found = Zeroizing::new(context.encryption);
+            if !found.is_empty() && !encryption.contains(&found) {
+                encryption.push(found);
+            }
+        }
         let wanted = chain.full.revision_from + 1..=pending;
         for change in segment.changes.into_iter().rev() {
             if wanted.contains(&change.revision) && seen.insert(key_hash(&change.key)) {
@@ -149,6 +163,8 @@ async fn write_changes(
         revision,
         at_ms,
         keys: seen.len() as u64,
+        encryption,
+        tokens,
     })
 }
 
@@ -171,22 +187,8 @@ impl Source<'_> {
     }
 
     async fn open(&self, name: SegmentName, bytes: Vec<u8>) -> Result<Segment> {
-        let object = format!("the segment {}", name.file_name());
-        let (subject, keys) = (object.clone(), Arc::clone(&self.keys));
-        let signer = self.manifest.signer.clone();
-        let segment = blocking(move || Segment::open_as(&subject, &bytes, &keys, &signer)).await?;
-        let origin = &self.manifest.description;
-        if segment.cluster_id != origin.cluster_id || segment.timeline != origin.timeline {
-            let cause = "it belongs to another cluster or timeline";
-            return Err(Error::altered(&object, cause));
-        }
-        if segment.name() != name {
-            return Err(Error::altered(
-                &object,
-                "its content does not match its name",
-            ));
-        }
-        Ok(segment)
+        let (manifest, keys) = (self.manifest.clone(), Arc::clone(&self.keys));
+        blocking(move || open_segment(name, &bytes, &manifest, &keys)).await
     }
 
     /// The last mark not after `at_ms`. Opens only the segments whose names allow such a mark.
@@ -205,6 +207,35 @@ impl Source<'_> {
         }
         Ok(best)
     }
+}
+
+/// Decrypts the segment that is stored as `name`, and verifies that it can follow the full backup with that manifest. Blocks.
+pub fn open_segment(
+    name: SegmentName,
+    bytes: &[u8],
+    manifest: &Manifest,
+    keys: &Keys,
+) -> Result<Segment> {
+    let object = format!("the segment {}", name.file_name());
+    let segment = Segment::open_as(&object, bytes, keys, &manifest.signer)?;
+    let origin = &manifest.description;
+    if segment.cluster_id != origin.cluster_id {
+        return Err(Error::altered(&object, "it belongs to another cluster"));
+    }
+    if segment.name() != name {
+        let cause = "its content does not match its name";
+        return Err(Error::altered(&object, cause));
+    }
+    // A later timeline may have another encryption key, which only the context provides.
+    let has_keys = |context: &crate::Context| !context.encryption.is_empty();
+    if segment.timeline != origin.timeline
+        && name.has_changes_in(origin.revision, i64::MAX)
+        && !segment.context.as_ref().is_some_and(has_keys)
+    {
+        let restorable = origin.revision.max(segment.first - 1);
+        return Err(Error::MissingSegment { restorable });
+    }
+    Ok(segment)
 }
 
 /// Reads the file that [`fold`] wrote: one change per key, newest first. Blocks.

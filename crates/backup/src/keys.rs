@@ -12,6 +12,8 @@ use crate::{Error, Result};
 
 /// Keeps the age header within the size that readers accept.
 const RECIPIENTS_MAX: usize = 100;
+/// Keeps an endorsement's signature apart from those of manifests and segments.
+const ENDORSES: &[u8] = b"khactl-signer 1\n";
 
 /// Signs manifests and segments. Every host of a cluster derives the same key.
 #[derive(Clone)]
@@ -28,6 +30,12 @@ impl Signer {
     /// `sha256:HEX` of the public key.
     pub fn fingerprint(&self) -> String {
         fingerprint(self.public_key())
+    }
+
+    /// States that `successor` replaces this key: this public key, and its signature of the successor's.
+    pub fn endorse(&self, successor: &Self) -> Vec<u8> {
+        let signature = self.sign(&[ENDORSES, successor.public_key()].concat());
+        [self.public_key(), &signature].concat()
     }
 
     pub(crate) fn public_key(&self) -> &[u8] {
@@ -76,6 +84,17 @@ pub(crate) fn verify(
         }
     }
     Ok(found)
+}
+
+/// Whether one of the concatenated `endorsements` is that of `public_key` by the key with the fingerprint `by`.
+pub(crate) fn is_endorsed(public_key: &[u8], endorsements: &[u8], by: &str) -> bool {
+    let mut all = endorsements.chunks_exact(96).map(|one| one.split_at(32));
+    let found = all.find(|(former, _)| fingerprint(former) == by);
+    found.is_some_and(|(former, signature)| {
+        UnparsedPublicKey::new(&ED25519, former)
+            .verify(&[ENDORSES, public_key].concat(), signature)
+            .is_ok()
+    })
 }
 
 fn fingerprint(public_key: &[u8]) -> String {

@@ -26,13 +26,13 @@ pub use archive::{
     ARCHIVE_VERSION, Description, FileDigest, Manifest, Opened, check_snapshot, read_archive,
     write_archive,
 };
-pub use catalog::{Catalog, Chain, Gap, Point, Range, Retention, Tail};
+pub use catalog::{Ancestor, Catalog, Chain, Gap, History, Point, Range, Retention, Tail};
 pub use error::{Error, Result};
-pub use fold::{Folded, fold, read_changes};
+pub use fold::{Folded, fold, open_segment, read_changes};
 pub use keys::{Keys, Recipients, Signer};
 pub use listing::{ListedFull, Listing};
-pub use names::{FullName, SegmentName, is_object_path};
-pub use segment::{Change, Mark, SEGMENT_BYTES_MAX, Segment, SegmentBuilder};
+pub use names::{FullKind, FullName, SegmentName, is_object_path};
+pub use segment::{Change, Context, Mark, SEGMENT_BYTES_MAX, Segment, SegmentBuilder};
 pub use target::{
     Directory, Reserve, S3, S3Credentials, S3Options, Safeguards, Supervised, Target,
 };

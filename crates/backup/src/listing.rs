@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Catalog, Gap, Range, Target};
+use crate::{Ancestor, Catalog, Gap, History, Range, Target};
 
 /// The backups of one cluster on one target, or why they cannot be listed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,10 @@ pub struct Listing {
     pub ranges: Vec<Range>,
     /// Oldest first.
     pub gaps: Vec<Gap>,
+    /// For a target of the spec, the histories that are not this cluster's, which the fields above omit. For another source, all
+    /// histories if there is more than one.
+    #[serde(default)]
+    pub histories: Vec<History>,
 }
 
 /// A full backup, as its name describes it.
@@ -37,10 +41,24 @@ pub struct ListedFull {
 }
 
 impl Listing {
-    /// Lists a cluster's backups. A failure becomes the listing's `error`.
-    pub async fn read(name: &str, location: &str, target: &dyn Target, cluster_id: &str) -> Self {
+    /// Lists the backups of the running cluster with these `ancestors`. A failure becomes the listing's `error`.
+    pub async fn read(
+        name: &str,
+        location: &str,
+        target: &dyn Target,
+        cluster_id: &str,
+        ancestors: &[Ancestor],
+    ) -> Self {
         match Catalog::read(target, cluster_id).await {
-            Ok(catalog) => Self::of(name, location, cluster_id, &catalog),
+            Ok(catalog) if ancestors.is_empty() => Self::of(name, location, cluster_id, &catalog),
+            Ok(catalog) => Self {
+                histories: catalog
+                    .foreign(ancestors)
+                    .into_iter()
+                    .map(|(history, _)| history)
+                    .collect(),
+                ..Self::of(name, location, cluster_id, &catalog.own(ancestors))
+            },
             Err(error) => Self::failed(name, location, cluster_id, error.to_string()),
         }
     }
@@ -61,7 +79,9 @@ impl Listing {
             revision: full.revision,
             size,
         });
+        let histories = Some(catalog.histories()).filter(|all| all.len() > 1);
         Self {
+            histories: histories.unwrap_or_default(),
             target: name.to_owned(),
             location: location.to_owned(),
             cluster_id: cluster_id.to_owned(),

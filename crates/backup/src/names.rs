@@ -9,6 +9,31 @@ pub(crate) const FULL_DIRECTORY: &str = "full";
 pub(crate) const SEGMENT_DIRECTORY: &str = "segments";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 
+/// Why a full backup was taken. The last two digits of its time in milliseconds say so, because every released version must be
+/// able to list and prune it, and those accept no other name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FullKind {
+    /// Only the join tokens changed.
+    Tokens = 97,
+    /// Keys, files, manifests or the spec changed, or a target needed a new start.
+    Triggered = 98,
+    /// The schedule or an operator asked for it. Retention counts these.
+    Counted = 99,
+}
+
+impl FullKind {
+    /// The kind that a backup's time marks.
+    pub fn of(created_at_ms: i64) -> Option<Self> {
+        let mut kinds = [Self::Tokens, Self::Triggered, Self::Counted].into_iter();
+        kinds.find(|kind| kind.stamp(created_at_ms) == created_at_ms)
+    }
+
+    /// The first time from `now_ms` on that marks a backup of this kind.
+    pub fn stamp(self, now_ms: i64) -> i64 {
+        now_ms + (self as i64 - now_ms).rem_euclid(100)
+    }
+}
+
 /// The name of a full backup. Names sort by time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct FullName {
@@ -31,6 +56,11 @@ impl FullName {
             revision_from: description.revision_from,
             revision: description.revision,
         }
+    }
+
+    /// `None` for most backups of 0.2.0, which retention counts too.
+    pub fn kind(&self) -> Option<FullKind> {
+        FullKind::of(self.created_at_ms)
     }
 
     /// The object's path on a target.
@@ -110,6 +140,17 @@ impl SegmentName {
     /// Sorts directly before the names of the segments that end at `last`.
     pub(crate) fn prefix(timeline: u64, last: i64) -> String {
         format!("{timeline:016x}-{last:019}")
+    }
+
+    /// Orders segments by revision, also across timelines.
+    pub(crate) fn order(&self) -> (i64, i64, i64, i64, u64) {
+        (
+            self.last,
+            self.first,
+            self.from_ms,
+            self.to_ms,
+            self.timeline,
+        )
     }
 
     pub(crate) fn is_valid(&self) -> bool {

@@ -108,7 +108,7 @@ fn segment(revision: i64) -> Segment {
             key: b"key".into(),
             ..Change::default()
         }],
-        marks: Vec::new(),
+        ..Segment::default()
     }
 }
 
@@ -169,4 +169,23 @@ fn mistakes_are_refused_before_any_connection() {
         fixture.assert_refused(line, code);
     }
     assert!(!fixture.directory.path().join("archive").exists());
+}
+
+#[test]
+fn overlapping_histories_are_listed_and_one_must_be_chosen() {
+    let fixture = Fixture::new();
+    let rehearsal = FullName {
+        created_at_ms: 1000,
+        timeline: 2,
+        revision_from: 1 << 50,
+        revision: 1 << 50,
+    };
+    fixture.write(&format!("target/{}", rehearsal.path(CLUSTER)), b"");
+    let histories = &fixture.result("list target")[0]["histories"];
+    assert_eq!(histories[0]["id"], "0000000000000001", "{histories}");
+    assert_eq!(histories[1]["forked"], true, "{histories}");
+    fixture.assert_refused("verify target --key key", "KHA2515");
+    fixture.assert_refused("verify target --key key --history 3", "KHA2515");
+    let verified = fixture.result("verify target --key key --history 0000000000000001");
+    assert_eq!(verified["restorable_revision"], 13);
 }

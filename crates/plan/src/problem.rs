@@ -64,6 +64,8 @@ pub const ETCD_MISMATCH: &str = "KHA3260";
 pub const ETCD_OUTVOTED: &str = "KHA3261";
 /// The etcd members' hashes differ, and no majority agrees.
 pub const ETCD_NO_MAJORITY: &str = "KHA3262";
+/// A target holds backups that another cluster with the same ID wrote.
+pub const FOREIGN_HISTORY: &str = "KHA3285";
 /// etcd has a NOSPACE alarm.
 pub const ETCD_NOSPACE: &str = "KHA3131";
 /// A host reports, and not all of its components serve.

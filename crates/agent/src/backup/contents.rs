@@ -27,6 +27,8 @@ use crate::state::node::Node;
 const STATE: &str = "state.json";
 const SEALING_KEY: &str = "sealing.key";
 const FILES: &str = "files.json";
+/// The length of each part of [`Contents::inputs`].
+pub(super) const DIGEST_DIGITS: usize = 32;
 const FILE_BYTES_MAX: usize = 16 << 20;
 
 type Secret = Zeroizing<Vec<u8>>;
@@ -198,16 +200,18 @@ impl Contents {
         })
     }
 
-    /// A digest of the keys, files, manifests, spec and tokens. It includes sealed data, so it reveals nothing about a weak secret in a file.
+    /// A digest of the keys, files, manifests and spec, followed by one of the tokens. It includes sealed data, so it reveals nothing
+    /// about a weak secret in a file.
     pub(crate) fn inputs(&self) -> String {
         let files: Vec<_> = self
             .files
             .iter()
             .map(|(file, content)| (&file.path, sha256_hex(content)))
             .collect();
+        let secrets = self.state.secrets.iter();
         let keys = (
             &self.state.authorities,
-            &self.state.secrets,
+            Vec::from_iter(secrets.filter(|(name, _)| *name != super::ancestors::TIMELINES)),
             sha256_hex(self.sealing.bytes()),
         );
         let sets = self.state.manifests.sets.iter();
@@ -217,10 +221,18 @@ impl Contents {
             manifests,
             files,
             self.state.spec_of_data().map(|spec| spec.to_yaml()),
-            // A restore must not bring back a token that was used or revoked.
-            &self.state.tokens,
+            // An earlier full backup may hold the damage of a member that has been repaired since.
+            self.state.last_etcd_repair(),
         );
-        sha256_hex(&serde_json::to_vec(&all).expect("it has text keys alone"))
+        let parts = [
+            serde_json::to_vec(&all),
+            serde_json::to_vec(&self.state.tokens),
+        ];
+        let digests = parts.map(|json| sha256_hex(&json.expect("it has text keys alone")));
+        digests
+            .each_ref()
+            .map(|digest| &digest[..DIGEST_DIGITS])
+            .concat()
     }
 
     /// The encryption configuration that the operator's arguments name.

@@ -1,6 +1,6 @@
 //! Takes a full backup. The snapshot goes from etcd through compression and encryption without touching a disk.
 
-use khactl_backup::{Description, Keys, Manifest, Recipients, Signer, write_archive};
+use khactl_backup::{Description, FullKind, Keys, Manifest, Recipients, Signer, write_archive};
 use khactl_host::bundle::{MANIFEST, Manifest as BundleManifest};
 use khactl_host::etcd::EtcdClient;
 use khactl_model::spec::ValidSpec;
@@ -82,8 +82,8 @@ async fn snapshot_source(node: &Node) -> Result<(EtcdClient, Option<String>), Re
 }
 
 /// Names one history of revisions. A restore changes etcd's cluster ID. A recovery in place does not, though it may serve the
-/// same revisions again; but every recovery changes the lease key. Another sealing or encryption key begins a new one too: a
-/// chain has one signer, and its full backup must hold every key that its segments need.
+/// same revisions again; but every recovery changes the lease key. Another sealing or encryption key begins a new one too,
+/// because 0.2.0 restores a timeline with the signer and the keys of its full backup alone.
 pub(super) fn timeline(state: &ClusterState, etcd_cluster_id: u64) -> u64 {
     let lease_key = state
         .secrets
@@ -144,6 +144,7 @@ pub(crate) fn require_control_plane(doing: &str, node: &Node) -> Result<(), Refu
 /// etcd has no quorum or no member with trusted data, a file is missing, or `out` fails.
 pub(crate) async fn take<W: Write + Send + 'static>(
     node: &Node,
+    kind: FullKind,
     recipients: Option<Recipients>,
     out: W,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
@@ -163,7 +164,7 @@ pub(crate) async fn take<W: Write + Send + 'static>(
         cluster_id: node.member.cluster_id.clone(),
         cluster_name: node.member.cluster_name.clone(),
         host: node.member.host_name.clone(),
-        created_at_ms: time::wall_ms(),
+        created_at_ms: kind.stamp(time::wall_ms()),
         timeline: timeline(&contents.state, snapshot.before.cluster_id),
         revision_from: snapshot.before.revision,
         revision: snapshot.revision_after,

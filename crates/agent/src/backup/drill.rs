@@ -115,6 +115,8 @@ async fn restore(
     let spec = managed_spec(DOING, &node.state())?;
     let wanted = Wanted {
         cluster_id: Some(node.member.cluster_id.clone()),
+        history: None,
+        ancestors: super::ancestors::current(node).await,
         point: None,
         keys: super::create::with_cluster_keys(node, Keys::default()),
         signer: Some(Signer::derive(node.sealing().bytes()).fingerprint()),

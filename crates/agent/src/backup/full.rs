@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use khactl_backup::{Error, FullName, Manifest};
+use khactl_backup::{Error, FullKind, FullName, Manifest};
 use khactl_host::files::Owner;
 use khactl_model::command::Command;
 use khactl_model::spec::BackupSpec;
@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
 
+use super::ancestors;
 use super::create::{self, DOING};
 use super::prune::{Newest, prune};
 use super::targets::Place;
@@ -49,7 +50,7 @@ pub(crate) struct Stored {
     pub warnings: Vec<String>,
 }
 
-/// Takes a backup and stores it in `places`. With `record`, it becomes the cluster's newest as soon as one place has it.
+/// Takes a backup and stores it in `places`. It becomes the cluster's newest as soon as one place has it.
 ///
 /// # Errors
 /// It could not be taken, or reached no place.
@@ -57,7 +58,7 @@ pub(crate) async fn store(
     node: &Node,
     spec: &BackupSpec,
     places: &[Place],
-    record: bool,
+    kind: FullKind,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Stored, Refused> {
     let Started {
@@ -65,7 +66,7 @@ pub(crate) async fn store(
         mut warnings,
         uploads,
         mut outcomes,
-    } = start(node, spec, places, record, progress).await?;
+    } = start(node, spec, places, kind, true, progress).await?;
     outcomes.extend(uploads.collect::<Vec<_>>().await);
     let failures: Vec<_> = outcomes
         .iter()
@@ -103,10 +104,12 @@ pub(super) async fn start<'a>(
     node: &'a Node,
     spec: &'a BackupSpec,
     places: &[Place],
+    kind: FullKind,
     record: bool,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Started<'a>, Refused> {
     let _one = node.backup.full.lock().await;
+    ancestors::update(node).await;
     let work = Arc::new(WorkDir::new(&node.config)?);
     // The archive shares a disk with etcd, and may not compress at all.
     let size = create::etcd(DOING, node)?
@@ -117,6 +120,7 @@ pub(super) async fn start<'a>(
     let recipients = create::recipients(&spec.recipients)?;
     let taken = create::take(
         node,
+        kind,
         Some(recipients),
         work.create(ARCHIVE, Owner::ROOT)?,
         progress,

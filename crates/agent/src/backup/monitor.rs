@@ -4,6 +4,7 @@ use khactl_backup::Error;
 use khactl_model::spec::BackupSpec;
 use std::time::Duration;
 
+use super::histories;
 use super::prune::{Newest, prune};
 use super::targets::Place;
 use crate::state::backup::Activity;
@@ -39,6 +40,9 @@ pub(super) async fn run(node: &Node, spec: &BackupSpec, place: &Place) {
         {
             let pruned = prune(node, spec, place, Newest::Unverified).await;
             prune_due_ms = (!pruned).then(|| time::boot_ms() + PRUNE_RETRY_MS);
+        }
+        if failure.is_none() {
+            histories::report(node, place).await;
         }
         let delay = if failed_before {
             REPROBE_AFTER

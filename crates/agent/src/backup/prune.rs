@@ -6,7 +6,7 @@ use std::fs::File;
 
 use super::targets::Place;
 use super::work::{WorkDir, require_room};
-use super::{blocking, create, io_refused, refused};
+use super::{ancestors, blocking, create, io_refused, refused};
 use crate::refused::Refused;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
@@ -48,10 +48,11 @@ async fn delete_expired(
     let cluster_id = &node.member.cluster_id;
     let read = place.with(|target| async move { Catalog::read(&*target, cluster_id).await });
     let catalog = read.await?;
-    let expired = &catalog.prunable(&retention, cluster_id);
+    let ancestors = ancestors::current(node).await;
+    let expired = &catalog.prunable(&retention, cluster_id, &ancestors);
     if unverified && place.readable && !expired.is_empty() {
-        let fulls = catalog.fulls.iter();
-        let mut fulls = fulls.map(|(full, size)| (full.path(cluster_id), *size));
+        let fulls = catalog.own(&ancestors).fulls.into_iter();
+        let mut fulls = fulls.map(|(full, size)| (full.path(cluster_id), size));
         if let Some((path, size)) = fulls.rfind(|(path, _)| !expired.contains(path)) {
             verify(node, place, &path, size).await?;
         }

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
+use super::shipper::Unshipped;
 use super::spool::Spool;
-use super::targets::{Place, places, reserve};
+use super::targets::{Place, credentials_name, places, reserve};
 use super::{drill, monitor, schedule, shipper};
 use crate::state::agent::Agent;
 use crate::state::backup::Activity;
@@ -23,7 +24,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(500);
 #[derive(PartialEq)]
 struct Setup {
     spec: Arc<ValidSpec>,
-    secrets: BTreeMap<String, SealedSecret>,
+    credentials: BTreeMap<String, SealedSecret>,
     hosts: Vec<(u64, bool)>,
 }
 
@@ -40,12 +41,12 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
 }
 
 async fn run(agent: &Agent, node: &Node) {
-    let mut current = CurrentSpec::default();
+    let (mut current, mut unshipped) = (CurrentSpec::default(), None);
     loop {
         let active = setup(node, &mut current);
         let work = async {
             if let Some(active) = &active {
-                Box::pin(serve(agent, node, &active.spec)).await;
+                Box::pin(serve(agent, node, &active.spec, &mut unshipped)).await;
             }
             std::future::pending::<()>().await;
         };
@@ -62,9 +63,11 @@ fn setup(node: &Node, current: &mut CurrentSpec) -> Option<Setup> {
     let spec = current
         .active(&state)
         .filter(|spec| spec.backup.is_some())?;
+    let (mut credentials, prefix) = (state.secrets.clone(), credentials_name(""));
+    credentials.retain(|name, _| name.starts_with(&prefix));
     node.membership.removed().is_none().then(|| Setup {
         spec,
-        secrets: state.secrets.clone(),
+        credentials,
         hosts: state
             .hosts
             .values()
@@ -73,7 +76,7 @@ fn setup(node: &Node, current: &mut CurrentSpec) -> Option<Setup> {
     })
 }
 
-async fn serve(agent: &Agent, node: &Node, spec: &ValidSpec) {
+async fn serve(agent: &Agent, node: &Node, spec: &ValidSpec, unshipped: &mut Option<Unshipped>) {
     let Some(backup) = &spec.backup else { return };
     let places = places(node, backup);
     let spool = Spool::new(&node.config, &places, reserve(node));
@@ -82,9 +85,10 @@ async fn serve(agent: &Agent, node: &Node, spec: &ValidSpec) {
         loop {
             until(|| is_backup_host(node)).await;
             tokio::select! {
-                () = take_backups(agent, node, spec, &places, &spool) => {}
+                () = take_backups(agent, node, spec, &places, &spool, unshipped) => {}
                 () = until(|| !is_backup_host(node)) => {}
             }
+            *unshipped = None;
             node.backup.forget(|activity| activity != Activity::Upload);
         }
     };
@@ -97,6 +101,7 @@ async fn take_backups(
     spec: &ValidSpec,
     places: &[Place],
     spool: &Spool,
+    unshipped: &mut Option<Unshipped>,
 ) {
     let Some(backup) = &spec.backup else { return };
     for place in places {
@@ -105,7 +110,7 @@ async fn take_backups(
     // Counts the times that the shipper has started. A full backup must not precede the first, or its chain would have a gap.
     let (started, starts) = watch::channel(0);
     tokio::join!(
-        shipper::run(node, spec, backup, places, spool, &started),
+        shipper::run(node, spec, backup, places, spool, &started, unshipped),
         schedule::run(node, spec, backup, places, spool, starts),
         drill::on_schedule(agent, node, backup),
         join_all(places.iter().map(|place| monitor::run(node, backup, place))),

@@ -2,15 +2,17 @@
 
 use futures::StreamExt;
 use futures::future::join_all;
-use khactl_backup::Catalog;
-use khactl_model::spec::{BackupSpec, ValidSpec};
+use khactl_backup::{Catalog, FullKind};
+use khactl_model::spec::{BackupSpec, Schedule, ValidSpec};
+use khactl_model::state::BackupRecord;
 use khactl_model::status::Problem;
-use khactl_plan::backup::full_is_due;
+use khactl_plan::backup::{self, full_is_due};
 use khactl_plan::problem::BACKUP_FAILING;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
-use super::contents::Contents;
+use super::ancestors;
+use super::contents::{Contents, DIGEST_DIGITS};
 use super::create::{self, DOING};
 use super::full::{self, Uploads};
 use super::spool::Spool;
@@ -110,11 +112,18 @@ async fn take_when_due<'a>(
             let lacking = lacking(node, places, spool, &mut checks).await;
             if lacking.is_empty() {
                 node.backup.note("", Activity::Full, None);
-            } else {
-                take(node, backup, &lacking, false, background).await;
+            }
+            for kind in [FullKind::Counted, FullKind::Triggered] {
+                let of_kind = lacking.iter().filter(|(_, wanted)| *wanted == kind);
+                let places: Vec<_> = of_kind.map(|(place, _)| place.clone()).collect();
+                if !places.is_empty() {
+                    take(node, backup, &places, kind, false, background).await;
+                }
             }
         } else if retry.is_over() {
-            take(node, backup, places, true, background).await;
+            let last = node.state().backups.last_full.clone();
+            let kind = kind_of_due(&backup.schedule, last.as_ref(), &inputs, time::wall_ms());
+            take(node, backup, places, kind, true, background).await;
             checks.fill(Backoff::default());
             // Forgotten as soon as no backup is due.
             retry.wait(RETRY_MAX_MS);
@@ -123,14 +132,31 @@ async fn take_when_due<'a>(
     }
 }
 
+/// Why a full backup is due, given the digest of what it would hold.
+fn kind_of_due(
+    schedule: &Schedule,
+    last: Option<&BackupRecord>,
+    inputs: &str,
+    now_ms: i64,
+) -> FullKind {
+    match last {
+        Some(last) if backup::is_due(schedule, last.created_at_ms, now_ms) => FullKind::Counted,
+        Some(last) if last.inputs.get(..DIGEST_DIGITS) == inputs.get(..DIGEST_DIGITS) => {
+            FullKind::Tokens
+        }
+        _ => FullKind::Triggered,
+    }
+}
+
 async fn take<'a>(
     node: &'a Node,
     backup: &'a BackupSpec,
     places: &[Place],
+    kind: FullKind,
     record: bool,
     background: &mpsc::Sender<Uploads<'a>>,
 ) {
-    let started = full::start(node, backup, places, record, &|_, _| {}).await;
+    let started = full::start(node, backup, places, kind, record, &|_, _| {}).await;
     // Each failing target has a problem of its own.
     note_failure(node, Activity::Full, started.as_ref().err().cloned());
     if let Ok(started) = started {
@@ -162,13 +188,13 @@ pub(super) fn note_failure(node: &Node, activity: Activity, failure: Option<Refu
     node.backup.note("", activity, found);
 }
 
-/// Returns the targets that need a full backup, among those due for a check.
+/// Returns the targets that need a full backup, and its kind, among those due for a check.
 async fn lacking(
     node: &Node,
     places: &[Place],
     spool: &Spool,
     checks: &mut [Backoff],
-) -> Vec<Place> {
+) -> Vec<(Place, FullKind)> {
     // A target that fails its probe could not take a backup, and listing it could delay the next one.
     let is_due = |place: &Place, check: &Backoff| {
         check.is_over()
@@ -186,6 +212,7 @@ async fn lacking(
     let Some(position) = position.await else {
         return Vec::new();
     };
+    ancestors::update(node).await;
     let timeline = create::timeline(&node.state(), position.cluster_id);
     let newest_ms = node
         .state()
@@ -219,7 +246,15 @@ async fn lacking(
                 place.note(node, Activity::Full, None);
             }
             check.wait(if lacks { RETRY_MAX_MS } else { CHECK_MAX_MS });
-            lacks.then(|| place.clone())
+            // Otherwise nothing would ever expire in a target that keeps missing the scheduled backups.
+            let missed_counted = FullKind::of(newest_ms) == Some(FullKind::Counted)
+                && tail.is_some_and(|tail| tail.full.created_at_ms < newest_ms);
+            let kind = if missed_counted {
+                FullKind::Counted
+            } else {
+                FullKind::Triggered
+            };
+            lacks.then(|| (place.clone(), kind))
         });
     }
     join_all(looks).await.into_iter().flatten().collect()

@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::schedule::note_failure;
 use super::spool::Spool;
 use super::targets::Place;
-use super::{blocking, create, refused};
+use super::{ancestors, blocking, context, create, refused};
 use crate::refused::{Refused, host_refused};
 use crate::state::backup::Activity;
 use crate::state::node::Node;
@@ -35,16 +35,28 @@ const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// Earlier versions can silently drop a delete at the revision of a compaction.
 const ETCD_LEAST: [u32; 3] = [3, 5, 16];
 
+/// More revisions than a watch can lag, and fewer than a restore or a recovery skips.
+const LAG_MAX: i64 = 500_000;
+/// A segment can follow a full backup of that many earlier sealing keys.
+const ENDORSERS_MAX: usize = 4;
+
+/// The changes and marks that are not spooled yet. They outlive the shipper, which is replaced whenever the spec changes.
+pub(super) struct Unshipped {
+    etcd_id: u64,
+    builder: SegmentBuilder,
+    /// The state at the last mark, which gives the timeline and its keys.
+    state: Arc<ClusterState>,
+    marked_ms: u64,
+}
+
 struct Shipper<'a> {
     node: &'a Node,
+    spec: &'a ValidSpec,
     places: &'a [Place],
     spool: &'a Spool,
     recipients: Recipients,
     started: &'a watch::Sender<u64>,
-    /// The state at the start. The shipper is replaced when a secret changes.
-    state: Arc<ClusterState>,
-    /// etcd's cluster ID, and the changes that are not spooled yet.
-    building: Option<(u64, SegmentBuilder)>,
+    building: &'a mut Option<Unshipped>,
     /// Where other targets end, to go on from if the present revision turns out to be compacted. The lowest is last.
     later_starts: Vec<i64>,
     healthy_ms: u64,
@@ -58,7 +70,10 @@ pub(super) async fn run(
     places: &[Place],
     spool: &Spool,
     started: &watch::Sender<u64>,
+    building: &mut Option<Unshipped>,
 ) {
+    // Another host may have shipped since.
+    building.take_if(|left| time::boot_ms() > left.marked_ms + TOLERATED_MS);
     let ready = require_version(&create::bundle_facts(spec).1)
         .and_then(|()| create::recipients(&backup.recipients));
     let recipients = match ready {
@@ -73,14 +88,17 @@ pub(super) async fn run(
             return;
         }
     };
+    if building.is_some() {
+        started.send_replace(1);
+    }
     let mut shipper = Shipper {
         node,
+        spec,
         places,
         spool,
         recipients,
         started,
-        state: node.state(),
-        building: None,
+        building,
         later_starts: Vec::new(),
         healthy_ms: time::boot_ms(),
     };
@@ -90,7 +108,7 @@ pub(super) async fn run(
             if shipper
                 .building
                 .as_ref()
-                .is_some_and(|(_, builder)| builder.has_changes())
+                .is_some_and(|building| building.builder.has_changes())
             {
                 let _ = shipper.spool_segment().await;
             }
@@ -124,7 +142,8 @@ impl Shipper<'_> {
     /// Follows one member until that fails. Returns without an error if the watch has to begin elsewhere.
     async fn follow(&mut self) -> Result<(), Refused> {
         let failed = |error| host_refused(DOING, &error);
-        let (member, position) = create::etcd(DOING, self.node)?
+        let suspects = create::suspects(self.node);
+        let (member, position) = create::trusted_etcd(DOING, self.node)?
             .current_member()
             .await
             .map_err(failed)?;
@@ -132,7 +151,7 @@ impl Shipper<'_> {
         if self
             .building
             .as_ref()
-            .is_none_or(|(known, _)| *known != etcd_id)
+            .is_none_or(|building| building.etcd_id != etcd_id)
         {
             self.later_starts = self.ends_of_targets(position).await;
             self.begin(position);
@@ -157,6 +176,9 @@ impl Shipper<'_> {
                     }
                 },
                 _ = marks.tick() => {
+                    if create::suspects(self.node) != suspects {
+                        return Ok(());
+                    }
                     if self.mark(&member).await? {
                         current_ms = time::boot_ms();
                     }
@@ -171,7 +193,7 @@ impl Shipper<'_> {
                     "see `khactl logs etcd`",
                 ));
             }
-            let Some((_, builder)) = &self.building else {
+            let Some(Unshipped { builder, .. }) = &self.building else {
                 return Ok(());
             };
             let every_ms = if builder.has_changes() {
@@ -187,13 +209,26 @@ impl Shipper<'_> {
         }
     }
 
-    /// Up to which revision each target has this timeline, highest first. Segments that overlap do no harm.
+    /// Where to continue, highest first: where each target's part of this timeline ends, since segments that overlap do no harm.
+    /// If no target has it yet, where the one before it ends, so that the restorable range goes on.
     async fn ends_of_targets(&self, position: Position) -> Vec<i64> {
-        let (cluster_id, timeline) = (
-            &self.node.member.cluster_id,
-            create::timeline(&self.state, position.cluster_id),
-        );
-        let mut reads = Vec::new();
+        let state = self.node.state();
+        let timeline = create::timeline(&state, position.cluster_id);
+        let ends = self.ends_of(timeline).await;
+        let mut ends: Vec<i64> = ends.map(|end| end.min(position.revision)).collect();
+        let recorded = ancestors::recorded(&state, &self.node.sealing());
+        let previous = recorded.iter().rfind(|other| other.timeline != timeline);
+        if let Some(previous) = previous.filter(|_| ends.is_empty()) {
+            let end = self.ends_of(previous.timeline).await.max();
+            ends.extend(end.filter(|end| (0..LAG_MAX).contains(&(position.revision - end))));
+        }
+        ends.sort_unstable_by(|one, other| other.cmp(one));
+        ends.dedup();
+        ends
+    }
+
+    async fn ends_of(&self, timeline: u64) -> impl Iterator<Item = i64> + use<> {
+        let (cluster_id, mut reads) = (&self.node.member.cluster_id, Vec::new());
         for place in self.places {
             let read = place.with(move |target| async move {
                 Catalog::read_tail(&*target, cluster_id, timeline).await
@@ -201,31 +236,32 @@ impl Shipper<'_> {
             reads.push(async move { timeout(LIST_TIMEOUT, read).await.ok()?.ok()?.tail(timeline) });
         }
         let tails = join_all(reads).await.into_iter().flatten();
-        let mut ends: Vec<i64> = tails
-            .map(|tail| tail.revision.min(position.revision))
-            .collect();
-        ends.sort_unstable_by(|one, other| other.cmp(one));
-        ends.dedup();
-        ends
+        tails.map(|tail| tail.revision)
     }
 
     /// Continues where the next target ends, or else at the current revision.
     fn begin(&mut self, position: Position) {
         let after = self.later_starts.pop().unwrap_or(position.revision);
+        let state = self.node.state();
         let builder = SegmentBuilder::new(
             &self.node.member.cluster_id,
-            create::timeline(&self.state, position.cluster_id),
+            create::timeline(&state, position.cluster_id),
             after,
             time::wall_ms(),
         );
-        self.building = Some((position.cluster_id, builder));
+        *self.building = Some(Unshipped {
+            etcd_id: position.cluster_id,
+            builder,
+            state,
+            marked_ms: time::boot_ms(),
+        });
         self.started.send_modify(|count| *count += 1);
     }
 
     fn revision(&self) -> i64 {
         self.building
             .as_ref()
-            .map_or(0, |(_, builder)| builder.revision())
+            .map_or(0, |building| building.builder.revision())
     }
 
     fn push(&mut self, changes: Vec<KeyChange>) -> Result<(), Refused> {
@@ -236,7 +272,7 @@ impl Shipper<'_> {
             value: change.value.unwrap_or_default(),
             leased: change.lease != 0,
         });
-        let Some((_, builder)) = &mut self.building else {
+        let Some(Unshipped { builder, .. }) = &mut self.building else {
             return Ok(());
         };
         builder
@@ -251,12 +287,16 @@ impl Shipper<'_> {
             .position()
             .await
             .map_err(|error| host_refused(DOING, &error))?;
-        if let Some((_, builder)) = self
-            .building
-            .as_mut()
-            .filter(|(known, _)| *known == position.cluster_id)
-        {
-            builder.mark(Mark {
+        let same_data = |building: &&mut Unshipped| {
+            building.etcd_id == position.cluster_id
+                && position.revision - building.builder.revision() < LAG_MAX
+        };
+        if let Some(building) = self.building.as_mut().filter(same_data) {
+            // A new key changes the timeline between two segments, and leaves no hole.
+            (building.state, building.marked_ms) = (self.node.state(), time::boot_ms());
+            let timeline = create::timeline(&building.state, building.etcd_id);
+            building.builder.set_timeline(timeline);
+            building.builder.mark(Mark {
                 at_ms: time::wall_ms(),
                 revision: position.revision,
             });
@@ -265,33 +305,30 @@ impl Shipper<'_> {
     }
 
     async fn spool_segment(&mut self) -> Result<(), Refused> {
-        let Some(segment) = self
-            .building
-            .as_mut()
-            .and_then(|(_, builder)| builder.cut())
-        else {
+        // Put back only once the segment is spooled. After a failure or a cancellation, its changes are read from etcd again.
+        let Some(mut building) = self.building.take() else {
             return Ok(());
         };
-        let sealing = self.node.sealing_keys.of(&self.state);
-        let (name, recipients) = (
-            segment.name(),
-            self.recipients.clone().with_cluster(sealing.bytes()),
-        );
-        let signer = Signer::derive(sealing.bytes());
-        let sealed = blocking(move || segment.seal(&recipients, &signer)).await;
-        let spooled = match sealed {
-            Ok(bytes) => {
-                self.spool
-                    .add(&name.path(&self.node.member.cluster_id), bytes)
-                    .await
-            }
-            Err(error) => Err(refused(DOING, &error)),
-        };
-        if spooled.is_err() {
-            // The segment is lost: read it from etcd again.
-            self.building = None;
+        if let Some(mut segment) = building.builder.cut() {
+            let path = segment.name().path(&self.node.member.cluster_id);
+            let (state, spec) = (Arc::clone(&building.state), self.spec.clone());
+            let sealing = self.node.sealing_keys.of(&state);
+            let recipients = self.recipients.clone().with_cluster(sealing.bytes());
+            let sealed = blocking(move || {
+                let signer = Signer::derive(sealing.bytes());
+                let former = sealing.until_active().iter().rev().skip(1);
+                segment.endorsements = former
+                    .take(ENDORSERS_MAX)
+                    .flat_map(|key| Signer::derive(key).endorse(&signer))
+                    .collect();
+                segment.context = Some(context::of(&state, &sealing, &spec));
+                segment.seal(&recipients, &signer)
+            });
+            let bytes = sealed.await.map_err(|error| refused(DOING, &error))?;
+            self.spool.add(&path, bytes).await?;
         }
-        spooled
+        *self.building = Some(building);
+        Ok(())
     }
 }
 

@@ -1,6 +1,6 @@
 //! Fetches a backup and verifies all of it. Nothing but a temporary directory is written.
 
-use khactl_backup::{Catalog, Keys, Manifest, Point, Target, fold, read_archive};
+use khactl_backup::{Ancestor, Catalog, Chain, Keys, Manifest, Point, Target, fold, read_archive};
 use khactl_model::component::ComponentName;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,14 @@ use std::sync::Arc;
 use super::contents::Contents;
 use super::rebuild::{CHANGES, Data, SNAPSHOT};
 use super::work::{self, WorkDir, require_room};
-use super::{Note, blocking, io_refused, refused};
+use super::{Note, blocking, context, io_refused, refused};
 use crate::config::Config;
 use crate::refused::Refused;
 
 const DOING: &str = "verify the backup";
 const DOWNLOAD: &str = "archive";
+/// The codes of an archive that is truncated, altered or no archive at all.
+const DAMAGED: [&str; 3] = ["KHA2502", "KHA2503", "KHA2505"];
 
 /// Where a backup comes from.
 #[derive(Debug)]
@@ -29,7 +31,11 @@ pub(crate) enum Source {
 pub(crate) struct Wanted {
     /// `None`: whichever cluster the source has.
     pub cluster_id: Option<String>,
-    /// `None`: the newest that can be restored, also if a gap follows it.
+    /// The history that the operator has chosen.
+    pub history: Option<String>,
+    /// Otherwise, those of the running cluster whose history is wanted. Without any, the source must hold only one history.
+    pub ancestors: Vec<Ancestor>,
+    /// `None`, for a drill: the newest that can be restored, also if a gap follows it, and never from an older full backup.
     pub point: Option<Point>,
     pub keys: Keys,
     /// The fingerprint that must have signed it.
@@ -44,6 +50,7 @@ pub(crate) struct Verified {
     /// The revision and the time that the data stands at.
     pub revision: i64,
     pub at_ms: i64,
+    pub warnings: Vec<String>,
 }
 
 /// Unpacks and verifies the archive, and folds the segments up to the point.
@@ -56,87 +63,176 @@ pub(crate) async fn verify(
     wanted: Wanted,
     note: &Note,
 ) -> Result<Verified, Refused> {
-    let failed = |error: khactl_backup::Error| refused(DOING, &error);
     let work = WorkDir::new(config)?;
-    let (archive, chain) = match source {
-        Source::File(_)
-            if wanted
-                .point
-                .is_some_and(|point| !matches!(point, Point::Latest)) =>
-        {
-            let advice =
-                "specify the directory or bucket that contains the archive and its segments";
-            return Err(Refused::new(
+    match source {
+        Source::Target(target) => verify_target(work, &**target, &wanted, note).await,
+        Source::File(_) if wanted.point.is_some_and(|point| point != Point::Latest) => {
+            Err(Refused::new(
                 "KHA2508",
                 DOING,
                 "a single archive can be restored only to the time at which it was taken",
-                advice,
-            ));
+                "specify the directory or bucket that contains the archive and its segments",
+            ))
         }
-        Source::File(path) => (path.clone(), None),
-        Source::Target(target) => {
-            let cluster_id = cluster_in(&**target, wanted.cluster_id.as_deref()).await?;
-            let catalog = Catalog::read(&**target, &cluster_id)
-                .await
-                .map_err(failed)?;
-            let chain = wanted.point.map_or_else(
-                || catalog.choose_restorable(),
-                |point| catalog.choose(point),
-            );
-            let chain = chain.map_err(failed)?;
-            let path = chain.full.path(&cluster_id);
-            let archive = target
-                .local_path(&path)
-                .unwrap_or_else(|| work.path(DOWNLOAD));
-            if archive == work.path(DOWNLOAD) {
-                require_room(DOING, &work.path(""), chain.size)?;
-                let told = |done: u64| {
-                    drop(note.send_replace(format!(
-                        "downloaded {} of {} MiB",
-                        done >> 20,
-                        chain.size >> 20
-                    )));
-                };
-                target.get(&path, &archive, &told).await.map_err(failed)?;
-            }
-            (archive, Some((target, chain, catalog.highest_revision())))
+        Source::File(path) => {
+            let (manifest, contents) = unpack(&work, path, &wanted, note).await?;
+            Ok(Verified::archive(work, manifest, contents))
         }
-    };
-    let (manifest, contents) = unpack(&work, &archive, &wanted, note).await?;
-    work::remove(&work.path(DOWNLOAD));
-    let description = &manifest.description;
-    let (mut revision, mut at_ms, mut highest) = (
-        description.revision,
-        description.created_at_ms,
-        description.revision,
-    );
-    if let Some((target, chain, highest_listed)) = chain {
-        let told =
-            |done, all| drop(note.send_replace(format!("verified {done} of {all} segments")));
-        let folded = fold(
-            &**target,
-            &chain,
-            &manifest,
-            &wanted.keys,
-            &work.path(CHANGES),
-            &told,
-        )
-        .await;
-        let folded = folded.map_err(failed)?;
-        (revision, at_ms, highest) = (folded.revision, folded.at_ms, highest_listed);
     }
-    let data = Data {
-        work,
-        snapshot_revision: description.revision_from,
-        highest_revision: highest,
+}
+
+impl Verified {
+    fn archive(work: WorkDir, manifest: Manifest, contents: Contents) -> Self {
+        let description = &manifest.description;
+        Self {
+            data: Data {
+                work,
+                snapshot_revision: description.revision_from,
+                highest_revision: description.revision,
+            },
+            revision: description.revision,
+            at_ms: description.created_at_ms,
+            manifest,
+            contents,
+            warnings: Vec::new(),
+        }
+    }
+}
+
+async fn verify_target(
+    work: WorkDir,
+    target: &dyn Target,
+    wanted: &Wanted,
+    note: &Note,
+) -> Result<Verified, Refused> {
+    let failed = |error: khactl_backup::Error| refused(DOING, &error);
+    let cluster_id = cluster_in(target, wanted.cluster_id.as_deref()).await?;
+    let all = Catalog::read(target, &cluster_id).await.map_err(failed)?;
+    let catalog = match &wanted.history {
+        None if !wanted.ancestors.is_empty() => all.own(&wanted.ancestors),
+        id => all.history(id.as_deref()).map_err(failed)?,
     };
-    Ok(Verified {
-        manifest,
-        contents,
-        data,
-        revision,
-        at_ms,
-    })
+    let chosen = match wanted.point {
+        Some(point) => catalog.choose(point),
+        None => catalog.choose_restorable(),
+    };
+    let (mut chain, mut damaged) = (chosen.map_err(failed)?, Vec::new());
+    let (manifest, contents) = loop {
+        let refusal = match fetch(&work, target, &cluster_id, &chain, wanted, note).await {
+            Ok(opened) => break opened,
+            Err(refusal) if DAMAGED.contains(&refusal.code.as_str()) => Refused {
+                wrong: format!("{}: {}", chain.full.path(&cluster_id), refusal.wrong),
+                ..refusal
+            },
+            Err(refusal) => return Err(after(&damaged, refusal)),
+        };
+        let Some(earlier) = wanted.point.and_then(|_| catalog.fall_back(&chain)) else {
+            return Err(after(&damaged, refusal));
+        };
+        damaged.push(refusal.wrong);
+        chain = earlier;
+    };
+    let mut verified = Verified::archive(work, manifest, contents);
+    // Revisions that a foreign history has served count too: its clients may reach this cluster.
+    verified.data.highest_revision = all.highest_revision();
+    let folded = add_segments(
+        &mut verified,
+        target,
+        &chain,
+        wanted,
+        damaged.is_empty(),
+        note,
+    )
+    .await;
+    folded.map_err(|refusal| after(&damaged, refusal))?;
+    verified.warnings.extend(damaged.iter().map(|damage| {
+        format!(
+            "{damage}. The same data is restored from the earlier full backup {} and the segments after it; on a clean host, \
+             the spec, manifests and CAs are those of that backup",
+            chain.full.file_name()
+        )
+    }));
+    Ok(verified)
+}
+
+/// Names the damaged full backups that were tried before the one that `refusal` is about.
+fn after(damaged: &[String], refusal: Refused) -> Refused {
+    if damaged.is_empty() {
+        return refusal;
+    }
+    Refused {
+        wrong: format!(
+            "{}; the full backup before it cannot be used either: {}",
+            damaged.join("; "),
+            refusal.wrong
+        ),
+        ..refusal
+    }
+}
+
+/// Downloads and unpacks the full backup of a chain.
+async fn fetch(
+    work: &WorkDir,
+    target: &dyn Target,
+    cluster_id: &str,
+    chain: &Chain,
+    wanted: &Wanted,
+    note: &Note,
+) -> Result<(Manifest, Contents), Refused> {
+    let (path, download) = (chain.full.path(cluster_id), work.path(DOWNLOAD));
+    work::remove(&work.path(SNAPSHOT));
+    if let Some(archive) = target.local_path(&path) {
+        return unpack(work, &archive, wanted, note).await;
+    }
+    require_room(DOING, &work.path(""), chain.size)?;
+    let told = |done: u64| {
+        let text = format!("downloaded {} of {} MiB", done >> 20, chain.size >> 20);
+        note.send_replace(text);
+    };
+    let copied = target.get(&path, &download, &told).await;
+    copied.map_err(|error| refused(DOING, &error))?;
+    let unpacked = unpack(work, &download, wanted, note).await;
+    work::remove(&download);
+    unpacked
+}
+
+/// Folds the segments of a chain, and takes over their keys and tokens. `is_newest` says that no later full backup was skipped.
+async fn add_segments(
+    verified: &mut Verified,
+    target: &dyn Target,
+    chain: &Chain,
+    wanted: &Wanted,
+    is_newest: bool,
+    note: &Note,
+) -> Result<(), Refused> {
+    let (manifest, contents) = (&verified.manifest, &mut verified.contents);
+    let changes = verified.data.work.path(CHANGES);
+    let told = |done, all| drop(note.send_replace(format!("verified {done} of {all} segments")));
+    let folded = fold(target, chain, manifest, &wanted.keys, &changes, &told).await;
+    let folded = folded.map_err(|error| refused(DOING, &error))?;
+    (verified.revision, verified.at_ms) = (folded.revision, folded.at_ms);
+    let state = Arc::make_mut(&mut contents.state);
+    context::drop_spent_tokens(state, chain.point, is_newest, folded.tokens.as_ref());
+    verified.warnings =
+        context::add_later_keys(contents, &folded, &manifest.description.cluster_id)?;
+
+    let (spec, keys) = (contents.state.spec_of_data(), contents.encryption()?);
+    let lost = blocking(move || context::undecryptable(&changes, spec.as_ref(), &keys)).await?;
+    if lost.is_empty() {
+        return Ok(());
+    }
+    let text = format!(
+        "it lacks the encryption key of later data ({})",
+        lost.join("; ")
+    );
+    if !is_newest {
+        let advice = "restore from another target, or choose a time before that key was added";
+        return Err(Refused::new("KHA2503", DOING, text, advice));
+    }
+    verified
+        .warnings
+        .push(format!("the backup is restored, but {text}"));
+    Ok(())
 }
 
 async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String, Refused> {

@@ -1,7 +1,7 @@
-//! `khactl backup create`, `list`, `drill` and `credentials`. None of them is journaled.
+//! `khactl backup create`, `list`, `drill`, `delete-history` and `credentials`. None of them is journaled.
 
 use futures::future::join_all;
-use khactl_backup::{Listing, Manifest};
+use khactl_backup::{FullKind, Listing, Manifest};
 use khactl_model::command::Command;
 use khactl_model::spec::TargetSpec;
 use khactl_model::state::DrillResult;
@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::ProgressSender;
 use super::progress::Progress;
 use crate::backup::targets::{self, configured, places};
-use crate::backup::{Note, blocking, create, drill, full, managed_spec};
+use crate::backup::{Note, ancestors, blocking, create, drill, full, histories, managed_spec};
 use crate::pki::issue;
 use crate::refused::Refused;
 use crate::state::agent::Agent;
@@ -61,7 +61,14 @@ pub(crate) async fn create(
             ));
         }
         let backup = configured(doing, &spec)?;
-        let stored = full::store(node, backup, &places(node, backup), true, &progress).await?;
+        let stored = full::store(
+            node,
+            backup,
+            &places(node, backup),
+            FullKind::Counted,
+            &progress,
+        )
+        .await?;
         finish(events, stored.warnings, &stored.manifest, stored.locations).await;
         return Ok(());
     }
@@ -83,7 +90,7 @@ pub(crate) async fn create(
         }
     };
     let out = BufWriter::with_capacity(CHUNK_BYTES, Streamed(events.clone()));
-    let taken = create::take(node, recipients, out, &progress).await?;
+    let taken = create::take(node, FullKind::Counted, recipients, out, &progress).await?;
     let mut out = taken.out;
     // Dropping it flushes too, which blocks. An error means that the caller has gone.
     blocking(move || drop(out.flush())).await;
@@ -141,11 +148,13 @@ pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, Refused> {
         places(node, configured(doing, &spec)?),
         &node.member.cluster_id,
     );
-    let mut reads = Vec::new();
+    let (ancestors, mut reads) = (&ancestors::current(node).await, Vec::new());
     for place in &places {
         reads.push(async move {
             match &place.target {
-                Ok(target) => Listing::read(&place.id, &place.location, &**target, id).await,
+                Ok(target) => {
+                    Listing::read(&place.id, &place.location, &**target, id, ancestors).await
+                }
                 Err(refused) => Listing::failed(
                     &place.id,
                     &place.location,
@@ -156,6 +165,23 @@ pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, Refused> {
         });
     }
     Ok(join_all(reads).await)
+}
+
+/// Deletes a foreign history from the targets, and returns a line for each.
+///
+/// # Errors
+/// See [`histories::delete`].
+pub(crate) async fn delete_history(
+    node: &Node,
+    request: &v1::DeleteHistoryRequest,
+) -> Result<Vec<String>, Refused> {
+    // An outdated record of this cluster's timelines could make one of them look foreign.
+    node.barrier()
+        .await
+        .map_err(|refused| refused.while_doing(histories::DOING))?;
+    let spec = managed_spec(histories::DOING, &node.state())?;
+    let places = places(node, configured(histories::DOING, &spec)?);
+    histories::delete(node, &places, &request.id, request.confirmed).await
 }
 
 /// Runs a drill now.

@@ -113,11 +113,14 @@ async fn verify(
     };
     let mut wanted = Wanted {
         cluster_id: given(&request.cluster_id),
+        history: given(&request.history),
+        ancestors: Vec::new(),
         point: Some(point(request)),
         keys,
         signer: given(&request.signer),
     };
     if let Some(node) = running {
+        wanted.ancestors = crate::backup::ancestors::current(node).await;
         wanted.keys = crate::backup::create::with_cluster_keys(node, wanted.keys);
         wanted.signer.get_or_insert_with(|| {
             khactl_backup::Signer::derive(node.sealing().bytes()).fingerprint()
@@ -131,13 +134,12 @@ async fn verify(
         }
     }
     let (source, note) = (open(running, request)?, Note::default());
-    progress
-        .during(
-            VERIFY,
-            &note,
-            source::verify(&agent.config, &source, wanted, &note),
-        )
-        .await
+    let verify = source::verify(&agent.config, &source, wanted, &note);
+    let verified = progress.during(VERIFY, &note, verify).await?;
+    for warning in &verified.warnings {
+        progress.warn(VERIFY, warning).await;
+    }
+    Ok(verified)
 }
 
 fn point(request: &v1::RestoreRequest) -> Point {

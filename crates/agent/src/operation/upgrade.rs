@@ -3,6 +3,7 @@
 
 mod checks;
 
+use khactl_backup::FullKind;
 use khactl_host::files::{self, Attributes};
 use khactl_model::command::{Command, UpgradeCommand};
 use khactl_model::spec::{KubernetesVersion, ValidSpec};
@@ -249,11 +250,15 @@ async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Resu
     };
     let take = async {
         match &spec.backup {
-            Some(backup) => Ok(
-                full::store(node, backup, &places(node, backup), true, &tell)
-                    .await?
-                    .warnings,
-            ),
+            Some(backup) => Ok(full::store(
+                node,
+                backup,
+                &places(node, backup),
+                FullKind::Triggered,
+                &tell,
+            )
+            .await?
+            .warnings),
             None => safety_backup(node, &tell).await,
         }
     };
@@ -284,7 +289,8 @@ async fn safety_backup(
             .truncate(true)
             .mode(0o600)
             .open(&partial);
-        let taken = create::take(node, None, file.map_err(failed)?, tell).await?;
+        let taken =
+            create::take(node, FullKind::Triggered, None, file.map_err(failed)?, tell).await?;
         blocking(move || taken.out.sync_all())
             .await
             .map_err(failed)?;

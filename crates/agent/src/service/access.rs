@@ -59,6 +59,7 @@ fn required(call: &str) -> Option<Level> {
         | "Admin/DeleteManifests"
         | "Admin/ListManifests"
         | "Admin/UpgradeFeatures"
+        | "Backups/DeleteHistory"
         | "Backups/SetCredentials"
         | "Keys/Rotate"
         | "Keys/Resume"

@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 
 use super::access;
 use super::admin::{AdminService, ProgressStream};
-use crate::backup::{create, drill};
+use crate::backup::{create, drill, histories};
 use crate::net;
 use crate::operation::{backup, restore};
 
@@ -88,6 +88,16 @@ impl Backups for AdminService {
                 backup::drill(&agent, &node, &target, &sender).await
             }),
         )
+    }
+
+    async fn delete_history(
+        &self,
+        request: Request<v1::DeleteHistoryRequest>,
+    ) -> Result<Response<v1::DeleteHistoryResponse>, Status> {
+        let (actor, node) = (self.actor(&request), self.node(histories::DOING)?);
+        let lines = backup::delete_history(&node, request.get_ref()).await?;
+        tracing::info!(actor, ?lines, "a foreign backup history was deleted");
+        Ok(Response::new(v1::DeleteHistoryResponse { lines }))
     }
 
     async fn set_credentials(

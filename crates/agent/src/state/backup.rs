@@ -20,6 +20,8 @@ pub enum Activity {
     Probe,
     /// Deleting old backups.
     Prune,
+    /// Looking for backups that another cluster wrote.
+    History,
     /// Following etcd's changes.
     Ship,
 }

@@ -36,7 +36,7 @@ pub struct Chain {
     pub full: FullName,
     /// Its size in bytes.
     pub size: u64,
-    /// The segments to apply, in name order. They may overlap.
+    /// The segments to apply, in the order of their revisions. They may overlap.
     pub segments: Vec<SegmentName>,
     /// Where to stop.
     pub point: Point,
@@ -45,7 +45,7 @@ pub struct Chain {
 }
 
 impl Catalog {
-    /// The chain for `point`, based on the newest full backup that is not after it.
+    /// The chain for `point`, based on the newest full backup that is not after it. The catalog must hold one history.
     pub fn choose(&self, point: Point) -> Result<Chain> {
         if point == Point::Latest {
             let chain = self.choose_restorable()?;
@@ -64,12 +64,12 @@ impl Catalog {
             Point::Revision(revision) => (revisions.0..=revisions.1).contains(&revision),
             Point::Latest => true,
         };
-        for timeline in self.timelines() {
-            let spans = self.spans(timeline);
+        for series in self.series().iter().rev() {
+            let spans = self.spans(series);
             for span in spans.iter().rev() {
                 let r = span.range;
                 if within((r.from_ms, r.to_ms), (r.from_revision, r.to_revision)) {
-                    return Ok(self.chain(span, point));
+                    return Ok(self.chain(series, span, point));
                 }
             }
             for g in spans.iter().filter_map(|span| span.gap) {
@@ -79,7 +79,8 @@ impl Catalog {
                 }
             }
             // What an older timeline recorded after this one began comes from hosts that were replaced.
-            if matches!(point, Point::Time(at_ms) if spans[0].range.from_ms <= at_ms) {
+            let began_ms = spans.first().map_or(i64::MAX, |span| span.range.from_ms);
+            if matches!(point, Point::Time(at_ms) if began_ms <= at_ms) {
                 break;
             }
         }
@@ -91,16 +92,35 @@ impl Catalog {
 
     /// The newest chain, up to its first hole if it has one.
     pub fn choose_restorable(&self) -> Result<Chain> {
-        let timeline = *self.timelines().first().ok_or(Error::NoBackup)?;
-        let span = self.spans(timeline).pop().ok_or(Error::NoBackup)?;
-        Ok(Chain {
-            beyond_gap: self.highest_revision() > span.range.to_revision,
-            ..self.chain(&span, Point::Latest)
+        let mut later = Vec::new();
+        for series in self.series().iter().rev() {
+            later.extend(series.iter().copied());
+            if let Some(span) = self.spans(series).pop() {
+                let beyond = |segment: &SegmentName| {
+                    later.contains(&segment.timeline) && segment.last > span.range.to_revision
+                };
+                return Ok(Chain {
+                    beyond_gap: self.segments.iter().any(beyond),
+                    ..self.chain(series, &span, Point::Latest)
+                });
+            }
+        }
+        Err(Error::NoBackup)
+    }
+
+    /// The chain that restores the same point from the previous full backup of the same range.
+    pub fn fall_back(&self, chain: &Chain) -> Option<Chain> {
+        let mut all = self.series().into_iter();
+        let series = all.find(|series| series.contains(&chain.full.timeline))?;
+        self.spans(&series).into_iter().find_map(|mut span| {
+            let index = span.fulls.iter().position(|(f, _)| *f == chain.full)?;
+            span.fulls.truncate(index);
+            (index > 0).then(|| self.chain(&series, &span, chain.point))
         })
     }
 
     /// `span` must contain `point`.
-    fn chain(&self, span: &Span, point: Point) -> Chain {
+    fn chain(&self, series: &[u64], span: &Span, point: Point) -> Chain {
         let not_after = |(full, _): &&(FullName, u64)| match point {
             Point::Latest => true,
             Point::Time(at_ms) => full.created_at_ms <= at_ms,
@@ -110,7 +130,7 @@ impl Catalog {
         let mut segments = Vec::new();
         if let Some(run) = span.run {
             let in_run = self.segments.iter().filter(|segment| {
-                segment.timeline == full.timeline
+                series.contains(&segment.timeline)
                     && (full.revision_from..=run.last).contains(&segment.last)
             });
             let (until, until_ms) = match point {
@@ -126,7 +146,7 @@ impl Catalog {
                 segment.has_changes_in(full.revision_from, until)
                     || (segment.to_ms >= full.created_at_ms && segment.from_ms <= until_ms)
             }));
-            segments.sort_unstable();
+            segments.sort_unstable_by_key(SegmentName::order);
         }
         Chain {
             full,

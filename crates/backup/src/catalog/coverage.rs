@@ -11,7 +11,7 @@ use crate::FullName;
 /// An interval in which every revision can be restored. All bounds are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
-    /// etcd's cluster ID.
+    /// The timeline in which it begins.
     pub timeline: u64,
     /// The earliest restorable time.
     pub from_ms: i64,
@@ -38,7 +38,7 @@ impl fmt::Display for Range {
 /// An interval after a [`Range`] that cannot be restored because segments are missing or were pruned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// etcd's cluster ID.
+    /// The timeline of the preceding range.
     pub timeline: u64,
     /// The end of the preceding range.
     pub from_ms: i64,
@@ -86,13 +86,15 @@ impl Catalog {
     }
 
     fn all_spans(&self) -> impl Iterator<Item = Span> {
-        let timelines = self.timelines().into_iter().rev();
-        timelines.flat_map(|timeline| self.spans(timeline))
+        let series = self.series().into_iter();
+        series.flat_map(|series| self.spans(&series))
     }
 
-    pub(super) fn runs(&self, timeline: u64) -> Vec<Run> {
+    pub(super) fn runs(&self, timelines: &[u64]) -> Vec<Run> {
         let segments = self.segments.iter();
-        let mut segments: Vec<_> = segments.filter(|s| s.timeline == timeline).collect();
+        let mut segments: Vec<_> = segments
+            .filter(|s| timelines.contains(&s.timeline))
+            .collect();
         segments.sort_unstable_by_key(|segment| segment.first);
         let mut runs: Vec<Run> = Vec::new();
         for segment in segments {
@@ -111,11 +113,11 @@ impl Catalog {
         runs
     }
 
-    /// The spans of one timeline, oldest first.
-    pub(super) fn spans(&self, timeline: u64) -> Vec<Span> {
-        let runs = self.runs(timeline);
+    /// The spans of one series, oldest first.
+    pub(super) fn spans(&self, series: &[u64]) -> Vec<Span> {
+        let runs = self.runs(series);
         let mut spans: Vec<Span> = Vec::new();
-        for (full, size) in self.fulls_of(timeline) {
+        for (full, size) in self.fulls_of(series) {
             // A replay that stops before `full.revision` could roll back some keys of the snapshot and not others.
             let usable = |run: &Run| run.continues(&full) && run.last >= full.revision;
             let run = runs.iter().copied().find(usable);
@@ -128,7 +130,7 @@ impl Catalog {
                 }
                 _ => spans.push(Span {
                     range: Range {
-                        timeline,
+                        timeline: full.timeline,
                         from_ms: at_ms,
                         to_ms: run.map_or(at_ms, |run| run.to_ms.max(at_ms)),
                         from_revision: full.revision,

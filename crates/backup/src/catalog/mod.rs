@@ -1,7 +1,9 @@
 //! What a target holds for one cluster, from object names alone.
 
+mod branch;
 mod choose;
 mod coverage;
+mod history;
 mod retention;
 
 use crate::names::{FULL_DIRECTORY, SEGMENT_DIRECTORY};
@@ -9,6 +11,7 @@ use crate::{FullName, Result, SegmentName, Target};
 
 pub use choose::{Chain, Point};
 pub use coverage::{Gap, Range};
+pub use history::{Ancestor, History};
 pub use retention::Retention;
 
 /// The backups of one cluster on one target. The methods do not depend on the order of the fields' elements.
@@ -65,7 +68,7 @@ impl Catalog {
     /// The end of the newest chain of `timeline`; `None` if the timeline has no full backup.
     pub fn tail(&self, timeline: u64) -> Option<Tail> {
         let (full, _) = self.newest_full(timeline)?;
-        let runs = self.runs(timeline);
+        let runs = self.runs(&[timeline]);
         let run = runs.iter().find(|run| run.continues(&full));
         let revision = run.map_or(full.revision_from, |run| run.last);
         Some(Tail {
@@ -82,34 +85,16 @@ impl Catalog {
         fulls.chain(segments).max().unwrap_or(0)
     }
 
-    /// The full backups of `timeline`, oldest first. Revisions decide, because hosts' clocks may differ.
-    fn fulls_of(&self, timeline: u64) -> Vec<(FullName, u64)> {
+    /// The full backups of `timelines`, oldest first. Revisions decide, because hosts' clocks may differ.
+    fn fulls_of(&self, timelines: &[u64]) -> Vec<(FullName, u64)> {
         let mut fulls = self.fulls.clone();
-        fulls.retain(|(full, _)| full.timeline == timeline);
+        fulls.retain(|(full, _)| timelines.contains(&full.timeline));
         fulls.sort_unstable_by_key(|(full, _)| (full.revision, *full));
         fulls
     }
 
     fn newest_full(&self, timeline: u64) -> Option<(FullName, u64)> {
-        self.fulls_of(timeline).pop()
-    }
-
-    /// The timelines that have a full backup, newest first. Each restore raises the revision above all earlier ones,
-    /// whereas the hosts of an old timeline may return and write backups with later times.
-    fn timelines(&self) -> Vec<u64> {
-        let mut highest = std::collections::BTreeMap::new();
-        for (full, _) in &self.fulls {
-            let entry = highest.entry(full.timeline).or_insert((0, 0));
-            *entry = (full.revision, full.created_at_ms).max(*entry);
-        }
-        for segment in &self.segments {
-            if let Some((revision, _)) = highest.get_mut(&segment.timeline) {
-                *revision = segment.last.max(*revision);
-            }
-        }
-        let mut timelines: Vec<_> = highest.keys().copied().collect();
-        timelines.sort_by_key(|timeline| std::cmp::Reverse(highest[timeline]));
-        timelines
+        self.fulls_of(&[timeline]).pop()
     }
 }
 

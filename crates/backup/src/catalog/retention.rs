@@ -6,19 +6,19 @@ use std::collections::BTreeSet;
 use chrono::{DateTime, Datelike};
 use serde::{Deserialize, Serialize};
 
-use super::Catalog;
-use crate::{FullName, SegmentName};
+use super::{Ancestor, Catalog};
+use crate::{FullKind, FullName, SegmentName};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
 
-/// How many full backups to keep. A backup is kept if any rule keeps it.
+/// How many scheduled and requested backups to keep. A backup is kept if any rule keeps it.
 ///
 /// Each bucket rule keeps the newest backup of that many periods, in UTC. Periods without a backup do not count, so an
 /// outage expires nothing.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
-    /// The newest backups.
+    /// The newest backups. It also limits the triggered backups that stay with each.
     pub count: u32,
     /// One per hour.
     pub hourly: u32,
@@ -30,54 +30,113 @@ pub struct Retention {
     pub monthly: u32,
 }
 
+/// A full backup, and its place among the others.
+struct Link<'a> {
+    full: FullName,
+    series: &'a [u64],
+    /// The next full backup of the series.
+    next: Option<FullName>,
+    /// Whether no earlier full backup reaches it.
+    begins_range: bool,
+    has_segments: bool,
+}
+
 impl Catalog {
     /// The paths to delete, in this order: full backups first, then segments from the newest down. An interrupted
     /// prune therefore only shortens ranges. The catalog must come from [`Catalog::read`].
     ///
-    /// A kept full backup keeps its segments up to the next full backup.
-    pub fn prunable(&self, retention: &Retention, cluster_id: &str) -> Vec<String> {
-        let mut fulls: Vec<_> = self.fulls.iter().map(|(full, _)| *full).collect();
-        fulls.sort_unstable();
-        let Some(newest) = fulls.last() else {
+    /// Only the history of the cluster with these `ancestors` is pruned. A counted backup keeps everything up to the next
+    /// counted one restorable.
+    pub fn prunable(
+        &self,
+        retention: &Retention,
+        cluster_id: &str,
+        ancestors: &[Ancestor],
+    ) -> Vec<String> {
+        let own = self.exclusively_own(ancestors);
+        let series = own.series();
+        let links = own.links(&series);
+        let times = links.iter().map(|link| link.full);
+        let (Some(last), Some(newest)) = (links.last(), times.max()) else {
             return Vec::new();
         };
-        let timelines = self.timelines();
-        let mut kept = retention.select(&fulls);
-        kept.insert(*newest);
-        kept.extend(self.newest_full(timelines[0]).map(|(full, _)| full));
-
-        let mut chains = Vec::new();
-        for &timeline in &timelines {
-            let fulls = self.fulls_of(timeline);
-            for (index, (full, _)) in fulls.iter().enumerate() {
-                if kept.contains(full) {
-                    chains.push((*full, fulls.get(index + 1).map(|(next, _)| *next)));
-                }
-            }
+        let groups = links.chunk_by(|_, next| is_triggered(&next.full));
+        let mut counted: Vec<_> = groups.clone().map(|group| group[0].full).collect();
+        counted.sort_unstable();
+        let selected = retention.select(&counted);
+        let mut kept = BTreeSet::from([last.full, newest]);
+        let mut chains: Vec<_> = links.iter().filter(|l| kept.contains(&l.full)).collect();
+        for group in groups.filter(|group| selected.contains(&group[0].full)) {
+            kept.extend(worth_keeping(group, retention.count as usize));
+            chains.extend(group);
         }
-        let highest = fulls.iter().map(|full| full.revision).fold(0, i64::max);
+
+        let highest = links.iter().map(|l| l.full.revision).fold(0, i64::max);
         let needed = |segment: &SegmentName| {
             // The full backup of such a segment may still be uploading.
             let newer = segment.last > highest || segment.to_ms >= newest.created_at_ms;
-            newer || chains.iter().any(|chain| belongs(segment, chain))
+            newer || chains.iter().any(|link| link.is_followed_by(segment))
         };
-        let mut segments: Vec<_> = self.segments.iter().filter(|s| !needed(s)).collect();
-        segments.sort_unstable_by_key(|segment| Reverse(*segment));
+        let mut segments: Vec<_> = own.segments.iter().filter(|s| !needed(s)).collect();
+        segments.sort_unstable_by_key(|segment| Reverse(segment.order()));
 
-        let expired = fulls.iter().filter(|full| !kept.contains(full));
+        let expired = links.iter().filter(|link| !kept.contains(&link.full));
         expired
-            .map(|full| full.path(cluster_id))
+            .map(|link| link.full.path(cluster_id))
             .chain(segments.iter().map(|segment| segment.path(cluster_id)))
             .collect()
     }
+
+    /// Every full backup, oldest first.
+    fn links<'a>(&self, all: &'a [Vec<u64>]) -> Vec<Link<'a>> {
+        let mut links: Vec<Link> = Vec::new();
+        for series in all {
+            let start = links.len();
+            for span in self.spans(series) {
+                for (index, &(full, _)) in span.fulls.iter().enumerate() {
+                    if let Some(previous) = links[start..].last_mut() {
+                        previous.next = Some(full);
+                    }
+                    links.push(Link {
+                        full,
+                        series,
+                        next: None,
+                        begins_range: index == 0,
+                        has_segments: span.run.is_some(),
+                    });
+                }
+            }
+        }
+        links
+    }
 }
 
-/// Whether `segment` has changes or marks between a full backup and the next.
-fn belongs(segment: &SegmentName, (full, next): &(FullName, Option<FullName>)) -> bool {
-    let (until, until_ms) = next.map_or((i64::MAX, i64::MAX), |n| (n.revision, n.created_at_ms));
-    segment.timeline == full.timeline
-        && (segment.has_changes_in(full.revision_from, until)
-            || (segment.to_ms >= full.created_at_ms && segment.from_ms <= until_ms))
+impl Link<'_> {
+    /// Whether `segment` has changes or marks between this full backup and the next.
+    fn is_followed_by(&self, segment: &SegmentName) -> bool {
+        let end = self.next.map(|next| (next.revision, next.created_at_ms));
+        let (until, until_ms) = end.unwrap_or((i64::MAX, i64::MAX));
+        self.series.contains(&segment.timeline)
+            && (segment.has_changes_in(self.full.revision_from, until)
+                || (segment.to_ms >= self.full.created_at_ms && segment.from_ms <= until_ms))
+    }
+}
+
+fn is_triggered(full: &FullName) -> bool {
+    matches!(full.kind(), Some(FullKind::Tokens | FullKind::Triggered))
+}
+
+/// A counted backup, and those of its triggered backups that segments cannot replace: each one that continuous backup resumes
+/// from, and the `most` newest that hold other keys and settings or are a restorable point of their own.
+fn worth_keeping(group: &[Link], most: usize) -> impl Iterator<Item = FullName> {
+    let (resumed, others): (Vec<_>, Vec<_>) = group[1..]
+        .iter()
+        .partition(|link| link.begins_range && link.has_segments);
+    let useful = others
+        .into_iter()
+        .filter(|link| link.begins_range || link.full.kind() == Some(FullKind::Triggered));
+    let triggered = useful.rev().take(most).chain(resumed);
+    triggered.chain(&group[..1]).map(|link| link.full)
 }
 
 impl Retention {

@@ -52,6 +52,11 @@ impl SegmentBuilder {
         self.marks.push(mark);
     }
 
+    /// Continues in another timeline of the same etcd data. The buffered changes become its first ones.
+    pub fn set_timeline(&mut self, timeline: u64) {
+        self.timeline = timeline;
+    }
+
     /// The last revision pushed.
     pub fn revision(&self) -> i64 {
         self.revision
@@ -90,6 +95,7 @@ impl SegmentBuilder {
             to_ms,
             changes: mem::take(&mut self.changes),
             marks,
+            ..Segment::default()
         })
     }
 }

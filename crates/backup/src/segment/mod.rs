@@ -1,6 +1,7 @@
 //! Segments: the changes of consecutive etcd revisions, and marks that map times to revisions.
 
 mod builder;
+mod context;
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -11,6 +12,7 @@ use crate::envelope::{self, Encryptor};
 use crate::{Error, Keys, Recipients, Result, SegmentName, Signer, keys};
 
 pub use builder::SegmentBuilder;
+pub use context::Context;
 
 /// The largest segment, before compression and after it.
 pub const SEGMENT_BYTES_MAX: usize = 128 << 20;
@@ -72,7 +74,7 @@ pub struct Segment {
     /// khactl's ID of the cluster.
     #[prost(string, tag = "1")]
     pub cluster_id: String,
-    /// etcd's cluster ID.
+    /// The timeline at its end.
     #[prost(uint64, tag = "2")]
     pub timeline: u64,
     /// The first revision.
@@ -93,6 +95,19 @@ pub struct Segment {
     /// No mark's revision exceeds `last`.
     #[prost(message, repeated, tag = "8")]
     pub marks: Vec<Mark>,
+    /// The cluster at its end.
+    #[prost(message, optional, tag = "9")]
+    pub context: Option<Context>,
+    /// [`Signer::endorse`] of its signer by each former one, so that it can follow a full backup that one of them signed.
+    #[prost(bytes = "vec", tag = "10")]
+    pub endorsements: Vec<u8>,
+}
+
+/// The only field of a [`Segment`] that is decoded before its signer is trusted.
+#[derive(Message)]
+struct Endorsed {
+    #[prost(bytes = "vec", tag = "10")]
+    endorsements: Vec<u8>,
 }
 
 impl Segment {
@@ -137,7 +152,7 @@ impl Segment {
         encryptor.finish(PADDING_BLOCK).map_err(failed)
     }
 
-    /// Decrypts a segment and verifies that the key with the fingerprint `signer` signed it.
+    /// Decrypts a segment and verifies that the key with the fingerprint `signer` signed it, or endorsed the key that did.
     pub fn open(bytes: &[u8], keys: &Keys, signer: &str) -> Result<Self> {
         Self::open_as("the segment", bytes, keys, signer)
     }
@@ -168,7 +183,13 @@ impl Segment {
         let (message, signature) = plain.split_at(plain.len() - SIGNATURE_BYTES);
         let (public_key, body) = rest[..rest.len() - SIGNATURE_BYTES].split_at(PUBLIC_KEY_BYTES);
         // Decoding can allocate many times the input's size, so only signed input is decoded.
-        keys::verify(object, public_key, message, signature, Some(signer))?;
+        match keys::verify(object, public_key, message, signature, Some(signer)) {
+            Err(Error::WrongSigner { expected, .. })
+                if Endorsed::decode(body).is_ok_and(|found| {
+                    keys::is_endorsed(public_key, &found.endorsements, &expected)
+                }) => {}
+            verified => drop(verified?),
+        }
         let segment = Self::decode(body).map_err(|cause| Error::altered(object, cause))?;
         segment
             .validate()

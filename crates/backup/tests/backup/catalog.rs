@@ -2,21 +2,27 @@
 
 use std::collections::BTreeSet;
 
-use khactl_backup::{Catalog, FullName, Point, Retention, SegmentName, is_object_path};
+use khactl_backup::{Ancestor, Catalog, FullName, Point, Retention, SegmentName, is_object_path};
 use proptest::prelude::*;
 
 use crate::support::{CLUSTER, code, full, message, name, seeded};
 
 const HOUR: i64 = 3_600_000;
+/// The ancestors of a cluster that has only had the timeline of [`full`].
+pub(crate) const OWN: [Ancestor; 1] = [Ancestor {
+    timeline: 1,
+    revision: 0,
+    from_ms: 0,
+}];
 
-fn catalog(fulls: &[FullName], segments: &[SegmentName]) -> Catalog {
+pub(crate) fn catalog(fulls: &[FullName], segments: &[SegmentName]) -> Catalog {
     Catalog {
         fulls: fulls.iter().map(|&full| (full, 1)).collect(),
         segments: segments.to_vec(),
     }
 }
 
-fn without(catalog: &Catalog, paths: &[String]) -> Catalog {
+pub(crate) fn without(catalog: &Catalog, paths: &[String]) -> Catalog {
     let paths: BTreeSet<_> = paths.iter().collect();
     let mut rest = catalog.clone();
     rest.fulls.retain(|f| !paths.contains(&f.0.path(CLUSTER)));
@@ -108,24 +114,28 @@ fn segments_that_stop_inside_the_snapshot_are_not_replayed() {
 
 #[test]
 fn the_highest_revision_decides_between_timelines() {
-    let mut restored = full(200, 9000, 9000);
+    let mut restored = full(2 * HOUR, 1 << 50, 1 << 50);
     restored.timeline = 0;
-    let returned = full(500, 30, 30);
-    let fulls = [full(100, 10, 10), restored, returned];
-    let mut catalog = catalog(&fulls, &[name(11, 40, 100, 600)]);
+    let returned = full(5 * HOUR, 30, 30);
+    let fulls = [full(HOUR, 10, 10), restored, returned];
+    let mut catalog = catalog(&fulls, &[name(11, 40, HOUR, 6 * HOUR)]);
     assert_eq!(catalog.choose(Point::Latest).unwrap().full, restored);
-    assert_eq!(catalog.choose(Point::Time(150)).unwrap().full, fulls[0]);
-    assert_eq!(code(catalog.choose(Point::Time(550))), "KHA2508");
+    assert_eq!(
+        catalog.choose(Point::Time(HOUR + 1)).unwrap().full,
+        fulls[0]
+    );
+    assert_eq!(code(catalog.choose(Point::Time(5 * HOUR + 1))), "KHA2508");
     assert_eq!(catalog.choose(Point::Revision(35)).unwrap().full, returned);
-    let pruned = catalog.prunable(&Retention::default(), CLUSTER);
-    assert_eq!(pruned, [fulls[0].path(CLUSTER)]);
+    let ancestors = [0, 2].map(|timeline| Ancestor { timeline, ..OWN[0] });
+    let pruned = |catalog: &Catalog| catalog.prunable(&Retention::default(), CLUSTER, &ancestors);
+    assert_eq!(pruned(&catalog), [""; 0]);
 
     // A third timeline whose full backup has not arrived.
-    let mut early = name(20_000, 20_001, 50, 60);
+    let mut early = name(1 << 51, (1 << 51) + 1, 50, 60);
     early.timeline = 2;
     catalog.segments.push(early);
     assert_eq!(code(catalog.choose(Point::Latest)), "KHA2507");
-    assert_eq!(catalog.prunable(&Retention::default(), CLUSTER), pruned);
+    assert_eq!(pruned(&catalog), [""; 0]);
 }
 
 #[test]
@@ -142,7 +152,7 @@ fn buckets_keep_the_newest_backup_of_each_period() {
         weekly: 3,
         monthly: 9,
     };
-    let rest = without(&catalog, &catalog.prunable(&retention, CLUSTER));
+    let rest = without(&catalog, &catalog.prunable(&retention, CLUSTER, &OWN));
     let times = rest.fulls.iter().map(|f| f.0.file_name()[4..13].to_owned());
     let expected = "0131T2330 0201T2330 0207T2330 0208T2330 0209T0030 0209T0100 0209T0130";
     assert_eq!(times.collect::<Vec<_>>().join(" "), expected);
@@ -167,10 +177,10 @@ proptest! {
             }
         }
         let retention = Retention { count, hourly, daily, ..Retention::default() };
-        let paths = all.prunable(&retention, CLUSTER);
+        let paths = all.prunable(&retention, CLUSTER, &OWN);
         let rest = without(&all, &paths);
         prop_assert!(rest.fulls.len() >= all.fulls.len().min(count.max(1) as usize));
-        prop_assert_eq!(rest.prunable(&retention, CLUSTER), [""; 0]);
+        prop_assert_eq!(rest.prunable(&retention, CLUSTER, &OWN), [""; 0]);
         prop_assert_eq!(rest.choose(Point::Latest).unwrap(), all.choose(Point::Latest).unwrap());
 
         let partial = without(&all, &paths[..interrupted.index(paths.len() + 1)]);

@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use khactl_backup::{
-    Catalog, Chain, Change, Directory, Folded, FullName, Keys, Manifest, Mark, Point, Recipients,
-    Result, Segment, SegmentBuilder, Signer, Target, fold, read_changes,
+    Catalog, Chain, Change, Context, Directory, Folded, FullName, Keys, Manifest, Mark, Point,
+    Recipients, Result, Segment, SegmentBuilder, Signer, Target, fold, read_changes,
 };
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
@@ -194,5 +194,52 @@ async fn refuses_segments_that_do_not_belong_to_the_chain() {
         assert!(text.contains(cause), "{text}");
         assert!(text.contains(&segments[1].name().file_name()), "{text}");
         assert!(!store.output().exists());
+    }
+}
+
+#[tokio::test]
+async fn a_later_timeline_follows_if_it_has_its_keys_and_an_endorsed_signer() {
+    let store = Store::new(full(0, 1, 1));
+    let successor = Signer::derive(&[8; 32]);
+    let mut builder = SegmentBuilder::new(CLUSTER, 1, 1, 0);
+    builder.push(vec![change(2, "a")]).unwrap();
+    store.add(&builder.cut().unwrap());
+    // Its ID sorts before the first one's.
+    builder.set_timeline(0);
+    builder.push(vec![change(3, "a")]).unwrap();
+    let context = Context {
+        encryption: b"new key".into(),
+        tokens: BTreeMap::from([("abcdef".to_owned(), 1)]),
+    };
+    let later = Segment {
+        context: Some(context.clone()),
+        endorsements: signer().endorse(&successor),
+        ..builder.cut().unwrap()
+    };
+    let fold = async |segment: &Segment| {
+        store.write(&segment.name().path(CLUSTER), &seal(segment, &successor));
+        let catalog = Catalog::read(&store.target, CLUSTER).await.unwrap();
+        store.fold(&catalog.choose(Point::Latest).unwrap()).await
+    };
+    let folded = fold(&later).await.unwrap();
+    assert_eq!((folded.revision, folded.tokens), (3, Some(context.tokens)));
+    assert_eq!(folded.encryption, [context.encryption.into()]);
+    let changes = read_changes(&store.output()).unwrap().map(Result::unwrap);
+    assert_eq!(changes.collect::<Vec<_>>(), [change(3, "a")]);
+
+    let mut keyless = later.clone();
+    keyless.context = None;
+    assert!(message(fold(&keyless).await).contains("--to-revision 2"));
+    let stranger = Signer::derive(&[9; 32]);
+    for endorsements in [
+        vec![],
+        stranger.endorse(&successor),
+        signer().endorse(&stranger),
+    ] {
+        let segment = Segment {
+            endorsements,
+            ..later.clone()
+        };
+        assert_eq!(code(fold(&segment).await), "KHA2506");
     }
 }

@@ -5,6 +5,7 @@ mod catalog;
 mod checksums;
 mod directory;
 mod fold;
+mod history;
 mod keys;
 mod minio;
 mod relay;

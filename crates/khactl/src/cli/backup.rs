@@ -24,6 +24,14 @@ pub enum BackupCommand {
     Restore(BackupRestoreArgs),
     /// Restore the newest backup into a throw-away control plane, and record the result
     Drill(BackupDrillArgs),
+    /// Delete from the targets the backups that a copy of this cluster wrote, such as a rehearsal
+    DeleteHistory {
+        /// The foreign history, as `khactl backup list` shows it
+        id: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
     /// Manage the credentials of S3 targets
     #[command(subcommand)]
     Credentials(CredentialsCommand),
@@ -76,6 +84,9 @@ pub struct BackupReadArgs {
     /// The cluster's ID, if the source holds the backups of several clusters
     #[arg(long, value_name = "ID")]
     pub cluster: Option<String>,
+    /// The history's ID, if a copy of the cluster has written to the source too; `khactl backup list` shows them
+    #[arg(long, value_name = "ID", value_parser = NonEmptyStringValueParser::new())]
+    pub history: Option<String>,
     /// How to reach S3
     #[command(flatten)]
     pub s3: S3Args,

@@ -2,6 +2,7 @@
 
 mod create;
 mod credentials;
+mod history;
 mod inspect;
 mod keygen;
 mod list;
@@ -19,6 +20,9 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::refusal::failure;
 
+/// The agent's answer to a valid but unconfirmed request. It says what the request would do.
+const NEEDS_CONFIRMATION: &str = "KHA2520";
+
 pub(super) async fn run(
     agent: &Agent,
     command: &BackupCommand,
@@ -31,6 +35,7 @@ pub(super) async fn run(
         BackupCommand::Verify(args) => inspect::verify(args, output).await,
         BackupCommand::Restore(args) => restore::run(agent, args, output).await,
         BackupCommand::Drill(args) => drill(agent, args, output).await,
+        BackupCommand::DeleteHistory { id, yes } => history::delete(agent, id, *yes, output).await,
         BackupCommand::Credentials(command) => credentials::run(agent, command, output).await,
         BackupCommand::Keygen { out } => keygen::run(out, output),
     }

@@ -18,6 +18,7 @@ use tokio::sync::MutexGuard;
 use zeroize::Zeroizing;
 
 use super::{DOING, VERIFY, described, point, require_compatible, unconfirmed, verify};
+use crate::backup::ancestors;
 use crate::backup::contents::{self, ArgumentFile, Contents};
 use crate::backup::source::Verified;
 use crate::backup::targets::credentials_name;
@@ -103,6 +104,7 @@ async fn params(request: &v1::RestoreRequest, rehearsal: bool) -> Params {
         ),
         ("s3-endpoint", endpoint.unwrap_or_default()),
         ("point", point),
+        ("history", request.history.clone()),
         ("spec", spec),
         ("rehearsal", if rehearsal { "yes" } else { "no" }.to_owned()),
     ];
@@ -165,6 +167,8 @@ async fn create(
     ]);
     let live = live_encryption(backup, &spec, &files)?;
     let mut seed = seed(backup, &live, cluster_id, params)?;
+    let timelines = ancestors::inherited(backup, &manifest.description);
+    seed.add_secret(ancestors::TIMELINES, "", &timelines)?;
     if rehearsal {
         let credentials = credentials_name("");
         seed.secrets

@@ -13,6 +13,7 @@ use khactl_plan::encryption::{self, storage_prefix};
 use khactl_plan::features::requirement;
 use khactl_proto::v1;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
@@ -21,6 +22,7 @@ use crate::backup::etcd_data::{self, replaced};
 use crate::backup::{contents, create, managed_spec};
 use crate::operation::follow::Follower;
 use crate::operation::progress::Progress;
+use crate::operation::rerun::{self, Params};
 use crate::operation::seed::Prepared;
 use crate::operation::{LOG_TIMEOUT, applied};
 use crate::pki::issue;
@@ -36,8 +38,6 @@ const NODES_NAMED: usize = 20;
 /// After the operation has ended, the command waits so long for hosts that are still starting.
 const SETTLE_MS: u64 = 30_000;
 const SETTLE_POLL: Duration = Duration::from_millis(250);
-
-type Params = BTreeMap<String, String>;
 
 pub(super) async fn run(
     agent: &Agent,
@@ -56,7 +56,7 @@ pub(super) async fn run(
             advice,
         ));
     }
-    let params = asked_for(request);
+    let params = asked_for(request).await;
     let (id, resumed) = match admit(node, &params)? {
         Admission::Follow(id) => (id, true),
         _ => (
@@ -84,17 +84,22 @@ pub(super) async fn run(
 }
 
 /// The parameters by which a command that is run again finds its operation.
-fn asked_for(request: &v1::RestoreRequest) -> Params {
+async fn asked_for(request: &v1::RestoreRequest) -> Params {
     let point = match point(request) {
         Point::Latest => "latest".to_owned(),
         Point::Time(at_ms) => time::utc_text(at_ms),
         Point::Revision(revision) => format!("revision {revision}"),
     };
+    let point = match &*request.history {
+        "" => point,
+        history => format!("{point} of history {history}"),
+    };
     let mut params = BTreeMap::from([
         (SOURCE.to_owned(), request.source.clone()),
         (POINT.to_owned(), point),
     ]);
-    params.extend(input::fingerprint(&request.source).map(|digest| (ARCHIVE.to_owned(), digest)));
+    let archive = rerun::fingerprint(&Path::new("/").join(&request.source)).await;
+    params.extend(archive.map(|digest| (ARCHIVE.to_owned(), digest)));
     params
 }
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use futures::{StreamExt, stream};
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish};
 use khactl_backup::{
-    Catalog, Chain, Error, FullName, Keys, Manifest, Point, Segment, SegmentName, Target,
+    Catalog, Chain, Error, FullName, Keys, Manifest, Point, SegmentName, Target, open_segment,
     read_archive,
 };
 use serde::Serialize;
@@ -144,6 +144,7 @@ impl<'a> Reader<'a> {
             Err(ids) => return Err(failed(Error::SeveralClusters { ids })),
         };
         let catalog = Catalog::read(&*target, &id).await.map_err(&failed)?;
+        let catalog = catalog.history(args.history.as_deref()).map_err(&failed)?;
         let chain = choose(&catalog).map_err(&failed)?;
         let object = chain.full.path(&id);
         let manifest = match target.local_path(&object) {
@@ -153,7 +154,10 @@ impl<'a> Reader<'a> {
         if manifest.description.cluster_id != id
             || FullName::of(&manifest.description) != chain.full
         {
-            return Err(failed(misnamed(object)));
+            return Err(failed(Error::Altered {
+                object,
+                cause: "its content does not match its name".into(),
+            }));
         }
         Ok((manifest, Some((target, chain))))
     }
@@ -208,12 +212,9 @@ impl<'a> Reader<'a> {
             .buffered(DOWNLOADS);
         while let Some((name, bytes)) = downloads.next().await {
             let doing = format!("verify the segment {}", name.file_name());
-            let segment = bytes
-                .and_then(|bytes| Segment::open(&bytes, &self.keys, &manifest.signer))
+            bytes
+                .and_then(|bytes| open_segment(*name, &bytes, manifest, &self.keys))
                 .map_err(failed(&doing))?;
-            if segment.cluster_id != *id || segment.name() != *name {
-                return Err(failed(&doing)(misnamed(name.path(id))));
-            }
         }
         Ok(())
     }
@@ -225,12 +226,5 @@ impl<'a> Reader<'a> {
         let bar = bytes_bar(label).with_finish(ProgressFinish::AndClear);
         bar.set_length(size);
         bar
-    }
-}
-
-fn misnamed(object: String) -> Error {
-    Error::Altered {
-        object,
-        cause: "its content does not match its name".into(),
     }
 }

@@ -61,6 +61,13 @@ fn render(listing: &Listing) -> String {
     if let Some(error) = &listing.error {
         return format!("{head}\nerror: {error}");
     }
+    let label = if listing.target.is_empty() {
+        "history"
+    } else {
+        "foreign history"
+    };
+    let histories = listing.histories.iter();
+    let head = histories.fold(head, |head, history| format!("{head}\n{label} {history}"));
     if listing.fulls.is_empty() {
         return format!("{head}\nno backups");
     }

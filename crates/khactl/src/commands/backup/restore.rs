@@ -6,16 +6,13 @@ use std::path::Path;
 use khactl_proto::v1::RestoreRequest;
 use khactl_proto::v1::restore_request::Point;
 
-use super::source;
+use super::{NEEDS_CONFIRMATION, source};
 use crate::cli::BackupRestoreArgs;
 use crate::commands::confirmation::confirm;
 use crate::commands::{input, operation, spec_file};
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::Output;
-
-/// The agent's answer to a verified but unconfirmed restore. It says what the restore would do.
-const NEEDS_CONFIRMATION: &str = "KHA2520";
 
 pub(super) async fn run(
     agent: &Agent,
@@ -63,6 +60,7 @@ fn request(args: &BackupRestoreArgs) -> Result<RestoreRequest, Failure> {
         identities: identities.unwrap_or_default(),
         signer: backup.signer.clone().unwrap_or_default(),
         cluster_id: backup.cluster.clone().unwrap_or_default(),
+        history: backup.history.clone().unwrap_or_default(),
         point: to_time.or(args.to_revision.map(Point::ToRevision)),
         s3,
         spec_yaml,

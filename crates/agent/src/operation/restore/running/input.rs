@@ -1,10 +1,7 @@
 //! What a running cluster is restored from: a backup, or data that this host set aside earlier.
 
 use khactl_model::spec::ValidSpec;
-use khactl_plan::sha256_hex;
 use khactl_proto::v1;
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 use zeroize::Zeroizing;
 
@@ -17,9 +14,6 @@ use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
-
-/// Enough to tell archives apart: an encrypted one has a random header, and a plain one begins with the cluster state.
-const FINGERPRINT_BYTES: u64 = 1 << 20;
 
 /// Data that this cluster's API servers can serve.
 pub(super) struct Input {
@@ -95,14 +89,4 @@ async fn load_replaced(
         encryption: found.encryption,
         described,
     })
-}
-
-/// A short digest of the archive at that path; `None` if this host has no regular file there.
-pub(super) fn fingerprint(source: &str) -> Option<String> {
-    let path = Path::new("/").join(source);
-    let found = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
-    let mut start = Zeroizing::new(found.len().to_be_bytes().to_vec());
-    let mut file = File::open(path).ok()?.take(FINGERPRINT_BYTES);
-    file.read_to_end(&mut start).ok()?;
-    Some(format!("{:.16}", sha256_hex(&start)))
 }

@@ -1,0 +1,89 @@
+//! The timelines that this cluster has had, which tell its backups from those of a copy with the same cluster ID.
+//!
+//! The list is a sealed secret. Every version keeps those, also through a restore on a clean host.
+
+use khactl_backup::{Ancestor, Description};
+use khactl_model::command::Command;
+use khactl_model::state::ClusterState;
+use khactl_pki::SealingKey;
+use std::time::Duration;
+use tokio::time::timeout;
+
+use super::contents::Contents;
+use super::create;
+use crate::pki::issue;
+use crate::refused::Refused;
+use crate::state::node::Node;
+use crate::time;
+
+/// The name of the secret.
+pub(crate) const TIMELINES: &str = "backup-timelines";
+const DOING: &str = "record the backups' timeline";
+/// A rotation of all keys adds three.
+const RECORDED_MAX: usize = 256;
+const ETCD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Oldest first, as that state has them.
+pub(super) fn recorded(state: &ClusterState, sealing: &SealingKey) -> Vec<Ancestor> {
+    let text = issue::secret(state, sealing, TIMELINES).unwrap_or_default();
+    serde_json::from_slice(&text).unwrap_or_default()
+}
+
+/// The recorded timelines, and the current one if etcd answers. Empty if neither is known.
+pub(crate) async fn current(node: &Node) -> Vec<Ancestor> {
+    let position = async { create::etcd(DOING, node).ok()?.position().await.ok() };
+    let position = timeout(ETCD_TIMEOUT, position).await.ok().flatten();
+    let state = node.state();
+    let mut ancestors = recorded(&state, &node.sealing());
+    if let Some(position) = position {
+        let timeline = create::timeline(&state, position.cluster_id);
+        append(&mut ancestors, timeline, position.revision, time::wall_ms());
+    }
+    ancestors
+}
+
+/// Records the current timeline if it is new. A failure is only logged, because a backup must not depend on a leader.
+pub(super) async fn update(node: &Node) {
+    let ancestors = current(node).await;
+    if ancestors != recorded(&node.state(), &node.sealing())
+        && let Err(refused) = record(node, &ancestors).await
+    {
+        tracing::warn!(%refused, "the backups' timeline was not recorded");
+    }
+}
+
+async fn record(node: &Node, ancestors: &[Ancestor]) -> Result<(), Refused> {
+    let member = &node.member;
+    let text = encode(ancestors);
+    let secret = issue::seal(&node.sealing(), &member.cluster_id, TIMELINES, &text)?;
+    let actor = format!("host:{}", member.host_name);
+    node.propose(&actor, Command::SetSecret(secret)).await?;
+    node.barrier().await
+}
+
+/// The content of the secret for a cluster that is restored from this backup on a clean host.
+pub(crate) fn inherited(contents: &Contents, backup: &Description) -> Vec<u8> {
+    let mut ancestors = recorded(&contents.state, &contents.sealing);
+    append(
+        &mut ancestors,
+        backup.timeline,
+        backup.revision,
+        backup.created_at_ms,
+    );
+    encode(&ancestors)
+}
+
+fn append(ancestors: &mut Vec<Ancestor>, timeline: u64, revision: i64, from_ms: i64) {
+    if ancestors.last().is_none_or(|a| a.timeline != timeline) {
+        ancestors.drain(..ancestors.len().saturating_sub(RECORDED_MAX - 1));
+        ancestors.push(Ancestor {
+            timeline,
+            revision,
+            from_ms,
+        });
+    }
+}
+
+fn encode(ancestors: &[Ancestor]) -> Vec<u8> {
+    serde_json::to_vec(ancestors).expect("it has only numbers")
+}

@@ -1,0 +1,126 @@
+//! Backups that another cluster with this cluster's ID has written to a target: the problem in `status`, and deleting them.
+
+use khactl_backup::{Ancestor, Catalog, History};
+use khactl_model::status::Problem;
+use khactl_plan::problem::FOREIGN_HISTORY;
+
+use super::ancestors;
+use super::targets::Place;
+use crate::refused::Refused;
+use crate::state::backup::Activity;
+use crate::state::node::Node;
+use crate::time;
+
+pub(crate) const DOING: &str = "delete a foreign backup history";
+const REFUSED: &str = "KHA2516";
+/// A running cluster writes a segment far more often.
+const ACTIVE_MS: i64 = 120_000;
+
+/// Sets or clears the problem of a target. One that cannot be listed has another problem.
+pub(super) async fn report(node: &Node, place: &Place) {
+    let (cluster_id, ancestors) = (&node.member.cluster_id, ancestors::current(node).await);
+    let read = place.with(|target| async move { Catalog::read_fulls(&*target, cluster_id).await });
+    let Some(fulls) = read.await.ok().filter(|_| !ancestors.is_empty()) else {
+        return;
+    };
+    let foreign = fulls.foreign(&ancestors);
+    let ids: Vec<&str> = foreign.iter().map(|(history, _)| &*history.id).collect();
+    let found = (!ids.is_empty()).then(|| Problem {
+        code: FOREIGN_HISTORY.to_owned(),
+        host: node.member.host_name.clone(),
+        text: format!(
+            "target {} holds backups that another cluster with this ID wrote: history {}",
+            place.id,
+            ids.join(", ")
+        ),
+        advice: "find out which cluster that is; `khactl backup list` shows when it wrote. If it is a rehearsal or a former \
+                 host whose data you do not need, shut it down and run `khactl backup delete-history ID`"
+            .to_owned(),
+    });
+    node.backup.note(&place.id, Activity::History, found);
+}
+
+/// Deletes the foreign history with the timeline `id` from every target, and returns a line for each.
+///
+/// # Errors
+/// No target has it, a target has no backup of this cluster, it is not `confirmed`, or a target fails.
+pub(crate) async fn delete(
+    node: &Node,
+    places: &[Place],
+    id: &str,
+    confirmed: bool,
+) -> Result<Vec<String>, Refused> {
+    let (cluster_id, ancestors) = (&node.member.cluster_id, ancestors::current(node).await);
+    let (mut found, mut unlisted) = (Vec::new(), Vec::new());
+    for place in places {
+        let read = place.with(|target| async move { Catalog::read(&*target, cluster_id).await });
+        match read.await {
+            Ok(catalog) => {
+                let part = deletable(&catalog, &ancestors, id, &place.id)?;
+                found.extend(part.map(|(history, objects)| (place, history, objects)));
+            }
+            Err(refused) => unlisted.push(format!(
+                "target {} cannot be listed: {}",
+                place.id, refused.wrong
+            )),
+        }
+    }
+    if found.is_empty() {
+        unlisted.insert(0, format!("no target has a foreign history {id:?}"));
+        let advice = "`khactl backup list` shows the foreign histories; this cluster's own cannot be deleted";
+        return Err(Refused::new(REFUSED, DOING, unlisted.join("; "), advice));
+    }
+    let lines = found
+        .iter()
+        .map(|(place, history, _)| format!("history {history} from target {}", place.id));
+    let lines: Vec<String> = lines.collect();
+    if !confirmed {
+        let now_ms = time::wall_ms();
+        let is_active = found.iter().any(|(_, h, _)| h.to_ms + ACTIVE_MS > now_ms);
+        let wrong = format!(
+            "this would delete {}. They may be the only backups of the cluster that wrote them{}",
+            lines.join(", and "),
+            if is_active {
+                ", which was running less than two minutes ago"
+            } else {
+                ""
+            }
+        );
+        let advice = "run the command again with `--yes`; nothing was changed";
+        return Err(Refused::new("KHA2520", DOING, wrong, advice));
+    }
+    for (place, _, objects) in found {
+        // Full backups last: `status` reports the history until they are gone.
+        let segments = objects.segments.iter().rev().map(|s| s.path(cluster_id));
+        let fulls = objects.fulls.iter().map(|(f, _)| f.path(cluster_id));
+        let paths: Vec<String> = segments.chain(fulls).collect();
+        place
+            .with(|target| async move { target.delete(&paths).await })
+            .await?;
+    }
+    let deleted = lines.into_iter().map(|line| format!("deleted {line}"));
+    Ok(deleted.chain(unlisted).collect())
+}
+
+/// The foreign history with the timeline `id`, provided that the target keeps a backup of this cluster without it.
+fn deletable(
+    catalog: &Catalog,
+    ancestors: &[Ancestor],
+    id: &str,
+    target: &str,
+) -> Result<Option<(History, Catalog)>, Refused> {
+    let timeline = u64::from_str_radix(id, 16).ok();
+    let found = catalog
+        .foreign(ancestors)
+        .into_iter()
+        .find(|(history, objects)| {
+            let mut fulls = objects.fulls.iter();
+            history.id == id || fulls.any(|(full, _)| Some(full.timeline) == timeline)
+        });
+    if found.is_some() && catalog.own(ancestors).fulls.is_empty() {
+        let wrong = format!("target {target} would be left without a backup of this cluster");
+        let advice = "run `khactl backup create` first; nothing was changed";
+        return Err(Refused::new(REFUSED, DOING, wrong, advice));
+    }
+    Ok(found)
+}

@@ -1,0 +1,164 @@
+//! How the timelines in a target relate to each other, judged by the times and revisions in their objects' names.
+
+use std::collections::BTreeMap;
+
+use super::Catalog;
+use crate::FullName;
+
+/// How far the times of consecutive timelines may overlap, because hosts' clocks differ.
+const OVERLAP_MS: i64 = 10_000;
+/// More than etcd can write. A restore raises the revision to the clock in microseconds, which is ten times as fast.
+const REVISIONS_PER_MS: i64 = 100;
+/// Half of the least amount by which a restore raises the revision.
+const REVISIONS_SKIPPED_MAX: i64 = 500_000_000;
+
+/// Inclusive bounds of times and revisions.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Extent {
+    pub(super) from_ms: i64,
+    pub(super) to_ms: i64,
+    pub(super) first: i64,
+    pub(super) last: i64,
+}
+
+impl Extent {
+    fn join(self, other: Self) -> Self {
+        Self {
+            from_ms: self.from_ms.min(other.from_ms),
+            to_ms: self.to_ms.max(other.to_ms),
+            first: self.first.min(other.first),
+            last: self.last.max(other.last),
+        }
+    }
+
+    /// Whether nothing was written after `at_ms`.
+    pub(super) fn ends_by(self, at_ms: i64) -> bool {
+        self.to_ms <= at_ms.saturating_add(OVERLAP_MS)
+    }
+
+    /// Whether the same etcd data could have been at `revision` at `at_ms`, without a restore in between.
+    pub(super) fn can_reach(self, revision: i64, at_ms: i64) -> bool {
+        let writes = |ms: i64| {
+            let elapsed_ms = ms.max(0).saturating_add(OVERLAP_MS);
+            let most = elapsed_ms.saturating_mul(REVISIONS_PER_MS);
+            most.min(REVISIONS_SKIPPED_MAX)
+        };
+        let ahead = writes(at_ms.saturating_sub(self.to_ms));
+        (self.first - writes(0)..=self.last.saturating_add(ahead)).contains(&revision)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Timeline {
+    id: u64,
+    all: Extent,
+    segments: Option<Extent>,
+    oldest_full: Option<FullName>,
+}
+
+impl Timeline {
+    /// Whether its segments can be applied on top of a full backup of `earlier`. Those that 0.2.0 wrote cannot, because they
+    /// lack a [`crate::Context`]. Revisions that both have may differ, after a recovery.
+    fn extends(&self, earlier: &Self) -> bool {
+        let shipped = self.segments.zip(earlier.segments);
+        self.oldest_full.is_none_or(|full| full.kind().is_some())
+            && self.all.last >= earlier.all.first
+            && shipped.is_none_or(|(own, earlier)| own.first > earlier.last)
+    }
+}
+
+/// Consecutive timelines of the same etcd data. A new key begins a timeline, and a restore begins a branch.
+#[derive(Debug)]
+pub(super) struct Branch {
+    pub(super) extent: Extent,
+    /// Oldest first, and never empty.
+    timelines: Vec<Timeline>,
+}
+
+impl Branch {
+    pub(super) fn timelines(&self) -> impl DoubleEndedIterator<Item = u64> {
+        self.timelines.iter().map(|timeline| timeline.id)
+    }
+
+    pub(super) fn contains(&self, timeline: u64) -> bool {
+        self.timelines().any(|id| id == timeline)
+    }
+}
+
+/// The timelines across which a restorable range can extend.
+pub(super) type Series = Vec<u64>;
+
+impl Catalog {
+    /// Oldest first. Revisions decide, because each restore raises the revision above all earlier ones.
+    pub(super) fn branches(&self) -> Vec<Branch> {
+        let mut branches: Vec<Branch> = Vec::new();
+        for timeline in self.timelines() {
+            let Extent { from_ms, first, .. } = timeline.all;
+            let continued = branches.iter_mut().rfind(|branch| {
+                branch.extent.ends_by(from_ms) && branch.extent.can_reach(first, from_ms)
+            });
+            match continued {
+                Some(branch) => {
+                    branch.extent = branch.extent.join(timeline.all);
+                    branch.timelines.push(timeline);
+                }
+                None => branches.push(Branch {
+                    extent: timeline.all,
+                    timelines: vec![timeline],
+                }),
+            }
+        }
+        branches.sort_by_key(|branch| branch.extent.first);
+        branches
+    }
+
+    /// Oldest first.
+    pub(super) fn series(&self) -> Vec<Series> {
+        let branches = self.branches();
+        let all = branches
+            .iter()
+            .flat_map(|branch| branch.timelines.chunk_by(|one, next| next.extends(one)));
+        all.map(|series| series.iter().map(|timeline| timeline.id).collect())
+            .collect()
+    }
+
+    /// In the order in which they began.
+    fn timelines(&self) -> Vec<Timeline> {
+        let mut found = BTreeMap::<u64, Timeline>::new();
+        let fulls = self.fulls.iter().map(|&(full, _)| {
+            let extent = Extent {
+                from_ms: full.created_at_ms,
+                to_ms: full.created_at_ms,
+                first: full.revision_from,
+                last: full.revision,
+            };
+            (full.timeline, extent, Some(full))
+        });
+        let segments = self.segments.iter().map(|segment| {
+            let extent = Extent {
+                from_ms: segment.from_ms,
+                to_ms: segment.to_ms,
+                first: segment.first,
+                last: segment.last,
+            };
+            (segment.timeline, extent, None)
+        });
+        for (id, extent, full) in fulls.chain(segments) {
+            let timeline = found.entry(id).or_insert(Timeline {
+                id,
+                all: extent,
+                segments: None,
+                oldest_full: full,
+            });
+            timeline.all = timeline.all.join(extent);
+            if full.is_some() {
+                timeline.oldest_full = timeline.oldest_full.min(full);
+            } else {
+                timeline.segments = Some(timeline.segments.unwrap_or(extent).join(extent));
+            }
+        }
+        let mut timelines: Vec<_> = found.into_values().collect();
+        timelines.sort_by_key(|timeline| (timeline.all.from_ms, timeline.all.first));
+        timelines
+    }
+}

@@ -1,0 +1,200 @@
+//! Tells a cluster's backups from those of a copy that writes to the same target, such as a forgotten rehearsal.
+//!
+//! A history is a branch and its ancestors, each up to the fork. A running cluster records its own ancestors. Anything else is
+//! inferred from names, and a branch whose parent is in doubt has none.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::Catalog;
+use super::branch::Branch;
+use super::coverage::time;
+use crate::{Error, Result};
+
+/// A timeline that a cluster has had. A list of them is oldest first, and ends with the current one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ancestor {
+    /// The timeline.
+    pub timeline: u64,
+    /// One of its revisions, which finds its branch when the timeline itself has no objects.
+    pub revision: i64,
+    /// When the cluster began to use it, and so left the one before.
+    pub from_ms: i64,
+}
+
+/// The backups that only one history has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// Its newest timeline, in hexadecimal.
+    pub id: String,
+    /// The time of its first backup.
+    pub from_ms: i64,
+    /// The time of its last backup.
+    pub to_ms: i64,
+    /// The number of its full backups.
+    pub fulls: usize,
+    /// Whether it began with a restore while an older history went on.
+    pub forked: bool,
+}
+
+impl fmt::Display for History {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let [from, to] = [self.from_ms, self.to_ms].map(|ms| time(ms - ms.rem_euclid(1000)));
+        let plural = if self.fulls == 1 { "" } else { "s" };
+        let (id, fulls) = (&self.id, self.fulls);
+        write!(f, "{id} ({from} to {to}, {fulls} full backup{plural}")?;
+        if self.forked {
+            f.write_str(", restored while an older history continued")?;
+        }
+        f.write_str(")")
+    }
+}
+
+/// The time up to which a branch belongs to a history, by the branch's index.
+type Members = BTreeMap<usize, i64>;
+const WHOLE: i64 = i64::MAX;
+
+impl Catalog {
+    /// The history of the running cluster with these ancestors.
+    #[must_use]
+    pub fn own(&self, ancestors: &[Ancestor]) -> Self {
+        let branches = self.branches();
+        self.within(&branches, &recorded(&branches, ancestors))
+    }
+
+    /// The part of [`Self::own`] that the cluster may delete. An ancestor that continued after the fork has its own cluster.
+    pub(super) fn exclusively_own(&self, ancestors: &[Ancestor]) -> Self {
+        let branches = self.branches();
+        let mut members = recorded(&branches, ancestors);
+        let shared = members.iter().rfind(|(_, until)| **until != WHOLE);
+        if let Some(&shared) = shared.map(|(index, _)| index) {
+            members.retain(|index, _| *index > shared);
+        }
+        self.within(&branches, &members)
+    }
+
+    /// Everything that is not in [`Self::own`], by branch.
+    pub fn foreign(&self, ancestors: &[Ancestor]) -> Vec<(History, Self)> {
+        let branches = self.branches();
+        let own = recorded(&branches, ancestors);
+        let others = (0..branches.len()).filter(|index| own.get(index) != Some(&WHOLE));
+        let parts = others.map(|index| {
+            let after_ms = own.get(&index).copied().unwrap_or(i64::MIN);
+            let part = self
+                .filtered(|timeline, at_ms| branches[index].contains(timeline) && at_ms > after_ms);
+            let mut history = part.describe(&branches, index);
+            history.from_ms = history.from_ms.max(after_ms);
+            (history, part)
+        });
+        parts.filter(|(_, part)| *part != Self::default()).collect()
+    }
+
+    /// Every history, for a reader that is not one of the clusters.
+    pub fn histories(&self) -> Vec<History> {
+        let branches = self.branches();
+        let all = 0..branches.len();
+        let parents: Vec<_> = all.clone().map(|at| parent(&branches, at)).collect();
+        all.filter(|index| !parents.contains(&Some((*index, WHOLE))))
+            .map(|index| self.describe(&branches, index))
+            .collect()
+    }
+
+    /// The history that has the timeline `id`, or else the only one.
+    pub fn history(&self, id: Option<&str>) -> Result<Self> {
+        let histories = self.histories();
+        let Some(id) = id else {
+            if histories.len() > 1 {
+                return Err(Error::SeveralHistories { histories });
+            }
+            return Ok(self.clone());
+        };
+        let (branches, timeline) = (self.branches(), u64::from_str_radix(id, 16).ok());
+        let has_it = |branch: &Branch| timeline.is_some_and(|timeline| branch.contains(timeline));
+        let Some(index) = branches.iter().position(has_it) else {
+            let id = id.to_owned();
+            return Err(Error::NoSuchHistory { id, histories });
+        };
+        let mut members = Members::from([(index, WHOLE)]);
+        members.extend(inferred_ancestors(&branches, index));
+        Ok(self.within(&branches, &members))
+    }
+
+    fn within(&self, branches: &[Branch], members: &Members) -> Self {
+        let limits: BTreeMap<u64, i64> = members
+            .iter()
+            .flat_map(|(index, until)| branches[*index].timelines().map(|id| (id, *until)))
+            .collect();
+        self.filtered(|timeline, at_ms| limits.get(&timeline).is_some_and(|until| at_ms <= *until))
+    }
+
+    /// The objects whose timeline and starting time `keep` accepts.
+    fn filtered(&self, keep: impl Fn(u64, i64) -> bool) -> Self {
+        let mut kept = self.clone();
+        kept.fulls
+            .retain(|(full, _)| keep(full.timeline, full.created_at_ms));
+        kept.segments
+            .retain(|segment| keep(segment.timeline, segment.from_ms));
+        kept
+    }
+
+    fn describe(&self, branches: &[Branch], index: usize) -> History {
+        let branch = &branches[index];
+        let fulls = self.fulls.iter();
+        let mut older = branches[..index].iter();
+        History {
+            id: format!("{:016x}", branch.timelines().next_back().unwrap_or(0)),
+            from_ms: branch.extent.from_ms,
+            to_ms: branch.extent.to_ms,
+            fulls: fulls
+                .filter(|(full, _)| branch.contains(full.timeline))
+                .count(),
+            forked: older.any(|older| !older.extent.ends_by(branch.extent.from_ms)),
+        }
+    }
+}
+
+/// The branches of the recorded ancestors, and those that precede the first record.
+fn recorded(branches: &[Branch], ancestors: &[Ancestor]) -> Members {
+    let mut members = Members::new();
+    for (position, ancestor) in ancestors.iter().enumerate() {
+        let mut all = branches.iter();
+        let exact = all.clone().position(|b| b.contains(ancestor.timeline));
+        let near = || all.rposition(|b| b.extent.can_reach(ancestor.revision, ancestor.from_ms));
+        let Some(index) = exact.or_else(near) else {
+            continue;
+        };
+        if position == 0 {
+            members.extend(inferred_ancestors(branches, index));
+        }
+        let left_ms = ancestors.get(position + 1).map_or(WHOLE, |a| a.from_ms);
+        let until = members.entry(index).or_insert(i64::MIN);
+        *until = up_to(&branches[index], left_ms).max(*until);
+    }
+    members
+}
+
+fn inferred_ancestors(branches: &[Branch], index: usize) -> impl Iterator<Item = (usize, i64)> {
+    std::iter::successors(parent(branches, index), |(at, _)| parent(branches, *at))
+}
+
+/// The older branch that was written last, unless another overlaps it: then either could have been restored.
+fn parent(branches: &[Branch], index: usize) -> Option<(usize, i64)> {
+    let older = &branches[..index];
+    let last = (0..index).max_by_key(|at| older[*at].extent.to_ms)?;
+    let overlaps = |other: usize| {
+        let (first, second) = (&older[other.min(last)], &older[other.max(last)]);
+        other != last && !first.extent.ends_by(second.extent.from_ms)
+    };
+    let fork_ms = branches[index].extent.from_ms;
+    (!(0..index).any(overlaps)).then(|| (last, up_to(&older[last], fork_ms)))
+}
+
+fn up_to(branch: &Branch, fork_ms: i64) -> i64 {
+    if branch.extent.ends_by(fork_ms) {
+        WHOLE
+    } else {
+        fork_ms
+    }
+}

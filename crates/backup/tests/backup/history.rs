@@ -1,0 +1,257 @@
+//! Clusters that share a target through restores, rehearsals, rotations and routine changes.
+
+use khactl_backup::FullKind::{Counted, Tokens, Triggered};
+use khactl_backup::{Ancestor, Catalog, FullKind, FullName, Point, Retention, SegmentName};
+use proptest::prelude::*;
+
+use crate::catalog::without;
+use crate::support::{CLUSTER, code, message, seeded};
+
+const MINUTE: i64 = 60_000;
+
+/// A target, and the clock of the clusters that write to it.
+struct Site {
+    target: Catalog,
+    now_ms: i64,
+    timelines: u64,
+}
+
+/// A cluster is its ancestors; the last one has its current revision.
+type Cluster = Vec<Ancestor>;
+
+impl Site {
+    fn new() -> (Self, Cluster) {
+        let mut site = Self {
+            target: Catalog::default(),
+            now_ms: 1_800_000_000_000,
+            timelines: 0,
+        };
+        let first = site.begin(&[], 10);
+        site.full(&first, Triggered);
+        (site, first)
+    }
+
+    fn begin(&mut self, ancestors: &[Ancestor], revision: i64) -> Cluster {
+        // IDs are in no particular order.
+        self.timelines += 1;
+        let next = Ancestor {
+            timeline: self.timelines.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            revision,
+            from_ms: self.now_ms,
+        };
+        [ancestors, &[next]].concat()
+    }
+
+    fn rotate(&mut self, cluster: &mut Cluster) {
+        *cluster = self.begin(cluster, cluster.last().unwrap().revision);
+    }
+
+    fn restore(&mut self, from: &Cluster) -> Cluster {
+        self.now_ms += MINUTE;
+        let restored = self.begin(from, self.now_ms * 1000);
+        self.full(&restored, Triggered);
+        restored
+    }
+
+    fn full(&mut self, cluster: &Cluster, kind: FullKind) -> FullName {
+        let current = cluster.last().unwrap();
+        self.now_ms = kind.stamp(self.now_ms + 1);
+        let full = FullName {
+            created_at_ms: self.now_ms,
+            timeline: current.timeline,
+            revision_from: current.revision,
+            revision: current.revision,
+        };
+        self.target.fulls.push((full, 1));
+        full
+    }
+
+    /// The clusters write for a minute.
+    fn run(&mut self, clusters: &mut [&mut Cluster]) {
+        for cluster in clusters {
+            let current = cluster.last_mut().unwrap();
+            self.target.segments.push(SegmentName {
+                timeline: current.timeline,
+                first: current.revision + 1,
+                last: current.revision + 5,
+                from_ms: self.now_ms + 1,
+                to_ms: self.now_ms + MINUTE,
+            });
+            current.revision += 5;
+        }
+        self.now_ms += MINUTE;
+    }
+
+    fn prune(&mut self, cluster: &Cluster, count: u32) {
+        let retention = Retention {
+            count,
+            ..Retention::default()
+        };
+        self.target = without(
+            &self.target,
+            &self.target.prunable(&retention, CLUSTER, cluster),
+        );
+    }
+
+    fn foreign(&self, cluster: &Cluster) -> Vec<String> {
+        let foreign = self.target.foreign(cluster).into_iter();
+        foreign.map(|(history, _)| history.id).collect()
+    }
+}
+
+fn id(cluster: &Cluster) -> String {
+    format!("{:016x}", cluster.last().unwrap().timeline)
+}
+
+fn base(catalog: &Catalog, point: Point) -> String {
+    format!("{:016x}", catalog.choose(point).unwrap().full.timeline)
+}
+
+/// Production, and a rehearsal that ran beside it and has ended.
+fn rehearsed() -> (Site, Cluster, Cluster) {
+    let (mut site, mut production) = Site::new();
+    site.run(&mut [&mut production]);
+    let mut rehearsal = site.restore(&production);
+    site.run(&mut [&mut production, &mut rehearsal]);
+    site.full(&production, Counted);
+    site.run(&mut [&mut production]);
+    (site, production, rehearsal)
+}
+
+#[test]
+fn a_cluster_restores_and_prunes_only_its_own_history() {
+    let (mut site, mut production, rehearsal) = rehearsed();
+    let (theirs, during) = (site.target.foreign(&production), site.now_ms - 90_000);
+    for _ in 0..3 {
+        let own = site.target.own(&production);
+        assert_eq!(base(&own, Point::Latest), id(&production));
+        assert_eq!(base(&own, Point::Time(site.now_ms)), id(&production));
+        assert_eq!(site.target.foreign(&production), theirs);
+        assert_eq!(site.foreign(&production), [id(&rehearsal)]);
+        // The rehearsal stays foreign after everything that overlapped it has expired.
+        production = site.restore(&production);
+        site.run(&mut [&mut production]);
+        site.full(&production, Counted);
+        site.prune(&production, 1);
+    }
+    let own = site.target.own(&production);
+    assert_eq!(own.fulls.len(), 1);
+    assert_eq!(code(own.choose(Point::Time(during))), "KHA2508");
+}
+
+#[test]
+fn a_copy_keeps_its_ancestor_up_to_the_fork_and_never_prunes_one_that_continued() {
+    let (mut site, production, mut copy) = rehearsed();
+    let before = site.target.own(&production);
+    site.run(&mut [&mut copy]);
+    site.full(&copy, Counted);
+    site.prune(&copy, 1);
+    assert_eq!(site.target.own(&production), before);
+    let own = site.target.own(&copy);
+    let early = Point::Time(production[0].from_ms + MINUTE);
+    assert_eq!(base(&own, early), id(&production));
+    assert!(!own.fulls.contains(before.fulls.last().unwrap()));
+    assert_eq!(site.foreign(&copy), [id(&production)]);
+}
+
+#[test]
+fn a_clean_host_must_choose_between_histories_that_overlap() {
+    let (mut site, production, mut rehearsal) = rehearsed();
+    let refusal = message(site.target.history(None));
+    assert!(
+        refusal.contains(&id(&production)) && refusal.contains(&id(&rehearsal)),
+        "{refusal}"
+    );
+    assert_eq!(code(site.target.history(Some("zz"))), "KHA2515");
+    for cluster in [&production, &rehearsal] {
+        let chosen = site.target.history(Some(&id(cluster))).unwrap();
+        assert_eq!(base(&chosen, Point::Latest), id(cluster));
+    }
+
+    // Production is lost, the rehearsal outlives it, and production is restored.
+    site.run(&mut [&mut rehearsal]);
+    let restored = site.restore(&production);
+    assert_eq!(site.foreign(&restored), [id(&rehearsal)]);
+    // Without the record, as after a restore by 0.2.0, neither is taken for its parent.
+    let unrecorded = restored[restored.len() - 1..].to_vec();
+    assert_eq!(site.foreign(&unrecorded), [id(&production), id(&rehearsal)]);
+    assert_eq!(site.target.histories().len(), 3);
+}
+
+#[test]
+fn restores_one_after_another_are_one_history() {
+    let (mut site, mut cluster) = Site::new();
+    for _ in 0..3 {
+        site.run(&mut [&mut cluster]);
+        cluster = site.restore(&cluster);
+    }
+    assert_eq!(site.target.history(None).unwrap(), site.target);
+    assert_eq!(site.target.own(&cluster), site.target);
+    assert_eq!(site.target.own(&cluster[3..]), site.target);
+}
+
+#[test]
+fn a_restore_falls_back_only_within_a_range() {
+    let (mut site, mut cluster) = Site::new();
+    let first = site.target.fulls[0].0;
+    site.run(&mut [&mut cluster]);
+    site.rotate(&mut cluster);
+    site.full(&cluster, Triggered);
+    site.run(&mut [&mut cluster]);
+    let fall_back = |target: &Catalog| target.fall_back(&target.choose(Point::Latest).unwrap());
+    let earlier = fall_back(&site.target).unwrap();
+    assert_eq!(
+        (earlier.full, &earlier.segments),
+        (first, &site.target.segments)
+    );
+    assert_eq!(site.target.fall_back(&earlier), None);
+
+    // The segments of a timeline that 0.2.0 began lack the new keys.
+    let mut released = site.target.clone();
+    released.fulls[1].0.created_at_ms += 10;
+    assert_eq!((released.ranges().len(), fall_back(&released)), (2, None));
+    site.target.segments.remove(0);
+    assert_eq!(fall_back(&site.target), None);
+}
+
+#[test]
+fn triggered_backups_are_bounded_and_expire_with_the_counted_one_before_them() {
+    let (mut site, mut cluster) = Site::new();
+    for kind in [Tokens, Triggered].repeat(30) {
+        site.run(&mut [&mut cluster]);
+        site.full(&cluster, kind);
+        site.prune(&cluster, 2);
+    }
+    assert_eq!(site.target.fulls.len(), 1 + 2);
+    for expected in [1 + 2 + 1, 2] {
+        site.run(&mut [&mut cluster]);
+        site.full(&cluster, Counted);
+        site.prune(&cluster, 2);
+        assert_eq!(site.target.fulls.len(), expected);
+    }
+}
+
+proptest! {
+    #![proptest_config(seeded(100))]
+
+    #[test]
+    fn only_counted_backups_shorten_the_range(steps in prop::collection::vec(0..8_u8, 1..60), count in 1..4_u32) {
+        let (mut site, mut cluster) = Site::new();
+        let mut counted = vec![site.now_ms];
+        for step in steps {
+            match step {
+                0 => counted.push(site.full(&cluster, Counted).created_at_ms),
+                1 | 2 => drop(site.full(&cluster, Tokens)),
+                3 | 4 => drop(site.full(&cluster, Triggered)),
+                5 => site.rotate(&mut cluster),
+                _ => {}
+            }
+            site.run(&mut [&mut cluster]);
+            site.prune(&cluster, count);
+            let oldest = counted[counted.len().saturating_sub(count as usize)];
+            let ranges: Vec<_> = site.target.ranges().iter().map(|r| (r.from_ms, r.to_ms)).collect();
+            prop_assert_eq!(ranges, [(oldest, site.now_ms)]);
+            prop_assert_eq!(site.foreign(&cluster), [""; 0]);
+        }
+    }
+}

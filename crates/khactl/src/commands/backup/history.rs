@@ -1,0 +1,42 @@
+//! `khactl backup delete-history`.
+
+use std::io::{self, IsTerminal};
+
+use khactl_proto::v1::DeleteHistoryRequest;
+use serde_json::json;
+
+use super::NEEDS_CONFIRMATION;
+use crate::commands::confirmation::confirm;
+use crate::connection::Agent;
+use crate::failure::Failure;
+use crate::output::Output;
+use crate::refusal::failure;
+
+const DOING: &str = "delete a foreign backup history";
+
+pub(super) async fn delete(
+    agent: &Agent,
+    id: &str,
+    yes: bool,
+    output: Output,
+) -> Result<(), Failure> {
+    let delete = async |confirmed| {
+        let id = id.to_owned();
+        let mut client = agent.backups().await?;
+        let answer = client.delete_history(DeleteHistoryRequest { id, confirmed });
+        answer
+            .await
+            .map_err(|status| failure(agent, DOING, &status))
+    };
+    let answer = match delete(yes).await {
+        Err(refusal) if refusal.code == NEEDS_CONFIRMATION && io::stdin().is_terminal() => {
+            confirm(&refusal.doing, &refusal.wrong, "delete")?;
+            delete(true).await
+        }
+        outcome => outcome,
+    };
+    let lines = answer?.into_inner().lines;
+    output.show(&json!({ "history": id, "results": lines }), || {
+        lines.join("\n")
+    })
+}
