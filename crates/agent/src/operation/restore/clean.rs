@@ -9,6 +9,7 @@ use khactl_model::rehearsal::{self, LIMITS};
 use khactl_model::spec::{ClusterSpec, Mode, TargetSpec, ValidSpec};
 use khactl_model::state::{ClusterState, Key, Origin, PENDING_READ_KEYS, READ_KEYS};
 use khactl_plan::backup::reused_address;
+use khactl_plan::keys::requested;
 use khactl_plan::{encryption, spec_files};
 use khactl_proto::v1;
 use std::net::IpAddr;
@@ -370,6 +371,11 @@ fn seed(
     let dropped = [READ_KEYS, PENDING_READ_KEYS, rehearsal::MARKER];
     seed.secrets
         .retain(|name, _| !dropped.contains(&name.as_str()));
+    // This record refers to the backup's journal, which does not carry over.
+    if let Some(request) = seed.secrets.get_mut(requested::SECRET) {
+        let keys = [requested::remaining(state), state.rotating()].concat();
+        request.public_pem = requested::record(&ClusterState::default(), &keys, now_ms);
+    }
     let restored = contents.encryption()?;
     // Segments may hold Secrets under the next key, and an abort of the rotation would discard it.
     let may_discard = state.next_key(Key::Encryption).is_some();
