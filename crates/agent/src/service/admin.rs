@@ -312,6 +312,7 @@ impl Admin for AdminService {
         let doing = "create a token";
         let actor = self.actor(&request);
         let node = self.node(doing)?;
+        super::enrol::refuse_in_rehearsal(doing, &node.state())?;
         let request = request.into_inner();
         if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
             return Err(Refused::new(
