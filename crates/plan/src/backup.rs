@@ -5,6 +5,7 @@ pub mod restore;
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentState, Facts, HostReport};
+use khactl_model::rehearsal;
 use khactl_model::spec::{BackupSpec, Schedule};
 use khactl_model::state::{ClusterState, DrillResult, Host, Role};
 use khactl_model::status::{BackupStatus, ClusterStatus, Problem};
@@ -97,6 +98,15 @@ pub fn describe(
     let backups = &state.backups;
     backup.last_full.clone_from(&backups.last_full);
     backup.last_drill.clone_from(&backups.last_drill);
+    // The advice below is wrong for a copy: its former hosts are still in service.
+    if rehearsal::is_rehearsal(state) {
+        status.advisories.insert(0, rehearsal::advisory());
+        status.backup = Some(BackupStatus {
+            host: None,
+            ..backup
+        });
+        return;
+    }
     if let Some(spec) = spec {
         let due_ms = full_due_ms(spec, state);
         backup.next_full_at_ms = due_ms;
@@ -164,7 +174,7 @@ pub fn describe(
         {
             text = format!("{text}; {reuse}");
         }
-        let advice = "keep the former hosts switched off, and wipe their disks";
+        let advice = "keep the former hosts switched off, and wipe their disks once you have verified the restored cluster";
         status
             .advisories
             .push(note(problem::RESTORED, "", text, advice));

@@ -3,6 +3,7 @@
 
 mod arguments;
 mod backup;
+mod clean_restore;
 mod ending;
 mod engine;
 mod etcd_data;

@@ -192,8 +192,9 @@ fn a_committed_restore_is_never_rolled_back_and_blocks_no_maintenance() {
     cluster.end("cp3", Etcd, 1);
     cluster.facts.get_mut("cp3").unwrap().etcd_data = false;
     run(&mut cluster, 200, |report, _| crash(report, KubeApiserver));
-    let generations = HOSTS.map(|host| cluster.facts[host].etcd_generation);
-    assert_eq!(generations, [7, 7, 8], "cp3 is repaired");
+    let replaced = HOSTS.map(|host| cluster.facts[host].etcd_generation != 7);
+    assert_eq!(replaced, [false, false, true], "cp3 is repaired");
+    assert!(cluster.runs("cp3", Etcd));
     assert_eq!(restore(&cluster).1.state, OperationState::Running);
 }
 

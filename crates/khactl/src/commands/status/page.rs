@@ -47,8 +47,13 @@ fn head(status: &ClusterStatus) -> String {
         "" => String::new(),
         fencing => format!(" ({fencing})"),
     };
+    let is_copy = status
+        .advisories
+        .iter()
+        .any(|it| it.code == khactl_model::rehearsal::REHEARSAL);
+    let copy = if is_copy { " (rehearsal copy)" } else { "" };
     let cluster = format!(
-        "cluster  {}: {leader}, spec revision {}, feature level {}",
+        "cluster  {}{copy}: {leader}, spec revision {}, feature level {}",
         status.cluster, status.revision, status.feature_level
     );
     let cluster = match status.endpoint.as_str() {
