@@ -34,6 +34,14 @@ pub(crate) struct Taken<W> {
     pub warnings: Vec<String>,
 }
 
+/// A client of the cluster's etcd, for sizes and positions. Data for a backup comes from [`trusted_etcd`].
+///
+/// # Errors
+/// This host has no certificate for it yet.
+pub(crate) fn etcd(doing: &str, node: &Node) -> Result<EtcdClient, Refused> {
+    etcd_without(doing, node, &BTreeSet::new())
+}
+
 /// The hosts whose etcd data must not be backed up, by this host's last comparison of the members' hashes.
 pub(crate) fn suspects(node: &Node) -> BTreeSet<u64> {
     let comparison = node.etcd_view.borrow().comparison.clone();
@@ -45,7 +53,7 @@ pub(crate) fn suspects(node: &Node) -> BTreeSet<u64> {
 ///
 /// # Errors
 /// All members are suspect, or this host has no certificate for etcd yet.
-pub(crate) fn etcd(doing: &str, node: &Node) -> Result<EtcdClient, Refused> {
+pub(crate) fn trusted_etcd(doing: &str, node: &Node) -> Result<EtcdClient, Refused> {
     etcd_without(doing, node, &suspects(node))
 }
 
