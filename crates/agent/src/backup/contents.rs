@@ -208,10 +208,11 @@ impl Contents {
             .iter()
             .map(|(file, content)| (&file.path, sha256_hex(content)))
             .collect();
-        let secrets = self.state.secrets.iter();
+        let mut secrets = self.state.secrets.clone();
+        secrets.remove(super::ancestors::TIMELINES);
         let keys = (
             &self.state.authorities,
-            Vec::from_iter(secrets.filter(|(name, _)| *name != super::ancestors::TIMELINES)),
+            secrets,
             sha256_hex(self.sealing.bytes()),
         );
         let sets = self.state.manifests.sets.iter();

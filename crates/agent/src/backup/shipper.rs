@@ -272,7 +272,7 @@ impl Shipper<'_> {
             value: change.value.unwrap_or_default(),
             leased: change.lease != 0,
         });
-        let Some(Unshipped { builder, .. }) = &mut self.building else {
+        let Some(Unshipped { builder, .. }) = self.building.as_mut() else {
             return Ok(());
         };
         builder

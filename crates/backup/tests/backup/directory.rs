@@ -51,7 +51,7 @@ pub(crate) async fn check_contract(target: &dyn Target, own: &dyn Target) {
     assert_eq!(get(target, &old.path(CLUSTER)).await.unwrap(), b"archive");
     assert_eq!(target.read(&segments[0].path(CLUSTER)).await.unwrap(), b"");
 
-    let paths = catalog.prunable(&Retention::default(), CLUSTER);
+    let paths = catalog.prunable(&Retention::default(), CLUSTER, &crate::catalog::OWN);
     target.delete(&paths).await.unwrap();
     target.delete(&paths[..1]).await.unwrap();
     let rest = read(CLUSTER).await;
