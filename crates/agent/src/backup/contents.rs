@@ -118,7 +118,6 @@ impl Contents {
     }
 
     /// The files that a host needs to run `spec`: those that its arguments name, and what the files of these flags referred to.
-    #[allow(dead_code)]
     pub(crate) fn files_for(&self, spec: &ValidSpec) -> Vec<ArgumentFile> {
         let former = self.state.spec_of_data();
         let named: BTreeSet<_> = former.iter().flat_map(uses).collect();
