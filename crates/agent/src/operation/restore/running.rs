@@ -94,10 +94,6 @@ async fn asked_for(request: &v1::RestoreRequest) -> Params {
         "" => point,
         history => format!("{point} of history {history}"),
     };
-    let point = match request.history.as_str() {
-        "" => point,
-        history => format!("{point} in history {history}"),
-    };
     let mut params = BTreeMap::from([
         (SOURCE.to_owned(), request.source.clone()),
         (POINT.to_owned(), point),
