@@ -1,5 +1,6 @@
 //! `khactl operation`: the journal.
 
+use khactl_model::command::OperationKind;
 use khactl_model::state::{Operation, OperationState};
 use khactl_model::status::JournalEntry;
 use khactl_proto::v1::{AbortOperationRequest, PauseOperationRequest, ReadJournalRequest};
@@ -90,7 +91,10 @@ fn list(entries: &[JournalEntry]) -> String {
         vec![
             id.to_string(),
             operation.kind.as_str().to_owned(),
-            subject(operation),
+            // The other parameters of an init only tell reruns apart, and are too wide for a table.
+            subject(operation, |name| {
+                operation.kind != OperationKind::Init || name == "source"
+            }),
             state(operation),
             operation
                 .steps
@@ -111,7 +115,7 @@ fn show(JournalEntry { id, operation }: &JournalEntry) -> String {
     let head = format!(
         "{id}: {} of {}, {}, started {} by {}",
         operation.kind.as_str(),
-        subject(operation),
+        subject(operation, |_| true),
         state(operation),
         time(operation.started_at_ms),
         operation.actor
@@ -127,8 +131,8 @@ fn show(JournalEntry { id, operation }: &JournalEntry) -> String {
     format!("{head}\n\n{}", table(&["STEP", "STATE", "AT", ""], rows))
 }
 
-/// Its host or all hosts, and its parameters.
-fn subject(operation: &Operation) -> String {
+/// Its host or all hosts, and the parameters that are `shown`.
+fn subject(operation: &Operation, shown: impl Fn(&str) -> bool) -> String {
     let hosts = if operation.host_name.is_empty() {
         "all hosts"
     } else {
@@ -137,6 +141,7 @@ fn subject(operation: &Operation) -> String {
     let params = operation
         .params
         .iter()
+        .filter(|(name, _)| shown(name))
         .map(|(name, value)| format!(", {name} {value}"));
     [hosts.to_owned()].into_iter().chain(params).collect()
 }
