@@ -42,7 +42,11 @@ fn long_replaced_data_survives_further_restores_and_comes_back_with_its_keys() {
     let apply = |text: String| {
         cluster.write("cp1", SPEC, &text);
         cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
-        cluster.await_rollout(1);
+        // With read keys, the API server's flag names a copy of the file, which `await_rollout` does not expect.
+        until("the rollout has finished", LONG, || {
+            let operations = cluster.leaders_status()?.operations;
+            operations.iter().all(|it| it.state == "done").then_some(())
+        });
     };
     cluster.form_from(&spec(&[1], ""));
     let token = cluster.create_shop();
