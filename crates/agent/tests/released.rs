@@ -161,8 +161,8 @@ fn assert_unseals(state: &ClusterState, sealing: &SealingKey) {
     }
 }
 
-/// The manifest and the cluster state of an archive, whose keys must open.
-fn open_archive(path: &Path, keys: &Keys) -> (Manifest, Arc<ClusterState>) {
+/// The manifest, the cluster state and the etcd snapshot of an archive, whose keys must open.
+fn open_archive(path: &Path, keys: &Keys) -> (Manifest, Arc<ClusterState>, Vec<u8>) {
     let mut snapshot = Vec::new();
     let file = fs::File::open(path).unwrap();
     let opened = read_archive(file, keys, None, &mut snapshot, u64::MAX).unwrap();
@@ -171,7 +171,16 @@ fn open_archive(path: &Path, keys: &Keys) -> (Manifest, Arc<ClusterState>) {
     machine.restore(&opened.entries["state.json"]).unwrap();
     let sealing = SealingKey::from_slice(&opened.entries["sealing.key"]).unwrap();
     assert_unseals(machine.state(), &sealing);
-    (opened.manifest, Arc::clone(machine.state()))
+    (opened.manifest, Arc::clone(machine.state()), snapshot)
+}
+
+/// `bytes` from the first occurrence of `text` on.
+#[track_caller]
+fn from_text<'a>(bytes: &'a [u8], text: &str) -> &'a [u8] {
+    let at = bytes
+        .windows(text.len())
+        .position(|found| found == text.as_bytes());
+    &bytes[at.unwrap_or_else(|| panic!("{text} is not in the backup"))..]
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +199,8 @@ async fn a_target_from_a_rotation_restores_each_secret_with_its_key() {
     });
     for (number, (secret, point)) in points.chain([("switch", Point::Latest)]).enumerate() {
         let chain = catalog.choose(point).unwrap();
-        let (manifest, state) = open_archive(&root.join(chain.full.path(&cluster_id)), &keys);
+        let (manifest, state, snapshot) =
+            open_archive(&root.join(chain.full.path(&cluster_id)), &keys);
         let rotating = if secret == "before-rotation" {
             &[]
         } else {
@@ -203,11 +213,15 @@ async fn a_target_from_a_rotation_restores_each_secret_with_its_key() {
             .unwrap();
         let name = format!("/registry/secrets/default/{secret}");
         let mut changes = read_changes(&changes).unwrap().map(Result::unwrap);
-        let stored = changes.find(|change| change.key == name.as_bytes());
-        let stored =
-            stored.unwrap_or_else(|| panic!("{secret} is not in the segments up to {point}"));
+        let changed = changes.find(|change| change.key == name.as_bytes());
+        // The first Secret is older than its full backup. In a snapshot, the value follows the key.
+        assert_eq!(changed.is_none(), secret == "before-rotation", "{secret}");
+        let stored = match &changed {
+            Some(change) => &change.value[..],
+            None => from_text(from_text(&snapshot, &name), "k8s:enc:"),
+        };
         assert_eq!(
-            key_of(&stored.value),
+            key_of(stored),
             state.active_key(Key::Encryption).unwrap().public_pem,
             "{secret}"
         );
