@@ -41,6 +41,7 @@ fn conda_a_kubeadm_cluster_is_imported_and_keeps_its_credentials() {
     cluster
         .khactl("cp1", &import("/etc/khactl", SNAPSHOT))
         .refused_with("KHA2529");
+    cluster.sh("cp1", &format!("cp {SNAPSHOT} /etc/another.db"));
     let running = cluster.start("cp1", "khactl", &import(DIRECTORY, SNAPSHOT));
     assert!(running.shows(LONG, |line| line.contains("etcd: started")));
     cluster
