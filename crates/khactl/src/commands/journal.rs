@@ -91,9 +91,11 @@ fn list(entries: &[JournalEntry]) -> String {
         vec![
             id.to_string(),
             operation.kind.as_str().to_owned(),
-            // The other parameters of an init only tell reruns apart, and are too wide for a table.
-            subject(operation, |name| {
-                operation.kind != OperationKind::Init || name == "source"
+            // The other parameters of these kinds mostly tell reruns apart, and are too wide for a table.
+            subject(operation, |name| match operation.kind {
+                OperationKind::Init => name == "source",
+                OperationKind::Restore => matches!(name, "source" | "point"),
+                _ => true,
             }),
             state(operation),
             operation
