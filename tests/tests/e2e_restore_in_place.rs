@@ -97,7 +97,7 @@ fn long_a_restore_checks_every_disk_rolls_back_a_stall_and_ends_beside_a_broken_
     const POLICY: &str = "/etc/khactl/audit.yaml";
     let cluster = Cluster::boot("inplace", 3);
     for host in ["cp1", "cp2", "cp3"] {
-        let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: None}]}";
+        let policy = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: None}]\n";
         cluster.write_readable(host, POLICY, policy);
     }
     let mount =
