@@ -213,10 +213,10 @@ async fn a_target_from_a_rotation_restores_each_secret_with_its_key() {
             .unwrap();
         let name = format!("/registry/secrets/default/{secret}");
         let mut changes = read_changes(&changes).unwrap().map(Result::unwrap);
-        let changed = changes.find(|change| change.key == name.as_bytes());
+        let newest = changes.find(|change| change.key == name.as_bytes());
         // The first Secret is older than its full backup. In a snapshot, the value follows the key.
-        assert_eq!(changed.is_none(), secret == "before-rotation", "{secret}");
-        let stored = match &changed {
+        assert_eq!(newest.is_none(), secret == "before-rotation", "{secret}");
+        let stored = match &newest {
             Some(change) => &change.value[..],
             None => from_text(from_text(&snapshot, &name), "k8s:enc:"),
         };
