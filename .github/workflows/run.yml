@@ -1,0 +1,42 @@
+# Runs a command in the checkout, as root on Debian 12. The tests need namespaces, cgroups and loop devices, so the container is privileged.
+name: Run
+
+on:
+  workflow_call:
+    inputs:
+      command:
+        type: string
+        required: true
+      minutes:
+        type: number
+        default: 360
+
+permissions:
+  contents: read
+
+jobs:
+  run:
+    runs-on: ubuntu-24.04
+    timeout-minutes: ${{ inputs.minutes }}
+    container:
+      image: debian:12
+      # Overlay mounts need a file system that is not itself an overlay.
+      options: --privileged --init --volume /dev:/dev --volume /var/lib/khactl-lab --volume /cache
+    env:
+      KHACTL_CACHE: /cache
+    steps:
+      - name: Install what the steps below need
+        run: apt-get update && apt-get install -y --no-install-recommends bzip2 ca-certificates curl git jq make
+      - uses: actions/checkout@v4
+        with:
+          # The upgrade tests build the released versions from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Run
+        env:
+          COMMAND: ${{ inputs.command }}
+        run: git config --global --add safe.directory "$PWD" && bash -euo pipefail -c "$COMMAND"
