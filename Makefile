@@ -21,10 +21,10 @@ QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)
 # Lab workers need Kubernetes 1.32 or newer.
-ANY_RELEASE := binary(/^e2e_/) and not binary(e2e_workers) and $(QUICK)
+ANY_RELEASE := $(if $(BRIEF),($(PER_RELEASE)),binary(/^e2e_/) and not binary(e2e_workers)) and $(QUICK)
 # Scripts that are newer than the check.
 SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint scripts/browser \
-  scripts/monitoring-lint crates/lab/src/node/*.sh
+  scripts/monitoring-lint scripts/parts crates/lab/src/node/*.sh
 KHACTL_WORKERS ?= 2
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -56,9 +56,8 @@ lab: build kube ## start three hosts and two workers, kill the VIP holder and th
 test: rocksdb kube ## unit, property and root tests, and an end-to-end test of each capability (as root)
 	@scripts/test '$(QUICK)'
 
-test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-end tests on each other release
-	@$(MAKE) --no-print-directory --jobs=1 --keep-going test-long test-upgrade test-rollout test-releases \
-	  ANY_RELEASE='$(PER_RELEASE)'
+test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
+	@scripts/parts test-long test-upgrade test-rollout $(foreach release,$(RELEASES),'test-releases RELEASES=$(release) BRIEF=1')
 
 test-long: rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
 	@scripts/setup browser
