@@ -4,14 +4,14 @@ use khactl_model::command::ChangeFiles;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{FileSpec, ValidSpec};
 use khactl_model::state::ClusterState;
-use khactl_pki::{AuthorityName, ServiceAccountKeys};
+use khactl_pki::{AuthorityName, SealingKey, ServiceAccountKeys};
+use khactl_plan::argument_files::FileUse;
 use khactl_plan::overrides::{self, Anchor};
 use khactl_plan::spec_files;
 use std::collections::BTreeMap;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-use crate::backup::contents::Contents as Backup;
 use crate::config::Config;
 use crate::pki::issue;
 use crate::refused::Refused;
@@ -31,9 +31,16 @@ pub(crate) fn content(node: Option<&Node>, file: &FileSpec) -> Option<Zeroizing<
     }
 }
 
+/// Where a backup has the contents of files.
+pub(crate) struct Backup<'a> {
+    pub state: &'a ClusterState,
+    pub sealing: &'a SealingKey,
+    pub files: &'a [(FileUse, Zeroizing<Vec<u8>>)],
+}
+
 /// The content of a file: from the spec, or else from the secrets in a backup.
 pub(crate) fn content_in(backup: &Backup, file: &FileSpec) -> Option<Zeroizing<Vec<u8>>> {
-    let stored = || issue::secret(&backup.state, &backup.sealing, &file.secret_name()).ok();
+    let stored = || issue::secret(backup.state, backup.sealing, &file.secret_name()).ok();
     content(None, file).or_else(stored)
 }
 
@@ -85,7 +92,7 @@ pub(crate) fn refuse_in_restore(
         }),
     };
     let present = backup.state.readable_spec();
-    let cluster = Some(&*backup.state).zip(present.as_ref());
+    let cluster = Some(backup.state).zip(present.as_ref());
     check_overrides(doing, config, cluster, next, found)
 }
 

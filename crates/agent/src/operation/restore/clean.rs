@@ -151,7 +151,7 @@ async fn create(
     }
     require_compatible(&verified, &spec)?;
     if !request.spec_yaml.is_empty() {
-        preflight::spec_files::refuse_in_restore(DOING, &agent.config, backup, &spec)?;
+        preflight::spec_files::refuse_in_restore(DOING, &agent.config, &files_in(backup), &spec)?;
     }
     let tools = Prepared::check(agent, &spec, &verified.data).await?;
     refuse_living(&backup.state, own_address, rehearsal).await?;
@@ -259,8 +259,17 @@ fn live_encryption(
     let arguments = &spec.control_plane.api_server.extra_args;
     let named = arguments.get(encryption::FLAG).map(String::as_str);
     let entry = named.and_then(|path| spec_files::at(spec, ComponentName::KubeApiserver, path));
-    let content = entry.and_then(|entry| preflight::spec_files::content_in(backup, entry));
+    let content =
+        entry.and_then(|entry| preflight::spec_files::content_in(&files_in(backup), entry));
     content.map_or_else(|| contents::read_encryption(DOING, named), Ok)
+}
+
+fn files_in(backup: &Contents) -> preflight::spec_files::Backup<'_> {
+    preflight::spec_files::Backup {
+        state: &backup.state,
+        sealing: &backup.sealing,
+        files: &backup.files,
+    }
 }
 
 /// The operator's spec or else the backup's, and its name for messages.
