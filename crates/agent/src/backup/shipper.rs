@@ -210,7 +210,7 @@ impl Shipper<'_> {
     }
 
     /// Where to continue, highest first: where each target's part of this timeline ends, since segments that overlap do no harm.
-    /// If no target has it yet, where the one before it ends, so that the restorable range goes on.
+    /// If no target has it yet, where the one before it ends, so that the restorable range continues.
     async fn ends_of_targets(&self, position: Position) -> Vec<i64> {
         let state = self.node.state();
         let timeline = create::timeline(&state, position.cluster_id);

@@ -35,7 +35,7 @@ pub struct History {
     pub to_ms: i64,
     /// The number of its full backups.
     pub fulls: usize,
-    /// Whether it began with a restore while an older history went on.
+    /// Whether it began with a restore while an older history continued.
     pub forked: bool,
 }
 
