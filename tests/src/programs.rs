@@ -16,7 +16,7 @@ pub(crate) const BUNDLE: &str = "kube/bundles/v1.34.3";
 pub fn programs_dir() -> PathBuf {
     let dir = match std::env::var_os("KHACTL_PROGRAMS") {
         Some(dir) => PathBuf::from(dir),
-        // target/debug/deps/e2e_…
+        // target/debug/deps/e2e-…
         None => match std::env::current_exe() {
             Ok(test) => test
                 .ancestors()

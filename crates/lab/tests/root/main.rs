@@ -1,0 +1,5 @@
+//! Tests of the lab. They need root.
+
+mod lab;
+mod node;
+mod oracle;

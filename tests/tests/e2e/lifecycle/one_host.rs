@@ -1,0 +1,186 @@
+//! One host with the secure settings: a short pass through an upgrade, a rotation of every key and a restore.
+
+use khactl_model::spec::RECOMMENDED_SECURITY;
+use khactl_tests::{BundleCopy, Cluster, SOON, SPEC, by_tier, until};
+
+use super::{
+    a_new_secret_is_nowhere_on_disk, arguments, assert_all_encrypted, assert_canary, khactl,
+    kubectl,
+};
+
+const FILES: &str = "    apiServer:\n      extraArgs: {token-auth-file: /var/lib/khactl/pki/kube-apiserver/files/note}\n  files:\n    note: {content: \"a,b,c\"}\n";
+const SAFETY_BACKUP: &str = "/var/lib/khactl/safety-backup/before-upgrade.tar.zst";
+
+#[test]
+fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_restore() {
+    let cluster = Cluster::boot("harden", 1);
+    let plain = format!("{}{FILES}", cluster.spec().yaml());
+    cluster.form_from(&format!("{plain}{RECOMMENDED_SECURITY}"));
+    a_new_secret_is_nowhere_on_disk(&cluster);
+    let first_key = assert_all_encrypted(&cluster);
+    the_settings_are_in_effect(&cluster);
+    a_short_lived_user_has_only_the_rights_of_a_binding(&cluster);
+    cluster.write(
+        "cp1",
+        SPEC,
+        &format!(
+            "{plain}{}",
+            RECOMMENDED_SECURITY.replace("encryptSecrets: true", "encryptSecrets: false")
+        ),
+    );
+    let kept = khactl(&cluster, "cp1", &format!("config apply -f {SPEC}")).ok();
+    assert!(kept.contains("encryption cannot be turned off"), "{kept}");
+
+    cluster.step("an upgrade");
+    let next = BundleCopy::make();
+    let apply = format!("upgrade apply --bundle {}", next.path());
+    khactl(&cluster, "cp1", &apply).refused_with("KHA0914");
+    khactl(&cluster, "cp1", &format!("{apply} --yes")).ok();
+    for component in ["etcd", "kube-apiserver", "kube-scheduler"] {
+        assert!(arguments(&cluster, "cp1", component).starts_with(&next.path()));
+    }
+    assert_eq!(
+        cluster
+            .sh("cp1", &format!("stat -c %a {SAFETY_BACKUP}"))
+            .trim(),
+        "600"
+    );
+
+    cluster.step("every key is rotated");
+    let keys = || cluster.status("cp1").unwrap().keys;
+    let (before, signer) = (
+        keys(),
+        cluster.status("cp1").unwrap().backup.unwrap().signer,
+    );
+    khactl(&cluster, "cp1", "certs rotate-ca all").refused_with("KHA2353");
+    khactl(&cluster, "cp1", "certs rotate-ca all --yes").ok();
+    khactl(&cluster, "cp1", "certs continue").ok();
+    assert!(
+        khactl(&cluster, "cp1", "certs continue")
+            .ok()
+            .contains("continue --drop")
+    );
+    assert!(keys().iter().any(|key| key.state == "previous"));
+    khactl(&cluster, "cp1", "certs continue --drop").ok();
+    assert!(!cluster.kubectl(&["get", "namespaces"]).is_ok());
+    cluster.client_kubeconfig("cp1");
+    assert_eq!(keys().len(), before.len());
+    assert!(
+        keys()
+            .iter()
+            .all(|key| key.name == "lease-key" || !before.contains(key))
+    );
+    assert_ne!(assert_all_encrypted(&cluster), first_key);
+    assert_canary(&cluster);
+
+    if by_tier(false, true, true) {
+        certificates_are_renewed_without_a_restart(&cluster);
+        cluster.step("the backup from before the rotation is restored");
+        kubectl(&cluster, "delete secret canary");
+        khactl(
+            &cluster,
+            "cp1",
+            &format!("backup restore {SAFETY_BACKUP} --signer {signer} --yes"),
+        )
+        .ok();
+        assert_canary(&cluster);
+    }
+    cluster.step("a restore on a clean host");
+    khactl(
+        &cluster,
+        "cp1",
+        "backup create --unencrypted --out /etc/khactl/last.tar.zst",
+    )
+    .ok();
+    khactl(&cluster, "cp1", "reset --force --yes").ok();
+    until("the agent is idle", SOON, || {
+        khactl(&cluster, "cp1", "status")
+            .stderr
+            .contains("KHA3050")
+            .then_some(())
+    });
+    khactl(
+        &cluster,
+        "cp1",
+        "backup restore /etc/khactl/last.tar.zst --yes",
+    )
+    .ok();
+    assert_canary(&cluster);
+    assert_eq!(
+        cluster.sh(
+            "cp1",
+            "find /var/lib/khactl/pki -name 'note*' -exec cat {} +"
+        ),
+        "a,b,c"
+    );
+}
+
+fn the_settings_are_in_effect(cluster: &Cluster) {
+    assert!(
+        !cluster
+            .kubectl(&["get", "--raw", "/debug/pprof/cmdline"])
+            .is_ok()
+    );
+    cluster.sh("cp1", "grep -q secrets /var/log/khactl/audit/*.log");
+    for port in [10257, 10259] {
+        let ca = "/var/lib/khactl/pki/kube-scheduler/kubernetes-ca.crt";
+        cluster.sh(
+            "cp1",
+            &format!("curl -fsS --noproxy '*' --cacert {ca} https://127.0.0.1:{port}/healthz"),
+        );
+    }
+    assert!(
+        cluster
+            .status("cp1")
+            .unwrap()
+            .advisories
+            .iter()
+            .all(|found| found.code != "KHA3305")
+    );
+}
+
+fn a_short_lived_user_has_only_the_rights_of_a_binding(cluster: &Cluster) {
+    let file = "/etc/khactl/dev.conf";
+    cluster.sh(
+        "cp1",
+        &format!("khactl kubeconfig --user dev --group ops --ttl 10m >{file}"),
+    );
+    let certificate = format!("awk '/client-certificate-data/ {{print $2}}' {file} | base64 -d");
+    cluster.sh("cp1", &format!("{certificate} | openssl x509 -checkend 60; ! {certificate} | openssl x509 -checkend 601"));
+    let may_list = |wanted: bool| {
+        let list = || {
+            cluster.run(
+                "cp1",
+                "kubectl",
+                &["--kubeconfig", file, "get", "--raw", "/api/v1/namespaces"],
+            )
+        };
+        until("the rights follow the binding", SOON, || {
+            (list().is_ok() == wanted).then_some(())
+        });
+    };
+    kubectl(
+        cluster,
+        "create clusterrolebinding ops --clusterrole=cluster-admin --group=ops",
+    );
+    may_list(true);
+    kubectl(cluster, "delete clusterrolebinding ops");
+    may_list(false);
+}
+
+fn certificates_are_renewed_without_a_restart(cluster: &Cluster) {
+    let (pids, before) = (
+        cluster.component_pids("cp1"),
+        cluster.status("cp1").unwrap().certificates,
+    );
+    khactl(cluster, "cp1", "certs renew").ok();
+    let after = cluster.status("cp1").unwrap().certificates;
+    assert!(
+        before
+            .iter()
+            .zip(&after)
+            .all(|(old, new)| new.not_after_s > old.not_after_s),
+        "{after:?}"
+    );
+    assert_eq!(cluster.component_pids("cp1"), pids);
+}

@@ -1,0 +1,37 @@
+//! End-to-end tests: real etcd and Kubernetes on lab hosts. They need root.
+
+mod backup;
+mod bad_input;
+mod bundle;
+mod clients;
+mod cluster;
+mod config;
+mod etcd;
+mod external;
+mod failover;
+mod histories;
+mod lab;
+mod leave;
+mod lifecycle;
+mod manifests;
+mod membership;
+mod monitoring;
+mod operations;
+mod partition;
+mod preflight;
+mod reconfigure;
+mod rehearsal;
+mod releases;
+mod repair;
+mod restore;
+mod restore_in_place;
+mod resume;
+mod rollout;
+mod sizes;
+mod supervision;
+mod takeover;
+mod transfer;
+mod upgrade;
+mod watch;
+mod workers;
+mod writes;

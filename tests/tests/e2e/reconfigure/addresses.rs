@@ -1,0 +1,130 @@
+//! The certificate's names, the VIP and the hosts' own addresses.
+
+use std::fs;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use khactl_lab::oracle::Oracle;
+use khactl_tests::{Cluster, LONG, SOON, until};
+
+use super::{Spec, VIP, await_answer};
+
+const NEW_VIP: &str = "10.77.0.101";
+
+pub(crate) fn the_vip_and_the_names_change_without_a_restart(cluster: &Cluster, spec: &mut Spec) {
+    cluster.step("the VIP and a name change");
+    let vips = [VIP, NEW_VIP].map(|vip| vip.parse::<IpAddr>().expect("an address"));
+    let oracle = Oracle::start(cluster.lab(), &vips).expect("the oracle");
+    let saw = |vip| {
+        let answers = oracle.answers().expect("the oracle's answers");
+        answers
+            .spans()
+            .iter()
+            .any(|span| span.vip == vip)
+            .then_some(())
+    };
+    until("the oracle sees the VIP", SOON, || saw(vips[0]));
+    let pids = || {
+        cluster
+            .names()
+            .iter()
+            .map(|host| cluster.component_pids(host).remove("kube-apiserver"))
+            .collect::<Vec<_>>()
+    };
+    let before = pids();
+
+    (spec.vip, spec.sans) = (NEW_VIP, "new.example.org");
+    for command in [&["diff"][..], &["apply", "--dry-run"], &["apply"]] {
+        let told = spec.config(cluster, command).ok();
+        let parts = [
+            "kubelet.conf",
+            "https://10.77.0.101:6443",
+            "as old.example.org",
+        ];
+        assert!(parts.iter().all(|part| told.contains(part)), "{told}");
+    }
+    await_answer(cluster, NEW_VIP, &[]);
+    for host in cluster.lab().hosts() {
+        let address = host.address().to_string();
+        await_answer(cluster, &address, &["--tls-server-name", "new.example.org"]);
+        let server = format!("https://{address}:6443");
+        let old = cluster.kubectl(&[
+            "--server",
+            &server,
+            "--tls-server-name",
+            "old.example.org",
+            "get",
+            "--raw",
+            "/readyz",
+        ]);
+        assert!(old.to_string().contains("not old.example.org"), "{old}");
+        assert!(!host.addresses().expect("its addresses").contains(&vips[0]));
+    }
+    assert_eq!(pids(), before);
+
+    cluster.step("the VIP changes back");
+    until("the oracle sees the new VIP", SOON, || saw(vips[1]));
+    spec.vip = VIP;
+    spec.config(cluster, &["apply"]).ok();
+    await_answer(cluster, VIP, &[]);
+    cluster.await_ready(3);
+    let answers = oracle.answers().expect("the oracle's answers");
+    let overlaps = answers.overlaps(Duration::ZERO, Duration::MAX);
+    assert!(overlaps.is_empty(), "{overlaps:?}");
+}
+
+pub(crate) fn the_leader_moves(cluster: &Cluster) {
+    cluster.step("the leader gets another address while its components run");
+    cluster.khactl("cp1", &["leader", "transfer", "cp3"]).ok();
+    renumber(cluster, "cp3", "10.77.0.13", "10.77.0.23");
+    await_moved(cluster, "cp3", "10.77.0.23");
+    cluster.await_ready(3);
+
+    cluster.step("Raft, etcd and the lease have a quorum that needs the moved host");
+    cluster.lab().kill("cp1").expect("a power cut");
+    cluster.put("after");
+    until("the agents take a change", SOON, || {
+        cluster
+            .khactl("cp3", &["token", "create"])
+            .is_ok()
+            .then_some(())
+    });
+}
+
+pub(crate) fn the_last_host_moves(cluster: &Cluster) {
+    cluster.step("the last host gets another address and is recovered");
+    cluster.lab().kill("cp3").expect("a power cut");
+    renumber(cluster, "cp2", "10.77.0.12", "10.77.0.22");
+    until("the host says what it waits for", SOON, || {
+        cluster.host("cp2").log_end("khad").find("KHA3270")
+    });
+    cluster.khactl("cp2", &["recover", "--yes"]).ok();
+    await_moved(cluster, "cp2", "10.77.0.22");
+    cluster.assert_there(&["kept", "after"]);
+}
+
+/// Replaces a host's address, and restarts its agent with the new one.
+pub(crate) fn renumber(cluster: &Cluster, host: &str, old: &str, new: &str) {
+    let script = format!("ip address del {old}/24 dev eth0; ip address add {new}/24 dev eth0");
+    cluster.run(host, "sh", &["-ec", &script]).ok();
+    cluster.restart_agent_as(host, host, new, &[]);
+}
+
+/// Waits until the host serves at that address, and etcd lists it there.
+#[track_caller]
+pub(crate) fn await_moved(cluster: &Cluster, host: &str, address: &str) {
+    let member = cluster.host(host).data_dir().join("state/member.json");
+    until("the move is complete", LONG, || {
+        fs::read_to_string(&member).ok()?.find(address)
+    });
+    await_answer(cluster, address, &[]);
+    let list = format!(
+        "cd /var/lib/khactl/pki/khad; etcdctl --endpoints https://{address}:2379 --cacert etcd-ca.crt --cert etcd-client.crt \
+         --key etcd-client.key member list"
+    );
+    let members = cluster.run(host, "sh", &["-ec", &list]).ok();
+    assert!(
+        members.contains(&format!("{host}, https://{address}:2380")),
+        "{members}"
+    );
+}

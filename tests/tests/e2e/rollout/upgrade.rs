@@ -1,0 +1,132 @@
+//! The upgrade of the agents: by its own playbook alone, one host after the other, and only while all is well.
+
+use std::path::Path;
+
+use khactl_tests::{Hosts, LONG, Running};
+
+use super::recap::changed_nothing;
+use super::writer::Writer;
+use super::{HOSTS, KHAVIP_LOG, await_silence, khavip_said};
+
+/// The last one that is upgraded.
+const LAST: &str = "cp3";
+
+/// Whoever runs the roll-out again changes nothing, also with a newer package, and is told how that comes to members.
+pub(crate) fn is_left_to_its_own_playbook(hosts: &Hosts, newer: &Path) {
+    let agents = || HOSTS.map(|host| hosts.pid(host, "khad"));
+    let before = agents();
+    let again = hosts.playbook("site", newer, &[]).ok();
+    assert!(
+        changed_nothing(&again),
+        "the second run changed something: {again}"
+    );
+    assert!(
+        again.contains("cp1 is a member and keeps khactl 0.1.0"),
+        "{again}"
+    );
+    assert_eq!(agents(), before, "an agent was replaced");
+}
+
+/// An agent that does not run keeps even the first host from being upgraded. It is itself brought a package, and runs again.
+pub(crate) fn waits_for_a_cluster_that_is_well(hosts: &Hosts, present: &Path, newer: &Path) {
+    hosts.sh(LAST, "systemctl stop khad").ok();
+    await_silence(hosts, LAST);
+    let soon = ["-e", "khactl_timeout_seconds=5"];
+    let refused = hosts.playbook("upgrade_agent", newer, &soon);
+    assert!(
+        !refused.is_ok() && refused.stdout.contains("the upgrade of cp1 failed"),
+        "{refused}"
+    );
+    let installed = "dpkg --status khactl | grep -x 'Version: 0.1.0'";
+    hosts.sh("cp1", installed).ok();
+    let alone = ["--limit", LAST];
+    hosts.playbook("upgrade_agent", present, &alone).ok();
+    hosts.await_ready("cp1", HOSTS.len());
+}
+
+/// The next host that it comes to is asked whether all is well, and not that one.
+pub(crate) fn leaves_a_host_aside_that_is_no_member(hosts: &Hosts, newer: &Path, other: &str) {
+    let looked = hosts.playbook("upgrade_agent", newer, &["--check"]).ok();
+    let said = format!("{other} is not a cluster member");
+    assert!(looked.contains(&said), "{looked}");
+}
+
+/// No component but khavip is another one afterwards, the VIP was handed over, and every acknowledged write is there.
+pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
+    let running = |program: &str| HOSTS.map(|host| hosts.pid(host, program));
+    let stay = [
+        "etcd",
+        "kube-apiserver",
+        "kube-controller-manager",
+        "kube-scheduler",
+    ];
+    let stayed = stay.map(running);
+    let replaced = ["khad", "khavip"].map(running);
+    let status = hosts.status("cp1").expect("a status");
+    let holder = status["vip"]["holder"].as_str().expect("a holder");
+    let logged = hosts.sh(holder, &format!("wc -l < {KHAVIP_LOG}")).ok();
+
+    let writer = Writer::start(hosts);
+    let run = hosts.start_playbook("admin", "upgrade_agent", newer, &[]);
+    it_keeps_its_turn(hosts, &run);
+    run.wait(LONG * 2).ok();
+    let (acknowledged, lost) = writer.judge(hosts);
+    hosts.step(&format!("{acknowledged} writes through the upgrades"));
+    assert!(
+        acknowledged > 0 && lost == 0,
+        "{lost} of {acknowledged} lost"
+    );
+
+    assert_eq!(stay.map(running), stayed, "a component was started anew");
+    for (before, after) in replaced.iter().zip(["khad", "khavip"].map(running)) {
+        for (before, after) in before.iter().zip(after) {
+            assert_ne!(before, &after, "it is still the old one");
+        }
+    }
+    let khavip = khavip_said(hosts, holder, &logged);
+    // The khavip that stopped is the released one, with its own wording.
+    assert!(
+        khavip.contains("asked to end: handing the VIP over")
+            && !khavip.contains("the VIP is still here"),
+        "{khavip}"
+    );
+    let kept = hosts.sh("cp1", "ls /opt/khactl/release").ok();
+    assert!(
+        kept.starts_with("khactl_0.2.0_") && kept.lines().count() == 1,
+        "{kept}"
+    );
+}
+
+/// What is bad about an agent shows when it runs: the package before it mends that.
+pub(crate) fn can_be_taken_back(hosts: &Hosts, older: &Path, newer: &Path) {
+    for (inventory, version) in [(older, "0.1.0"), (newer, "0.2.0")] {
+        let alone = ["--limit", LAST];
+        hosts.playbook("upgrade_agent", inventory, &alone).ok();
+        let installed = format!("dpkg --status khactl | grep -x 'Version: {version}'");
+        hosts.sh(LAST, &installed).ok();
+        hosts.await_ready("cp1", HOSTS.len());
+    }
+}
+
+/// However long all of it takes, its turn is never so old that it counts as given up.
+fn it_keeps_its_turn(hosts: &Hosts, run: &Running) {
+    assert!(run.shows(LONG, |line| line == "changed: [cp1]"));
+    let age = "touch -d '1 hour ago' /run/khactl-turn";
+    hosts.sh(LAST, age).ok();
+    assert!(run.shows(LONG, |line| line == "changed: [cp2]"));
+    let young = hosts.sh(LAST, "find /run/khactl-turn -mmin -30").ok();
+    assert!(!young.is_empty(), "anybody may take the turn");
+}
+
+/// The released khad would not start any more.
+pub(crate) fn cannot_be_rolled_back_after_the_feature_level_is_raised(hosts: &Hosts, older: &Path) {
+    hosts.sh("cp1", "khactl upgrade features --yes").ok();
+    let refused = hosts.playbook("upgrade_agent", older, &["--limit", LAST]);
+    assert!(
+        !refused.is_ok() && refused.stdout.contains("its feature level has been raised"),
+        "{refused}"
+    );
+    hosts
+        .sh(LAST, "dpkg --status khactl | grep -x 'Version: 0.2.0'")
+        .ok();
+}
