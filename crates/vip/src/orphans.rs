@@ -18,7 +18,7 @@ use futures::Stream;
 use khactl_balancer::Balancer;
 use khactl_proto::v1;
 use khactl_sys::clock::boottime;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use probe::Prober;
@@ -58,6 +58,8 @@ struct Tenure {
 pub(crate) struct Orphans {
     own: watch::Receiver<BTreeSet<SocketAddr>>,
     shared: Mutex<SharedClients>,
+    /// Signals that another host's list was recorded.
+    arrived: Notify,
     tenure: watch::Sender<Option<Tenure>>,
     /// Until then, by `CLOCK_BOOTTIME`, no list is shared.
     withheld_until: watch::Sender<Duration>,
@@ -66,9 +68,14 @@ pub(crate) struct Orphans {
 
 impl Orphans {
     pub(crate) fn new(balancer: &Balancer) -> Self {
+        Self::with_clients(balancer.clients())
+    }
+
+    fn with_clients(own: watch::Receiver<BTreeSet<SocketAddr>>) -> Self {
         Self {
-            own: balancer.clients(),
+            own,
             shared: Mutex::default(),
+            arrived: Notify::new(),
             tenure: watch::Sender::default(),
             withheld_until: watch::Sender::default(),
             probes: AtomicU64::new(0),
@@ -110,6 +117,7 @@ impl Orphans {
             return false;
         };
         self.shared().replace(wire.host_id, clients, boottime());
+        self.arrived.notify_one();
         true
     }
 
@@ -167,16 +175,21 @@ impl Orphans {
         })
     }
 
-    /// Probes the recorded clients after each takeover, and stops as soon as the VIP leaves.
+    /// Probes the recorded clients while this host holds the VIP. The previous holder's last list can arrive after the takeover.
     pub(crate) async fn reset(&self) -> Infallible {
         let mut tenure = self.tenure.subscribe();
         loop {
             let current = tenure.borrow_and_update().clone();
             let work = async {
-                if let Some(current) = current {
+                let Some(current) = current else {
+                    return std::future::pending::<()>().await;
+                };
+                loop {
+                    while self.recorded() == 0 {
+                        self.arrived.notified().await;
+                    }
                     self.probe_all(&current.listeners).await;
                 }
-                std::future::pending::<()>().await;
             };
             tokio::select! {
                 biased;
@@ -226,4 +239,33 @@ async fn bind(listener: SocketAddr) -> Option<Prober> {
     }
     tracing::warn!(%listener, "cannot reset the previous holder's connections: the VIP was not assigned in time");
     None
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    /// Without listeners the rounds run, but open no socket.
+    #[tokio::test]
+    async fn the_holder_does_not_keep_a_list_that_arrives_after_the_takeover() {
+        let (_clients, own) = watch::channel(BTreeSet::new());
+        let orphans = Orphans::with_clients(own);
+        orphans.acquired(2, Vec::new());
+        let mut reset = std::pin::pin!(orphans.reset());
+        assert!(reset.as_mut().now_or_never().is_none());
+
+        assert!(orphans.remember(&list::encode(1, &[([10, 0, 0, 7], 40_000).into()])));
+        assert_eq!(orphans.recorded(), 1);
+        let forgotten = async {
+            while orphans.recorded() > 0 {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::select! {
+            never = reset => match never {},
+            result = timeout(Duration::from_mins(1), forgotten) => result.expect("the list is forgotten"),
+        }
+    }
 }

@@ -45,6 +45,7 @@ fn the_new_holder_resets_the_recorded_clients_of_both_families_although_its_firs
     let recorded = [connect(&network, VIP), connect(&network, VIP6)];
     let shared = network.host(lost).clients();
     let unrecorded = connect(&network, VIP);
+    let late = network.host(lost).clients();
     let others: Vec<u64> = ALL.into_iter().filter(|id| *id != lost).collect();
     for id in &others {
         network.host(*id).remember(shared.clone());
@@ -76,4 +77,9 @@ fn the_new_holder_resets_the_recorded_clients_of_both_families_although_its_firs
             (id == next).then_some(lost)
         );
     }
+
+    network.host(next).remember(late);
+    until("the client of a late list is reset", || {
+        is_reset(&unrecorded)
+    });
 }

@@ -27,7 +27,6 @@ pub(super) fn measure() -> anyhow::Result<String> {
             let mut former = Vec::new();
             for _ in 0..ROUNDS {
                 let holder = until("the lease is whole", LONG, || whole(&cluster));
-                // The holder can keep a list that its predecessor delivered late, because no newer list reaches it.
                 until("earlier clients are forgotten", SOON, || {
                     let known = |host: &String| {
                         cluster
@@ -37,7 +36,7 @@ pub(super) fn measure() -> anyhow::Result<String> {
                     cluster
                         .names()
                         .iter()
-                        .all(|host| *host == holder || known(host) < 100)
+                        .all(|host| known(host) < 100)
                         .then_some(())
                 });
                 let clients = cluster.idle_clients(&[Contender::KhactlLan.target()], connections);
