@@ -17,7 +17,8 @@ fn kubernetes_and_etcd_are_upgraded_under_traffic() {
     let old = bundle_of(OLD);
     let first = with_older_etcd(&old);
     let cluster = Cluster::boot_nodes_of("kubeup", 3, 1, Path::new(&first.path()));
-    cluster.form_from(&format!("{}{ADDONS}", cluster.spec().yaml()));
+    let addons = addons_with_versioned_kube_proxy(&cluster);
+    cluster.form_from(&format!("{}{addons}", cluster.spec().yaml()));
     let traffic = Traffic::prepare(&cluster);
     let new = BundleCopy::make();
     cluster.sh(
@@ -81,6 +82,28 @@ fn kubernetes_and_etcd_are_upgraded_under_traffic() {
     traffic.assert_logs();
 }
 
+/// The lab's add-ons pin kube-proxy's image, and a pinned image does not follow an upgrade. Returns them without the pin, and
+/// tags the worker's image with both versions.
+fn addons_with_versioned_kube_proxy(cluster: &Cluster) -> String {
+    let pinned = kube_proxy_image("lab");
+    for version in [OLD, &bundle_versions().0] {
+        let tagged = kube_proxy_image(version);
+        cluster
+            .run(
+                "w1",
+                "ctr",
+                &["-n", "k8s.io", "images", "tag", &pinned, &tagged],
+            )
+            .ok();
+    }
+    let unpinned = ADDONS.replace(&format!("      image: {pinned}\n"), "");
+    format!("{unpinned}    imageRepository: localhost\n")
+}
+
+fn kube_proxy_image(tag: &str) -> String {
+    format!("localhost/kube-proxy:{tag}")
+}
+
 fn with_older_etcd(bundle: &Path) -> BundleCopy {
     let (copy, older) = (
         BundleCopy::of(bundle),
@@ -137,6 +160,15 @@ fn assert_nodes_get(cluster: &Cluster, version: &str) {
     let object = ["-n", "kube-system", "configmap/kubeadm-config"];
     cluster.await_object("kubeadm-config", &object, |found| {
         found.to_string().contains(version)
+    });
+    let image = kube_proxy_image(version);
+    let object = ["-n", "kube-system", "daemonset/kube-proxy"];
+    cluster.await_object(&format!("{image} is rolled out"), &object, |found| {
+        let status = &found["status"];
+        found["spec"]["template"]["spec"]["containers"][0]["image"] == image.as_str()
+            && status["observedGeneration"] == found["metadata"]["generation"]
+            && status["updatedNumberScheduled"] == 1
+            && status["numberAvailable"] == 1
     });
 }
 
