@@ -1,13 +1,24 @@
 //! Power cuts of nodes.
 
+use std::collections::BTreeSet;
+
 use khactl_tests::Cluster;
 use serde_json::Value;
 
 use super::{condition, list, web};
 
+const DNS_PODS: [&str; 3] = [
+    "--namespace=kube-system",
+    "pods",
+    "--selector=k8s-app=kube-dns",
+];
+
 /// Both hosts go at once, to share the node controller's grace period. Returns their names.
+/// If they run both CoreDNS Pods, DNS returns only after Kubernetes has evicted and replaced those.
 pub(crate) fn holder_and_worker_lose_power(cluster: &Cluster) -> [String; 2] {
-    keep_one_dns_server(cluster);
+    cluster.await_object("CoreDNS runs on two nodes", &DNS_PODS, |pods| {
+        dns_nodes(pods).len() == 2
+    });
     let lost = [cluster.holder(), "w2".to_owned()];
     let mut survivors = cluster.names();
     survivors.retain(|host| *host != lost[0]);
@@ -61,26 +72,14 @@ pub(crate) fn holder_and_worker_lose_power(cluster: &Cluster) -> [String; 2] {
     lost
 }
 
-/// The scheduler may have put CoreDNS on exactly the two hosts that are to fail, and its Pods are evicted only after five minutes.
-fn keep_one_dns_server(cluster: &Cluster) {
-    let pods = cluster.object(&[
-        "--namespace=kube-system",
-        "pods",
-        "--selector=k8s-app=kube-dns",
-    ]);
-    let nodes: Vec<_> = list(&pods["items"])
+/// The nodes of the CoreDNS Pods that are ready and not being deleted.
+fn dns_nodes(pods: &Value) -> BTreeSet<&str> {
+    list(&pods["items"])
         .iter()
+        .filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
+        .filter(|pod| condition(pod, "Ready")["status"] == "True")
         .filter_map(|pod| pod["spec"]["nodeName"].as_str())
-        .collect();
-    let holder = cluster.holder();
-    if nodes.iter().all(|node| *node == holder || *node == "w2") {
-        let other = cluster
-            .names()
-            .into_iter()
-            .find(|host| *host != holder)
-            .expect("three hosts");
-        cluster.khactl(&holder, &["vip", "transfer", &other]).ok();
-    }
+        .collect()
 }
 
 pub(crate) fn nodes_return(cluster: &Cluster, lost: &[String]) {

@@ -14,7 +14,10 @@ use khactl_tests::{Cluster, by_tier};
 use serde_json::Value;
 
 /// Shorter than the defaults, which would make the test wait for minutes.
-const CONTROLLER_TIMES: &str = "    controllerManager:
+const SHORT_TIMES: &str = "    apiServer:
+      extraArgs:
+        default-unreachable-toleration-seconds: \"5\"
+    controllerManager:
       extraArgs:
         node-monitor-grace-period: 25s
         node-monitor-period: 1s
@@ -28,10 +31,7 @@ const LATE: &str = "cp3";
 #[test]
 fn workloads_run_on_workers_and_survive_lost_hosts() {
     let cluster = Cluster::boot_with_workers("workers", 3, 2);
-    cluster.form_from(&format!(
-        "{}{CONTROLLER_TIMES}{ADDONS}",
-        cluster.spec().yaml()
-    ));
+    cluster.form_from(&format!("{}{SHORT_TIMES}{ADDONS}", cluster.spec().yaml()));
 
     let command = cluster.join_command("cp2");
     join(&cluster, &["w1"], &command);
