@@ -44,7 +44,9 @@ impl<'a> Run<'a> {
     ) -> Result<Self> {
         Ok(Self {
             oracle: Oracle::start(cluster.lab(), &[VIP.into()])?,
-            // Every write adds an object, and an API server loads them all when it starts.
+            // Each write adds a ConfigMap that must stay until the final comparison, and a starting API server loads them all into
+            // its watch cache. The default rate adds up to 90,000 in 30 minutes, on a machine that runs every host. The convergence
+            // limit would then depend on the length of the run, and not only on the recovery from a fault.
             writer: Writer::start_with(cluster, &["--every-ms", "100"]),
             reads: Reads::start(cluster)?,
             cluster,
