@@ -3,25 +3,20 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup chaos soak sim package docs machine-test vagrant-test
+.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup chaos soak sim package docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
 # Tests in these binaries need root, namespaces or whole control planes.
-PLAIN := not binary(/^(root|e2e)_/)
-# End-to-end tests that only `make test-all` runs. docs/testing.md says why each is here.
-ROLLOUT := binary(e2e_rollout)
-UPGRADE := binary(e2e_upgrade)
-LONG := test(kubernetes_1_20) or test(a_joiner_that_vanishes) or binary(e2e_watch) or test(taken_down_to_one) or \
-  test(come_back_with_an_old_membership) or (binary(e2e_bad_input) and test(a_full_disk)) or binary(e2e_partition) or \
-  binary(e2e_etcd) or test(other_damage_is_repaired) or test(three_hosts_change_their_names) or \
-  (binary(e2e_lifecycle) and test(under_traffic)) or binary(e2e_clients) or binary(e2e_writes) or binary(e2e_lab) or \
-  test(/(^|::)long_/)
-QUICK := not ($(ROLLOUT) or $(UPGRADE) or $(LONG))
+PRIVILEGED := binary(/^(root_|e2e$$)/)
+# End-to-end tests that only `make test-all` runs. docs/testing.md says why.
+ROLLOUT := (binary(e2e) and test(/^rollout::/))
+UPGRADE := (binary(e2e) and test(/^upgrade::/))
+QUICK := not ($(ROLLOUT) or $(UPGRADE) or test(/(^|::)long_/))
 # What depends most on the release: flags, health endpoints, log lines and leader election.
-PER_RELEASE := binary(e2e_cluster) or binary(e2e_supervision) or binary(e2e_config)
+PER_RELEASE := test(/^(cluster|supervision|config)::/)
 # Lab workers need Kubernetes 1.32 or newer.
-ANY_RELEASE := $(if $(BRIEF),($(PER_RELEASE)),binary(/^e2e_/) and not binary(e2e_workers)) and $(QUICK)
+ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
 SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint scripts/browser \
   scripts/monitoring-lint scripts/parts crates/lab/src/node/*.sh
@@ -34,41 +29,44 @@ help: ## list the targets
 setup:
 	@scripts/setup
 
-rocksdb: setup
+setup-build:
+	@scripts/setup build
+
+rocksdb: setup-build
 	@scripts/rocksdb
 
-kube: setup ## fetch Kubernetes 1.34.3 and the newest etcd 3.5, as a bundle in the cache
+kube: setup-build ## fetch Kubernetes 1.34.3 and the newest etcd 3.5, as a bundle in the cache
 	@scripts/kube
 
-# Naming a test gives the dependencies the features that they have in the tests' build, so that neither build repeats the other.
+# Naming a test, a small one, gives the dependencies the features that they have in the tests' build, so that neither build repeats the other.
 build: rocksdb ## compile khad, khavip and khactl
 	@echo "build: khad, khavip, khactl"
-	@$(ENV); cargo build --locked --workspace --bins --test e2e_sizes
+	@$(ENV); cargo build --locked --workspace --bin khad --bin khavip --bin khactl --test root_realtime
 
 package: rocksdb ## build the release .deb and tarball into packages/ in the cache
-	@echo "package: compiling the release build (about 30 minutes on two cores, the first time)"
+	@echo "package: compiling the release build (about 20 minutes on two cores, the first time)"
 	@$(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl --bins
 	@packaging/build
 
 lab: build kube ## start three hosts and two workers, kill the VIP holder and the leader, print the outage, scale a Deployment
 	@$(ENV); "$$KHACTL_PROGRAMS/khactl" lab demo --workers $(KHACTL_WORKERS)
 
-test: rocksdb kube ## unit, property and root tests, and an end-to-end test of each capability (as root)
+test: setup rocksdb kube ## unit, property and root tests, and an end-to-end test of each capability (as root)
 	@scripts/test '$(QUICK)'
 
 test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
 	@scripts/parts test-long test-upgrade test-rollout $(foreach release,$(RELEASES),'test-releases RELEASES=$(release) BRIEF=1')
 
-test-long: rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
+test-long: setup rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
 	@scripts/setup browser
 	@scripts/browser setup
 	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test 'not ($(ROLLOUT) or $(UPGRADE))'
 
-test-upgrade: rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
+test-upgrade: setup rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
 	@scripts/released
 	@scripts/test '$(UPGRADE)'
 
-test-rollout: rocksdb kube ## test the packages, the playbooks and the quick start on hosts with systemd
+test-rollout: setup rocksdb kube ## test the packages, the playbooks and the quick start on hosts with systemd
 	@scripts/released 7028f28
 	@scripts/test '$(ROLLOUT)'
 
@@ -94,13 +92,13 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 
 verify: lint ## run lint and the tests that do not need root
 	@echo "verify: tests that do not need root"
-	@$(ENV); $(NEXTEST) --profile ci -E '$(PLAIN)'
+	@$(ENV); $(NEXTEST) --profile ci -E 'not $(PRIVILEGED)'
 
 fix: rocksdb ## format the code, apply automatic lint fixes and regenerate docs/reference
 	@$(ENV); cargo clippy --fix --workspace --all-targets --allow-dirty --allow-staged
 	@$(ENV); cargo fmt --all
 
-	@$(ENV); KHACTL_WRITE_REFERENCE=1 cargo test --locked --quiet -p khactl-tests --test documents -- reference
+	@$(ENV); KHACTL_WRITE_REFERENCE=1 cargo test --locked --quiet --workspace --test documents -- reference
 
 docs: setup ## build the documentation as a book into book/ in the cache
 	@scripts/setup docs
@@ -131,7 +129,7 @@ bench-balancer: build package ## compare the balancer's release build with hapro
 bench-backup: build kube package ## measure backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB against the manual procedure
 	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
 
-test-releases: rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
+test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \
 	  KHACTL_WORKERS=0 KHACTL_BUNDLE="$$KHACTL_CACHE/kube/bundles/$$release" scripts/test '$(ANY_RELEASE)'; done
 
@@ -139,9 +137,10 @@ soak: build kube ## long-running tests: a thousand crashes, a kill at every step
 	@scripts/released
 	@scripts/setup browser
 	@scripts/browser setup
-	@KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 NEXTEST_PROFILE=soak scripts/test 'binary(/^(root|e2e)_/) or test(/^simulation::/)'
+	@KHACTL_SOAK=1 KHACTL_CRASH_ROUNDS=1000 KHACTL_SIM_SEEDS=10000000 NEXTEST_PROFILE=soak scripts/test '$(PRIVILEGED) or test(/^simulation::/)'
 
-chaos: build kube ## random faults and commands under a writer and the VIP oracle (KHACTL_CHAOS_MINUTES, KHACTL_SEED; as root)
+chaos: setup build kube ## random faults and commands under a writer and the VIP oracle (KHACTL_CHAOS_MINUTES, KHACTL_SEED; as root)
+	@$(ENV); cargo build --locked --workspace --bin khactl-chaos --test root_realtime
 	@$(ENV); "$$CARGO_TARGET_DIR/debug/khactl-chaos" --logs "$$KHACTL_CACHE/chaos"
 
 sim: setup ## the lease's simulation, five million seeds (KHACTL_SIM_SEEDS, KHACTL_SIM_FIRST)

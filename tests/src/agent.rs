@@ -23,7 +23,11 @@ impl Cluster {
         let ended = lab_host.signal("khad", signal);
         assert!(ended > 0, "{host} runs no agent");
         until(&format!("khad of {host} is dead"), SOON, || {
-            lab_host.processes_named("khad").is_empty().then_some(())
+            // A process loses its name before its last thread closes its files.
+            let listens = lab_host
+                .run_dir()
+                .is_ok_and(|run| UnixStream::connect(run.join("khad.sock")).is_ok());
+            (lab_host.processes_named("khad").is_empty() && !listens).then_some(())
         });
     }
 

@@ -23,6 +23,19 @@ impl Cluster {
     /// Damages a host, and waits until so many repairs of it have succeeded and all hosts are ready. Returns their causes.
     #[track_caller]
     pub fn await_repairs(&self, host: &str, count: usize, damage: impl FnOnce()) -> Vec<String> {
+        let causes = self.await_only_repairs(host, count, damage);
+        self.await_ready(self.names().len());
+        causes
+    }
+
+    /// The same, without the wait for all hosts.
+    #[track_caller]
+    pub fn await_only_repairs(
+        &self,
+        host: &str,
+        count: usize,
+        damage: impl FnOnce(),
+    ) -> Vec<String> {
         let before = until("the journal is read", SOON, || self.operations("repair")).len();
         damage();
         let repairs = until(&format!("{count} repairs have ended"), LONG, || {
@@ -38,7 +51,6 @@ impl Cluster {
             repairs.len() == count && repairs.iter().all(succeeded),
             "{repairs:#?}"
         );
-        self.await_ready(self.names().len());
         let causes: Vec<_> = repairs
             .iter()
             .map(|repair| repair.params[CAUSE].clone())

@@ -13,9 +13,11 @@ const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 /// able to list and prune it, and those accept no other name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FullKind {
+    /// An upgrade is about to begin, or the keys or the Kubernetes version changed.
+    Milestone = 96,
     /// Only the join tokens changed.
     Tokens = 97,
-    /// Keys, files, manifests or the spec changed, or a target needed a new start.
+    /// Files, manifests or the spec changed, or a target needed a new start.
     Triggered = 98,
     /// The schedule or an operator asked for it. Retention counts these.
     Counted = 99,
@@ -24,7 +26,13 @@ pub enum FullKind {
 impl FullKind {
     /// The kind that a backup's time marks.
     pub fn of(created_at_ms: i64) -> Option<Self> {
-        let mut kinds = [Self::Tokens, Self::Triggered, Self::Counted].into_iter();
+        let mut kinds = [
+            Self::Milestone,
+            Self::Tokens,
+            Self::Triggered,
+            Self::Counted,
+        ]
+        .into_iter();
         kinds.find(|kind| kind.stamp(created_at_ms) == created_at_ms)
     }
 

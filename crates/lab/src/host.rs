@@ -196,7 +196,14 @@ impl LabHost {
             .filter(|process| process.name != "khad")
             .map(|process| process.pid)
             .collect();
+        let socket = self.run_dir()?.join("khad.sock");
         if self.processes_named("khad").is_empty() {
+            // A killed process loses its name before its last thread closes its files, so its socket may still accept.
+            deadline::until(
+                "the previous khad has closed its socket",
+                AGENT_START,
+                || Ok(UnixStream::connect(&socket).is_err().then_some(())),
+            )?;
             let mut start = self.exec("sh")?;
             start
                 .args([
@@ -219,7 +226,6 @@ impl LabHost {
                 source,
             })?;
         }
-        let socket = self.run_dir()?.join("khad.sock");
         let failed = || LabError::AgentStart {
             host: self.name().to_owned(),
             within_ms: AGENT_START.as_millis(),

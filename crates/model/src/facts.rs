@@ -377,6 +377,9 @@ pub struct HostReport {
     /// The revision, compacted revision and hash that etcd logged when its startup check found a peer with another hash.
     #[serde(default)]
     pub etcd_startup_hash: Option<(i64, i64, u32)>,
+    /// This host's latest comparison found that etcd's members have different data.
+    #[serde(default)]
+    pub etcd_differs: bool,
 }
 
 /// How a component of a host is.

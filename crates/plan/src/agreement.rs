@@ -67,16 +67,19 @@ pub fn startup_hashes(
     voters(state).into_iter().filter_map(logged).collect()
 }
 
-/// Whether one of the leader's next decisions depends on a comparison.
+/// Whether one of the leader's next decisions depends on a comparison, or another host has found a difference.
 pub fn is_needed(state: &ClusterState, reports: &BTreeMap<u64, (HostReport, u64)>) -> bool {
     let joins = |host: &Host| {
         let report = reports.get(&host.id);
         host.etcd.stage == EtcdStage::Absent
             && report.is_some_and(|(_, age_ms)| *age_ms <= REPORT_FRESH_MS)
     };
+    let differs =
+        |(report, age_ms): &(HostReport, u64)| *age_ms <= REPORT_FRESH_MS && report.etcd_differs;
     voters(state).len() > 1
         && !state.restore_stops_api()
         && (state.staying().any(joins)
+            || reports.values().any(differs)
             || repair_needs_members(state, reports)
             || !startup_hashes(state, reports).is_empty())
 }

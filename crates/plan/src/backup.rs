@@ -204,8 +204,8 @@ pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
         let text =
             format!("{path} holds etcd data that a restore, a recovery or a repair set aside");
         let advice = format!(
-            "it may be the only copy of that data, and `khactl backup restore {path}` on {host} brings it back; delete it \
-             only after you have checked the cluster's data and `khactl backup verify` has passed for a newer backup"
+            "it may be the only copy of that data, and `khactl backup restore {path}` on {host} brings it back, but what a \
+             repair set aside is probably damaged; delete it only after you have checked the cluster's data and `khactl backup verify` has passed for a newer backup"
         );
         note(problem::REPLACED_DATA, host, text, &advice)
     });

@@ -1,9 +1,11 @@
 //! Which hosts have usable etcd data. `recover` and `reset` ask this before they advise or do something that loses a copy.
 
 use khactl_model::component::ComponentName;
-use khactl_model::status::ClusterStatus;
+use khactl_model::facts::ComponentState;
+use khactl_model::status::{ClusterStatus, ComponentStatus, Problem};
 use std::collections::BTreeMap;
 
+use crate::etcd::damage::{blames_host, is_mismatch};
 use crate::problem;
 
 /// The state of one host's etcd data.
@@ -13,6 +15,8 @@ pub enum DataCopy {
     Intact(Option<u64>),
     /// It is missing, damaged or rolled back: why.
     Unusable(String),
+    /// The members have different data, and no majority shows whether this one is right.
+    Disputed,
     /// The host does not answer, or its member is not running for another reason.
     Unknown,
 }
@@ -25,12 +29,28 @@ const UNUSABLE: [&str; 3] = [
     problem::ETCD_DAMAGED,
     problem::ETCD_OUTVOTED,
 ];
+const DIFFERENT: [&str; 2] = [problem::ETCD_MISMATCH, problem::ETCD_NO_MAJORITY];
 
 /// What the statuses of several agents say about a host. Each agent knows its own host, and the leader also knows the hashes.
 pub fn copy_of(host: &str, statuses: &[ClusterStatus]) -> DataCopy {
-    let mut problems = statuses.iter().flat_map(|status| &status.problems);
-    if let Some(found) = problems.find(|p| p.host == host && UNUSABLE.contains(&p.code.as_str())) {
+    let problems = || statuses.iter().flat_map(|status| &status.problems);
+    // Older agents report a failed startup check as damage.
+    let condemns = |p: &&Problem| UNUSABLE.contains(&p.code.as_str()) && !is_mismatch(&p.text);
+    if let Some(found) = problems().filter(condemns).find(|p| p.host == host) {
         return DataCopy::Unusable(found.text.clone());
+    }
+    let mut components = statuses.iter().flat_map(|status| &status.components);
+    let is_etcd = |found: &&ComponentStatus| found.name == ComponentName::Etcd.as_str();
+    // A problem that names the cause of an exit is absent during each attempt to start.
+    let stopped_by_check = components.clone().filter(is_etcd).any(|etcd| {
+        let mut lines = etcd.crash.iter().flat_map(|crash| &crash.last_lines);
+        etcd.state != ComponentState::Ready && lines.any(|line| is_mismatch(line))
+    });
+    let differ = stopped_by_check
+        || problems().any(|p| DIFFERENT.contains(&p.code.as_str()) || is_mismatch(&p.text));
+    let etcd = components.find(|found| found.host == host && is_etcd(found));
+    if differ && !problems().any(|p| p.code == problem::ETCD_OUTVOTED) {
+        return etcd.map_or(DataCopy::Unknown, |_| DataCopy::Disputed);
     }
     let members = statuses.iter().flat_map(|status| &status.etcd);
     let mut answers = members.filter(|member| member.host == host);
@@ -42,12 +62,12 @@ pub fn copy_of(host: &str, statuses: &[ClusterStatus]) -> DataCopy {
         };
         return DataCopy::Intact(Some(index));
     }
-    let mut components = statuses.iter().flat_map(|status| &status.components);
-    let etcd =
-        components.find(|found| found.host == host && found.name == ComponentName::Etcd.as_str());
     match etcd.map(|etcd| (etcd.pid, &etcd.crash)) {
-        // The problem that names the damage is absent during each attempt to start.
         Some((pid, Some(crash))) if crash.looping || pid.is_none() => {
+            let mut lines = crash.last_lines.iter();
+            if lines.any(|line| is_mismatch(line) || blames_host(line)) {
+                return DataCopy::Unknown;
+            }
             DataCopy::Unusable(format!("etcd exits soon after it starts ({})", crash.how))
         }
         Some((Some(_), _)) => DataCopy::Intact(None),
@@ -76,6 +96,11 @@ pub fn reset_warning(copies: &Copies, own: &str) -> Option<String> {
     let others = || copies.iter().filter(|(name, _)| *name != own);
     if others().any(|(_, copy)| matches!(copy, DataCopy::Intact(_))) {
         return None;
+    }
+    if others().any(|(_, copy)| *copy == DataCopy::Disputed) {
+        return Some(format!(
+            "{own} may have the only intact copy of the cluster's etcd data, because the members have different data"
+        ));
     }
     let unknown = others().filter(|(_, copy)| **copy == DataCopy::Unknown);
     let unknown: Vec<_> = unknown.map(|(name, _)| name.as_str()).collect();

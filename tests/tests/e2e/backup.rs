@@ -40,7 +40,7 @@ fn conda_backups_survive_failures_and_bring_a_lost_cluster_back() {
     let scratch = tempfile::tempdir().expect("a directory");
     let cluster = Cluster::boot("e2ebackup", 5);
     let minio = Minio::start(&cluster, &scratch.path().join("minio"));
-    let site = Site::form(&cluster, &scratch, minio.endpoint());
+    let site = Site::form(&cluster, &scratch, Some(minio.endpoint()));
 
     credentials_are_sealed(&site);
     an_archive_opens_with_standard_tools(&site);
@@ -57,13 +57,31 @@ fn conda_backups_survive_failures_and_bring_a_lost_cluster_back() {
     });
     a_missing_share_is_not_created_again(&site);
     a_killed_writer_leaves_no_gap_and_no_files(&site);
-    a_drill_passes(&site);
+    restores(&site, &["while-s3-is-down", "without-a-writer"]);
+}
+
+/// The same with a second share in place of S3.
+#[test]
+fn fallback_backups_in_directories_bring_a_lost_cluster_back() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::boot("e2eshares", 5);
+    let site = Site::form(&cluster, &scratch, None);
+    an_archive_opens_with_standard_tools(&site);
+    refusals_touch_nothing(&site);
+    a_missing_share_is_not_created_again(&site);
+    restores(&site, &["without-the-share"]);
+}
+
+/// `written` names the ConfigMaps that were created while a target failed.
+fn restores(site: &Site, written: &[&str]) {
+    a_drill_passes(site);
     let mut random = Random::seeded();
-    a_deleted_namespace_is_restored_to_the_second_before(&site, &mut random);
+    a_deleted_namespace_is_restored_to_the_second_before(site, &mut random);
+    site.cluster.assert_there(written);
     if tier() > Tier::Quick {
-        a_restore_to_a_revision_equals_the_live_dump(&site, &mut random);
+        a_restore_to_a_revision_equals_the_live_dump(site, &mut random);
     }
-    the_runbook_restores_after_all_hosts_are_lost(&site, &mut random);
+    the_runbook_restores_after_all_hosts_are_lost(site, &mut random);
 }
 
 /// Without continuous backup, only probes notice a target that fails.
@@ -152,14 +170,17 @@ struct Site<'a> {
     cluster: &'a Cluster,
     /// Visible on every host, like a network share.
     share: String,
-    endpoint: String,
+    /// Of S3. Without it, the target `offsite` is a directory.
+    endpoint: Option<String>,
+    /// The URL or the directory of the target `offsite`.
+    offsite: String,
     signer: String,
     /// Of a service account.
     token: String,
 }
 
 impl<'a> Site<'a> {
-    fn form(cluster: &'a Cluster, scratch: &TempDir, endpoint: String) -> Self {
+    fn form(cluster: &'a Cluster, scratch: &TempDir, endpoint: Option<String>) -> Self {
         let share = scratch.path().display().to_string();
         let tools = fetched("scripts/tool", "age");
         let keygen = format!("{}/age-keygen", tools.display());
@@ -176,6 +197,14 @@ impl<'a> Site<'a> {
         }
         let recipient = cluster.sh("cp1", &format!("{keygen} -y {KEY}"));
         fs::create_dir(scratch.path().join("local")).expect("a directory");
+        let (offsite, target) = if let Some(endpoint) = &endpoint {
+            let target = format!("url: '{URL}', endpoint: '{endpoint}'");
+            (URL.to_owned(), target)
+        } else {
+            let directory = format!("{share}/offsite");
+            fs::create_dir(&directory).expect("a directory");
+            (directory.clone(), format!("directory: {directory}"))
+        };
         let spec = format!(
             "{}    apiServer: {{extraArgs: {{encryption-provider-config: {ENCRYPTION}, admission-control-config-file: {}}}}}\n\
              \x20 backup:\n\
@@ -183,14 +212,16 @@ impl<'a> Site<'a> {
              \x20   targets:\n\
              \x20     local: {{directory: {share}/local}}\n\
              \x20     hosts: {{directory: /var/lib/khactl/backups, allHosts: true}}\n\
-             \x20     offsite: {{url: '{URL}', endpoint: '{endpoint}'}}\n",
+             \x20     offsite: {{{target}}}\n",
             cluster.spec().yaml(),
             ADMISSION[0].0
         );
         cluster.write("cp1", SPEC, &spec);
         cluster.sh("cp1", &format!("khactl init -f {SPEC} --no-wait"));
-        let set = format!("khactl backup credentials set offsite -f - < {CREDENTIALS}");
-        cluster.sh("cp1", &set);
+        if endpoint.is_some() {
+            let set = format!("khactl backup credentials set offsite -f - < {CREDENTIALS}");
+            cluster.sh("cp1", &set);
+        }
         let token = cluster.token("cp1", &["--uses", "2"]);
         cluster.join_at_once(&["cp2".into(), "cp3".into()], "cp1", &token);
         cluster.client_kubeconfig("cp1");
@@ -199,6 +230,7 @@ impl<'a> Site<'a> {
             cluster,
             share,
             endpoint,
+            offsite,
             token: cluster.create_shop(),
             signer: until("the status shows the signer", SOON, || {
                 Some(cluster.leaders_status()?.backup?.signer)
@@ -319,7 +351,7 @@ fn refusals_touch_nothing(site: &Site) {
         ),
         (
             "cp1",
-            format!("{URL} --to-time 2001-01-01T00:00:00Z --yes"),
+            format!("{} --to-time 2001-01-01T00:00:00Z --yes", site.offsite),
             "KHA2508",
         ),
         ("cp1", archive.clone(), "KHA2520"),
@@ -428,12 +460,14 @@ fn a_deleted_namespace_is_restored_to_the_second_before(site: &Site, random: &mu
 
     let printed = cluster.follow_runbook(
         "Data was deleted",
-        &[("2030-01-31T14:05:00Z", &before.to_string())],
+        &[
+            ("2030-01-31T14:05:00Z", &before.to_string()),
+            (URL, &site.offsite),
+        ],
     );
     assert!(printed.contains("late-worker"), "{printed}");
     cluster.await_ready(HOSTS.len());
     cluster.assert_shop(&site.token);
-    cluster.assert_there(&["while-s3-is-down", "without-a-writer"]);
     for host in HOSTS {
         assert_eq!(site.dump(host, 0), dump, "on {host}");
     }
@@ -471,7 +505,12 @@ fn the_runbook_restores_after_all_hosts_are_lost(site: &Site, random: &mut Rando
         cluster.host(host).kill().expect("a power cut");
     }
 
-    let values = [("ENDPOINT", &*site.endpoint), ("SIGNER", &*site.signer)];
+    let s3_flags = format!("--s3-endpoint ENDPOINT --s3-credentials {CREDENTIALS}");
+    let access = match &site.endpoint {
+        Some(endpoint) => ("ENDPOINT", &**endpoint),
+        None => (&*s3_flags, ""),
+    };
+    let values = [access, (URL, &*site.offsite), ("SIGNER", &*site.signer)];
     cluster.follow_runbook("1. Verify", &values);
     cluster.follow_runbook("2. Restore", &values);
     // The operator copies the files that the restore has brought back.

@@ -290,7 +290,7 @@ const CONFIG_MAPS: usize = 120;
 const CONFIG_MAP_BYTES: usize = 700_000;
 
 #[test]
-fn a_full_disk_is_told_loses_nothing_acknowledged_and_is_over_when_there_is_room() {
+fn long_a_full_disk_is_told_loses_nothing_acknowledged_and_is_over_when_there_is_room() {
     let cluster = Cluster::boot("e2edisk", 1);
     let disk = SmallDisk::put_under(&cluster, "cp1", DISK_MEBIBYTES);
     cluster.init("cp1").ok();

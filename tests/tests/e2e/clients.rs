@@ -8,7 +8,8 @@ use khactl_tests::{Cluster, LONG, SOON, SPEC, Writer, until};
 const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
 
 #[test]
-fn etcd_changes_its_profile_and_a_stopping_api_server_leaves_the_service_and_closes_its_watches() {
+fn long_etcd_changes_its_profile_and_a_stopping_api_server_leaves_the_service_and_closes_its_watches()
+ {
     let cluster = Cluster::up("e2eclients", 3);
     let writer = Writer::start(&cluster);
     let fast = cluster.spec().yaml() + "    etcd: {profile: fast}\n";

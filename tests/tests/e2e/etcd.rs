@@ -10,7 +10,7 @@ use khactl_tests::{Cluster, LONG, SOON, Writer, by_tier, until};
 const HOSTS: usize = 3;
 
 #[test]
-fn etcd_is_defragmented_and_its_alarms_are_cleared() {
+fn long_etcd_is_defragmented_and_its_alarms_are_cleared() {
     let cluster = Cluster::up("e2eetcd", HOSTS);
     cluster.put("kept");
     the_corrupt_member_is_replaced_although_the_alarm_names_another(&cluster);

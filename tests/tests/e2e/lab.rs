@@ -15,7 +15,7 @@ use tempfile::TempDir;
 const LAB_ALONE: &str = "make -o build -o kube lab";
 
 #[test]
-fn the_quick_starts_lab_works_word_for_word() {
+fn long_the_quick_starts_lab_works_word_for_word() {
     let blocks = quick_start("A lab on one machine");
     let Ok([made, looked, ended]) = <[Block; 3]>::try_from(blocks) else {
         panic!("the page has other blocks");
@@ -41,7 +41,7 @@ fn the_quick_starts_lab_works_word_for_word() {
 }
 
 #[test]
-fn an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
+fn long_an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
     // Every lab host mounts its own directory over this one, and must still see the binaries and the bundle.
     fs::create_dir_all("/var/lib/khactl").unwrap();
     let home = tempfile::tempdir_in("/var/lib/khactl").unwrap();

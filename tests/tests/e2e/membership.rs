@@ -17,7 +17,7 @@ const API_PORT: u16 = 6443;
 const PORT: u16 = 8443;
 
 #[test]
-fn hosts_that_come_back_with_an_old_membership_never_hold_the_vip_on_their_own() {
+fn long_hosts_that_come_back_with_an_old_membership_never_hold_the_vip_on_their_own() {
     let watched = Watched::up();
     a_host_that_missed_changes_takes_part_in_the_newest_epoch_only(&watched);
     a_removed_host_that_comes_back_never_holds(&watched);
@@ -26,7 +26,7 @@ fn hosts_that_come_back_with_an_old_membership_never_hold_the_vip_on_their_own()
 }
 
 #[test]
-fn a_control_plane_of_three_is_taken_down_to_one_host_by_host() {
+fn long_a_control_plane_of_three_is_taken_down_to_one_host_by_host() {
     let cluster = Cluster::up("e2eremoving", 3);
     let leader = cluster.leader();
     let [dead, other] = others(&cluster, &leader);

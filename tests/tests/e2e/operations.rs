@@ -130,7 +130,7 @@ fn a_restart_that_would_lose_quorum_is_refused(cluster: &Cluster) {
 }
 
 #[test]
-fn a_joiner_that_vanishes_is_backed_out_and_the_next_one_joins() {
+fn long_a_joiner_that_vanishes_is_backed_out_and_the_next_one_joins() {
     let cluster = Cluster::boot("e2evanish", 4);
     cluster.init("cp1").ok();
     let token = cluster.token("cp1", &["--uses", "3"]);

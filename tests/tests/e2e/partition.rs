@@ -10,7 +10,7 @@ const PARTITION: Duration = Duration::from_mins(1);
 const RESUME: Duration = Duration::from_secs(30);
 
 #[test]
-fn writes_resume_soon_after_a_long_partition_and_nothing_restarts() {
+fn long_writes_resume_soon_after_a_long_partition_and_nothing_restarts() {
     let cluster = Cluster::up("e2epart", 3);
     let pids = || {
         let all = cluster

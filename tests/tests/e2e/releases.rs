@@ -7,7 +7,7 @@ use khactl_tests::{Cluster, LONG, Mirror, Running, bundle_of, bundle_versions, r
 use serde_json::Value;
 
 #[test]
-fn kubernetes_1_20_forms_a_cluster_that_tolerates_one_failure() {
+fn long_kubernetes_1_20_forms_a_cluster_that_tolerates_one_failure() {
     let cluster = Cluster::boot_with("e2eoldest", 3, &bundle_of("v1.20.3"));
     cluster.form_at_once(&cluster.spec());
     cluster.put("before");

@@ -185,7 +185,7 @@ fn a_dead_webhook_is_a_problem(cluster: &Cluster) {
 }
 
 #[test]
-fn other_damage_is_repaired_and_intact_hosts_are_left_alone() {
+fn long_other_damage_is_repaired_and_intact_hosts_are_left_alone() {
     let cluster = form("e2edamage");
     let writer = Writer::start(&cluster);
     data_is_deleted_while_it_is_in_use(&cluster);

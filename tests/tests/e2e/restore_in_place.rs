@@ -149,7 +149,7 @@ fn long_a_restore_checks_every_disk_rolls_back_a_stall_and_ends_beside_a_broken_
     assert!(printed.contains("kube-apiserver of cp3"), "{printed}");
     let newer = cluster.kubectl(&["get", "configmap/in-no-backup"]);
     assert!(newer.stderr.contains("NotFound"), "{newer}");
-    cluster.await_repairs("cp2", 1, || {
+    cluster.await_only_repairs("cp2", 1, || {
         let host = cluster.host("cp2");
         host.kill().unwrap();
         fs::remove_dir_all(host.data_dir().join("etcd/member/wal")).unwrap();

@@ -53,7 +53,7 @@ impl Watches {
 }
 
 #[test]
-fn whatever_befalls_the_holder_a_watch_is_told_of_every_acknowledged_write() {
+fn long_whatever_befalls_the_holder_a_watch_is_told_of_every_acknowledged_write() {
     let rounds = if soak() { 10 } else { 1 };
     let [faults, more_faults] = [&FAULTS[..], &MORE_FAULTS[..]].map(Fault::chosen);
     let cluster = Cluster::up("e2ewatch", HOSTS);

@@ -31,15 +31,20 @@ pub(super) fn recorded(state: &ClusterState, sealing: &SealingKey) -> Vec<Ancest
 
 /// The recorded timelines, and the current one if etcd answers. Empty if neither is known.
 pub(crate) async fn current(node: &Node) -> Vec<Ancestor> {
+    known(node).await.0
+}
+
+/// The same, and whether etcd answered. If not, the newest timelines may be missing, because 0.2.0 records none.
+pub(crate) async fn known(node: &Node) -> (Vec<Ancestor>, bool) {
     let position = async { create::etcd(DOING, node).ok()?.position().await.ok() };
     let position = timeout(ETCD_TIMEOUT, position).await.ok().flatten();
     let state = node.state();
     let mut ancestors = recorded(&state, &node.sealing());
-    if let Some(position) = position {
+    if let Some(position) = &position {
         let timeline = create::timeline(&state, position.cluster_id);
         append(&mut ancestors, timeline, position.revision, time::wall_ms());
     }
-    ancestors
+    (ancestors, position.is_some())
 }
 
 /// Records the current timeline if it is new. A failure is only logged, because a backup must not depend on a leader.

@@ -199,8 +199,8 @@ impl Contents {
         })
     }
 
-    /// A digest of the keys, files, manifests and spec, followed by one of the tokens. It includes sealed data, so it reveals nothing
-    /// about a weak secret in a file.
+    /// A digest of the keys, files, manifests and spec, followed by one of the tokens, and one of the keys and the bundle. It includes
+    /// sealed data, so it reveals nothing about a weak secret in a file.
     pub(crate) fn inputs(&self) -> String {
         let files: Vec<_> = self
             .files
@@ -216,17 +216,19 @@ impl Contents {
         );
         let sets = self.state.manifests.sets.iter();
         let manifests: Vec<_> = sets.map(|(name, set)| (name, set.revision)).collect();
+        let spec = self.state.spec_of_data();
         let all = (
-            keys,
+            &keys,
             manifests,
             files,
-            self.state.spec_of_data().map(|spec| spec.to_yaml()),
+            spec.as_ref().map(ValidSpec::to_yaml),
             // An earlier full backup may hold the damage of a member that has been repaired since.
             self.state.last_etcd_repair(),
         );
         let parts = [
             serde_json::to_vec(&all),
             serde_json::to_vec(&self.state.tokens),
+            serde_json::to_vec(&(&keys, spec.as_ref().map(|spec| &spec.control_plane.bundle))),
         ];
         let digests = parts.map(|json| sha256_hex(&json.expect("it has text keys alone")));
         digests

@@ -117,6 +117,7 @@ async fn restore(
         cluster_id: Some(node.member.cluster_id.clone()),
         history: None,
         ancestors: super::ancestors::current(node).await,
+        ancestors_complete: true,
         point: None,
         keys: super::create::with_cluster_keys(node, Keys::default()),
         signer: Some(Signer::derive(node.sealing().bytes()).fingerprint()),

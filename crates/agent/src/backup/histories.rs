@@ -43,14 +43,20 @@ pub(super) async fn report(node: &Node, place: &Place) {
 /// Deletes the foreign history with the timeline `id` from every target, and returns a line for each.
 ///
 /// # Errors
-/// No target has it, a target has no backup of this cluster, it is not `confirmed`, or a target fails.
+/// etcd does not answer, no target has it, a target has no backup of this cluster, it is not `confirmed`, or a target fails.
 pub(crate) async fn delete(
     node: &Node,
     places: &[Place],
     id: &str,
     confirmed: bool,
 ) -> Result<Vec<String>, Refused> {
-    let (cluster_id, ancestors) = (&node.member.cluster_id, ancestors::current(node).await);
+    let (cluster_id, (ancestors, complete)) =
+        (&node.member.cluster_id, ancestors::known(node).await);
+    if !complete {
+        let wrong = "etcd does not answer, so this cluster's own history is not known for certain";
+        let advice = "run the command again once etcd serves; nothing was changed";
+        return Err(Refused::new(REFUSED, DOING, wrong, advice));
+    }
     let (mut found, mut unlisted) = (Vec::new(), Vec::new());
     for place in places {
         let read = place.with(|target| async move { Catalog::read(&*target, cluster_id).await });

@@ -5,13 +5,16 @@ use khactl_model::spec::BackupSpec;
 use std::fs::File;
 
 use super::targets::Place;
-use super::work::{WorkDir, require_room};
+use super::work::{WorkDir, require_room, room};
 use super::{ancestors, blocking, create, io_refused, refused};
 use crate::refused::Refused;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
+use crate::time;
 
 const DOING: &str = "prune a backup target";
+/// After a restore on a clean host, the original may still be running. Only what it writes after the restore shows that.
+const AFTER_RESTORE_MS: u64 = 5 * 60_000;
 
 /// What is known of the newest full backup in a target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,6 +27,9 @@ pub(super) enum Newest {
 
 /// Prunes a target, and sets or clears its problem. Returns whether that succeeded.
 pub(super) async fn prune(node: &Node, spec: &BackupSpec, place: &Place, newest: Newest) -> bool {
+    if node.restored_at_ms.abs_diff(time::wall_ms()) < AFTER_RESTORE_MS {
+        return false;
+    }
     let failure = delete_expired(node, spec, place, newest).await.err();
     place.note(node, Activity::Prune, failure.as_ref());
     failure.is_none()
@@ -35,9 +41,14 @@ async fn delete_expired(
     place: &Place,
     newest: Newest,
 ) -> Result<(), Refused> {
+    let cluster_id = &node.member.cluster_id;
+    let read = place.with(|target| async move { Catalog::read(&*target, cluster_id).await });
+    let catalog = read.await?;
     let (kept, unverified) = (spec.retention, newest == Newest::Unverified);
-    // Another host's copy cannot be verified from here, so the one before it stays too.
-    let least = if unverified && !place.readable { 2 } else { 1 };
+    // If the newest is on another host, or this disk is too full for a copy, it cannot be verified, so the one before it stays too.
+    let largest = catalog.fulls.iter().map(|(_, size)| *size).max();
+    let verifiable = place.readable && largest.unwrap_or(0) <= room(&node.config.data_dir);
+    let least = if unverified && !verifiable { 2 } else { 1 };
     let retention = Retention {
         count: kept.count.max(least),
         hourly: kept.hourly,
@@ -45,12 +56,9 @@ async fn delete_expired(
         weekly: kept.weekly,
         monthly: kept.monthly,
     };
-    let cluster_id = &node.member.cluster_id;
-    let read = place.with(|target| async move { Catalog::read(&*target, cluster_id).await });
-    let catalog = read.await?;
     let ancestors = ancestors::current(node).await;
     let expired = &catalog.prunable(&retention, cluster_id, &ancestors);
-    if unverified && place.readable && !expired.is_empty() {
+    if unverified && verifiable && !expired.is_empty() {
         let fulls = catalog.own(&ancestors).fulls.into_iter();
         let mut fulls = fulls.map(|(full, size)| (full.path(cluster_id), size));
         if let Some((path, size)) = fulls.rfind(|(path, _)| !expired.contains(path)) {

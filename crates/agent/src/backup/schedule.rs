@@ -141,6 +141,9 @@ fn kind_of_due(
 ) -> FullKind {
     match last {
         Some(last) if backup::is_due(schedule, last.created_at_ms, now_ms) => FullKind::Counted,
+        Some(last) if last.inputs.get(2 * DIGEST_DIGITS..) != inputs.get(2 * DIGEST_DIGITS..) => {
+            FullKind::Milestone
+        }
         Some(last) if last.inputs.get(..DIGEST_DIGITS) == inputs.get(..DIGEST_DIGITS) => {
             FullKind::Tokens
         }

@@ -35,6 +35,8 @@ pub(crate) struct Wanted {
     pub history: Option<String>,
     /// Otherwise, those of the running cluster whose history is wanted. Without any, the source must hold only one history.
     pub ancestors: Vec<Ancestor>,
+    /// Whether `ancestors` is known to end with the current timeline.
+    pub ancestors_complete: bool,
     /// `None`, for a drill: the newest that can be restored, also if a gap follows it, and never from an older full backup.
     pub point: Option<Point>,
     pub keys: Keys,
@@ -75,7 +77,9 @@ pub(crate) async fn verify(
             ))
         }
         Source::File(path) => {
-            let (manifest, contents) = unpack(&work, path, &wanted, note).await?;
+            let (manifest, mut contents) = unpack(&work, path, &wanted, note).await?;
+            // The archive cannot know which have been used or revoked since.
+            Arc::make_mut(&mut contents.state).tokens.clear();
             Ok(Verified::archive(work, manifest, contents))
         }
     }
@@ -109,7 +113,12 @@ async fn verify_target(
     let cluster_id = cluster_in(target, wanted.cluster_id.as_deref()).await?;
     let all = Catalog::read(target, &cluster_id).await.map_err(failed)?;
     let catalog = match &wanted.history {
-        None if !wanted.ancestors.is_empty() => all.own(&wanted.ancestors),
+        None if !wanted.ancestors.is_empty() => {
+            if !wanted.ancestors_complete {
+                all.refuse_successor(&wanted.ancestors).map_err(failed)?;
+            }
+            all.own(&wanted.ancestors)
+        }
         id => all.history(id.as_deref()).map_err(failed)?,
     };
     let chosen = match wanted.point {

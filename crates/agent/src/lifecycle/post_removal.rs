@@ -46,7 +46,8 @@ pub(crate) fn refuse(agent: &Agent, doing: &str) -> Result<(), Refused> {
                 "this host was a member of cluster {} and still has data from it",
                 removal.cluster_name()
             ),
-            "run `khactl reset` first",
+            "run `khactl reset` first. If a recovery or a restore removed this host, it may have newer data than the cluster: before \
+             the reset, copy /var/lib/khactl/etcd to a safe place",
         )),
     }
 }

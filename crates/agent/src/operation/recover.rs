@@ -15,6 +15,7 @@ use khactl_model::command::{Command, Entry, OperationKind, Recover, SealedSecret
 use khactl_model::facts::Facts;
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::LEASE_S_MS;
+use khactl_plan::agreement::NO_MAJORITY_ADVICE;
 use khactl_plan::copies::{Copies, DataCopy, better_host};
 use khactl_proto::entry;
 use std::net::SocketAddr;
@@ -206,11 +207,19 @@ fn recover_on(host: &str) -> String {
 fn check_data(node: &Node, copies: &Copies) -> Result<(), Refused> {
     let name = &node.member.host_name;
     let better = better_host(copies, name).map(recover_on);
+    let mut others = copies.iter().filter(|(host, _)| *host != name);
+    if let Some((other, _)) = others.find(|(_, copy)| **copy == DataCopy::Disputed) {
+        let wrong = format!(
+            "the etcd members have different data, and no majority shows whether that of {name} or {other} is good"
+        );
+        return Err(Refused::new("KHA2540", DOING, wrong, NO_MAJORITY_ADVICE));
+    }
     match (copies.get(name), better) {
         (Some(DataCopy::Unusable(why)), better) => {
             let advice = better.unwrap_or_else(|| {
-                "no other host that answers has usable data either. Start the other hosts and try there, or restore a backup; do \
-                 not reset any host. See docs/troubleshooting.md, A lost quorum; nothing was changed"
+                "no other host that answers has usable data either. Start the other hosts and try there, or restore a backup: \
+                 without a majority of the hosts, power them off, keep their disks, and restore on a clean host. Do not reset \
+                 any host. See docs/troubleshooting.md, A lost quorum; nothing was changed"
                     .to_owned()
             });
             let wrong = format!("the etcd data on {name} cannot be used: {why}");

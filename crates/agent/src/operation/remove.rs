@@ -127,7 +127,7 @@ async fn refuse_loss_of_good_data(node: &Node, host: &Host, ask: &Ask) -> Result
     let answers =
         |(report, age_ms): &(HostReport, u64)| *age_ms <= REPORT_FRESH_MS && report.etcd.is_some();
     if reports.get(&host.id).is_some_and(answers) {
-        etcd_hashes::compare_briefly(node).await;
+        etcd_hashes::compare(node).await;
     }
     let blocker = leader_loop::judge(node, ask.doing(), |cx| blocks_removal(cx, host, ask.force))?;
     blocker.map_or(Ok(()), |(why, advice)| {
@@ -188,7 +188,11 @@ impl Ask {
             self.doing(),
             || begin(node, actor, self),
             &message,
-            |mut leader, call| async move { Ok(leader.remove(call).await?.into_inner().operation) },
+            |mut leader, mut call| async move {
+                // The leader first compares etcd's members, which reads their whole databases.
+                call.set_timeout(etcd_hashes::HASH_TIMEOUT);
+                Ok(leader.remove(call).await?.into_inner().operation)
+            },
         )
         .await
     }

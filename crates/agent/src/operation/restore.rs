@@ -54,7 +54,8 @@ pub(crate) async fn run(
         return Err(not_clean(&node));
     }
     caught_up(&node, DOING, init::LOG_TIMEOUT).await.map_err(|refused| Refused {
-        advice: "bring a majority of the hosts back, or run `khactl recover` first; see docs/disaster-recovery.md".to_owned(),
+        advice: "bring a majority of the hosts back, or run `khactl recover` first. If no host has usable etcd data, power them \
+                 off, keep their disks, and restore on a clean host; see docs/disaster-recovery.md".to_owned(),
         ..refused
     })?;
     if is_being_created(&node) {
@@ -115,12 +116,13 @@ async fn verify(
         cluster_id: given(&request.cluster_id),
         history: given(&request.history),
         ancestors: Vec::new(),
+        ancestors_complete: true,
         point: Some(point(request)),
         keys,
         signer: given(&request.signer),
     };
     if let Some(node) = running {
-        wanted.ancestors = crate::backup::ancestors::current(node).await;
+        (wanted.ancestors, wanted.ancestors_complete) = crate::backup::ancestors::known(node).await;
         wanted.keys = crate::backup::create::with_cluster_keys(node, wanted.keys);
         wanted.signer.get_or_insert_with(|| {
             khactl_backup::Signer::derive(node.sealing().bytes()).fingerprint()

@@ -254,7 +254,7 @@ async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Resu
                 node,
                 backup,
                 &places(node, backup),
-                FullKind::Triggered,
+                FullKind::Milestone,
                 &tell,
             )
             .await?
@@ -290,7 +290,7 @@ async fn safety_backup(
             .mode(0o600)
             .open(&partial);
         let taken =
-            create::take(node, FullKind::Triggered, None, file.map_err(failed)?, tell).await?;
+            create::take(node, FullKind::Milestone, None, file.map_err(failed)?, tell).await?;
         blocking(move || taken.out.sync_all())
             .await
             .map_err(failed)?;

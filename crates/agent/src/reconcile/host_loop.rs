@@ -227,6 +227,8 @@ impl HostLoop {
         report.unready |= self.agent.shutting_down.load(Ordering::Relaxed);
         report.problems.extend(self.spec.problem(&host.name));
         report.problems.extend(self.node.backup.problems());
+        let comparison = self.node.etcd_view.borrow().comparison.clone();
+        report.etcd_differs = comparison.is_some_and(|found| found.differs());
         report.shipped_until_ms = self.node.backup.shipped_until_ms();
         report.advisories = khactl_plan::backup::host_advisories(&host.name, &facts);
         report.advisories.extend(self.node.backup.advisories());

@@ -65,7 +65,7 @@ pub(crate) async fn compare(node: &Node) -> Comparison {
     found
 }
 
-/// Compares them for a command that the leader is about to validate, unless that takes too long.
+/// Compares them unless that takes too long. Only for a decision that waits, or is refused, without a comparison.
 pub(crate) async fn compare_briefly(node: &Node) {
     let _ = tokio::time::timeout(COMMAND_TIMEOUT, compare(node)).await;
 }

@@ -13,8 +13,8 @@ use crate::state::member::Member;
 /// The refusal that a removed host gets, and the problem that its status shows.
 pub(crate) const REMOVED: &str = "KHA3021";
 /// How a removed machine becomes a host again.
-pub(crate) const AGAIN: &str =
-    "to add the host again, run `khactl reset` on it, then join it with a new token";
+pub(crate) const AGAIN: &str = "to add the host again, run `khactl reset` on it, then join it with a new token. If a recovery or a restore removed it, it may \
+     have newer data than the cluster: first copy /var/lib/khactl/etcd to a safe place";
 
 /// Whether this host is still one of the cluster, as far as it was told.
 #[derive(Debug, Default)]

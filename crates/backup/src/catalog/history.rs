@@ -91,6 +91,26 @@ impl Catalog {
         parts.filter(|(_, part)| *part != Self::default()).collect()
     }
 
+    /// Refuses if a branch began after the last recorded one had ended, and so may be the cluster's own.
+    pub fn refuse_successor(&self, ancestors: &[Ancestor]) -> Result<()> {
+        let branches = self.branches();
+        let Some(last) = recorded(&branches, ancestors).into_keys().next_back() else {
+            return Ok(());
+        };
+        let follows = |index: &usize| {
+            let from_ms = branches[*index].extent.from_ms;
+            *index == last || branches[last].extent.ends_by(from_ms)
+        };
+        let histories: Vec<_> = (last..branches.len())
+            .filter(follows)
+            .map(|index| self.describe(&branches, index))
+            .collect();
+        if histories.len() > 1 {
+            return Err(Error::SeveralHistories { histories });
+        }
+        Ok(())
+    }
+
     /// Every history, for a reader that is not one of the clusters.
     pub fn histories(&self) -> Vec<History> {
         let branches = self.branches();
@@ -155,7 +175,7 @@ impl Catalog {
     }
 }
 
-/// The branches of the recorded ancestors, and those that precede the first record.
+/// The branches of the recorded ancestors, and those that precede the first record that still has objects.
 fn recorded(branches: &[Branch], ancestors: &[Ancestor]) -> Members {
     let mut members = Members::new();
     for (position, ancestor) in ancestors.iter().enumerate() {
@@ -165,7 +185,7 @@ fn recorded(branches: &[Branch], ancestors: &[Ancestor]) -> Members {
         let Some(index) = exact.or_else(near) else {
             continue;
         };
-        if position == 0 {
+        if members.is_empty() {
             members.extend(inferred_ancestors(branches, index));
         }
         let left_ms = ancestors.get(position + 1).map_or(WHOLE, |a| a.from_ms);

@@ -11,6 +11,8 @@ use crate::{FullKind, FullName, SegmentName};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
+/// For each counted backup: enough for an upgrade and a rotation of all keys.
+const MILESTONES_MAX: usize = 24;
 
 /// How many scheduled and requested backups to keep. A backup is kept if any rule keeps it.
 ///
@@ -123,19 +125,23 @@ impl Link<'_> {
 }
 
 fn is_triggered(full: &FullName) -> bool {
-    matches!(full.kind(), Some(FullKind::Tokens | FullKind::Triggered))
+    full.kind().is_some_and(|kind| kind != FullKind::Counted)
 }
 
 /// A counted backup, and those of its triggered backups that segments cannot replace: each one that continuous backup resumes
-/// from, and the `most` newest that hold other keys and settings or are a restorable point of their own.
+/// from, the newest milestones, and the `most` newest that hold other settings or are a restorable point of their own.
 fn worth_keeping(group: &[Link], most: usize) -> impl Iterator<Item = FullName> {
     let (resumed, others): (Vec<_>, Vec<_>) = group[1..]
         .iter()
         .partition(|link| link.begins_range && link.has_segments);
+    let (milestones, others): (Vec<_>, Vec<_>) = others
+        .into_iter()
+        .partition(|link| link.full.kind() == Some(FullKind::Milestone));
+    let milestones = milestones.into_iter().rev().take(MILESTONES_MAX);
     let useful = others
         .into_iter()
         .filter(|link| link.begins_range || link.full.kind() == Some(FullKind::Triggered));
-    let triggered = useful.rev().take(most).chain(resumed);
+    let triggered = useful.rev().take(most).chain(milestones).chain(resumed);
     triggered.chain(&group[..1]).map(|link| link.full)
 }
 

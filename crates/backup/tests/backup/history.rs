@@ -1,6 +1,6 @@
 //! Clusters that share a target through restores, rehearsals, rotations and routine changes.
 
-use khactl_backup::FullKind::{Counted, Tokens, Triggered};
+use khactl_backup::FullKind::{Counted, Milestone, Tokens, Triggered};
 use khactl_backup::{Ancestor, Catalog, FullKind, FullName, Point, Retention, SegmentName};
 use proptest::prelude::*;
 
@@ -191,6 +191,20 @@ fn restores_one_after_another_are_one_history() {
 }
 
 #[test]
+fn a_record_that_may_lack_the_newest_timeline_does_not_choose_an_older_one() {
+    let (mut site, production, _) = rehearsed();
+    site.target.refuse_successor(&production).unwrap();
+    let mut restored = site.restore(&production);
+    site.run(&mut [&mut restored]);
+    site.target.refuse_successor(&restored).unwrap();
+    let refusal = message(site.target.refuse_successor(&production));
+    assert!(
+        refusal.contains(&id(&production)) && refusal.contains(&id(&restored)),
+        "{refusal}"
+    );
+}
+
+#[test]
 fn a_restore_falls_back_only_within_a_range() {
     let (mut site, mut cluster) = Site::new();
     let first = site.target.fulls[0].0;
@@ -229,6 +243,39 @@ fn triggered_backups_are_bounded_and_expire_with_the_counted_one_before_them() {
         site.prune(&cluster, 2);
         assert_eq!(site.target.fulls.len(), expected);
     }
+}
+
+#[test]
+fn routine_changes_do_not_delete_the_backup_before_an_upgrade() {
+    let (mut site, cluster) = Site::new();
+    let safety = site.full(&cluster, Milestone);
+    for kind in [Tokens, Triggered].repeat(10) {
+        site.full(&cluster, kind);
+        site.prune(&cluster, 1);
+    }
+    assert!(site.target.fulls.iter().any(|(full, _)| *full == safety));
+    for _ in 0..50 {
+        site.full(&cluster, Milestone);
+        site.prune(&cluster, 1);
+    }
+    assert_eq!(site.target.fulls.len(), 1 + 1 + 24);
+}
+
+#[test]
+fn backups_from_before_the_record_stay_own_when_its_first_timeline_has_expired() {
+    let (mut site, mut cluster) = Site::new();
+    for _ in 0..2 {
+        site.run(&mut [&mut cluster]);
+        cluster = site.restore(&cluster);
+    }
+    let expired = cluster[1].timeline;
+    site.target
+        .fulls
+        .retain(|(full, _)| full.timeline != expired);
+    site.target
+        .segments
+        .retain(|segment| segment.timeline != expired);
+    assert_eq!(site.target.own(&cluster[1..]), site.target);
 }
 
 proptest! {

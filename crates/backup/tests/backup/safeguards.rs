@@ -135,6 +135,19 @@ fn the_reserve_follows_the_quota_up_to_a_quarter_of_the_disk() {
     }
 }
 
+#[test]
+fn the_reserve_always_has_room_for_the_next_backup() {
+    let etcd = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(etcd.path().join("member/snap")).unwrap();
+    let database = std::fs::File::create(etcd.path().join("member/snap/db")).unwrap();
+    database.set_len(5 * GIB).unwrap();
+    let reserve = Reserve {
+        etcd_directory: etcd.path().into(),
+        quota_bytes: 8 * GIB,
+    };
+    assert_eq!(reserve.bytes(20 * GIB), 5 * GIB + 512 * MIB);
+}
+
 #[tokio::test]
 async fn chunks_are_stored_only_if_they_have_the_announced_size() {
     let host = tempfile::tempdir().unwrap();

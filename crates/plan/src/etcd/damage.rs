@@ -57,7 +57,7 @@ pub fn blames_data(log: &[String]) -> Option<String> {
     let begins = |line: &String| RUN_BEGINS.iter().any(|words| line.contains(words));
     let run = &log[log.iter().rposition(begins).unwrap_or(0)..];
     let has = |line: &str, any: &[&str]| any.iter().any(|words| line.contains(words));
-    if run.iter().any(|line| has(line, &HOST_FAULTS)) {
+    if run.iter().any(|line| blames_host(line)) {
         return None;
     }
     let crash = |line: &&String| line.starts_with("panic: ") || line.starts_with("fatal error: ");
@@ -69,6 +69,11 @@ pub fn blames_data(log: &[String]) -> Option<String> {
     }
     let quoted = line.split(",\"stacktrace\"").next().unwrap_or(line);
     Some(quoted.chars().take(QUOTED_CHARS_MAX).collect())
+}
+
+/// Whether a line of etcd's log names a fault of the host, which says nothing about the data.
+pub(crate) fn blames_host(line: &str) -> bool {
+    HOST_FAULTS.iter().any(|words| line.contains(words))
 }
 
 /// Whether a text quotes the failure of etcd's startup check.

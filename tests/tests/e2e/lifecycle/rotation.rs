@@ -15,7 +15,7 @@ use super::{
 const STOLEN: &str = "/etc/khactl/stolen";
 
 #[test]
-fn every_key_is_rotated_under_traffic_and_the_old_ones_are_refused() {
+fn long_every_key_is_rotated_under_traffic_and_the_old_ones_are_refused() {
     let cluster = Cluster::boot_with_workers("rotate", 3, 1);
     cluster.form_from(&format!("{}{ADDONS}", cluster.spec().yaml()));
     let traffic = Traffic::prepare(&cluster);

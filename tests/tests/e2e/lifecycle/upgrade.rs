@@ -3,7 +3,9 @@
 use std::path::Path;
 
 use khactl_lab::ADDONS;
-use khactl_tests::{BundleCopy, Cluster, LONG, SOON, bundle_of, bundle_versions, fetched, until};
+use khactl_tests::{
+    BundleCopy, Cluster, LONG, SOON, Tier, bundle_of, bundle_versions, fetched, tier, until,
+};
 use serde_json::json;
 
 use super::traffic::Traffic;
@@ -20,7 +22,7 @@ fn kubernetes_and_etcd_are_upgraded_under_traffic() {
     let addons = addons_with_versioned_kube_proxy(&cluster);
     cluster.form_from(&format!("{}{addons}", cluster.spec().yaml()));
     let traffic = Traffic::prepare(&cluster);
-    let new = BundleCopy::make();
+    let (new, patched) = (BundleCopy::make(), BundleCopy::of(&old));
     cluster.sh(
         "cp1",
         &format!(
@@ -29,44 +31,38 @@ fn kubernetes_and_etcd_are_upgraded_under_traffic() {
         ),
     );
 
-    let patched = BundleCopy::of(&old);
-    traffic.during("etcd patch upgrade", || {
-        apply(&cluster, &patched.path()).ok()
-    });
-    until("etcd reports its new version", SOON, || {
-        let mut members = cluster.leaders_status()?.etcd.into_iter();
-        members
-            .all(|member| {
-                member
-                    .health
-                    .is_some_and(|health| health.version == bundle_versions().1)
-            })
-            .then_some(())
-    });
-
     a_skipped_minor_is_refused(&cluster);
-    traffic.during("a broken API server", || {
-        a_broken_api_server_is_rolled_back(&cluster);
-    });
-    assert_runs(&cluster, &patched.path(), false);
+    if tier() > Tier::Quick {
+        traffic.during("etcd patch upgrade", || {
+            apply(&cluster, &patched.path()).ok()
+        });
+        await_new_etcd(&cluster);
+        traffic.during("a broken API server", || {
+            a_broken_api_server_is_rolled_back(&cluster);
+        });
+        assert_runs(&cluster, &patched.path(), false);
+    }
 
     traffic.during("upgrade", || apply(&cluster, NEW).ok());
     assert_runs(&cluster, NEW, true);
+    await_new_etcd(&cluster);
     assert_eq!(
         cluster.leaders_status().unwrap().upgrade.unwrap().state,
         "awaiting-finalize"
     );
     assert_nodes_get(&cluster, OLD);
     a_newer_kubelet_prevents_the_rollback(&cluster);
-    traffic.during("rollback", || {
-        khactl(&cluster, "cp2", "upgrade rollback --yes").ok()
-    });
-    assert_runs(&cluster, &patched.path(), false);
+    if tier() > Tier::Quick {
+        traffic.during("rollback", || {
+            khactl(&cluster, "cp2", "upgrade rollback --yes").ok()
+        });
+        assert_runs(&cluster, &patched.path(), false);
+        traffic.during("upgrade with a pause and a lost leader", || {
+            an_upgrade_is_paused_and_loses_its_leader(&cluster);
+        });
+        assert_runs(&cluster, NEW, true);
+    }
 
-    traffic.during("upgrade with a pause and a lost leader", || {
-        an_upgrade_is_paused_and_loses_its_leader(&cluster);
-    });
-    assert_runs(&cluster, NEW, true);
     traffic.during("finalize", || {
         khactl(&cluster, "cp3", "upgrade finalize --yes").ok()
     });
@@ -80,6 +76,19 @@ fn kubernetes_and_etcd_are_upgraded_under_traffic() {
     )
     .refused_with("KHA2704");
     traffic.assert_logs();
+}
+
+fn await_new_etcd(cluster: &Cluster) {
+    until("etcd reports its new version", SOON, || {
+        let mut members = cluster.leaders_status()?.etcd.into_iter();
+        members
+            .all(|member| {
+                member
+                    .health
+                    .is_some_and(|health| health.version == bundle_versions().1)
+            })
+            .then_some(())
+    });
 }
 
 /// The lab's add-ons pin kube-proxy's image, and a pinned image does not follow an upgrade. Returns them without the pin, and

@@ -8,7 +8,7 @@ use khactl_tests::{Cluster, Outcome, SOON, SPEC};
 const VIP: &str = "10.77.0.100";
 
 #[test]
-fn three_hosts_change_their_names_addresses_and_components_and_keep_their_data() {
+fn long_three_hosts_change_their_names_addresses_and_components_and_keep_their_data() {
     let cluster = Cluster::boot("e2ereconf", 3);
     let mut spec = Spec::default();
     cluster.write("cp1", SPEC, &spec.yaml(&cluster));

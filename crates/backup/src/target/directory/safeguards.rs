@@ -39,10 +39,13 @@ pub struct Reserve {
 
 impl Reserve {
     /// The bytes to keep free on a file system of that size. The quota covers both the database's growth and the copy that a
-    /// defragmentation or a restore makes. The cap keeps a large quota on a small disk from stopping all backups.
+    /// defragmentation or a restore makes. The cap keeps a large quota on a small disk from stopping all backups, but always
+    /// leaves room to take the next one, which every other target needs too.
     pub fn bytes(&self, total_bytes: u64) -> u64 {
         let wanted = self.quota_bytes.saturating_add(RESERVE_LEAST);
-        wanted.min(total_bytes / 4).max(RESERVE_LEAST)
+        let database = std::fs::metadata(self.etcd_directory.join("member/snap/db"));
+        let least = RESERVE_LEAST + database.map_or(0, |found| found.len());
+        wanted.min(total_bytes / 4).max(least)
     }
 }
 

@@ -26,6 +26,15 @@ fn hash_of(cluster: &FakeCluster, name: &str) -> u32 {
     hash.copied().unwrap_or(0)
 }
 
+#[test]
+fn the_leader_compares_the_members_when_another_host_has_found_a_difference() {
+    let cluster = cluster(3);
+    let mut reports = cluster.reports();
+    assert!(!agreement::is_needed(&cluster.state, &reports));
+    reports.get_mut(&2).unwrap().0.etcd_differs = true;
+    assert!(agreement::is_needed(&cluster.state, &reports));
+}
+
 /// The member of `name` restarts, and exits as long as a running member has another hash.
 fn restart(cluster: &mut FakeCluster, name: &str, logs_hash: bool) {
     let own = hash_of(cluster, name);

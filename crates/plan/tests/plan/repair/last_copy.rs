@@ -3,7 +3,7 @@
 use khactl_model::etcd::EtcdHealth;
 use khactl_model::facts::{ComponentState, CrashFact, MishapsFact};
 use khactl_model::status::{ClusterStatus, ComponentStatus, EtcdStatus, Problem};
-use khactl_plan::copies::DataCopy::{self, Intact, Unknown, Unusable};
+use khactl_plan::copies::DataCopy::{self, Disputed, Intact, Unknown, Unusable};
 use khactl_plan::copies::{Copies, better_host, copy_of, reset_warning};
 
 fn lost() -> DataCopy {
@@ -23,15 +23,7 @@ fn a_copy_is_intact_only_while_its_member_runs_without_a_known_fault() {
     let mut status = ClusterStatus::default();
     let copy = |status: &ClusterStatus| copy_of("cp1", std::slice::from_ref(status));
     assert_eq!(copy(&status), Unknown);
-    status.components.push(ComponentStatus {
-        host: "cp1".to_owned(),
-        name: "etcd".to_owned(),
-        state: ComponentState::Starting,
-        detail: String::new(),
-        pid: Some(7),
-        crash: None,
-        mishaps: MishapsFact::default(),
-    });
+    status.components.push(etcd("cp1", None));
     assert_eq!(copy(&status), Intact(None));
     status.components[0].crash = Some(CrashFact {
         looping: true,
@@ -57,6 +49,52 @@ fn a_copy_is_intact_only_while_its_member_runs_without_a_known_fault() {
         }];
         assert_eq!(copy(&status), lost());
     }
+}
+
+fn etcd(host: &str, exits_with: Option<&str>) -> ComponentStatus {
+    ComponentStatus {
+        host: host.to_owned(),
+        name: "etcd".to_owned(),
+        state: ComponentState::Starting,
+        detail: String::new(),
+        pid: Some(7),
+        crash: exits_with.map(|line| CrashFact {
+            looping: true,
+            last_lines: vec![line.to_owned()],
+            ..CrashFact::default()
+        }),
+        mishaps: MishapsFact::default(),
+    }
+}
+
+#[test]
+fn a_member_that_exits_beside_a_different_one_or_on_a_full_disk_is_not_condemned() {
+    let survey = |status: &ClusterStatus| {
+        copies(["cp1", "cp2", "cp3"].map(|host| copy_of(host, std::slice::from_ref(status))))
+    };
+    let mut status = ClusterStatus {
+        components: vec![
+            etcd("cp1", Some("found data inconsistency with peers")),
+            etcd("cp3", None),
+        ],
+        ..ClusterStatus::default()
+    };
+    let found = survey(&status);
+    assert_eq!(found, copies([Disputed, Unknown, Disputed]));
+    assert_eq!(better_host(&found, "cp1"), None);
+    assert!(reset_warning(&found, "cp1").is_some() && reset_warning(&found, "cp3").is_some());
+
+    status.problems.push(Problem {
+        code: "KHA3261".to_owned(),
+        host: "cp3".to_owned(),
+        text: "lost".to_owned(),
+        advice: String::new(),
+    });
+    assert_eq!(survey(&status), copies([Unknown, Unknown, lost()]));
+
+    status.problems.clear();
+    status.components = vec![etcd("cp1", Some("write: no space left on device"))];
+    assert!(reset_warning(&survey(&status), "cp1").is_some());
 }
 
 #[test]

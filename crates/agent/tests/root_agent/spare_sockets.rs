@@ -9,7 +9,8 @@ use khactl_sys::pidfd::PidFd;
 
 /// Tells this program that it is the other process.
 const ROLE: &str = "KHACTL_TEST_HAS_PACKET_SOCKETS";
-const TEST: &str = "spare_sockets::the_packet_sockets_of_another_process_are_held_as_long_as_it_has_them";
+const TEST: &str =
+    "spare_sockets::the_packet_sockets_of_another_process_are_held_as_long_as_it_has_them";
 const LOOPBACK: u32 = 1;
 
 /// Another process, which does its next step when it is told.
