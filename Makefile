@@ -13,6 +13,13 @@ PRIVILEGED := binary(/^(root_|e2e$$)/)
 ROLLOUT := (binary(e2e) and test(/^rollout::/))
 UPGRADE := (binary(e2e) and test(/^upgrade::/))
 QUICK := not ($(ROLLOUT) or $(UPGRADE) or test(/(^|::)long_/))
+# `make test-all` runs test-long in these groups, so that an interrupted run loses less.
+DATA := test(/^(backup|histories|rehearsal|repair|restore|restore_in_place)::/)
+GROUP_unit := not binary(e2e)
+GROUP_data := binary(e2e) and $(DATA)
+GROUP_lifecycle := binary(e2e) and test(/^lifecycle::/)
+GROUP_cluster := binary(e2e) and not ($(DATA) or test(/^lifecycle::/))
+IN_GROUP = $(if $(GROUP),$(or $(GROUP_$(GROUP)),$(error GROUP must be unit, data, lifecycle or cluster)),all())
 # What depends most on the release: flags, health endpoints, log lines and leader election.
 PER_RELEASE := test(/^(cluster|supervision|config)::/)
 # Lab workers need Kubernetes 1.32 or newer.
@@ -55,12 +62,13 @@ test: setup rocksdb kube ## unit, property and root tests, and an end-to-end tes
 	@scripts/test '$(QUICK)'
 
 test-all: ## everything: test-long, test-upgrade, test-rollout and a few end-to-end tests on each other release; resumes if interrupted
-	@scripts/parts test-long test-upgrade test-rollout $(foreach release,$(RELEASES),'test-releases RELEASES=$(release) BRIEF=1')
+	@scripts/parts $(foreach group,unit data lifecycle cluster,'test-long GROUP=$(group)') test-upgrade test-rollout \
+	  $(foreach release,$(RELEASES),'test-releases RELEASES=$(release) BRIEF=1')
 
 test-long: setup rocksdb kube ## the tests of `make test` with repetitions and every variation, and Kubernetes 1.20
 	@scripts/setup browser
 	@scripts/browser setup
-	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test 'not ($(ROLLOUT) or $(UPGRADE))'
+	@KHACTL_ALL=1 KHACTL_SIM_SECONDS=$${KHACTL_SIM_SECONDS:-180} scripts/test '$(IN_GROUP) and not ($(ROLLOUT) or $(UPGRADE))'
 
 test-upgrade: setup rocksdb kube ## upgrade a cluster from each released khactl one host at a time, then downgrade it
 	@scripts/released
