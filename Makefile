@@ -51,7 +51,7 @@ build: rocksdb ## compile khad, khavip and khactl
 	@$(ENV); cargo build --locked --workspace --bin khad --bin khavip --bin khactl --test root_realtime
 
 package: rocksdb ## build the release .deb and tarball into packages/ in the cache
-	@echo "package: compiling the release build (about 20 minutes on two cores, the first time)"
+	@echo "package: compiling the release build (up to 30 minutes on two cores, the first time)"
 	@$(ENV); cargo build --locked --release -p khactl-agent -p khactl-vip -p khactl --bins
 	@packaging/build
 

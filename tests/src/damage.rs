@@ -1,9 +1,17 @@
 //! What the tests of repair and of etcd's maintenance share.
 
-use khactl_model::state::{CAUSE, Operation, OperationState};
+use khactl_model::state::{CAUSE, Operation, OperationState, Part, SET_ASIDE};
 use khactl_model::status::{JournalEntry, Problem};
 
 use crate::{Cluster, LONG, SOON, until};
+
+/// If a host's etcd is found damaged before its store, that repair ends in favor of the store's. It begins again unless it had
+/// already had the data set aside.
+fn gave_way(repair: &Operation) -> bool {
+    let last = repair.steps.last();
+    repair.part() == Some(Part::Etcd)
+        && last.is_some_and(|step| step.text.ends_with("was damaged again"))
+}
 
 impl Cluster {
     /// The journal's operations of that kind, oldest first; none while no leader answers.
@@ -39,16 +47,20 @@ impl Cluster {
         let before = until("the journal is read", SOON, || self.operations("repair")).len();
         damage();
         let repairs = until(&format!("{count} repairs have ended"), LONG, || {
-            let new = self.operations("repair")?.split_off(before);
+            let mut new = self.operations("repair")?.split_off(before);
+            new.retain(|repair| !gave_way(repair) || repair.step_began(SET_ASIDE));
             let ended = new
                 .iter()
                 .all(|repair| repair.state != OperationState::Running);
             (new.len() >= count && ended).then_some(new)
         });
-        let succeeded =
-            |repair: &Operation| repair.host_name == host && repair.state == OperationState::Done;
+        let succeeded = |repair: &Operation| {
+            repair.host_name == host && (repair.state == OperationState::Done || gave_way(repair))
+        };
         assert!(
-            repairs.len() == count && repairs.iter().all(succeeded),
+            repairs.len() == count
+                && repairs.iter().all(succeeded)
+                && !repairs.last().is_some_and(gave_way),
             "{repairs:#?}"
         );
         let causes: Vec<_> = repairs

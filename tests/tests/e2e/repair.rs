@@ -135,6 +135,7 @@ fn a_disk_is_rolled_back(cluster: &Cluster) {
         causes.iter().all(|cause| cause.contains("rolled back")),
         "{causes:?}"
     );
+    assert!(!at(cluster, host, "etcd/member/khactl-rolled-back").exists());
     assert_eq!(cluster.host("cp2").processes_named("khad")[0].pid, leader);
 }
 

@@ -175,7 +175,7 @@ impl Catalog {
     }
 }
 
-/// The branches of the recorded ancestors, and those that precede the first record that still has objects.
+/// The branches of the recorded ancestors, and those that precede the first record.
 fn recorded(branches: &[Branch], ancestors: &[Ancestor]) -> Members {
     let mut members = Members::new();
     for (position, ancestor) in ancestors.iter().enumerate() {
@@ -186,7 +186,10 @@ fn recorded(branches: &[Branch], ancestors: &[Ancestor]) -> Members {
             continue;
         };
         if members.is_empty() {
-            members.extend(inferred_ancestors(branches, index));
+            // The record names every ancestor since it began, so any other branch of that time is foreign.
+            let precedes = |at: usize| branches[at].extent.ends_by(ancestors[0].from_ms);
+            let inferred = inferred_ancestors(branches, index);
+            members.extend(inferred.filter(|(at, _)| position == 0 || precedes(*at)));
         }
         let left_ms = ancestors.get(position + 1).map_or(WHOLE, |a| a.from_ms);
         let until = members.entry(index).or_insert(i64::MIN);

@@ -212,9 +212,14 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
         return Some((why, format!("find the common cause, then {by_hand}")));
     }
     let interval_ms = i64::from(cx.spec.repair.min_interval_s) * 1000;
-    let (id, _) = cx.state.operations.iter().rfind(|(_, known)| {
-        known.host_name == *name
-            && known.part() == Some(part)
+    let repairs_of = |part: Part| {
+        let all = cx.state.operations.iter();
+        all.filter(move |(_, known)| known.host_name == *name && known.part() == Some(part))
+    };
+    let last_of_store = repairs_of(Part::Store).next_back().map(|(id, _)| *id);
+    let (id, _) = repairs_of(part).rfind(|(id, known)| {
+        // A repair that gave way to one of the store, before it had replaced anything, does not count.
+        (known.step_began(SET_ASIDE) || last_of_store <= Some(**id))
             && (0..interval_ms).contains(&(cx.wall_ms - known.started_at_ms))
     })?;
     let why = format!("operation {id} repaired it less than spec.repair.minInterval ago");

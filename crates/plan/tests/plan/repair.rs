@@ -252,6 +252,24 @@ fn the_same_data_is_not_repaired_again_within_the_interval() {
 }
 
 #[test]
+fn a_repair_that_gives_way_to_one_of_the_store_begins_again_at_once() {
+    let mut cluster = cluster(3);
+    lose_etcd_data(&mut cluster, "cp3");
+    let begin = cluster.as_leader(|cx| begin_repair(cx, cluster.host("cp3"), false));
+    cluster.propose(begin.unwrap());
+    cluster.quarantine(3);
+    rounds(&mut cluster, 80);
+    assert_eq!(
+        repairs(&cluster),
+        [
+            ("cp3", Part::Etcd, OperationState::Failed),
+            ("cp3", Part::Store, OperationState::Done),
+            ("cp3", Part::Etcd, OperationState::Done),
+        ]
+    );
+}
+
+#[test]
 fn without_automatic_repair_or_feature_level_1_the_operator_is_told() {
     let mut off = cluster(3);
     switch_automatic_off(&mut off);
