@@ -410,7 +410,7 @@ fn long_a_silently_corrupt_member_is_never_copied() {
         corrupt_the_leader(&cluster);
         let told = cluster.sh(
             "cp3",
-            "khactl backup create --unencrypted --out /run/backup.tar.zst 2>&1",
+            "khactl backup create --unencrypted --out /run/khactl/backup.tar.zst 2>&1",
         );
         assert!(
             told.contains("cp3 has hash") && told.contains("taken from the majority"),
