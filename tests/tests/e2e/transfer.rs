@@ -30,8 +30,9 @@ fn the_vip_and_the_leadership_go_where_they_are_sent_and_a_killed_khavip_comes_b
     }
     cluster.form(&cluster.spec());
     control_planes_that_start_leave_the_holder_alone(&cluster);
-    let parts: [fn(&Cluster); 11] = [
+    let parts: [fn(&Cluster); 12] = [
         the_vip_goes_to_every_host,
+        a_transfer_that_another_host_wins_is_repeated,
         a_disk_that_stalls_does_not_cost_its_host_the_vip,
         who_cannot_have_it_is_told_why,
         the_leadership_goes_to_every_host,
@@ -139,6 +140,23 @@ fn the_vip_goes_to_every_host(cluster: &Cluster) {
         assert_eq!(again["moved"], false, "{again}");
     }
     cluster.put("after-three-transfers");
+}
+
+fn a_transfer_that_another_host_wins_is_repeated(cluster: &Cluster) {
+    let from = cluster.holder();
+    let to = next(&from);
+    cluster.step(&format!("{to} does not receive the release of {from}"));
+    let rules = format!(
+        "add table inet deaf; add chain inet deaf in {{ type filter hook input priority 0; }}; \
+         add rule inet deaf in ip saddr {} udp dport 9443 drop",
+        cluster.host(&from).address()
+    );
+    cluster.run(&to, "nft", &[&rules]).ok();
+    let answer = printed(cluster, &from, &["vip", "transfer", &to]);
+    assert_eq!(answer, json!({"moved": true, "from": from, "to": to}));
+    assert_eq!(cluster.holders(), [to.as_str()]);
+    cluster.run(&to, "nft", &["delete table inet deaf"]).ok();
+    cluster.await_ready(HOSTS);
 }
 
 fn who_cannot_have_it_is_told_why(cluster: &Cluster) {

@@ -29,8 +29,8 @@ const HOLDER_TIMEOUT: Duration = Duration::from_secs(3);
 const ASK_EVERY: Duration = Duration::from_millis(20);
 /// The target's election, and one more after it should that fail; longer than the leader itself waits.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
-/// So often the holder is looked for again if it is another one by the time it is asked.
-const TRIES: u32 = 3;
+/// The most handovers that one transfer requests. Each resets the clients' connections.
+const TRIES: u32 = 4;
 
 /// Hands the VIP over to that host. Needs no leader.
 ///
@@ -66,42 +66,76 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
             "wait until `khactl status` shows it as a member of the lease",
         ));
     }
+    // The lease gives a named successor only a head start, so another host can win, and is then asked in its turn.
+    let mut released_by: Option<String> = None;
     let mut tries = 0..TRIES;
-    let holder = loop {
-        let (holder, views) = holder(node, &state).await?;
-        if holder.id == target.id {
-            return Ok(v1::TransferResponse {
-                moved: false,
-                from: holder.name,
+    let (mut holder, mut views) = await_holder(node, &state, HOLDER_TIMEOUT)
+        .await
+        .ok_or_else(no_holder)?;
+    while holder.id != target.id {
+        let released = released_by.is_some();
+        if tries.next().is_none() {
+            return Err(if released {
+                not_acquired(&target)
+            } else {
+                keeps_moving(&holder)
             });
         }
-        refuse_unfit(&target, views.get(&target.id))?;
+        refuse_unfit(&target, views.get(&target.id)).map_err(|unfit| {
+            if released {
+                not_acquired(&target)
+            } else {
+                unfit
+            }
+        })?;
         if hand_over(node, &holder, target.id).await? {
-            break holder;
+            released_by.get_or_insert(holder.name);
         }
-        // It went elsewhere between the look and the question.
-        if tries.next().is_none() {
-            return Err(Refused::new(
-                "KHA2203",
-                VIP,
-                format!(
-                    "the VIP keeps moving between hosts; {} held it last",
-                    holder.name
-                ),
-                "`khactl status` shows why hosts cannot hold the VIP; try again when it is stable",
-            ));
-        }
-    };
-    await_holder(node, &target).await?;
-    tracing::info!(
-        from = holder.name,
-        to = target.name,
-        "the VIP was transferred"
-    );
+        (holder, views) = await_holder(node, &state, VIP_TIMEOUT)
+            .await
+            .ok_or_else(|| not_acquired(&target))?;
+    }
+    if let Some(from) = &released_by {
+        tracing::info!(from, to = target.name, "the VIP was transferred");
+    }
     Ok(v1::TransferResponse {
-        moved: true,
-        from: holder.name,
+        moved: released_by.is_some(),
+        from: released_by.unwrap_or(holder.name),
     })
+}
+
+fn no_holder() -> Refused {
+    Refused::new(
+        "KHA2203",
+        VIP,
+        "no reachable host holds the VIP",
+        "`khactl status` shows why each host does not hold it",
+    )
+}
+
+fn keeps_moving(holder: &Host) -> Refused {
+    Refused::new(
+        "KHA2203",
+        VIP,
+        format!(
+            "the VIP keeps moving between hosts; {} held it last",
+            holder.name
+        ),
+        "`khactl status` shows why hosts cannot hold the VIP; try again when it is stable",
+    )
+}
+
+fn not_acquired(target: &Host) -> Refused {
+    Refused::new(
+        "KHA2207",
+        VIP,
+        format!(
+            "the VIP was released, but {} did not acquire it",
+            target.name
+        ),
+        "`khactl status` shows which host holds the VIP, and why the target does not",
+    )
+    .late()
 }
 
 /// What this host's own khavip says.
@@ -146,12 +180,13 @@ fn refuse_unfit(target: &Host, view: Option<&VipFact>) -> Result<(), Refused> {
     ))
 }
 
-/// Who holds the VIP, with what every member's khavip says.
-async fn holder(
+/// Waits until a host holds the VIP. Returns it with the status of every member's khavip.
+async fn await_holder(
     node: &Node,
     state: &ClusterState,
-) -> Result<(Host, BTreeMap<u64, VipFact>), Refused> {
-    let deadline = khactl_sys::clock::boottime() + HOLDER_TIMEOUT;
+    timeout: Duration,
+) -> Option<(Host, BTreeMap<u64, VipFact>)> {
+    let deadline = khactl_sys::clock::boottime() + timeout;
     let members: Vec<Host> = state
         .lease
         .members
@@ -164,15 +199,10 @@ async fn holder(
             .iter()
             .find(|host| views.get(&host.id).is_some_and(|view| view.holding));
         if let Some(holder) = holder {
-            return Ok((holder.clone(), views));
+            return Some((holder.clone(), views));
         }
         if khactl_sys::clock::boottime() >= deadline {
-            return Err(Refused::new(
-                "KHA2203",
-                VIP,
-                "no reachable host holds the VIP",
-                "`khactl status` shows why each host does not hold it",
-            ));
+            return None;
         }
         time::pause(ASK_EVERY).await;
     }
@@ -241,27 +271,6 @@ pub(crate) async fn own_hand_over(node: &Node, successor_id: u64) -> Result<bool
                 "see `khactl logs khavip`",
             )
         })
-}
-
-async fn await_holder(node: &Node, target: &Host) -> Result<(), Refused> {
-    let deadline = khactl_sys::clock::boottime() + VIP_TIMEOUT;
-    while khactl_sys::clock::boottime() < deadline {
-        if view(node, target).await.is_some_and(|view| view.holding) {
-            return Ok(());
-        }
-        time::pause(ASK_EVERY).await;
-    }
-    Err(Refused::new(
-        "KHA2207",
-        VIP,
-        format!(
-            "the VIP was released, but {} did not acquire it within {} s",
-            target.name,
-            VIP_TIMEOUT.as_secs()
-        ),
-        "`khactl status` shows which host holds the VIP, and why the target does not",
-    )
-    .late())
 }
 
 /// Lets that host lead the agents.
