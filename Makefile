@@ -151,8 +151,9 @@ chaos: setup build kube ## random faults and commands under a writer and the VIP
 	@$(ENV); cargo build --locked --workspace --bin khactl-chaos --test root_realtime
 	@$(ENV); "$$CARGO_TARGET_DIR/debug/khactl-chaos" --logs "$$KHACTL_CACHE/chaos"
 
-sim: setup ## the lease's simulation, five million seeds (KHACTL_SIM_SEEDS, KHACTL_SIM_FIRST)
+sim: setup ## simulate the lease with five million seeds, and the life cycle with 100,000 (KHACTL_SIM_SEEDS, KHACTL_LIFECYCLE_SEEDS, KHACTL_SIM_FIRST)
 	@$(ENV); KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-5000000} cargo nextest run --locked --profile soak -p khactl-lease --no-capture -E 'test(/^simulation::no_seed/)'
+	@$(ENV); KHACTL_LIFECYCLE_SEEDS=$${KHACTL_LIFECYCLE_SEEDS:-100000} cargo test --locked --release -p khactl-plan --test plan -- --nocapture lifecycle::
 
 machine-test: rocksdb ## tests that need a Debian kernel in QEMU: VLANs, bonds, the cgroup CPU controller, a kubelet on cgroup v2
 	@scripts/setup vagrant

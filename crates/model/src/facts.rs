@@ -359,6 +359,9 @@ pub struct HostReport {
     /// The restarts that it had been told of when it made this report: [`crate::state::Host::restarts`].
     #[serde(default)]
     pub restarts: BTreeMap<ComponentName, u64>,
+    /// The components that still run with earlier arguments or keys, and restart in the host's next turn. Empty from older agents.
+    #[serde(default)]
+    pub outdated: Vec<ComponentName>,
     /// While its own init, join or recovery runs: the steps that only the host can check, each with what it waits for, if anything.
     #[serde(default)]
     pub steps: BTreeMap<String, Option<String>>,

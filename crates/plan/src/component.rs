@@ -40,6 +40,8 @@ pub struct Plan {
     pub wake: Option<u64>,
     /// What an operator should know.
     pub problems: Vec<Problem>,
+    /// The component's process differs from the wanted one, and keeps running until its host's turn.
+    pub outdated: bool,
 }
 
 /// How a component is, and why it is not ready.
@@ -105,6 +107,7 @@ impl Plan {
             status,
             wake: None,
             problems: Vec::new(),
+            outdated: false,
         }
     }
 

@@ -22,6 +22,8 @@ pub struct HostPlan {
     pub wake: Option<u64>,
     /// What an operator should know.
     pub problems: Vec<Problem>,
+    /// The components that wait for this host's turn to restart.
+    pub outdated: Vec<ComponentName>,
 }
 
 /// Plans all that this host does for itself.
@@ -30,12 +32,7 @@ pub fn plan_host(cx: &Cx<'_>) -> HostPlan {
 }
 
 fn plan_components(cx: &Cx<'_>, components: &[&dyn Component]) -> HostPlan {
-    let mut host = HostPlan {
-        effects: Vec::new(),
-        components: Vec::with_capacity(components.len()),
-        wake: None,
-        problems: Vec::new(),
-    };
+    let mut host = HostPlan::default();
     let mut left: Vec<&dyn Component> = components.to_vec();
     while !left.is_empty() {
         let known = |name: &str| host.components.iter().any(|(other, _)| *other == name);
@@ -54,6 +51,8 @@ fn plan_components(cx: &Cx<'_>, components: &[&dyn Component]) -> HostPlan {
         host.components.push((component.name(), plan.status));
         host.wake = [host.wake, plan.wake].into_iter().flatten().min();
         host.problems.extend(plan.problems);
+        host.outdated
+            .extend(ComponentName::parse(component.name()).filter(|_| plan.outdated));
     }
     // That takes a second; a component that is replaced may take fifteen.
     host.effects

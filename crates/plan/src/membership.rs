@@ -43,13 +43,28 @@ pub(crate) enum Step {
     Fail(String),
 }
 
+impl Step {
+    /// Waits if there is a cause, and passes otherwise.
+    pub(crate) fn wait_for(cause: Option<String>) -> Self {
+        cause.map_or(Self::Passed, |cause| Self::Wait(cause, None))
+    }
+
+    /// This step, or `next` once this one has passed.
+    pub(crate) fn then(self, next: impl FnOnce() -> Self) -> Self {
+        match self {
+            Self::Passed => next(),
+            step => step,
+        }
+    }
+}
+
 /// Plans the next change of membership. Only the leader carries it out.
 pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
     // Who leaves goes first: a dead member in etcd keeps others from joining it. The lease before
     // etcd: its change is one quick record, and an etcd learner may take long to catch up.
     let mut stages = vec![operation::restore(cx), operation::repair(cx)];
     // A restore pre-empts everything but a repair until it has committed.
-    if cx.state.uncommitted_restore().is_none() && !cx.state.restore_stops_api() {
+    if !operation::conflicts::is_restoring(cx.state) {
         stages.extend(operation::removals(cx));
         stages.extend(operation::arrivals(cx));
         stages.extend([raft::step(cx), lease::step(cx)]);

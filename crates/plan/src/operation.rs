@@ -5,7 +5,9 @@
 //! new leader resumes where the last one stopped.
 
 mod bootstrap;
+pub mod conflicts;
 mod defrag;
+mod health;
 mod join;
 mod removal;
 mod repair;
@@ -14,6 +16,7 @@ mod restore;
 mod rolling;
 mod rollout;
 mod rotate;
+mod stalled;
 mod turns;
 mod upgrade;
 
@@ -29,15 +32,19 @@ use crate::membership::{ClusterCx, Step};
 
 pub use bootstrap::{API_AT_VIP, CERTIFICATES, held_by_nobody};
 pub use defrag::{SKIP, begin_defrag, judge_defrag};
+pub use health::RestartVerdict;
 pub use join::{BUNDLE, VANISHED_MS};
 pub use repair::{RepairRefusal, begin_repair, is_evicted, repair_needs_members};
-pub use restart::{RestartVerdict, begin_restart, judge_restart};
+pub use restart::{begin_restart, judge_restart};
 pub use rotate::{CONFIRM_DROP, CONFIRM_SWITCH, RotationTask, instructions, restarted_for};
 pub use upgrade::DISTRIBUTE;
 
 const WITH_TURNS: [OperationKind; 2] = [OperationKind::Upgrade, OperationKind::Rotate];
 
-/// A repair or a defragmentation gives up a step that has waited for so long, so that the next one can begin.
+/// The step that continues a host's turn. It precedes the steps that begin one.
+const TURN: &str = "turn";
+
+/// After this long at one step, a repair or a defragmentation fails, so that another can begin. Any other operation is reported.
 const STALLED_MS: i64 = 600_000;
 
 /// The steps of a kind of operation.
@@ -47,6 +54,8 @@ pub struct Table {
     pub steps: &'static [StepDef],
     /// Steps that the journal calls finished are evaluated again all the same, because a later step relies on their result.
     recheck: bool,
+    /// What an operator can do if it stalls. `ID` stands for the operation's id.
+    way_out: &'static str,
 }
 
 /// One step of a table.
@@ -112,6 +121,11 @@ impl StepDef {
             applies: |_| true,
             plan,
         }
+    }
+
+    /// A guard, or a step that its own entries journal, such as once for each host.
+    const fn unjournaled(name: &'static str, plan: fn(&ClusterCx<'_>, &Run<'_>) -> Step) -> Self {
+        Self::new(name, plan).journal(Journal::Never)
     }
 
     /// A step that the host took on its own before it had the log.
@@ -276,11 +290,14 @@ pub(crate) fn restarts(cx: &ClusterCx<'_>) -> Vec<Step> {
 }
 
 pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
+    let unrecorded = Some(rollout::run(cx)).filter(|run| run.record.is_none());
+    let runs = recorded(cx, &OperationKind::ALL).chain(unrecorded);
     rollout::problems(cx)
         .into_iter()
         .chain(restart::problems(cx))
         .chain(repair::problems(cx))
         .chain(defrag::problems(cx))
+        .chain(runs.filter_map(|run| stalled::problem(cx, &run)))
         .collect()
 }
 
@@ -310,6 +327,9 @@ fn recorded<'a>(cx: &ClusterCx<'a>, kinds: &'a [OperationKind]) -> impl Iterator
 
 /// The next step of one operation; never [`Step::Fail`], which becomes the entry that records it.
 fn next(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    if run.record.is_some() && conflicts::yields_to_restore(cx.state, run.kind) {
+        return Step::Wait("a restore is replacing etcd's data".to_owned(), None);
+    }
     let Some((id, known)) = run.record else {
         let mut steps = steps_for(cx.state, run.kind, run.host).map(|step| (step.plan)(cx, run));
         return steps
@@ -375,11 +395,19 @@ fn finish(id: u64, record: &Operation) -> Step {
     }
 }
 
-fn unless_stalled(cx: &ClusterCx<'_>, record: &Operation, step: Step) -> Step {
-    let last = record.steps.last();
-    let since_ms = last.map_or(record.started_at_ms, |last| last.changed_at_ms);
+/// Pauses an operation for an operator. `step` begins with that, unless it is empty.
+fn halt(operation: u64, step: &str, why: String) -> Step {
+    let command = Command::HaltOperation {
+        operation,
+        step: step.to_owned(),
+        why: why.clone(),
+    };
+    Step::Do(Effect::Propose(command), why)
+}
+
+fn unless_stalled(cx: &ClusterCx<'_>, run: &Run<'_>, step: Step) -> Step {
     match step {
-        Step::Wait(why, _) if cx.wall_ms - since_ms > STALLED_MS => {
+        Step::Wait(why, _) if stalled::idle_ms(cx, run) > STALLED_MS => {
             Step::Fail(format!("it has waited for ten minutes: {why}"))
         }
         step => step,

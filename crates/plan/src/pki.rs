@@ -70,9 +70,9 @@ impl Component for Pki {
         effects.extend(spec_files::removals(cx));
         Plan {
             effects,
-            status,
             wake: leaves.wake,
             problems: leaves.problems,
+            ..Plan::only(status)
         }
     }
 }

@@ -100,6 +100,8 @@ pub const ROTATION_WAITS: &str = "KHA3304";
 pub const NOT_HARDENED: &str = "KHA3305";
 /// An advisory: a host keeps an unused bundle or a safety backup.
 pub const UPGRADE_LEFTOVERS: &str = "KHA3306";
+/// An operation has completed no step for ten minutes.
+pub const OPERATION_STALLED: &str = "KHA3308";
 /// An advisory, or a finding of preflight: the hosts are too slow for etcd's `fast` profile.
 pub const ETCD_TOO_SLOW: &str = "KHA3400";
 /// An advisory: khad cannot listen on the metrics port.

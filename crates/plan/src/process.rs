@@ -107,13 +107,13 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) 
         spec.env
             .push(("KHACTL_RESTART".to_owned(), operation.to_string()));
     }
+    let wanted = digest(&spec);
     match cx.process(name) {
         None => start(spec, "it is starting for the first time"),
         Some(process)
-            if process.running
-                && (process.digest == digest(&spec) || awaits_turn(cx, process, name)) =>
+            if process.running && (process.digest == wanted || awaits_turn(cx, process, name)) =>
         {
-            let other = process.digest != digest(&spec);
+            let outdated = process.digest != wanted;
             match cx.probe(name) {
                 Some(ProbeFact {
                     hung: Some(why),
@@ -141,9 +141,10 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) 
                     let idle = idle.then(|| does_not_serve(cx, name, &probe.detail));
                     let expected = cx.state.running(OperationKind::Rotate).is_some()
                         || cx.state.upgrade_bundle_is_replaced();
-                    let other = (other && !expected).then(|| has_others_arguments(cx, name));
+                    let other = (outdated && !expected).then(|| has_others_arguments(cx, name));
                     Plan {
                         problems: doubted.into_iter().chain(idle).chain(other).collect(),
+                        outdated,
                         ..Plan::only(status)
                     }
                 }

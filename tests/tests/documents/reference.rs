@@ -8,8 +8,10 @@ use std::fs;
 use clap::{Arg, Command, CommandFactory};
 use khactl::cli::Cli;
 use khactl_model::AGENT_PORT;
+use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{API_PORT, ProbeAction, ProbeSpec, Probes, json_schema};
+use khactl_plan::operation::conflicts::{During, Outcome, RULES, Wanted};
 use serde_json::Value;
 
 use super::schema::Place;
@@ -59,6 +61,52 @@ fn the_reference_of_metrics_is_generated_from_their_list() {
         );
     }
     holds("metrics.md", &page);
+}
+
+#[test]
+fn the_reference_of_conflicts_is_generated_from_their_table() {
+    let mut page = String::from(concat!(
+        "# Conflicts between operations\n\n",
+        "This page is generated from the code. The first row that matches applies, and operations without a row run side by side. ",
+        "Each command also checks the cluster's health. Repeating the command of a running operation follows that operation. ",
+        "The removal of a host that is down waits for no restart. A turn is one host's part in a ",
+        "[rolling operation](../operations.md#rolling-operations).\n\n",
+        "| Wanted | Running | Result |\n|---|---|---|\n",
+    ));
+    let quoted = |kind: &OperationKind| format!("`{}`", kind.as_str());
+    for rule in RULES {
+        let wanted = match rule.wanted {
+            Wanted::Operation(kind) => &quoted(&kind),
+            Wanted::EtcdRepair => "`repair` of etcd",
+            Wanted::AutomaticEtcdRepair => "`repair` of etcd, automatic",
+            Wanted::ForcedEtcdRepair => "`repair` of etcd, without damage",
+            Wanted::NextTurn => "The next turn of a rolling operation",
+        };
+        let running = if rule.running == OperationKind::ALL {
+            "Any".to_owned()
+        } else {
+            rule.running
+                .iter()
+                .map(quoted)
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
+        let during = match rule.during {
+            During::Always => "",
+            During::Unpaused => ", unless it is paused",
+            During::Turn => ", during a turn",
+            During::Restarting => ", while another host's components restart",
+            During::Evicting => " of etcd, until the data is set aside",
+            During::Uncommitted => ", until its commit",
+        };
+        let result = match rule.outcome {
+            Outcome::Waits => "Waits".to_owned(),
+            Outcome::PreEmpts(effect) => format!("Runs; the other operation {effect}"),
+            Outcome::Refused(code) => format!("Refused ({code})"),
+        };
+        let _ = writeln!(page, "| {wanted} | {running}{during} | {result} |");
+    }
+    holds("conflicts.md", &page);
 }
 
 #[test]

@@ -474,6 +474,7 @@ fn report(
         problems: plan.problems.iter().chain(failures).cloned().collect(),
         certificates,
         arguments,
+        outdated: plan.outdated.clone(),
         unready: facts
             .probes
             .get(&ComponentName::KubeApiserver)

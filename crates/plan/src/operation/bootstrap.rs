@@ -33,6 +33,7 @@ const ETCD: StepDef = StepDef::new("etcd", |cx, run| ready(cx, run, Etcd)).only(
 
 pub(super) static INIT: Table = Table {
     recheck: true,
+    way_out: "`khactl logs` shows why a component does not start",
     steps: &[
         PRESENT,
         StepDef::prologue("check"),
@@ -52,6 +53,7 @@ pub(super) static INIT: Table = Table {
 /// A witness has the data after `members`, and serves nobody.
 pub(super) static RECOVER: Table = Table {
     recheck: true,
+    way_out: "`khactl logs` shows why a component does not start",
     steps: &[
         PRESENT,
         StepDef::prologue("check"),

@@ -4,11 +4,14 @@
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
+use khactl_model::facts::{ComponentReport, HostReport};
 use khactl_model::state::{CAUSE, COMPACT, DEFRAGMENT, DRAIN, Host, Operation};
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
-use super::{Journal, RestartVerdict, Run, StepDef, Table, advance, rolling, unless_stalled};
+use super::conflicts::{Outcome, Wanted, conflicts};
+use super::rolling::{self, LOST_MS, Policy, Reaction, Rolling};
+use super::{RestartVerdict, Run, StepDef, TURN, Table, advance, unless_stalled};
 use crate::effect::Effect;
 use crate::membership::{ClusterCx, Step, alarms};
 use crate::problem;
@@ -22,15 +25,23 @@ const RECLAIMED_MIN: u64 = 100 << 20;
 const RESERVE_BYTES: u64 = 128 << 20;
 /// Between two automatic defragmentations that no alarm asks for.
 const ROUTINE_INTERVAL_MS: i64 = 3_600_000;
-/// A host that is lost in its turn must not hold up other changes.
-const SILENT_MAX_MS: u64 = 30_000;
 
-/// Its entries journal the steps, once for each member.
 pub(super) static TABLE: Table = Table {
     recheck: true,
-    steps: &[StepDef::new("turns", turns)
-        .reversible()
-        .journal(Journal::Never)],
+    way_out: "`khactl operation abort ID` stops it",
+    steps: &[
+        StepDef::unjournaled(TURN, |cx, run| step(cx, run, turn)).reversible(),
+        StepDef::unjournaled(DRAIN, |cx, run| step(cx, run, next_member)).reversible(),
+    ],
+};
+
+/// The leader begins another defragmentation if one is still needed, so giving up costs nothing. There is no deadline besides
+/// the one for stalled steps, because the time depends on the size of the database.
+const POLICY: Policy = Policy {
+    blocked: Reaction::Fail,
+    lost: Reaction::Fail,
+    failed: Reaction::Fail,
+    ready_within_ms: None,
 };
 
 fn has_room(health: &EtcdHealth) -> bool {
@@ -43,15 +54,13 @@ fn is_fragmented(health: &EtcdHealth) -> bool {
         || (alarms::is_near_quota(health) && unused >= health.quota_bytes / 10)
 }
 
-/// Why no member may be taken out of service now.
-fn hindrance(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<String> {
-    // A committed restore may be waiting for the defragmentation.
-    let repair = cx.state.running(OperationKind::Repair);
-    if let Some((id, other)) = repair.or(cx.state.uncommitted_restore()) {
-        return Some(format!(
-            "operation {id} ({}) is running",
-            other.kind.as_str()
-        ));
+/// Why no member may be taken out of service now. The running defragmentation passes its own kind.
+fn blocker(cx: &ClusterCx<'_>, own: Option<OperationKind>) -> Option<String> {
+    // `apply` refuses a second defragmentation, with its own code.
+    let conflict = conflicts(cx.state, Wanted::Operation(OperationKind::Defrag))
+        .find(|found| Some(found.running) != own && found.outcome != Outcome::Refused("KHA2352"));
+    if let Some(conflict) = conflict {
+        return Some(conflict.cause);
     }
     if alarms::has_alarm(cx, CORRUPT) {
         return Some("etcd has a CORRUPT alarm".to_owned());
@@ -61,12 +70,12 @@ fn hindrance(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<String> {
     let down = alarms::voters(cx).into_iter().find(|host| !serves(host));
     let down = down.filter(|_| !alarms::has_alarm(cx, NOSPACE));
     down.map(|host| format!("the etcd member of {} is not ready", host.name))
-        .or_else(|| rolling::other_change(cx, own_turn))
+        .or_else(|| rolling::imminent_restart(cx))
 }
 
 /// Validates a defragmentation.
 pub fn judge_defrag(cx: &ClusterCx<'_>) -> RestartVerdict {
-    if let Some(why) = hindrance(cx, None) {
+    if let Some(why) = blocker(cx, None) {
         RestartVerdict::Unsafe(why)
     } else if alarms::voters(cx).len() < 3 && !alarms::has_alarm(cx, NOSPACE) {
         let why = "etcd has fewer than three members, so the API pauses while one is defragmented";
@@ -120,27 +129,23 @@ pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
     Step::Do(begin, "etcd is defragmented".to_owned())
 }
 
-fn turns(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
-    let Some((id, record)) = run.record else {
-        return Step::Passed;
-    };
-    let end_turn = || advance((id, record), "", None, "the step is complete".to_owned());
-    let Some(cursor) = record.cursor else {
-        return unless_stalled(cx, record, next_member(cx, (id, record)));
-    };
-    let host = cx.state.host_by_id(cursor);
-    let Some(host) = host.filter(|host| host.removal.is_none()) else {
-        return end_turn();
-    };
-    if cx.report(host.id).is_none() && cx.silent_ms(host.id) > SILENT_MAX_MS {
-        return Step::Fail(cx.not_reporting(host));
+fn step(
+    cx: &ClusterCx<'_>,
+    run: &Run<'_>,
+    plan: fn(&ClusterCx<'_>, (u64, &Operation)) -> Step,
+) -> Step {
+    let step = run
+        .record
+        .map_or(Step::Passed, |operation| plan(cx, operation));
+    unless_stalled(cx, run, step)
+}
+
+fn turn(cx: &ClusterCx<'_>, (id, record): (u64, &Operation)) -> Step {
+    let turn = Turn { id, record };
+    if record.cursor.is_some() && turn.is_at(SKIP) {
+        return turn.react(Reaction::EndTurn, "the member is skipped".to_owned());
     }
-    let step = match record.steps.last().map(|step| step.name.as_str()) {
-        Some(DRAIN) => drain(cx, (id, record), host),
-        Some(DEFRAGMENT) => unverified(cx, (id, record), host).unwrap_or_else(end_turn),
-        _ => end_turn(),
-    };
-    unless_stalled(cx, record, step)
+    rolling::turn(cx, &turn, record.cursor)
 }
 
 fn next_member(cx: &ClusterCx<'_>, operation: (u64, &Operation)) -> Step {
@@ -150,7 +155,7 @@ fn next_member(cx: &ClusterCx<'_>, operation: (u64, &Operation)) -> Step {
         let had_turn = record.steps.iter().any(|step| step.text == host.name);
         let lost = match cx.report(host.id) {
             Some(_) => !cx.etcd_runs(host),
-            None => cx.silent_ms(host.id) > SILENT_MAX_MS,
+            None => cx.silent_ms(host.id) >= LOST_MS,
         };
         let left_out = lost && record.params.contains_key(COMPACT);
         !had_turn && !left_out && (record.host_name.is_empty() || record.host_name == host.name)
@@ -159,7 +164,7 @@ fn next_member(cx: &ClusterCx<'_>, operation: (u64, &Operation)) -> Step {
         .iter()
         .filter_map(|host| Some((*host, cx.etcd_health(host)?)));
     let next = answering.min_by_key(|(_, health)| health.is_leader);
-    match (left.first(), next, hindrance(cx, None)) {
+    match (left.first(), next, blocker(cx, Some(record.kind))) {
         (None, ..) => Step::Passed,
         (_, _, Some(why)) => Step::Wait(why, None),
         (Some(host), None, _) => Step::Wait(
@@ -178,46 +183,80 @@ fn next_member(cx: &ClusterCx<'_>, operation: (u64, &Operation)) -> Step {
     }
 }
 
-fn drain(cx: &ClusterCx<'_>, operation: (u64, &Operation), host: &Host) -> Step {
-    // A new leader has not heard from the hosts yet.
-    let settling = cx.now_ms < cx.leader_since_ms + crate::REPORT_FRESH_MS;
-    match hindrance(cx, Some(host.id)) {
-        Some(why) if settling => return Step::Wait(why, None),
-        // Waiting would hold the turn, which the fix may need.
-        Some(why) => return Step::Fail(why),
-        None => {}
-    }
-    let leads = cx.etcd_health(host).is_some_and(|health| health.is_leader);
-    let mut others = alarms::voters(cx).into_iter();
-    if leads && let Some(other) = others.find(|other| other.id != host.id && cx.etcd_ready(other)) {
-        let effect = Effect::EtcdMoveLeader {
-            leader_url: host.etcd_client_url(),
-            member_id: other.etcd.member_id,
-        };
-        return Step::Do(effect, format!("etcd's leadership moves to {}", other.name));
-    }
-    let what = format!("the etcd member of {} is defragmented", host.name);
-    rolling::undrained(cx, host).unwrap_or_else(|| advance(operation, DEFRAGMENT, Some(host), what))
+struct Turn<'a> {
+    id: u64,
+    record: &'a Operation,
 }
 
-fn unverified(cx: &ClusterCx<'_>, (id, record): (u64, &Operation), host: &Host) -> Option<Step> {
-    let name = &host.name;
-    let Some(report) = cx.report(host.id) else {
-        return Some(Step::Wait(cx.not_reporting(host), None));
-    };
-    let result = report.defragmented.as_ref();
-    let Some(result) = result.filter(|result| result.operation == id) else {
-        let why = format!("the etcd member of {name} is being defragmented");
-        return Some(Step::Wait(why, None));
-    };
-    if let Some(error) = &result.error {
-        return Some(Step::Fail(format!("{name}: {error}")));
+impl Turn<'_> {
+    fn is_at(&self, name: &str) -> bool {
+        self.record
+            .steps
+            .last()
+            .is_some_and(|step| step.name == name)
     }
-    let concerned = report.components.iter().filter(|found| {
-        found.name == ComponentName::Etcd
-            || (found.name == ComponentName::KubeApiserver && !record.params.contains_key(COMPACT))
-    });
-    rolling::unverified(cx, host, concerned, "after the defragmentation")
+}
+
+impl Rolling for Turn<'_> {
+    fn policy(&self) -> Policy {
+        POLICY
+    }
+
+    fn journal(&self) -> Option<(u64, &Operation)> {
+        Some((self.id, self.record))
+    }
+
+    fn has_started(&self) -> bool {
+        self.is_at(DEFRAGMENT)
+    }
+
+    fn blocker(&self, cx: &ClusterCx<'_>, _: &Host) -> Option<String> {
+        blocker(cx, Some(self.record.kind))
+    }
+
+    fn start(&self, cx: &ClusterCx<'_>, host: &Host) -> Step {
+        let leads = cx.etcd_health(host).is_some_and(|health| health.is_leader);
+        let mut others = alarms::voters(cx).into_iter();
+        if leads
+            && let Some(other) = others.find(|other| other.id != host.id && cx.etcd_ready(other))
+        {
+            let effect = Effect::EtcdMoveLeader {
+                leader_url: host.etcd_client_url(),
+                member_id: other.etcd.member_id,
+            };
+            return Step::Do(effect, format!("etcd's leadership moves to {}", other.name));
+        }
+        let what = format!("the etcd member of {} is defragmented", host.name);
+        advance((self.id, self.record), DEFRAGMENT, Some(host), what)
+    }
+
+    fn pending(&self, _: &ClusterCx<'_>, host: &Host, report: &HostReport) -> Option<Step> {
+        let name = &host.name;
+        match report
+            .defragmented
+            .as_ref()
+            .filter(|result| result.operation == self.id)
+        {
+            None => Some(Step::Wait(
+                format!("the etcd member of {name} is being defragmented"),
+                None,
+            )),
+            Some(result) => result
+                .error
+                .as_ref()
+                .map(|error| Step::Fail(format!("{name}: {error}"))),
+        }
+    }
+
+    fn verifies(&self, _: &ClusterCx<'_>, component: &ComponentReport) -> bool {
+        component.name == ComponentName::Etcd
+            || (component.name == ComponentName::KubeApiserver
+                && !self.record.params.contains_key(COMPACT))
+    }
+
+    fn work(&self) -> String {
+        "after the defragmentation".to_owned()
+    }
 }
 
 /// Members that need a defragmentation and have no room for it.

@@ -26,6 +26,7 @@ const BLOCKING_MS: u64 = 60_000;
 
 pub(super) static TABLE: Table = Table {
     recheck: false,
+    way_out: "`khactl remove` undoes the join",
     steps: &[
         StepDef::new("present", present_or_backed_out).journal(Journal::Never),
         StepDef::prologue("check"),

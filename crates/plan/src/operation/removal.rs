@@ -18,6 +18,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::spec::Mode;
 use khactl_model::state::{EtcdStage, Host, IRREVOCABLE, Role};
 
+use super::conflicts::{self, Wanted};
 use super::{Journal, Run, StepDef, Table};
 use crate::effect::Effect;
 use crate::membership::quorum::Group;
@@ -25,6 +26,7 @@ use crate::membership::{ClusterCx, REPORT_FRESH_MS, Step, etcd, lease};
 
 pub(super) static TABLE: Table = Table {
     recheck: true,
+    way_out: "`khactl operation abort ID` keeps the host, until the step `irrevocable`",
     steps: &[
         StepDef::prologue("check").reversible(),
         StepDef::new("leadership", |cx, run| of_host(cx, run, leadership))
@@ -102,24 +104,12 @@ fn leave_lease(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
         return None;
     }
     // A dead host does not wait: the restart may be stuck because of it.
-    let restart = cx
-        .state
-        .running_operations()
-        .find(|(_, known)| known.cursor.is_some());
-    if let Some((id, restart)) = restart.filter(|_| cx.report(host.id).is_some())
-        && let Some(other) = cx
-            .staying()
-            .into_iter()
-            .find(|other| restart.cursor == Some(other.id))
-        && restart
-            .restarts()
-            .any(|component| cx.state.is_restarting(other.id, component))
-    {
-        let why = format!(
-            "{} leaves once operation {id} has finished its restart on {}",
-            host.name, other.name
-        );
-        return Some(Step::Wait(why, None));
+    let conflict = conflicts::blocker(cx.state, Wanted::Operation(OperationKind::Remove), None);
+    if let Some(cause) = conflict.filter(|_| cx.report(host.id).is_some()) {
+        return Some(Step::Wait(
+            format!("{} leaves later: {cause}", host.name),
+            None,
+        ));
     }
     Some(unless_lost(cx, host, Group::Lease, lease::leave))
 }

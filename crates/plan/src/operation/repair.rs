@@ -11,6 +11,7 @@ use khactl_model::state::{
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
+use super::conflicts::{self, Wanted};
 use super::{Journal, Run, StepDef, Table, advance, rolling, unless_stalled};
 use crate::agreement::{self, Doubt, NO_MAJORITY_ADVICE};
 use crate::effect::Effect;
@@ -21,6 +22,7 @@ use crate::problem;
 
 pub(super) static TABLE: Table = Table {
     recheck: false,
+    way_out: "a repair that cannot finish fails by itself and keeps the old data",
     steps: &[
         StepDef::new(EVICT, |cx, run| step(cx, run, evict)),
         StepDef::new(SET_ASIDE, |cx, run| step(cx, run, set_aside)).journal(Journal::WhenPassed),
@@ -145,18 +147,16 @@ fn lacks_room(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
 /// Why no repair may begin, even on request, with what the operator can do.
 fn blocker(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String, &'static str)> {
     let wait = "the repair starts once that operation has finished";
-    if let Some((id, other)) = cx.state.running(OperationKind::Repair) {
-        return Some((
-            format!("operation {id} is repairing {}", other.host_name),
-            wait,
-        ));
+    let conflict = |wanted| conflicts::blocker(cx.state, wanted, None);
+    if let Some(cause) = conflict(Wanted::Operation(OperationKind::Repair)) {
+        return Some((cause, wait));
     }
     let no_quorum = lacks_quorum(cx, host, part).map(|why| (why, NO_QUORUM_ADVICE));
     if part == Part::Store {
         return no_quorum;
     }
-    if cx.state.uncommitted_restore().is_some() || cx.state.restore_stops_api() {
-        return Some(("a restore is replacing etcd's data".to_owned(), wait));
+    if let Some(cause) = conflict(Wanted::EtcdRepair) {
+        return Some((cause, wait));
     }
     if no_quorum.is_some() && !quorum_returns(cx, host) {
         return no_quorum;
@@ -178,7 +178,12 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
     // Reports are up to some seconds old.
     if part == Part::Etcd && cx.etcd_members.is_none() {
         let why = "etcd has not confirmed its quorum";
-        return Some((why.to_owned(), NO_QUORUM_ADVICE.to_owned()));
+        let advice = if quorum_returns(cx, host) {
+            by_hand
+        } else {
+            NO_QUORUM_ADVICE.to_owned()
+        };
+        return Some((why.to_owned(), advice));
     }
     if let (Part::Etcd, Some(Doubt::Unknown(why))) = (part, agreement::doubt_without(cx, host)) {
         let advice = "wait; `khactl etcd status` shows which members answer";
@@ -190,9 +195,10 @@ fn not_automatic(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String,
         );
         return Some(("repairs require feature level 1".to_owned(), advice));
     }
-    let upgrade = cx.state.running(OperationKind::Upgrade);
-    if let Some((id, _)) = upgrade.filter(|(_, record)| part == Part::Etcd && !record.paused) {
-        let why = format!("the cause may be the etcd binary of operation {id} (upgrade)");
+    if part == Part::Etcd
+        && let Some(cause) = conflicts::blocker(cx.state, Wanted::AutomaticEtcdRepair, None)
+    {
+        let why = format!("{cause}, and the cause may be its etcd binary");
         return Some((
             why,
             "wait until the upgrade has finished, or pause it".to_owned(),
@@ -272,7 +278,8 @@ pub fn begin_repair(
         if !force || host.etcd.stage == EtcdStage::Absent {
             return Err(RepairRefusal::NoDamage);
         }
-        if let Some(why) = rolling::other_change(cx, None) {
+        let conflict = conflicts::blocker(cx.state, Wanted::ForcedEtcdRepair, None);
+        if let Some(why) = conflict.or_else(|| rolling::imminent_restart(cx)) {
             return unsafe_now(why);
         }
     }
@@ -341,7 +348,7 @@ fn step(cx: &ClusterCx<'_>, run: &Run<'_>, plan: fn(&ClusterCx<'_>, &Repair<'_>)
         host,
         part,
     };
-    unless_stalled(cx, record, plan(cx, &repair))
+    unless_stalled(cx, run, plan(cx, &repair))
 }
 
 fn evict(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {

@@ -3,17 +3,16 @@
 
 use khactl_model::command::{COMPONENT, Command, OperationKind};
 use khactl_model::component::ComponentName;
-use khactl_model::facts::ComponentState;
-use khactl_model::state::{
-    CAUSE, DRAIN, EtcdStage, Host, Operation, OperationState, RESTART, Role,
-};
+use khactl_model::state::{CAUSE, DRAIN, Host, OperationState, RESTART};
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
-use super::rolling::{self, is_crash_looping};
-use super::{Journal, Run, StepDef, Table};
+use super::conflicts::{self, Wanted};
+use super::health::{RestartVerdict, judge_host, targets};
+use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction};
+use super::turns::{Gate, Turns};
+use super::{Run, StepDef, TURN, Table};
 use crate::effect::Effect;
-use crate::membership::quorum::Group;
 use crate::membership::{ClusterCx, Step};
 use crate::problem;
 
@@ -22,32 +21,24 @@ const API_SERVER_AGE_MAX_MS: u64 = 300 * 24 * 3_600_000;
 /// From this age on it is a problem, whatever has kept the restart from happening.
 const API_SERVER_OVERDUE_MS: u64 = 310 * 24 * 3_600_000;
 
-/// Its entries journal the steps, once for each host.
 pub(super) static TABLE: Table = Table {
     recheck: true,
+    way_out: "`khactl operation abort ID` stops it",
     steps: &[
-        StepDef::new(DRAIN, drain)
-            .reversible()
-            .journal(Journal::Never),
-        StepDef::new(RESTART, restart)
-            .reversible()
-            .journal(Journal::Never),
-        StepDef::new("verify", verify)
-            .reversible()
-            .journal(Journal::Never),
+        StepDef::unjournaled(TURN, |cx, run| {
+            turns(run).map_or(Step::Passed, |turns| turns.proceed(cx))
+        })
+        .reversible(),
+        StepDef::unjournaled(DRAIN, drain_next).reversible(),
     ],
 };
 
-/// What a restart would do to the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RestartVerdict {
-    /// Others serve meanwhile.
-    Safe,
-    /// The cluster has no second instance, so the operator has to accept an interruption.
-    Interrupts(String),
-    /// It must not happen now: why.
-    Unsafe(String),
-}
+const POLICY: Policy = Policy {
+    blocked: Reaction::EndTurn,
+    lost: Reaction::Fail,
+    failed: Reaction::Fail,
+    ready_within_ms: Some(READY_WITHIN_MS),
+};
 
 /// Validates a restart on one host, or on all if `host_name` is empty.
 pub fn judge_restart(
@@ -55,8 +46,8 @@ pub fn judge_restart(
     component: ComponentName,
     host_name: &str,
 ) -> RestartVerdict {
-    // The other change may be paused or halted, and this one would then take place unattended.
-    if let Some(why) = rolling::other_change(cx, None) {
+    let conflict = conflicts::blocker(cx.state, Wanted::Operation(OperationKind::Restart), None);
+    if let Some(why) = conflict.or_else(|| rolling::imminent_restart(cx)) {
         return RestartVerdict::Unsafe(why);
     }
     let verdicts = targets(cx, component, host_name).into_iter();
@@ -82,184 +73,32 @@ pub fn begin_restart(component: ComponentName, host_name: &str) -> Command {
     }
 }
 
-fn targets<'a>(cx: &ClusterCx<'a>, component: ComponentName, host_name: &str) -> Vec<&'a Host> {
-    let mut hosts = cx.staying();
-    hosts.retain(|host| {
-        let runs = match component {
-            ComponentName::Khavip => true,
-            ComponentName::Etcd => host.etcd.stage == EtcdStage::Voter,
-            _ => host.etcd.stage == EtcdStage::Voter && host.role == Role::ControlPlane,
-        };
-        runs && (host_name.is_empty() || host.name == host_name)
-    });
-    hosts
+fn turns<'a>(run: &Run<'a>) -> Option<Turns<'a>> {
+    let (id, record) = run.record?;
+    Some(Turns {
+        id,
+        record,
+        gate: Gate::Safe,
+        policy: POLICY,
+    })
 }
 
-fn is_ready(cx: &ClusterCx<'_>, host: &Host, component: ComponentName) -> bool {
-    cx.component(host.id, component)
-        .is_some_and(|found| found.state == ComponentState::Ready)
-}
-
-pub(super) fn judge_host(
-    cx: &ClusterCx<'_>,
-    component: ComponentName,
-    host: &Host,
-) -> RestartVerdict {
-    let name = &host.name;
-    if cx.report(host.id).is_none() {
-        return RestartVerdict::Unsafe(cx.not_reporting(host));
-    }
-    // What does not run cannot be lost. What runs and fails its probe may still vote.
-    let process = cx.component(host.id, component);
-    if process.is_none_or(|found| found.pid.is_none()) {
-        return RestartVerdict::Safe;
-    }
-    let (group, service) = match component {
-        ComponentName::Khavip => (Some(Group::Lease), component),
-        // An API server uses its own host's member alone.
-        ComponentName::Etcd => (Some(Group::Etcd), ComponentName::KubeApiserver),
-        _ => (None, component),
-    };
-    if let Some(group) = group.filter(|_| cx.state.hosts.len() > 1) {
-        let meanwhile = group.while_down(cx, host.id);
-        if !meanwhile.has_majority() {
-            return RestartVerdict::Unsafe(format!(
-                "while {component} of {name} restarts, {} would lose quorum: {}",
-                group.name(),
-                meanwhile.in_words()
-            ));
-        }
-    }
-    let mut others = targets(cx, service, "");
-    others.retain(|other| other.id != host.id);
-    if others.is_empty() {
-        RestartVerdict::Interrupts(format!(
-            "only {name} runs {service}, which is unavailable during the restart"
-        ))
-    } else if is_ready(cx, host, service)
-        && !others.iter().any(|other| is_ready(cx, other, service))
-    {
-        RestartVerdict::Unsafe(format!("{service} is ready on no host but {name}"))
-    } else {
-        RestartVerdict::Safe
-    }
-}
-
-/// The operation as its steps need it.
-struct Restart<'a> {
-    id: u64,
-    record: &'a Operation,
-    component: ComponentName,
-}
-
-impl<'a> Restart<'a> {
-    fn of(run: &Run<'a>) -> Option<Self> {
-        let (id, record) = run.record?;
-        let component = record.component()?;
-        Some(Self {
-            id,
-            record,
-            component,
-        })
-    }
-
-    fn in_turn<'c>(&self, cx: &ClusterCx<'c>) -> Option<&'c Host> {
-        cx.state
-            .host_by_id(self.record.cursor?)
-            .filter(|host| host.removal.is_none())
-    }
-
-    fn has_told(&self, host: &Host) -> bool {
-        host.restarts.get(&self.component) == Some(&self.id)
-    }
-
-    /// Ends the present step and begins `step` on `host`; without a host it ends the turn.
-    fn advance(&self, step: &str, host: Option<&Host>, what: String) -> Step {
-        super::advance((self.id, self.record), step, host, what)
-    }
-
-    /// Waits while the restart on that host would not be safe. An interruption was accepted when the operation began.
-    fn held_up(&self, cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
-        let why = match judge_host(cx, self.component, host) {
-            RestartVerdict::Unsafe(why) => why,
-            _ => rolling::other_change(cx, self.record.cursor)?,
-        };
-        Some(Step::Wait(
-            format!("{} of {} restarts later: {why}", self.component, host.name),
-            None,
-        ))
-    }
-}
-
-fn drain(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
-    let Some(restart) = Restart::of(run) else {
+fn drain_next(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+    let Some((component, turns)) =
+        turns(run).and_then(|turns| Some((turns.record.component()?, turns)))
+    else {
         return Step::Fail("this khad does not know the requested component".to_owned());
     };
-    if restart.record.cursor.is_some() {
-        return match restart.in_turn(cx) {
-            Some(_) => Step::Passed,
-            None => restart.advance("", None, "the current host is being removed".to_owned()),
-        };
+    let mut due = targets(cx, component, &turns.record.host_name);
+    if due.is_empty() {
+        return Step::Fail(format!("no host is left to restart {component} on"));
     }
-    let mut left = targets(cx, restart.component, &restart.record.host_name);
-    if left.is_empty() {
-        return Step::Fail(format!(
-            "no host is left to restart {} on",
-            restart.component
-        ));
-    }
-    left.retain(|host| !restart.has_told(host));
-    // An unhealthy instance first: the others may be waiting for it.
-    left.sort_by_key(|host| {
-        (
-            cx.report(host.id).is_none(),
-            is_ready(cx, host, restart.component),
-        )
-    });
-    let Some(host) = left.first() else {
-        return Step::Passed;
+    let is_told = |host: &Host| {
+        let mut steps = turns.record.steps.iter();
+        steps.any(|step| step.name == RESTART && step.text == host.name)
     };
-    let begin = || restart.advance(DRAIN, Some(host), format!("{} is drained", host.name));
-    restart.held_up(cx, host).unwrap_or_else(begin)
-}
-
-fn restart(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
-    let next = Restart::of(run).and_then(|restart| {
-        let host = restart.in_turn(cx).filter(|host| !restart.has_told(host))?;
-        let what = format!("{} of {} restarts", restart.component, host.name);
-        let wait = restart
-            .held_up(cx, host)
-            .or_else(|| rolling::undrained(cx, host));
-        Some(wait.unwrap_or_else(|| restart.advance(RESTART, Some(host), what)))
-    });
-    next.unwrap_or(Step::Passed)
-}
-
-fn verify(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
-    let Some((host, restart)) =
-        Restart::of(run).and_then(|restart| Some((restart.in_turn(cx)?, restart)))
-    else {
-        return Step::Passed;
-    };
-    let (component, name) = (restart.component, &host.name);
-    let Some(report) = cx.report(host.id) else {
-        return Step::Wait(cx.not_reporting(host), None);
-    };
-    if report.restarts.get(&component) != Some(&restart.id) {
-        return Step::Wait(format!("{component} of {name} restarts"), None);
-    }
-    let restarted = report
-        .components
-        .iter()
-        .filter(|found| found.name == component);
-    if restarted.clone().any(is_crash_looping) {
-        return Step::Fail(format!(
-            "{component} of {name} keeps exiting; see `khactl logs {component} --host {name}`"
-        ));
-    }
-    rolling::unverified(cx, host, restarted, "after its restart").unwrap_or_else(|| {
-        restart.advance("", None, format!("{component} of {name} has restarted"))
-    })
+    due.retain(|host| !is_told(host));
+    turns.begin(cx, None, &[component], due)
 }
 
 /// Begins the restart of an API server that has run for too long.

@@ -7,7 +7,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
 use khactl_model::state::{EtcdStage, Host, STOP};
 
-use super::rolling::is_crash_looping;
+use super::health::is_crash_looping;
 use super::{Journal, Run, StepDef, Table, record};
 use crate::backup::restore::BYTES;
 use crate::effect::Effect;
@@ -30,6 +30,7 @@ const MEMBERS: &str = "members";
 
 pub(super) static TABLE: Table = Table {
     recheck: false,
+    way_out: "before the commit, `khactl operation abort ID` puts the previous data back, and after it another `khactl backup restore` replaces this one",
     steps: &[
         StepDef::new("present", present)
             .reversible()

@@ -1,50 +1,192 @@
-//! What the operations that restart components share: one host at a time is drained, restarted and verified.
+//! The rolling step: one host's turn, in which it is drained, does its work and is verified.
+//!
+//! Restart, rollout, defragmentation, upgrade and rotation all take their turns here. Each supplies its log entries through
+//! [`Rolling`], and says in a [`Policy`] what happens when a turn goes wrong. Whether a pause lets the turn finish is decided by
+//! `Operation::finishes_turn`, because `apply` enforces it.
 
 use khactl_model::command::OperationKind;
-use khactl_model::facts::{ComponentReport, ComponentState};
-use khactl_model::state::{Host, Role};
+use khactl_model::component::ComponentName;
+use khactl_model::facts::{ComponentReport, HostReport};
+use khactl_model::state::{Host, Operation, Role};
 
-use crate::membership::{ClusterCx, Step};
+use super::conflicts::{self, Wanted};
+use super::health::{failure, is_crash_looping, is_well};
+use super::{advance, halt};
+use crate::membership::{ClusterCx, REPORT_FRESH_MS, Step};
 
-/// One end soon after the start may be a mishap: a port that is still in use.
-const ENDS_TOO_MANY: u32 = 2;
-
-/// So long all components have run when their host keeps what it took: one that cannot do with its arguments may serve
-/// for a moment before it ends.
-const PROVEN_MS: u64 = 5_000;
-
-/// So long balancers are waited for: one that cannot be told must not hold a change up, and costs its clients no more
-/// than a connect that is repeated.
+/// A host that has not reported for this long is lost.
+pub(super) const LOST_MS: u64 = 30_000;
+/// As long as an API server's default startup probe.
+pub(super) const READY_WITHIN_MS: u64 = 300_000;
+/// How long a component must run to be verified. One with bad arguments may serve for a moment before it exits.
+const VERIFY_MS: u64 = 5_000;
+/// The longest wait for the balancers. One that is unreachable costs its clients only a repeated connection attempt.
 const DRAIN_MS: u64 = 3_000;
 
-/// Another change that has to finish before a host restarts anything. `own_turn` is the host that the caller has in turn.
-pub(super) fn other_change(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<String> {
-    // A host that leaves stops its components at its own time.
-    if cx.hosts().len() > cx.staying().len() {
-        return Some("a host is being removed".to_owned());
+/// What an operation does when a turn cannot continue.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Reaction {
+    /// It keeps the turn. `status` reports it once it has stalled.
+    Wait,
+    /// It ends the turn, so that another operation can take one, and continues when it can.
+    EndTurn,
+    /// It fails, and leaves the other hosts alone.
+    Fail,
+    /// It pauses until an operator resumes it. The text precedes the cause.
+    Halt(&'static str),
+    /// It begins its rollback with this step, given the cause.
+    RollBack(fn(String) -> Step),
+}
+
+/// How an operation handles the faults of a turn.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Policy {
+    /// The host is drained, and its work is no longer safe to start.
+    pub blocked: Reaction,
+    /// The host was told to start, and has been silent for [`LOST_MS`].
+    pub lost: Reaction,
+    /// A component keeps exiting, or has missed the deadline.
+    pub failed: Reaction,
+    /// The deadline for components to become ready.
+    pub ready_within_ms: Option<u64>,
+}
+
+/// The parts of a turn that differ between operations.
+pub(super) trait Rolling {
+    fn policy(&self) -> Policy;
+
+    /// The operation's id and record, if its turns are kept in the journal.
+    fn journal(&self) -> Option<(u64, &Operation)>;
+
+    /// Whether the host in turn has been told to start.
+    fn has_started(&self) -> bool;
+
+    /// Why the host must not start now.
+    fn blocker(&self, cx: &ClusterCx<'_>, host: &Host) -> Option<String>;
+
+    /// Tells the drained host to start.
+    fn start(&self, cx: &ClusterCx<'_>, host: &Host) -> Step;
+
+    /// The step to take until the host reports its work as done.
+    fn pending(&self, cx: &ClusterCx<'_>, host: &Host, report: &HostReport) -> Option<Step>;
+
+    /// Whether this component must be ready before the turn ends.
+    fn verifies(&self, cx: &ClusterCx<'_>, component: &ComponentReport) -> bool;
+
+    /// What was done to the components, for messages: "after its restart".
+    fn work(&self) -> String;
+
+    /// Ends the turn of a verified host.
+    fn complete(&self, _: &ClusterCx<'_>, host: &Host) -> Step {
+        self.react(
+            Reaction::EndTurn,
+            format!("{} is ready {}", host.name, self.work()),
+        )
     }
-    if let Some(other) = cx.state.host_in_turn().filter(|id| Some(*id) != own_turn) {
-        let name = &cx.state.host_by_id(other)?.name;
-        let mut running = cx.state.running_operations();
-        return Some(
-            match running.find(|(_, known)| known.cursor == Some(other)) {
-                Some((id, known)) if known.kind == OperationKind::Defrag => {
-                    format!("operation {id} is defragmenting the etcd member of {name}")
-                }
-                Some((id, known)) if known.kind != OperationKind::Restart => {
-                    format!(
-                        "operation {id} ({}) is restarting components of {name}",
-                        known.kind.as_str()
-                    )
-                }
-                Some((id, _)) => format!(
-                    "operation {id} is restarting a component of {name}; `khactl operation abort {id}` stops it"
-                ),
-                None => format!("a rollout is restarting the components of {name}"),
-            },
+
+    fn react(&self, reaction: Reaction, cause: String) -> Step {
+        match (reaction, self.journal()) {
+            (Reaction::Fail, _) => Step::Fail(cause),
+            (Reaction::RollBack(begin), _) => begin(cause),
+            (Reaction::Wait, _) | (_, None) => Step::Wait(cause, None),
+            (Reaction::EndTurn, Some(operation)) => advance(operation, "", None, cause),
+            (Reaction::Halt(context), Some((id, _))) => halt(id, "", format!("{context}{cause}")),
+        }
+    }
+}
+
+/// The next step of the turn of `host_id`. It passes if no host is in turn.
+pub(super) fn turn(cx: &ClusterCx<'_>, operation: &dyn Rolling, host_id: Option<u64>) -> Step {
+    let Some(host_id) = host_id else {
+        return Step::Passed;
+    };
+    match cx
+        .state
+        .host_by_id(host_id)
+        .filter(|host| host.removal.is_none())
+    {
+        None => operation.react(
+            Reaction::EndTurn,
+            "the current host is being removed".to_owned(),
+        ),
+        Some(host) if operation.has_started() => verify(cx, operation, host),
+        Some(host) => drain(cx, operation, host),
+    }
+}
+
+fn drain(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> Step {
+    if operation.journal().is_some_and(|(_, record)| record.paused) {
+        return operation.react(Reaction::EndTurn, "the restart is postponed".to_owned());
+    }
+    // A new leader has not heard from the hosts yet.
+    let heard_ms = cx.leader_since_ms + REPORT_FRESH_MS;
+    match operation.blocker(cx, host) {
+        Some(cause) if cx.now_ms < heard_ms => Step::Wait(cause, Some(heard_ms)),
+        Some(cause) => operation.react(operation.policy().blocked, cause),
+        None => undrained(cx, host).unwrap_or_else(|| operation.start(cx, host)),
+    }
+}
+
+fn verify(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> Step {
+    let policy = operation.policy();
+    let Some(report) = cx.report(host.id) else {
+        let is_lost = cx.silent_ms(host.id) >= LOST_MS;
+        let reaction = if is_lost { policy.lost } else { Reaction::Wait };
+        return operation.react(reaction, cx.not_reporting(host));
+    };
+    if let Some(step) = operation.pending(cx, host, report) {
+        return step;
+    }
+    let find = |test: &dyn Fn(&ComponentReport) -> bool| {
+        let mut components = report.components.iter();
+        components.find(|found| test(found) && operation.verifies(cx, found))
+    };
+    let late = policy
+        .ready_within_ms
+        .is_some_and(|limit_ms| worked_ms(cx, operation, host) >= limit_ms);
+    if let Some(found) = find(&|found| is_crash_looping(found) || (late && !is_well(found))) {
+        return operation.react(policy.failed, failure(host, found));
+    }
+    let (name, work) = (&host.name, operation.work());
+    if let Some(found) = find(&|found| !is_well(found)) {
+        let cause = format!(
+            "{} of {name} is not ready {work}: {}",
+            found.name, found.detail
         );
+        return Step::Wait(cause, None);
     }
-    // An abort ends the turn, but a host that was told to restart still does, and its last report is from before that.
+    if let Some(young) = find(&|found| found.pid.is_some() && found.ran_ms < VERIFY_MS) {
+        let cause = format!(
+            "{} of {name} is running {work}; waiting until it is stable",
+            young.name
+        );
+        return Step::Wait(cause, Some(cx.now_ms + VERIFY_MS - young.ran_ms));
+    }
+    operation.complete(cx, host)
+}
+
+/// How long the host has had for its work. khavip's age stands for the host's uptime, so time switched off does not count.
+fn worked_ms(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> u64 {
+    let up_ms = cx
+        .component(host.id, ComponentName::Khavip)
+        .map_or(0, |khavip| khavip.ran_ms);
+    let turn_ms = cx
+        .now_ms
+        .saturating_sub(cx.turn_since_ms.unwrap_or(cx.now_ms));
+    let step = operation
+        .journal()
+        .and_then(|(_, record)| record.steps.last());
+    let told_ms = step.map_or(0, |step| cx.wall_ms - step.started_at_ms);
+    up_ms.min(turn_ms).min(u64::try_from(told_ms).unwrap_or(0))
+}
+
+/// Why the running operation of this kind must not take another host out of service.
+pub(super) fn other_change(cx: &ClusterCx<'_>, kind: OperationKind) -> Option<String> {
+    conflicts::blocker(cx.state, Wanted::NextTurn, Some(kind)).or_else(|| imminent_restart(cx))
+}
+
+/// An abort ends a turn, but a host that was told to restart still does, and its last report is from before that.
+pub(super) fn imminent_restart(cx: &ClusterCx<'_>) -> Option<String> {
     let told = cx.staying().into_iter().find(|host| {
         cx.report(host.id)
             .is_some_and(|report| report.restarts != host.restarts)
@@ -52,67 +194,19 @@ pub(super) fn other_change(cx: &ClusterCx<'_>, own_turn: Option<u64>) -> Option<
     Some(format!("{} is about to restart a component", told.name))
 }
 
-/// Waits until components of a host are ready and have run for long enough. `how` says what was done to them.
-pub(super) fn unverified<'a>(
-    cx: &ClusterCx<'_>,
-    host: &Host,
-    components: impl Iterator<Item = &'a ComponentReport> + Clone,
-    how: &str,
-) -> Option<Step> {
-    if let Some(found) = components.clone().find(|found| !is_well(found)) {
-        let why = format!(
-            "{} of {} is not ready {how}: {}",
-            found.name, host.name, found.detail
-        );
-        return Some(Step::Wait(why, None));
-    }
-    let young = components.into_iter().find(|found| is_young(found))?;
-    let why = format!(
-        "{} of {} is running {how}; waiting until it is stable",
-        young.name, host.name
-    );
-    Some(Step::Wait(why, Some(cx.now_ms + PROVEN_MS - young.ran_ms)))
-}
-
-/// Waits for a balancer that may still send new connections to that host.
-pub(super) fn undrained(cx: &ClusterCx<'_>, drained: &Host) -> Option<Step> {
+/// Waits for a balancer that may still send new connections to the host.
+fn undrained(cx: &ClusterCx<'_>, drained: &Host) -> Option<Step> {
     let until_ms = cx.turn_since_ms.unwrap_or(cx.now_ms) + DRAIN_MS;
-    // Nobody sends a witness anything.
     if drained.role == Role::Witness || !cx.state.is_drained(drained.id) || cx.now_ms >= until_ms {
         return None;
     }
-    let hosts = cx.hosts();
-    let sends = hosts.iter().find(|host| !drains(cx, host, drained))?;
-    let why = format!(
+    let sender = cx.hosts().into_iter().find(|host| {
+        let balancer = cx.report(host.id).and_then(|report| report.vip.as_ref());
+        balancer.is_none_or(|vip| !vip.draining.contains(&drained.name))
+    })?;
+    let cause = format!(
         "{} restarts when the balancer of {} has stopped sending it new connections",
-        drained.name, sends.name
+        drained.name, sender.name
     );
-    Some(Step::Wait(why, Some(until_ms)))
-}
-
-fn drains(cx: &ClusterCx<'_>, host: &Host, drained: &Host) -> bool {
-    cx.report(host.id)
-        .and_then(|report| report.vip.as_ref())
-        .is_some_and(|vip| vip.draining.contains(&drained.name))
-}
-
-pub(super) fn is_well(component: &ComponentReport) -> bool {
-    matches!(
-        component.state,
-        ComponentState::Ready | ComponentState::Absent
-    )
-}
-
-fn is_young(component: &ComponentReport) -> bool {
-    component.pid.is_some() && component.ran_ms < PROVEN_MS
-}
-
-pub(super) fn has_ended_too_often(component: &ComponentReport) -> bool {
-    let crash = component.crash.as_ref();
-    crash.is_some_and(|crash| crash.ends >= ENDS_TOO_MANY)
-}
-
-/// Not while it starts: the count of exits may still be that of the process before.
-pub(super) fn is_crash_looping(component: &ComponentReport) -> bool {
-    component.state == ComponentState::BackOff && has_ended_too_often(component)
+    Some(Step::Wait(cause, Some(until_ms)))
 }

@@ -20,12 +20,14 @@ use khactl_model::component::ComponentName;
 use khactl_model::etcd::NOSPACE;
 use khactl_model::facts::{ComponentReport, ComponentState, HostReport};
 use khactl_model::spec::{ClusterSpec, ValidSpec};
-use khactl_model::state::{DRAIN, Host, HostArguments, RESTART};
+use khactl_model::state::{DRAIN, Host, Operation};
 use khactl_model::status::Problem;
 use std::collections::BTreeSet;
 
-use super::rolling::{self, has_ended_too_often, is_crash_looping, is_well};
-use super::{Journal, Run, StepDef, Table};
+use super::conflicts::{self, Wanted};
+use super::health::{has_ended_too_often, is_crash_looping, is_well};
+use super::rolling::{self, Policy, Reaction, Rolling};
+use super::{Run, StepDef, TURN, Table};
 use crate::effect::Effect;
 use crate::encryption;
 use crate::etcd::quota_bytes;
@@ -36,13 +38,21 @@ use crate::spec_change::{restarted_components, storage_flag_changed, with_argume
 /// Its entries journal the steps, once for each host. It is not aborted, but superseded by a newer one.
 pub(super) static TABLE: Table = Table {
     recheck: true,
+    way_out: "`khactl config rollback` replaces it, and `khactl remove` removes a host that is permanently lost",
     steps: &[
-        StepDef::new("roll-back", |cx, _| regret(cx).unwrap_or(Step::Passed))
-            .journal(Journal::Never),
-        StepDef::new(DRAIN, |cx, _| drain_next(cx)).journal(Journal::Never),
-        StepDef::new(RESTART, |cx, _| restart(cx).unwrap_or(Step::Passed)).journal(Journal::Never),
-        StepDef::new("verify", |cx, _| verify(cx).unwrap_or(Step::Passed)).journal(Journal::Never),
+        StepDef::unjournaled("roll-back", |cx, _| regret(cx).unwrap_or(Step::Passed)),
+        StepDef::unjournaled(TURN, |cx, _| turn(cx)),
+        StepDef::unjournaled(DRAIN, |cx, _| drain_next(cx)),
     ],
+};
+
+/// The only entry that ends a turn also discards the arguments to roll back to, so a rollout keeps its turn until the host is
+/// verified or removed. A crash loop that the arguments may have caused is rolled back before this policy applies.
+const POLICY: Policy = Policy {
+    blocked: Reaction::Wait,
+    lost: Reaction::Wait,
+    failed: Reaction::Wait,
+    ready_within_ms: None,
 };
 
 /// Which host has which arguments is cluster state of its own, so a rollout also runs without a record in the journal.
@@ -54,69 +64,91 @@ pub(super) fn run<'a>(cx: &ClusterCx<'a>) -> Run<'a> {
     }
 }
 
-/// The host whose turn it is, its arguments, and the revision that it had before.
-fn in_turn<'a>(cx: &ClusterCx<'a>) -> Option<(&'a Host, HostArguments, u64)> {
-    cx.staying().into_iter().find_map(|host| {
-        let own = *cx.state.arguments.hosts.get(&host.id)?;
-        Some((host, own, own.before?))
-    })
+/// The argument revisions of a host's turn.
+struct Turn {
+    /// The revision that the host had before its turn.
+    previous: u64,
+    /// The revision that it has been told to run.
+    current: u64,
+    newest: u64,
 }
 
-fn drain_next(cx: &ClusterCx<'_>) -> Step {
-    let mut left = left(cx);
-    // Who cannot do with what it has goes first: until it has other arguments the others wait for it.
-    left.sort_by_key(|host| failing(cx, host).is_empty());
-    match left.first().filter(|_| in_turn(cx).is_none()) {
-        Some(next) => upgrading(cx)
-            .or_else(|| held_up(cx, next))
-            .unwrap_or_else(|| drain(next, cx.state.arguments.revision)),
-        None => Step::Passed,
+fn turn(cx: &ClusterCx<'_>) -> Step {
+    let arguments = &cx.state.arguments;
+    let step = cx.staying().into_iter().find_map(|host| {
+        let own = arguments.hosts.get(&host.id)?;
+        let turn = Turn {
+            previous: own.before?,
+            current: own.revision,
+            newest: arguments.revision,
+        };
+        Some(rolling::turn(cx, &turn, Some(host.id)))
+    });
+    step.unwrap_or(Step::Passed)
+}
+
+impl Rolling for Turn {
+    fn policy(&self) -> Policy {
+        POLICY
+    }
+
+    fn journal(&self) -> Option<(u64, &Operation)> {
+        None
+    }
+
+    fn has_started(&self) -> bool {
+        self.current == self.newest
+    }
+
+    /// A host that runs superseded arguments gets the newest at once, because they may be its rollback.
+    fn blocker(&self, cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
+        (self.current == self.previous)
+            .then(|| held_up(cx, host))
+            .flatten()
+    }
+
+    fn start(&self, _: &ClusterCx<'_>, host: &Host) -> Step {
+        take(host, self.newest)
+    }
+
+    fn pending(&self, cx: &ClusterCx<'_>, host: &Host, report: &HostReport) -> Option<Step> {
+        if report.arguments == self.newest {
+            return back(cx, host, report, self.previous);
+        }
+        let cause = format!(
+            "{} is applying the arguments of revision {}",
+            host.name, self.newest
+        );
+        Some(Step::Wait(cause, None))
+    }
+
+    fn verifies(&self, cx: &ClusterCx<'_>, component: &ComponentReport) -> bool {
+        !awaits_quota(cx, component)
+    }
+
+    fn work(&self) -> String {
+        format!("with the arguments of revision {}", self.newest)
+    }
+
+    fn complete(&self, cx: &ClusterCx<'_>, host: &Host) -> Step {
+        keep(cx, host, self.newest)
     }
 }
 
-/// A turn that waited for a broken binary would keep the upgrade from rolling that back.
-fn upgrading(cx: &ClusterCx<'_>) -> Option<Step> {
-    let (id, _) = cx
-        .state
-        .running(OperationKind::Upgrade)
-        .filter(|(_, record)| !record.paused)?;
-    Some(Step::Wait(
-        format!("the rollout waits until operation {id} (upgrade) has finished or is paused"),
-        None,
-    ))
-}
-
-fn restart(cx: &ClusterCx<'_>) -> Option<Step> {
-    let newest = cx.state.arguments.revision;
-    let (host, own, before) = in_turn(cx).filter(|(_, own, _)| own.revision != newest)?;
-    // While it runs with what it had, what holds the next one up holds it up too.
-    let untouched = own.revision == before;
-    let wait = untouched.then(|| held_up(cx, host)).flatten();
-    Some(
-        wait.or_else(|| rolling::undrained(cx, host))
-            .unwrap_or_else(|| take(host, newest)),
-    )
-}
-
-fn verify(cx: &ClusterCx<'_>) -> Option<Step> {
-    let newest = cx.state.arguments.revision;
-    let (host, _, before) = in_turn(cx)?;
-    let Some(report) = taken(cx, host, newest) else {
-        let why = match cx.report(host.id) {
-            Some(_) => format!(
-                "{} is applying the arguments of revision {newest}",
-                host.name
-            ),
-            None => cx.not_reporting(host),
-        };
-        return Some(Step::Wait(why, None));
+fn drain_next(cx: &ClusterCx<'_>) -> Step {
+    // Update failing hosts first, because the others wait for them.
+    let Some(next) = left(cx)
+        .into_iter()
+        .min_by_key(|host| failing(cx, host).is_empty())
+    else {
+        return Step::Passed;
     };
-    let how = format!("with the arguments of revision {newest}");
-    let components = report.components.iter();
-    let components = components.filter(|found| !awaits_quota(cx, found));
-    back(cx, host, report, before)
-        .or_else(|| rolling::unverified(cx, host, components, &how))
-        .or_else(|| Some(keep(cx, host, newest)))
+    let conflict = conflicts::blocker(cx.state, Wanted::Operation(OperationKind::Rollout), None)
+        .map(|cause| format!("{cause}; the rollout waits until it has finished or is paused"));
+    match conflict.or_else(|| held_up(cx, next)) {
+        Some(cause) => Step::Wait(cause, None),
+        None => drain(next, cx.state.arguments.revision),
+    }
 }
 
 /// The same arguments once more, where components have what another khad made of them: they are replaced when it is their host's
@@ -244,20 +276,19 @@ fn keep(cx: &ClusterCx<'_>, host: &Host, newest: u64) -> Step {
 
 /// Waits for all hosts to be well: with one that is lost, a restart would make two. What fails on the next host itself is not
 /// waited for, nor the same elsewhere: these arguments may be what mends it.
-fn held_up(cx: &ClusterCx<'_>, next: &Host) -> Option<Step> {
-    let why = format!(
+fn held_up(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
+    Some(format!(
         "{} applies the arguments of revision {} when all hosts are ready: {}",
         next.name,
         cx.state.arguments.revision,
         hindrance(cx, next)?
-    );
-    Some(Step::Wait(why, None))
+    ))
 }
 
 fn hindrance(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
     let hosts = cx.staying();
     let failing = failing(cx, next);
-    rolling::other_change(cx, cx.state.arguments.in_turn())
+    rolling::other_change(cx, OperationKind::Rollout)
         .or_else(|| hosts.iter().find_map(|host| unwell(cx, host, &failing)))
         .or_else(|| failing.is_empty().then(|| unproven(cx)).flatten())
 }

@@ -7,10 +7,12 @@ use khactl_model::command::{Command, KeyCommand, StepState};
 use khactl_model::component::ComponentName::{
     self, Etcd, KubeApiserver, KubeControllerManager, KubeScheduler,
 };
-use khactl_model::state::{DISCARD, DROP, Host, Key, Operation, RESTART, SWITCH, TRUST};
+use khactl_model::state::{self, DISCARD, DRAIN, DROP, Key, Operation, RESTART, SWITCH, TRUST};
 
-use super::turns::{Gate, READY_WITHIN_MS, Turns, unready};
-use super::{Journal, Run, StepDef, Table, advance};
+use super::health::unready;
+use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction};
+use super::turns::{Gate, Turns, etcd_leader_last, is_outdated};
+use super::{Run, StepDef, TURN, Table, advance, halt};
 use crate::effect::Effect;
 use crate::membership::{ClusterCx, Step};
 
@@ -60,10 +62,26 @@ impl RotationTask {
     }
 }
 
-/// Its entries journal the steps.
+/// The steps of one phase. The last one begins the next phase, for which the table runs again.
 pub(super) static TABLE: Table = Table {
     recheck: true,
-    steps: &[StepDef::new("rotate", plan).journal(Journal::Never)],
+    way_out: "`khactl operation abort ID` discards keys that are not in use yet, and `khactl remove` removes a host that is permanently lost",
+    steps: &[
+        StepDef::unjournaled(TURN, |cx, run| step(run, |phase| phase.turns.proceed(cx))),
+        StepDef::unjournaled("await-task", |_, run| step(run, await_task)),
+        StepDef::unjournaled("acknowledge", |cx, _| Step::wait_for(unacknowledged(cx))),
+        StepDef::unjournaled(DRAIN, |cx, run| step(run, |phase| drain_next(cx, phase))),
+        StepDef::unjournaled("ready", |cx, run| step(run, |phase| ready(cx, phase))),
+        StepDef::unjournaled("tasks", |_, run| step(run, begin_task_or_pause)),
+        StepDef::unjournaled("next-phase", |_, run| step(run, next_phase)),
+    ],
+};
+
+const POLICY: Policy = Policy {
+    blocked: Reaction::EndTurn,
+    lost: Reaction::EndTurn,
+    failed: Reaction::Halt(""),
+    ready_within_ms: Some(READY_WITHIN_MS),
 };
 
 /// The components that have to restart for a key in a phase. The others reload it.
@@ -130,71 +148,89 @@ pub fn instructions(keys: &[Key], step: &str) -> String {
     format!("{} (docs/certificates.md)", parts.join("; "))
 }
 
-fn plan(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
-    let Some((id, record, (at, phase))) = run
+/// The current phase of a rotation.
+struct Phase<'a> {
+    name: &'a str,
+    turns: Turns<'a>,
+    keys: Vec<Key>,
+    /// The journal since the phase began.
+    journal: &'a [state::Step],
+}
+
+impl Phase<'_> {
+    fn components(&self) -> Vec<ComponentName> {
+        let keys = self.keys.iter();
+        keys.flat_map(|key| restarted_for(*key, self.name))
+            .copied()
+            .collect()
+    }
+}
+
+fn step(run: &Run<'_>, plan: impl FnOnce(&Phase<'_>) -> Step) -> Step {
+    let Some((id, record, (at, name))) = run
         .record
         .and_then(|(id, record)| Some((id, record, record.phase()?)))
     else {
         return Step::Fail("this khad does not know its phase".to_owned());
     };
-    let turns = Turns {
-        id,
-        record,
-        gate: Gate::AllReady,
-    };
-    if record.cursor.is_some() {
-        return turns
-            .proceed(cx, READY_WITHIN_MS)
-            .unwrap_or_else(|why| turns.halt("", why));
-    }
-    if let Some(task) = RotationTask::of(record) {
-        return Step::Wait(
-            format!("the leader is running the step {}", task.name()),
-            None,
-        );
-    }
-    if let Some(why) = unacknowledged(cx) {
-        return Step::Wait(why, None);
-    }
-    let (keys, taken) = (record.keys(), &record.steps[at..]);
-    let components: Vec<_> = keys
-        .iter()
-        .flat_map(|key| restarted_for(*key, phase))
-        .copied()
-        .collect();
-    let has_restarted = |host: &Host| {
-        let mut restarts = taken.iter().filter(|step| step.name == RESTART);
-        restarts.any(|step| step.text == host.name)
-    };
-    let mut due = cx.staying();
-    due.retain(|host| !has_restarted(host));
-    if let Some(step) = turns.begin(cx, None, &components, due) {
-        return step;
-    }
-    // A component that is ready after its turn runs with the keys of this phase.
-    if let Some(why) = unready(cx).filter(|_| !components.is_empty()) {
-        return Step::Wait(why, None);
-    }
-    let mut closing = closing_steps(&keys, phase).into_iter();
-    let propose = |command, what: &str| {
-        Step::Do(
-            Effect::Propose(Command::Keys(command)),
-            format!("operation {id}: {what}"),
-        )
-    };
-    match (
-        closing.find(|name| taken.iter().all(|step| step.name != *name)),
-        phase,
-    ) {
-        (Some(step @ (CONFIRM_SWITCH | CONFIRM_DROP)), _) => {
-            turns.halt(step, instructions(&keys, step))
+    plan(&Phase {
+        name,
+        turns: Turns {
+            id,
+            record,
+            gate: Gate::AllReady,
+            policy: POLICY,
+        },
+        keys: record.keys(),
+        journal: &record.steps[at..],
+    })
+}
+
+fn await_task(phase: &Phase<'_>) -> Step {
+    let task = RotationTask::of(phase.turns.record);
+    Step::wait_for(task.map(|task| format!("the leader is running the step {}", task.name())))
+}
+
+fn drain_next(cx: &ClusterCx<'_>, phase: &Phase<'_>) -> Step {
+    let (mut due, components) = (etcd_leader_last(cx), phase.components());
+    due.retain(|host| {
+        let mut steps = phase.journal.iter();
+        !steps.any(|step| step.name == RESTART && step.text == host.name)
+            || components.iter().any(|name| is_outdated(cx, host, *name))
+    });
+    phase.turns.begin(cx, None, &components, due)
+}
+
+/// A component that is ready after its turn runs with the keys of this phase.
+fn ready(cx: &ClusterCx<'_>, phase: &Phase<'_>) -> Step {
+    let cause = unready(cx).or_else(|| rolling::imminent_restart(cx));
+    Step::wait_for(cause.filter(|_| !phase.components().is_empty()))
+}
+
+fn begin_task_or_pause(phase: &Phase<'_>) -> Step {
+    let Turns { id, record, .. } = phase.turns;
+    let mut closing = closing_steps(&phase.keys, phase.name).into_iter();
+    match closing.find(|name| phase.journal.iter().all(|step| step.name != *name)) {
+        Some(step @ (CONFIRM_SWITCH | CONFIRM_DROP)) => {
+            halt(id, step, instructions(&phase.keys, step))
         }
-        (Some(task), _) => advance((id, record), task, None, format!("operation {id}: {task}")),
-        (None, TRUST) => propose(KeyCommand::Switch { operation: id }, SWITCH),
-        (None, SWITCH) => propose(KeyCommand::Drop { operation: id }, DROP),
-        (None, DISCARD) => Step::Fail("an operator has discarded the new keys".to_owned()),
-        (None, _) => super::finish(id, record),
+        Some(task) => advance((id, record), task, None, format!("operation {id}: {task}")),
+        None => Step::Passed,
     }
+}
+
+fn next_phase(phase: &Phase<'_>) -> Step {
+    let operation = phase.turns.id;
+    let (command, next) = match phase.name {
+        TRUST => (KeyCommand::Switch { operation }, SWITCH),
+        SWITCH => (KeyCommand::Drop { operation }, DROP),
+        DISCARD => return Step::Fail("an operator has discarded the new keys".to_owned()),
+        _ => return super::finish(operation, phase.turns.record),
+    };
+    Step::Do(
+        Effect::Propose(Command::Keys(command)),
+        format!("operation {operation}: {next}"),
+    )
 }
 
 /// A host that is leaving counts too: it may still serve, and vote.

@@ -8,11 +8,12 @@ use khactl_model::component::ComponentName::{
 };
 use khactl_model::facts::ComponentReport;
 use khactl_model::spec::KubernetesVersion;
-use khactl_model::state::{Host, RESTART, Stage, Upgrade};
+use khactl_model::state::{Host, Operation, RESTART, Stage, Upgrade};
 
-use super::rolling::{is_crash_looping, is_well};
-use super::turns::{Gate, READY_WITHIN_MS, Turns, failure, unready};
-use super::{Journal, Run, StepDef, Table, advance};
+use super::health::{failure, is_crash_looping, is_well, unready};
+use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction, Rolling};
+use super::turns::{Gate, Turns, etcd_leader_last, is_outdated};
+use super::{Run, StepDef, TURN, Table, advance, halt};
 use crate::effect::Effect;
 use crate::membership::{ClusterCx, Step};
 
@@ -33,74 +34,187 @@ const GROUPS: [Group; 3] = [
     ("controllers", &[KubeControllerManager, KubeScheduler]),
 ];
 
-/// Its entries journal the steps.
 pub(super) static TABLE: Table = Table {
     recheck: true,
-    steps: &[StepDef::new("upgrade", plan).journal(Journal::Never)],
+    way_out: "`khactl upgrade rollback` undoes it unless it is irreversible, and `khactl remove` removes a host that is permanently lost",
+    steps: &[
+        StepDef::unjournaled("reversible", |cx, run| backward(cx, run, reversible)),
+        StepDef::unjournaled(TURN, |cx, run| step(cx, run, turn)),
+        StepDef::unjournaled(DISTRIBUTE, |cx, run| forward(cx, run, distribute)),
+        StepDef::unjournaled("stable", |cx, run| forward(cx, run, stable)),
+        StepDef::unjournaled(GROUPS[0].0, |cx, run| forward(cx, run, upgrade_group::<0>)),
+        StepDef::unjournaled(GROUPS[1].0, |cx, run| forward(cx, run, upgrade_group::<1>)),
+        StepDef::unjournaled(GROUPS[2].0, |cx, run| forward(cx, run, upgrade_group::<2>)),
+        StepDef::unjournaled(ROLL_BACK, |cx, run| {
+            backward(cx, run, |_, turns, _| announce(turns, ROLL_BACK))
+        }),
+        StepDef::unjournaled("roll-back-failed", |cx, run| {
+            backward(cx, run, roll_back_failed)
+        }),
+        StepDef::unjournaled("roll-back-others", |cx, run| {
+            backward(cx, run, roll_back_others)
+        }),
+        StepDef::unjournaled("conclude", |cx, run| step(cx, run, conclude)),
+    ],
 };
 
-fn plan(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
+type Plan = fn(&ClusterCx<'_>, &Turns<'_>, &Upgrade) -> Step;
+
+fn is_rolling_back(cx: &ClusterCx<'_>) -> bool {
+    let upgrade = cx.state.upgrades.current.as_ref();
+    upgrade.is_some_and(|upgrade| upgrade.goal == Stage::Old)
+}
+
+fn forward(cx: &ClusterCx<'_>, run: &Run<'_>, plan: Plan) -> Step {
+    if is_rolling_back(cx) {
+        Step::Passed
+    } else {
+        step(cx, run, plan)
+    }
+}
+
+fn backward(cx: &ClusterCx<'_>, run: &Run<'_>, plan: Plan) -> Step {
+    if is_rolling_back(cx) {
+        step(cx, run, plan)
+    } else {
+        Step::Passed
+    }
+}
+
+fn step(cx: &ClusterCx<'_>, run: &Run<'_>, plan: Plan) -> Step {
     let Some(((id, record), upgrade)) = run.record.zip(cx.state.upgrades.current.as_ref()) else {
         return Step::Fail("there is no upgrade".to_owned());
     };
-    let back = upgrade.goal == Stage::Old;
     // Both have to get past a component that has failed.
-    let gate = if back || cx.state.upgrade_bundle_is_replaced() {
-        Gate::Safe
+    let gate = if is_rolling_back(cx) || cx.state.upgrade_bundle_is_replaced() {
+        Gate::Either
     } else {
         Gate::AllReady
     };
-    let turns = Turns { id, record, gate };
-    if back && !cx.state.upgrade_is_reversible() {
-        let why = "the last etcd member of the old minor version is gone, so the rollback cannot continue; \
-            complete the upgrade with `khactl upgrade apply`";
-        return turns.halt("", why.to_owned());
-    }
-    if record.cursor.is_some() {
-        return proceed(cx, &turns, upgrade);
-    }
-    let first = if back { ROLL_BACK } else { DISTRIBUTE };
-    if !record.step_began(first) {
-        return advance(
-            (id, record),
-            first,
-            None,
-            format!("operation {id}: {first}"),
-        );
-    }
-    if let Some(why) = lacking_bundle(cx).filter(|_| !back) {
-        return Step::Wait(why, None);
-    }
-    if let Some(step) = regression(cx, &turns, upgrade).filter(|_| !back) {
-        return step;
-    }
-    let turn = |(group, components): Group, chosen: &dyn Fn(&Host) -> bool| {
-        let mut due = cx.staying();
-        due.retain(|host| is_due(cx, &turns, upgrade, host, components[0]) && chosen(host));
-        turns.begin(cx, Some(group), components, due)
-    };
-    let next = if back {
-        // Nothing above a broken etcd or API server becomes ready. A lost host must not hold up the others.
-        let broken = |group: &Group| {
-            turn(*group, &|host| {
-                cx.component(host.id, group.1[0])
-                    .is_some_and(|found| !is_well(found))
-            })
-        };
-        let reversed = |chosen: &dyn Fn(&Host) -> bool| {
-            GROUPS
-                .into_iter()
-                .rev()
-                .find_map(|group| turn(group, chosen))
-        };
-        let first = GROUPS[..2].iter().find_map(broken);
-        first
-            .or_else(|| reversed(&|host| cx.report(host.id).is_some()))
-            .or_else(|| reversed(&|_| true))
+    let policy = policy(cx, record);
+    plan(
+        cx,
+        &Turns {
+            id,
+            record,
+            gate,
+            policy,
+        },
+        upgrade,
+    )
+}
+
+/// Whether the turn in progress began before the rollback did.
+fn is_abandoned(cx: &ClusterCx<'_>, record: &Operation) -> bool {
+    is_rolling_back(cx) && record.cursor.is_some() && !record.step_began(ROLL_BACK)
+}
+
+fn policy(cx: &ClusterCx<'_>, record: &Operation) -> Policy {
+    let abandoned = is_abandoned(cx, record);
+    let failed = if abandoned {
+        Reaction::EndTurn
+    } else if is_rolling_back(cx) {
+        Reaction::Halt("the rollback has failed: ")
+    } else if cx.state.upgrade_is_reversible() {
+        Reaction::RollBack(|why| {
+            propose(
+                UpgradeCommand::RollBack { why },
+                "the upgrade is rolled back",
+            )
+        })
     } else {
-        GROUPS.into_iter().find_map(|group| turn(group, &|_| true))
+        Reaction::Halt(
+            "the upgrade has failed after an irreversible step, and is not rolled back: ",
+        )
     };
-    next.unwrap_or_else(|| conclude(cx, &turns, upgrade))
+    Policy {
+        blocked: Reaction::EndTurn,
+        lost: Reaction::EndTurn,
+        failed,
+        ready_within_ms: Some(if abandoned {
+            ABANDONED_MS
+        } else {
+            READY_WITHIN_MS
+        }),
+    }
+}
+
+fn reversible(cx: &ClusterCx<'_>, turns: &Turns<'_>, _: &Upgrade) -> Step {
+    if cx.state.upgrade_is_reversible() {
+        return Step::Passed;
+    }
+    let why = "the last etcd member of the old minor version is gone, so the rollback cannot continue; \
+        complete the upgrade with `khactl upgrade apply`";
+    halt(turns.id, "", why.to_owned())
+}
+
+fn turn(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
+    let record = turns.record;
+    let in_turn = record.cursor.zip(record.components.first());
+    let is_upgraded = in_turn.is_some_and(|(host_id, name)| upgrade.is_due(host_id, *name));
+    if is_abandoned(cx, record) && !(turns.has_started() && is_upgraded) {
+        return turns.react(Reaction::EndTurn, "the upgrade is rolled back".to_owned());
+    }
+    turns.proceed(cx)
+}
+
+/// Journals the beginning of a step, once.
+fn announce(turns: &Turns<'_>, name: &str) -> Step {
+    if turns.record.step_began(name) {
+        return Step::Passed;
+    }
+    advance(
+        (turns.id, turns.record),
+        name,
+        None,
+        format!("operation {}: {name}", turns.id),
+    )
+}
+
+fn distribute(cx: &ClusterCx<'_>, turns: &Turns<'_>, _: &Upgrade) -> Step {
+    announce(turns, DISTRIBUTE).then(|| Step::wait_for(lacking_bundle(cx)))
+}
+
+fn begin_turn(
+    cx: &ClusterCx<'_>,
+    turns: &Turns<'_>,
+    upgrade: &Upgrade,
+    (group, components): Group,
+    chosen: &dyn Fn(&Host) -> bool,
+) -> Step {
+    let mut due = etcd_leader_last(cx);
+    due.retain(|host| is_due(cx, turns, upgrade, host, components[0]) && chosen(host));
+    turns.begin(cx, Some(group), components, due)
+}
+
+fn upgrade_group<const GROUP: usize>(
+    cx: &ClusterCx<'_>,
+    turns: &Turns<'_>,
+    upgrade: &Upgrade,
+) -> Step {
+    begin_turn(cx, turns, upgrade, GROUPS[GROUP], &|_| true)
+}
+
+/// A failed etcd member or API server goes first, because nothing that depends on it can become ready.
+fn roll_back_failed(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
+    let of = |group: Group| {
+        let has_failed = |host: &Host| {
+            cx.component(host.id, group.1[0])
+                .is_some_and(|found| !is_well(found))
+        };
+        begin_turn(cx, turns, upgrade, group, &has_failed)
+    };
+    of(GROUPS[0]).then(|| of(GROUPS[1]))
+}
+
+/// A lost host goes last, so that it does not delay the others.
+fn roll_back_others(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
+    let reversed = |chosen: &dyn Fn(&Host) -> bool| {
+        GROUPS.into_iter().rfold(Step::Passed, |step, group| {
+            step.then(|| begin_turn(cx, turns, upgrade, group, chosen))
+        })
+    };
+    reversed(&|host| cx.report(host.id).is_some()).then(|| reversed(&|_| true))
 }
 
 /// Whether a host's component has yet to restart. After the bundle is replaced, the journal tells which ones have.
@@ -119,13 +233,14 @@ fn is_due(
         !steps.any(|step| step.name == name && step.text == host.name)
     };
     upgrade.is_due(host.id, component)
+        || is_outdated(cx, host, component)
         || (cx.state.upgrade_bundle_is_replaced()
             && upgrade.stage(host.id, component).is_some()
             && group.is_some_and(lacks_turn))
 }
 
 /// A component may fail after its turn, for example when it comes to lead. After one exit it has to prove itself again.
-fn regression(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Option<Step> {
+fn stable(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
     let mut exited: Vec<(&Host, &ComponentReport)> = Vec::new();
     for host in cx.staying() {
         let moved = host
@@ -139,55 +254,14 @@ fn regression(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Optio
         );
     }
     if let Some((host, found)) = exited.iter().find(|(_, found)| is_crash_looping(found)) {
-        return Some(fail(cx, turns, failure(host, found)));
+        return turns.react(turns.policy.failed, failure(host, found));
     }
-    let (host, found) = exited.first()?;
-    Some(Step::Wait(
+    Step::wait_for(exited.first().map(|(host, found)| {
         format!(
             "{} of {} has exited; waiting until it is stable",
             found.name, host.name
-        ),
-        None,
-    ))
-}
-
-fn proceed(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
-    let is_due = |host: &Host| {
-        turns
-            .record
-            .components
-            .first()
-            .is_some_and(|name| upgrade.is_due(host.id, *name))
-    };
-    let back = upgrade.goal == Stage::Old;
-    // The turn began before the rollback did.
-    if back && !turns.record.step_began(ROLL_BACK) {
-        let restarts = turns.has_told() && turns.host(cx).is_some_and(is_due);
-        let step = restarts
-            .then(|| turns.proceed(cx, ABANDONED_MS).ok())
-            .flatten();
-        return step.unwrap_or_else(|| turns.end("the upgrade is rolled back"));
-    }
-    turns.proceed(cx, READY_WITHIN_MS).unwrap_or_else(|why| {
-        if back {
-            turns.halt("", format!("the rollback has failed: {why}"))
-        } else {
-            fail(cx, turns, why)
-        }
-    })
-}
-
-fn fail(cx: &ClusterCx<'_>, turns: &Turns<'_>, why: String) -> Step {
-    if cx.state.upgrade_is_reversible() {
-        return propose(
-            UpgradeCommand::RollBack { why },
-            "the upgrade is rolled back",
-        );
-    }
-    turns.halt(
-        "",
-        format!("the upgrade has failed after an irreversible step, and is not rolled back: {why}"),
-    )
+        )
+    }))
 }
 
 fn lacking_bundle(cx: &ClusterCx<'_>) -> Option<String> {
@@ -202,7 +276,8 @@ fn lacking_bundle(cx: &ClusterCx<'_>) -> Option<String> {
 }
 
 fn conclude(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
-    if let Some(why) = unready(cx).filter(|_| upgrade.goal != Stage::Old) {
+    let cause = unready(cx).or_else(|| rolling::imminent_restart(cx));
+    if let Some(why) = cause.filter(|_| upgrade.goal != Stage::Old) {
         return Step::Wait(why, None);
     }
     let based_on = cx.state.specs.last().map_or(0, |spec| spec.revision);

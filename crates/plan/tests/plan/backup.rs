@@ -10,7 +10,7 @@ const HOUR_MS: i64 = 3_600_000;
 /// A full hour.
 const LAST_MS: i64 = 500_000 * HOUR_MS;
 
-fn hourly(cluster: &FakeCluster) -> ValidSpec {
+pub(crate) fn hourly(cluster: &FakeCluster) -> ValidSpec {
     let mut tree = serde_json::to_value(&cluster.spec).unwrap();
     tree["spec"]["backup"] = serde_json::json!({
         "recipients": ["age1gpvcd93nejcaet4a84s5s7w2smrpmg67qkngxjjhjya22zan0djsnt094t"],

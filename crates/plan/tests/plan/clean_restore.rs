@@ -9,7 +9,7 @@ use crate::fake::{FakeCluster, parse, spec};
 use crate::rotating::begin;
 
 /// Proposes what a restore does. Its first attempt is interrupted after `interrupted_after` of the rotation's entries.
-fn restore(backup: &ClusterState, interrupted_after: usize) -> FakeCluster {
+pub(crate) fn restore(backup: &ClusterState, interrupted_after: usize) -> FakeCluster {
     let mut cluster = FakeCluster::new(spec("v1.34.3"));
     let host = cluster.host("cp1").clone();
     cluster.state = ClusterState::default();

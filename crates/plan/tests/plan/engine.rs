@@ -4,16 +4,16 @@
 use khactl_model::command::{Command, OperationKind, Recover, SealedSecret};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
-use khactl_model::state::{EtcdStage, OperationState, Role};
-use khactl_plan::Status;
+use khactl_model::state::{EtcdStage, OperationState, Role, SWITCH};
 use khactl_plan::effect::Effect;
 use khactl_plan::operation::{
     Journal, abort, begin_defrag, begin_repair, begin_restart, journaled_steps, table,
 };
+use khactl_plan::{RaftFacts, Status};
 
 use crate::fake::{FakeCluster, spec};
 
-const ROUNDS: usize = 200;
+const ROUNDS: usize = 400;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -27,7 +27,25 @@ enum Fault {
     Abort,
 }
 
-fn begin(kind: OperationKind, level: u32) -> FakeCluster {
+/// cp1 becomes the only voter, and gets the entry that removes the other hosts.
+pub(crate) fn recover(cluster: &mut FakeCluster) -> Command {
+    cluster.raft = RaftFacts {
+        voters: [1].into(),
+        ..RaftFacts::default()
+    };
+    cluster.elect(1);
+    let lease_key = SealedSecret {
+        name: "lease-key".to_owned(),
+        sealed: vec![4],
+        public_pem: String::new(),
+    };
+    Command::Recover(Recover {
+        host_id: 1,
+        lease_key,
+    })
+}
+
+pub(crate) fn begin(kind: OperationKind, level: u32) -> FakeCluster {
     let mut cluster = match kind {
         OperationKind::Init => FakeCluster::new(spec("v1.34.3")),
         OperationKind::Join => FakeCluster::at_level(level, 2),
@@ -56,18 +74,7 @@ fn begin(kind: OperationKind, level: u32) -> FakeCluster {
                 leaves: kind == OperationKind::Leave,
             }
         }
-        OperationKind::Recover => {
-            cluster.raft.voters = [1].into();
-            let lease_key = SealedSecret {
-                name: "lease-key".to_owned(),
-                sealed: vec![4],
-                public_pem: String::new(),
-            };
-            Command::Recover(Recover {
-                host_id: 1,
-                lease_key,
-            })
-        }
+        OperationKind::Recover => recover(&mut cluster),
         OperationKind::Rollout => cluster.change_of_arguments("v: '4'"),
         OperationKind::Restart => begin_restart(ComponentName::Etcd, ""),
         OperationKind::Repair => {
@@ -126,7 +133,7 @@ fn generations(cluster: &FakeCluster) -> Vec<u64> {
 
 /// However an operation ended: every host is a full member and serves, and nothing is left to do.
 #[track_caller]
-fn assert_whole(cluster: &FakeCluster, case: &str) {
+pub(crate) fn assert_whole(cluster: &FakeCluster, case: &str) {
     let state = &cluster.state;
     assert_eq!(
         state.running_operations().count(),
@@ -152,7 +159,7 @@ fn assert_whole(cluster: &FakeCluster, case: &str) {
     assert_eq!(cluster.plan_cluster().status, Status::Ready, "{case}");
 }
 
-fn unready_hosts(cluster: &FakeCluster) -> usize {
+pub(crate) fn unready_hosts(cluster: &FakeCluster) -> usize {
     let reports = cluster.reports().into_values();
     let serves = |state| matches!(state, ComponentState::Ready | ComponentState::Absent);
     reports
@@ -166,6 +173,9 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
     let case = format!("{kind:?} at level {level}, {fault:?} at effect {at}");
     let (id, begun) = cluster.state.running(kind).expect("it is in the journal");
     let steps = journaled_steps(&cluster.state, kind, &begun.host_name);
+    let (authorities, first_spec) = (cluster.state.authorities.clone(), cluster.spec.clone());
+    let mut secrets = cluster.state.secrets.clone();
+    secrets.retain(|name, _| !name.starts_with("next/"));
     let (mut effects, mut aborted) = (0, false);
     for _ in 0..ROUNDS {
         cluster.hosts_act();
@@ -195,6 +205,7 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
         let plan = cluster.plan_cluster();
         let running = cluster.state.operations[&id].state == OperationState::Running;
         let Some(effect) = plan.effects.first() else {
+            cluster.skip_verification(&plan);
             if !running && plan.status == Status::Ready && unready_hosts(&cluster) == 0 {
                 break;
             }
@@ -224,11 +235,20 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
                 cluster.elect(other.unwrap_or(cluster.leader_id));
             }
             Fault::Pause => pause_and_resume(&mut cluster, id, &case),
+            // These two undo their work before they end.
+            Fault::Abort if matches!(kind, OperationKind::Upgrade | OperationKind::Rotate) => {
+                let in_time = !cluster.state.operations[&id].step_began(SWITCH);
+                aborted = cluster
+                    .try_propose(abort(&cluster.state, id, "test"))
+                    .is_ok();
+                assert_eq!(aborted, in_time, "{case}");
+            }
             Fault::Abort => {
                 let known = &cluster.state.operations[&id];
                 let mut in_order = table(kind).steps.iter();
                 let last_reversible = in_order.rfind(|step| step.reversible);
-                let in_time = last_reversible.is_some_and(|step| !known.finished(step.name));
+                let in_time = matches!(kind, OperationKind::Restart | OperationKind::Defrag)
+                    || last_reversible.is_some_and(|step| !known.finished(step.name));
                 cluster.propose(abort(&cluster.state, id, "test"));
                 aborted = cluster.state.operations[&id].state == OperationState::Failed;
                 assert_eq!(aborted, in_time, "{case}");
@@ -241,6 +261,16 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
     assert_whole(&cluster, &case);
     let ended = &cluster.state.operations[&id];
     if aborted {
+        assert_eq!(cluster.state.upgrades.current, None, "{case}");
+        assert_eq!(
+            (
+                &cluster.state.authorities,
+                &cluster.state.secrets,
+                &cluster.spec
+            ),
+            (&authorities, &secrets, &first_spec),
+            "{case}"
+        );
         assert!(
             generations(&cluster)
                 .iter()
@@ -273,6 +303,13 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
     if !cluster.state.operations[&operation].paused {
         return;
     }
+    let steps = cluster.state.operations[&operation].steps.len();
+    cluster.run_until(|cluster| !cluster.state.operations[&operation].finishes_turn());
+    assert_eq!(
+        cluster.state.operations[&operation].steps.len(),
+        steps,
+        "{case}: a step began during the pause"
+    );
     for _ in 0..15 {
         cluster.hosts_act();
         let plan = cluster.plan_cluster();
@@ -299,14 +336,8 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
     });
 }
 
-/// Their turns are alike, so a few effects stand for all. Their own tests cover pauses and aborts.
-const WITH_MANY_TURNS: [OperationKind; 2] = [OperationKind::Upgrade, OperationKind::Rotate];
-
 fn at_every_effect(fault: Fault) {
     for kind in OperationKind::ALL {
-        if WITH_MANY_TURNS.contains(&kind) {
-            continue;
-        }
         let needs_level_1 = fault == Fault::Pause
             || matches!(
                 kind,
@@ -315,6 +346,8 @@ fn at_every_effect(fault: Fault) {
                     | OperationKind::Restore
                     | OperationKind::Repair
                     | OperationKind::Defrag
+                    | OperationKind::Upgrade
+                    | OperationKind::Rotate
             );
         for level in u32::from(needs_level_1)..=1 {
             let begun = begin(kind, level);
@@ -352,22 +385,4 @@ fn every_operation_stands_while_it_is_paused_and_then_resumes() {
 #[test]
 fn an_abort_at_each_effect_is_refused_or_leaves_a_whole_cluster() {
     at_every_effect(Fault::Abort);
-}
-
-#[test]
-fn upgrades_and_rotations_survive_faults_of_the_leader() {
-    for kind in WITH_MANY_TURNS {
-        let begun = begin(kind, 1);
-        for (fault, at) in [
-            (Fault::EffectLost, 1),
-            (Fault::EffectRepeated, 2),
-            (Fault::NewLeader, 6),
-            (Fault::EffectRepeated, 9),
-        ] {
-            assert!(
-                run(begun.clone(), kind, fault, at),
-                "{kind:?} has fewer than {at} effects"
-            );
-        }
-    }
 }

@@ -59,6 +59,8 @@ pub(crate) struct FakeCluster {
     pub(crate) leader_id: u64,
     /// Ids of hosts that do not report.
     pub(crate) silent: BTreeSet<u64>,
+    /// Ids of hosts whose reports lack what khactl 0.2.0 did not send.
+    pub(crate) released_agents: BTreeSet<u64>,
     pub(crate) etcd: Vec<EtcdMemberFact>,
     /// Ids of hosts whose Raft store is damaged, with the cause.
     pub(crate) quarantined: BTreeMap<u64, String>,
@@ -102,6 +104,7 @@ impl FakeCluster {
             raft: RaftFacts::default(),
             leader_id: 1,
             silent: BTreeSet::new(),
+            released_agents: BTreeSet::new(),
             etcd: Vec::new(),
             quarantined: BTreeMap::new(),
             etcd_health: BTreeMap::new(),
@@ -196,7 +199,14 @@ impl FakeCluster {
                 self.quarantined.remove(&host.id);
                 self.silent.remove(&host.id);
             }
+            let count = self.defragmented.len();
             self.take_defragmentation_turn(host);
+            assert!(
+                self.defragmented.len() == count
+                    || self.etcd_leader != host.id
+                    || self.etcd.len() == 1,
+                "etcd's leader is defragmented"
+            );
         }
         let live = self
             .state
@@ -220,7 +230,7 @@ impl FakeCluster {
         self.silent.insert(id);
     }
 
-    fn take_defragmentation_turn(&mut self, host: &Host) {
+    pub(crate) fn take_defragmentation_turn(&mut self, host: &Host) {
         let Some((operation, defrag)) = self.state.defragments(host.id) else {
             return;
         };
@@ -234,10 +244,6 @@ impl FakeCluster {
         {
             return;
         }
-        assert!(
-            self.etcd_leader != host.id || self.etcd.len() == 1,
-            "etcd's leader is defragmented"
-        );
         self.facts.get_mut(&host.name).unwrap().defragmented = done;
         self.defragmented.push(host.name.clone());
         if let Some(health) = self.etcd_health.get_mut(&host.id) {
@@ -260,6 +266,29 @@ impl FakeCluster {
         for effect in self.plan_cluster().effects {
             self.carry_out("cp1", &effect);
         }
+    }
+
+    #[track_caller]
+    pub(crate) fn run_until(&mut self, condition: impl Fn(&Self) -> bool) {
+        for _ in 0..400 {
+            if condition(self) {
+                return;
+            }
+            self.round();
+        }
+        panic!("the condition is never met: {:?}", self.plan_cluster());
+    }
+
+    /// Skips the rounds in which the leader only waits for a ready component to age.
+    pub(crate) fn skip_verification(&mut self, plan: &Plan) {
+        if plan.status.why().ends_with("waiting until it is stable") {
+            self.now_ms = plan.wake.unwrap_or(self.now_ms);
+        }
+    }
+
+    /// The clock of the journal.
+    pub(crate) fn wall_ms(&self) -> i64 {
+        (self.wall_s - WALL_S) * 1000
     }
 
     /// Admits the host `cpN`.
@@ -319,7 +348,9 @@ impl FakeCluster {
             let hash = if self.runs(&host.name, ComponentName::Etcd) {
                 under_alarm.map(|hash| hash.2).or(own).unwrap_or(0)
             } else {
-                startup_hash(&self.facts[&host.name])?.2
+                startup_hash(&self.facts[&host.name])
+                    .filter(|_| !self.released_agents.contains(&host.id))?
+                    .2
             };
             (!self.silent.contains(&host.id) || self.quarantined.contains_key(&host.id))
                 .then_some((host.id, hash))
@@ -336,11 +367,18 @@ impl FakeCluster {
     }
 
     pub(crate) fn as_leader<T>(&self, look: impl FnOnce(&ClusterCx<'_>) -> T) -> T {
-        let reports = self.reports();
+        self.with_reports(&self.reports(), look)
+    }
+
+    pub(crate) fn with_reports<T>(
+        &self,
+        reports: &BTreeMap<u64, (HostReport, u64)>,
+        look: impl FnOnce(&ClusterCx<'_>) -> T,
+    ) -> T {
         look(&ClusterCx {
             spec: &self.spec,
             state: &self.state,
-            reports: &reports,
+            reports,
             raft: &self.raft,
             leader_id: self.leader_id,
             etcd_members: self
@@ -358,7 +396,7 @@ impl FakeCluster {
             turn_since_ms: self.turn_since_ms,
             leader_since_ms: self.leader_since_ms,
             quarantined: &self.quarantined,
-            wall_ms: (self.wall_s - WALL_S) * 1000,
+            wall_ms: self.wall_ms(),
             now_ms: self.now_ms,
         })
     }
@@ -398,7 +436,26 @@ impl FakeCluster {
                 facts.vip = Some(silent_vip());
             }
         }
-        if fence_majority(&self.state, &self.reports()) {
+        // A full report needs the host's plan, which is slow, and this reads only khavip's part.
+        let live = self
+            .state
+            .hosts
+            .values()
+            .filter(|host| !self.silent.contains(&host.id));
+        let reports = live.map(|host| {
+            let vip = self.facts[&host.name].vip.clone();
+            (
+                host.id,
+                (
+                    HostReport {
+                        vip,
+                        ..HostReport::default()
+                    },
+                    100,
+                ),
+            )
+        });
+        if fence_majority(&self.state, &reports.collect()) {
             self.fence_since_ms.get_or_insert(self.now_ms);
         } else {
             self.fence_since_ms = None;
@@ -485,15 +542,15 @@ impl FakeCluster {
             .hosts
             .values()
             .filter(|host| !self.silent.contains(&host.id))
-            .map(|host| (host.id, (self.report(host), 100)))
+            .map(|host| (host.id, (self.report(host, &self.plan(&host.name)), 100)))
             .collect()
     }
 
-    fn report(&self, host: &Host) -> HostReport {
+    pub(crate) fn report(&self, host: &Host, plan: &HostPlan) -> HostReport {
         let facts = &self.facts[&host.name];
-        let plan = self.plan(&host.name);
+        let is_released = self.released_agents.contains(&host.id);
         let certificates =
-            (*status(&plan, "pki") != Status::Ready).then(|| "no certificates".to_owned());
+            (*status(plan, "pki") != Status::Ready).then(|| "no certificates".to_owned());
         let components = plan.components.iter().filter_map(|(name, status)| {
             let name = ComponentName::parse(name)?;
             let process = facts.processes.get(&name).filter(|process| process.running);
@@ -515,7 +572,7 @@ impl FakeCluster {
             etcd: self.health_of(host),
             defragmented: facts.defragmented.clone(),
             host_id: host.id,
-            version: "0.1.0".to_owned(),
+            version: if is_released { "0.2.0" } else { "0.3.0" }.to_owned(),
             machine: String::new(),
             components: components.collect(),
             vip: facts.vip.clone(),
@@ -542,20 +599,39 @@ impl FakeCluster {
                 khactl_plan::operation::CERTIFICATES.to_owned(),
                 certificates,
             )]),
-            etcd_startup_hash: startup_hash(facts),
+            etcd_startup_hash: startup_hash(facts).filter(|_| !is_released),
+            outdated: if is_released {
+                Vec::new()
+            } else {
+                plan.outdated.clone()
+            },
             ..HostReport::default()
         }
     }
 
     pub(crate) fn propose(&mut self, command: Command) {
+        // A refusal is what a repeated proposal gets.
+        let _ = self.try_propose(command);
+    }
+
+    pub(crate) fn try_propose(&mut self, command: Command) -> Result<u64, &'static str> {
         let entry = Entry {
             actor: "test".to_owned(),
-            at_ms: (self.wall_s - WALL_S) * 1000,
+            at_ms: self.wall_ms(),
             command,
         };
-        // A refusal is what a repeated proposal gets.
-        let _ = self.state.apply(&entry);
-        self.read_specs();
+        let specs = |state: &ClusterState| {
+            (
+                state.specs.last().map(|spec| spec.revision),
+                state.arguments.clone(),
+            )
+        };
+        let before = specs(&self.state);
+        let applied = self.state.apply(&entry);
+        if specs(&self.state) != before {
+            self.read_specs();
+        }
+        applied.map_err(|refused| refused.code)
     }
 
     /// What tests put into `spec` by hand stays: only a spec that was changed as people do is read again.
@@ -768,7 +844,7 @@ impl FakeCluster {
     pub(crate) fn member(&self, name: &str, learner: bool) -> EtcdMemberFact {
         let host = self.host(name);
         EtcdMemberFact {
-            id: 0xe7cd_0000 + host.id,
+            id: member_id(host.id),
             name: if learner {
                 String::new()
             } else {
@@ -799,6 +875,10 @@ impl FakeCluster {
             .chain([name.to_owned(), host.address.to_string(), service])
             .collect()
     }
+}
+
+pub(crate) fn member_id(host_id: u64) -> u64 {
+    0xe7cd_0000 + host_id
 }
 
 pub(crate) fn healthy_etcd() -> EtcdHealth {

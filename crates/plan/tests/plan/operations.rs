@@ -15,20 +15,8 @@ fn at_level_1(hosts: u8) -> FakeCluster {
     FakeCluster::at_level(1, hosts)
 }
 
-fn run_until(cluster: &mut FakeCluster, so: impl Fn(&FakeCluster) -> bool) {
-    for _ in 0..400 {
-        if so(cluster) {
-            return;
-        }
-        cluster.round();
-    }
-    panic!("it does not come about: {:?}", cluster.plan_cluster());
-}
-
 fn finish(cluster: &mut FakeCluster) {
-    run_until(cluster, |cluster| {
-        cluster.state.running_operations().next().is_none()
-    });
+    cluster.run_until(|cluster| cluster.state.running_operations().next().is_none());
 }
 
 fn journal(cluster: &FakeCluster) -> Vec<(OperationKind, OperationState)> {
@@ -86,9 +74,7 @@ fn a_restart_that_would_lose_quorum_is_refused_and_one_without_a_second_instance
 fn a_host_is_drained_before_its_api_server_restarts_and_no_other_is_touched() {
     let mut cluster = at_level_1(3);
     cluster.propose(begin_restart(KubeApiserver, "cp2"));
-    run_until(&mut cluster, |cluster| {
-        cluster.state.is_restarting(2, KubeApiserver)
-    });
+    cluster.run_until(|cluster| cluster.state.is_restarting(2, KubeApiserver));
     for facts in cluster.facts.values() {
         assert_eq!(facts.vip.as_ref().unwrap().draining, ["cp2"]);
     }
@@ -111,7 +97,7 @@ fn a_restart_waits_while_a_host_is_lost_and_fails_at_a_crash_loop() {
     assert!(cluster.starts.is_empty());
     assert!(cluster.as_leader(waiting)[&1].contains("would lose quorum"));
     cluster.silent.clear();
-    run_until(&mut cluster, |cluster| !cluster.starts.is_empty());
+    cluster.run_until(|cluster| !cluster.starts.is_empty());
     cluster.end("cp1", Etcd, 2);
     finish(&mut cluster);
     assert_eq!(
@@ -127,7 +113,7 @@ fn a_restart_and_a_rollout_never_have_two_hosts_in_turn() {
     cluster.propose(begin_restart(Etcd, ""));
     cluster.round();
     cluster.propose(cluster.change_of_arguments("v: '4'"));
-    run_until(&mut cluster, |cluster| {
+    cluster.run_until(|cluster| {
         let state = &cluster.state;
         let restarting = state
             .running(OperationKind::Restart)
@@ -175,7 +161,7 @@ fn an_old_api_server_is_restarted_before_its_loopback_certificate_expires() {
 fn a_rollout_is_journaled_from_level_1_on_and_a_newer_one_supersedes_it_even_while_paused() {
     let mut cluster = FakeCluster::of(3);
     cluster.propose(cluster.change_of_arguments("v: '4'"));
-    run_until(&mut cluster, |cluster| !cluster.starts.is_empty());
+    cluster.run_until(|cluster| !cluster.starts.is_empty());
     assert_eq!(journal(&cluster), []);
     cluster.raise_level(1);
     cluster.propose(Command::PauseOperation {
@@ -240,9 +226,7 @@ fn a_running_operation_is_evicted_only_at_level_0() {
 fn with_a_vanished_joiner() -> FakeCluster {
     let mut cluster = FakeCluster::of(3);
     begin_join(&mut cluster, 4);
-    run_until(&mut cluster, |cluster| {
-        cluster.host("cp4").etcd.stage == EtcdStage::Learner
-    });
+    cluster.run_until(|cluster| cluster.host("cp4").etcd.stage == EtcdStage::Learner);
     cluster.silent.insert(4);
     cluster
 }
@@ -305,9 +289,7 @@ fn a_member_whose_join_an_older_agent_left_running_is_never_backed_out() {
 fn a_joiner_whose_removal_was_aborted_is_kept() {
     let mut cluster = with_a_vanished_joiner();
     cluster.unheard_ms.insert(4, VANISHED_MS);
-    run_until(&mut cluster, |cluster| {
-        cluster.host("cp4").removal.is_some()
-    });
+    cluster.run_until(|cluster| cluster.host("cp4").removal.is_some());
     cluster.propose(abort(&cluster.state, 2, "test"));
     for _ in 0..30 {
         cluster.round();
@@ -325,9 +307,7 @@ fn a_joiner_whose_removal_was_aborted_is_kept() {
 fn a_restart_is_refused_while_a_rollout_has_a_host_in_turn() {
     let mut cluster = at_level_1(3);
     cluster.propose(cluster.change_of_arguments("v: '4'"));
-    run_until(&mut cluster, |cluster| {
-        cluster.state.host_in_turn().is_some()
-    });
+    cluster.run_until(|cluster| cluster.state.host_in_turn().is_some());
     assert_eq!(
         cluster.as_leader(|cx| judge_restart(cx, KubeScheduler, "cp2")),
         RestartVerdict::Unsafe("a rollout is restarting the components of cp1".to_owned())
@@ -339,7 +319,7 @@ fn an_old_api_server_whose_restart_is_held_up_or_aborted_is_reported() {
     let reported = |cluster: &FakeCluster| cluster.plan_cluster().problems.len();
     let mut cluster = at_level_1(1);
     cluster.pass(300 * DAY_MS);
-    run_until(&mut cluster, |cluster| !journal(cluster).is_empty());
+    cluster.run_until(|cluster| !journal(cluster).is_empty());
     let mut aborted = cluster.clone();
     aborted.propose(abort(&aborted.state, 1, "test"));
     assert_eq!(aborted.plan_cluster().effects, []);

@@ -1,6 +1,6 @@
 //! When the leader repairs a host, and when it must not.
 
-mod corruption;
+pub(crate) mod corruption;
 mod last_copy;
 
 use khactl_model::command::OperationKind;

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use super::{cluster, crash_etcd, lose_etcd_data, repairs, rounds, switch_automatic_off, told};
 use crate::fake::{FakeCluster, healthy_etcd};
 
-const EXIT: &str =
+pub(crate) const EXIT: &str =
     r#"{"level":"fatal","msg":"discovery failed","error":"b found data inconsistency with peers"}"#;
 
 /// The evidence in the log of a member with that hash that fails the startup check.
-fn evidence(hash: u32) -> String {
+pub(crate) fn evidence(hash: u32) -> String {
     let warning = format!(
         r#"{{"level":"warn","msg":"found different hash values from remote peer","local-member-revision":90,"local-member-compact-revision":-1,"local-member-hash":{hash},"remote-peer-hash":1}}"#
     );

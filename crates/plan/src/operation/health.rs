@@ -1,0 +1,134 @@
+//! Whether components are healthy, and whether the cluster can spare one for a restart.
+
+use khactl_model::component::ComponentName;
+use khactl_model::facts::{ComponentReport, ComponentState};
+use khactl_model::state::{EtcdStage, Host, Role};
+
+use crate::membership::ClusterCx;
+use crate::membership::quorum::Group;
+
+/// A single exit soon after the start may be transient, such as a port that is still in use.
+const CRASH_LOOP_EXITS: u32 = 2;
+
+pub(super) fn is_well(component: &ComponentReport) -> bool {
+    matches!(
+        component.state,
+        ComponentState::Ready | ComponentState::Absent
+    )
+}
+
+pub(super) fn has_ended_too_often(component: &ComponentReport) -> bool {
+    let crash = component.crash.as_ref();
+    crash.is_some_and(|crash| crash.ends >= CRASH_LOOP_EXITS)
+}
+
+/// False while the component starts, because the count of exits may still be that of the previous process.
+pub(super) fn is_crash_looping(component: &ComponentReport) -> bool {
+    component.state == ComponentState::BackOff && has_ended_too_often(component)
+}
+
+/// A host that does not report, or a component that is not ready.
+pub(super) fn unready(cx: &ClusterCx<'_>) -> Option<String> {
+    cx.staying().into_iter().find_map(|host| {
+        let Some(report) = cx.report(host.id) else {
+            return Some(cx.not_reporting(host));
+        };
+        let found = report.components.iter().find(|found| !is_well(found))?;
+        Some(format!(
+            "{} of {} is not ready: {}",
+            found.name, host.name, found.detail
+        ))
+    })
+}
+
+/// Why a component counts as failed, for operators.
+pub(super) fn failure(host: &Host, found: &ComponentReport) -> String {
+    let (name, host) = (found.name, &host.name);
+    let how = match found.crash.as_ref().filter(|_| is_crash_looping(found)) {
+        Some(crash) => format!(
+            "keeps exiting ({})",
+            crash.cause.as_ref().map_or(&crash.how, |cause| &cause.text)
+        ),
+        None => format!("has not become ready ({})", found.detail),
+    };
+    format!("{name} of {host} {how}; see `khactl logs {name} --host {host}`")
+}
+
+/// What a restart would do to the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RestartVerdict {
+    /// Others serve meanwhile.
+    Safe,
+    /// The cluster has no second instance, so the operator has to accept an interruption.
+    Interrupts(String),
+    /// It must not happen now: why.
+    Unsafe(String),
+}
+
+/// The hosts that run a component, or only `host_name` unless that is empty.
+pub(super) fn targets<'a>(
+    cx: &ClusterCx<'a>,
+    component: ComponentName,
+    host_name: &str,
+) -> Vec<&'a Host> {
+    let mut hosts = cx.staying();
+    hosts.retain(|host| {
+        let runs = match component {
+            ComponentName::Khavip => true,
+            ComponentName::Etcd => host.etcd.stage == EtcdStage::Voter,
+            _ => host.etcd.stage == EtcdStage::Voter && host.role == Role::ControlPlane,
+        };
+        runs && (host_name.is_empty() || host.name == host_name)
+    });
+    hosts
+}
+
+fn is_ready(cx: &ClusterCx<'_>, host: &Host, component: ComponentName) -> bool {
+    cx.component(host.id, component)
+        .is_some_and(|found| found.state == ComponentState::Ready)
+}
+
+pub(super) fn judge_host(
+    cx: &ClusterCx<'_>,
+    component: ComponentName,
+    host: &Host,
+) -> RestartVerdict {
+    let name = &host.name;
+    if cx.report(host.id).is_none() {
+        return RestartVerdict::Unsafe(cx.not_reporting(host));
+    }
+    // What does not run cannot be lost. What runs and fails its probe may still vote.
+    let process = cx.component(host.id, component);
+    if process.is_none_or(|found| found.pid.is_none()) {
+        return RestartVerdict::Safe;
+    }
+    let (group, service) = match component {
+        ComponentName::Khavip => (Some(Group::Lease), component),
+        // An API server uses its own host's member alone.
+        ComponentName::Etcd => (Some(Group::Etcd), ComponentName::KubeApiserver),
+        _ => (None, component),
+    };
+    if let Some(group) = group.filter(|_| cx.state.hosts.len() > 1) {
+        let meanwhile = group.while_down(cx, host.id);
+        if !meanwhile.has_majority() {
+            return RestartVerdict::Unsafe(format!(
+                "while {component} of {name} restarts, {} would lose quorum: {}",
+                group.name(),
+                meanwhile.in_words()
+            ));
+        }
+    }
+    let mut others = targets(cx, service, "");
+    others.retain(|other| other.id != host.id);
+    if others.is_empty() {
+        RestartVerdict::Interrupts(format!(
+            "only {name} runs {service}, which is unavailable during the restart"
+        ))
+    } else if is_ready(cx, host, service)
+        && !others.iter().any(|other| is_ready(cx, other, service))
+    {
+        RestartVerdict::Unsafe(format!("{service} is ready on no host but {name}"))
+    } else {
+        RestartVerdict::Safe
+    }
+}

@@ -1,0 +1,54 @@
+//! Reports operations that make no progress, so that none waits unnoticed.
+
+use khactl_model::status::Problem;
+
+use super::{Run, STALLED_MS, next, table};
+use crate::effect::Effect;
+use crate::membership::{ClusterCx, Step};
+use crate::problem;
+
+pub(super) fn problem(cx: &ClusterCx<'_>, run: &Run<'_>) -> Option<Problem> {
+    // The leader leaves a note when it pauses an operation, and `status` shows that note instead.
+    if idle_ms(cx, run) <= STALLED_MS
+        || run
+            .record
+            .is_some_and(|(_, record)| !record.note.is_empty())
+    {
+        return None;
+    }
+    let cause = match next(cx, run) {
+        Step::Do(Effect::Propose(_), _) | Step::Passed | Step::Fail(_) => return None,
+        Step::Wait(cause, _) | Step::Do(_, cause) => cause,
+    };
+    let (kind, way_out) = (run.kind.as_str(), table(run.kind).way_out);
+    let (subject, id) = match run.record {
+        Some((id, _)) => (format!("operation {id} ({kind})"), id.to_string()),
+        None => (format!("the {kind}"), String::new()),
+    };
+    let first = match run.record {
+        Some((_, record)) if record.paused => format!("run `khactl operation resume {id}`"),
+        _ => "it continues once the cause is fixed".to_owned(),
+    };
+    Some(Problem {
+        code: problem::OPERATION_STALLED.to_owned(),
+        host: run.host.map(|host| host.name.clone()).unwrap_or_default(),
+        text: format!("{subject} has completed no step for ten minutes: {cause}"),
+        advice: format!("{first}; {}", way_out.replace("ID", &id)),
+    })
+}
+
+/// The time since the journal last recorded a step. A rollout at feature level 0 has only its turn and its spec revision.
+pub(super) fn idle_ms(cx: &ClusterCx<'_>, run: &Run<'_>) -> i64 {
+    match (run.record, cx.turn_since_ms) {
+        (Some((_, record)), _) => {
+            let changes = record.steps.iter().map(|step| step.changed_at_ms);
+            cx.wall_ms - changes.max().unwrap_or(record.started_at_ms)
+        }
+        (None, Some(since_ms)) => cx.now_ms.saturating_sub(since_ms).cast_signed(),
+        (None, None) => cx
+            .state
+            .specs
+            .last()
+            .map_or(0, |spec| cx.wall_ms - spec.at_ms),
+    }
+}

@@ -1,0 +1,121 @@
+//! A simulation of a cluster's whole life: the real planning code under seeded sequences of operations and faults, checked against
+//! the three rules for data. `KHACTL_LIFECYCLE_SEEDS` sets the number of seeds, and `KHACTL_SIM_FIRST` the first one.
+
+mod actions;
+mod backups;
+mod data;
+mod world;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use actions::Action;
+use world::World;
+
+/// The violation, if there is one.
+type Checked = Result<(), String>;
+
+/// A fault of khactl 0.2.0, put back by altering what the real code is given or what it returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Defect {
+    /// A member that fails etcd's startup check counts as the corrupt one, without a comparison of hashes.
+    BlamesExitingMember,
+    /// Retention counts the backups that a join token or a rotation triggers.
+    CountsTriggeredBackups,
+    /// A committed restore waits for every component of every host.
+    RestoreAwaitsAllHosts,
+    /// A restore on a clean host stores a rotation's second key under the name of the first.
+    SecondKeyReplacesFirst,
+    /// A rotation does not notice that a host has missed its turn.
+    IgnoresMissedTurn,
+}
+
+fn ensure(holds: bool, violation: impl FnOnce() -> String) -> Checked {
+    if holds { Ok(()) } else { Err(violation()) }
+}
+
+fn run(start: &World, actions: &[Action]) -> Checked {
+    let mut world = start.clone();
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
+        actions
+            .iter()
+            .try_for_each(|action| action.apply(&mut world))?;
+        world.finish()
+    }));
+    outcome.unwrap_or_else(|_| Err("panic: see above".to_owned()))
+}
+
+/// Removes actions for as long as the same rule is violated.
+fn minimize(start: &World, mut actions: Vec<Action>, violation: String) -> String {
+    let rule = violation.split(':').next().unwrap_or_default();
+    let shorter = (0..actions.len()).rev().find_map(|index| {
+        let mut shorter = actions.clone();
+        shorter.remove(index);
+        run(start, &shorter)
+            .err()
+            .filter(|found| found.starts_with(rule))
+            .map(|found| (index, found))
+    });
+    match shorter {
+        Some((index, violation)) => {
+            actions.remove(index);
+            minimize(start, actions, violation)
+        }
+        None => format!("{violation}\nminimal sequence: {actions:?}"),
+    }
+}
+
+fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().expect(name))
+}
+
+#[test]
+fn no_sequence_violates_the_rules_for_data() {
+    let (first, count) = (
+        setting("KHACTL_SIM_FIRST", 0),
+        setting("KHACTL_LIFECYCLE_SEEDS", 100),
+    );
+    let threads = std::thread::available_parallelism().map_or(1, usize::from);
+    let start = &World::new(None);
+    std::thread::scope(|scope| {
+        for thread in 0..threads {
+            scope.spawn(move || {
+                for seed in (first..first + count).skip(thread).step_by(threads) {
+                    let actions = actions::sequence(seed);
+                    if let Err(violation) = run(start, &actions) {
+                        panic!("seed {seed}: {}", minimize(start, actions, violation));
+                    }
+                    if (seed - first) % 5_000 == 4_999 {
+                        println!(
+                            "life cycle simulation: {} of {count} seeds",
+                            seed - first + 1
+                        );
+                    }
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn the_simulation_finds_each_defect_that_is_put_back() {
+    for (defect, rule) in [
+        (Defect::BlamesExitingMember, "last copy"),
+        (Defect::CountsTriggeredBackups, "restorable range"),
+        (Defect::RestoreAwaitsAllHosts, "convergence"),
+        (Defect::SecondKeyReplacesFirst, "restorable keys"),
+        (Defect::IgnoresMissedTurn, "readable Secrets"),
+    ] {
+        let start = World::new(Some(defect));
+        let violates = |seed: &u64| {
+            run(&start, &actions::sequence(*seed)).is_err_and(|found| found.starts_with(rule))
+        };
+        // A missed turn does harm in about one seed of 400, so the search starts near one.
+        let seed = (411..4_000).find(violates);
+        let seed = seed.unwrap_or_else(|| panic!("{defect:?} goes unnoticed"));
+        assert_eq!(
+            run(&World::new(None), &actions::sequence(seed)),
+            Ok(()),
+            "seed {seed} without {defect:?}"
+        );
+    }
+}

@@ -1,0 +1,237 @@
+//! What operators and faults do to the simulated cluster. An action that is refused or impossible does nothing.
+
+use khactl_model::command::{Command, KeyCommand, UpgradeCommand};
+use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver};
+use khactl_model::state::{Key, PENDING_READ_KEYS};
+use khactl_plan::backup::revision_bump;
+use khactl_plan::operation::abort;
+use proptest::prelude::*;
+use proptest::sample::select;
+use proptest::strategy::ValueTree;
+use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
+
+use super::Checked;
+use super::data::{self, name};
+use super::world::World;
+use crate::fake::healthy_etcd;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Action {
+    Rounds(u8),
+    /// The next scheduled backup becomes overdue.
+    TwoHours,
+    Operator(Request),
+    Host(u64, Fault),
+    /// The agent of the host in turn stops for a minute, just as it is told to restart.
+    MissTurn,
+    HangTarget,
+    /// A copy of the cluster writes to its target.
+    ForeignBackup,
+    /// Every fault ends, except damage to data.
+    Heal,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Request {
+    Restart(ComponentName),
+    Rollout,
+    Defragment,
+    Repair(u64),
+    Upgrade,
+    Finalize,
+    Rotate(Key),
+    /// On this host, from the newest backup or from the oldest.
+    Restore(u64, bool),
+    Token,
+    Pause(bool),
+    Abort,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Fault {
+    PowerOff,
+    Reboot,
+    StopAgent,
+    Elect,
+    Corrupt,
+    RollBackDisk,
+    FillDisk,
+    BreakApiServer,
+    /// The agent reports as khactl 0.2.0 does.
+    Downgrade,
+}
+
+pub(super) fn sequence(seed: u64) -> Vec<Action> {
+    use Fault::{
+        BreakApiServer, Corrupt, Downgrade, Elect, FillDisk, PowerOff, Reboot, RollBackDisk,
+        StopAgent,
+    };
+    use Request::{
+        Abort, Defragment, Finalize, Pause, Repair, Restart, Restore, Rollout, Rotate, Token,
+        Upgrade,
+    };
+    let host = || 1..=3_u64;
+    let request = prop_oneof![
+        6 => select(vec![
+            Restart(Etcd), Restart(KubeApiserver), Rollout, Defragment, Upgrade, Finalize, Token, Pause(true), Pause(false), Abort,
+        ]),
+        3 => select(vec![Key::Encryption, Key::Encryption, Key::Etcd]).prop_map(Rotate),
+        1 => host().prop_map(Repair),
+        2 => (host(), any::<bool>()).prop_map(|(host, newest)| Restore(host, newest)),
+    ];
+    let fault = select(vec![
+        PowerOff,
+        Reboot,
+        StopAgent,
+        Elect,
+        Corrupt,
+        RollBackDisk,
+        FillDisk,
+        BreakApiServer,
+        Downgrade,
+    ]);
+    let action = prop_oneof![
+        4 => (1..25_u8).prop_map(Action::Rounds),
+        4 => request.prop_map(Action::Operator),
+        3 => (host(), fault).prop_map(|(host, fault)| Action::Host(host, fault)),
+        3 => select(vec![Action::TwoHours, Action::MissTurn, Action::HangTarget, Action::ForeignBackup, Action::Heal]),
+    ];
+    let random = TestRng::from_seed(RngAlgorithm::ChaCha, &seed.to_le_bytes().repeat(4));
+    let mut runner = TestRunner::new_with_rng(ProptestConfig::default(), random);
+    prop::collection::vec(action, 6..16)
+        .new_tree(&mut runner)
+        .unwrap()
+        .current()
+}
+
+impl Action {
+    pub(super) fn apply(self, world: &mut World) -> Checked {
+        match self {
+            Self::Rounds(count) => return world.rounds(count),
+            Self::TwoHours => world.skip(2 * 3_600),
+            Self::Operator(request) => request.apply(world),
+            Self::Host(host, fault) => fault.apply(world, host),
+            Self::MissTurn => miss_turn(world)?,
+            Self::HangTarget => world.target.hangs = true,
+            Self::ForeignBackup => world.target.add_foreign(&world.cluster),
+            Self::Heal => world.heal(),
+        }
+        world.rounds(1)
+    }
+}
+
+fn miss_turn(world: &mut World) -> Checked {
+    for _ in 0..8 {
+        let state = &world.cluster.state;
+        if let Some(host) = state
+            .host_in_turn()
+            .filter(|host| state.is_restarting(*host, KubeApiserver))
+        {
+            Fault::StopAgent.apply(world, host);
+            world.rounds(12)?;
+            world.cluster.silent.remove(&host);
+            break;
+        }
+        world.rounds(1)?;
+    }
+    Ok(())
+}
+
+impl Request {
+    pub(super) fn apply(self, world: &mut World) {
+        let cluster = &mut world.cluster;
+        let running: Vec<_> = cluster
+            .state
+            .running_operations()
+            .map(|(id, _)| id)
+            .collect();
+        let _answer = match self {
+            Self::Restart(component) => cluster.restart(component),
+            Self::Rollout => cluster.roll_out(),
+            Self::Defragment => cluster.defragment(""),
+            Self::Repair(host) => cluster.force_repair(name(host)),
+            Self::Upgrade => cluster.begin_if_idle(crate::upgrading::begin("3.5.40", true)),
+            Self::Finalize => cluster.begin_if_idle(Command::Upgrade(UpgradeCommand::Finalize)),
+            Self::Rotate(key) => {
+                let next = vec![data::secret(key.name(), &format!("key-{}", cluster.now_ms))];
+                cluster.begin_if_idle(Command::Keys(KeyCommand::Begin { next }))
+            }
+            Self::Restore(host, newest) => return restore(world, host, newest),
+            Self::Token => return world.target.tokens += 1,
+            Self::Pause(paused) => {
+                for operation in running {
+                    cluster.propose(Command::PauseOperation { operation, paused });
+                }
+                return;
+            }
+            Self::Abort => cluster.try_propose(abort(
+                &cluster.state,
+                running.last().copied().unwrap_or(0),
+                "test",
+            )),
+        };
+    }
+}
+
+fn restore(world: &mut World, host: u64, newest: bool) {
+    let cluster = &mut world.cluster;
+    let Some(archive) = world
+        .target
+        .archive(newest)
+        .filter(|_| !cluster.silent.contains(&host))
+    else {
+        return;
+    };
+    let generation = cluster.wall_ms().unsigned_abs() + 1;
+    if cluster.restore(name(host), generation).is_ok() {
+        cluster.propose(Command::SetSecret(data::secret(
+            PENDING_READ_KEYS,
+            &archive.keys.join(","),
+        )));
+        let mut copy = archive.copy.clone();
+        copy.timeline = generation;
+        copy.revision += revision_bump(
+            copy.revision,
+            world
+                .target
+                .catalog
+                .highest_revision()
+                .max(world.data.acknowledged.revision),
+            cluster.wall_s * 1000,
+        );
+        world.data.stage(host, generation, copy);
+    }
+}
+
+impl Fault {
+    fn apply(self, world: &mut World, host: u64) {
+        let (cluster, data) = (&mut world.cluster, &mut world.data);
+        // Raft keeps its quorum, because nothing is planned without one.
+        let may_be_lost = cluster.silent.is_empty();
+        let is_old = cluster.released_agents.contains(&host);
+        match self {
+            Self::PowerOff if may_be_lost => {
+                world.stop_processes(host);
+                world.lose_agent(host);
+            }
+            // Only a newer agent reports a turn that it has missed: see "Known limitations" in docs/operations.md.
+            Self::StopAgent if may_be_lost && !is_old => world.lose_agent(host),
+            Self::Downgrade if may_be_lost && cluster.plan(name(host)).outdated.is_empty() => {
+                cluster.released_agents.insert(host);
+            }
+            Self::Reboot => world.stop_processes(host),
+            Self::Elect if !cluster.silent.contains(&host) => cluster.elect(host),
+            Self::Corrupt => data.damage(cluster, host, false),
+            Self::RollBackDisk => data.damage(cluster, host, true),
+            Self::FillDisk => {
+                cluster
+                    .etcd_health
+                    .entry(host)
+                    .or_insert_with(healthy_etcd)
+                    .free_bytes = 0
+            }
+            Self::BreakApiServer => world.broken_api_server = Some(host),
+            Self::PowerOff | Self::StopAgent | Self::Downgrade | Self::Elect => {}
+        }
+    }
+}
