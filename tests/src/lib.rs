@@ -11,6 +11,7 @@ mod backups;
 mod bundle;
 mod certificates;
 mod cluster;
+mod corruption;
 mod damage;
 mod diagnosis;
 mod disk;

@@ -1,8 +1,5 @@
 //! etcd's maintenance on one cluster: defragmentation of a large database, NOSPACE and CORRUPT.
 
-use std::fs::{self, OpenOptions};
-use std::os::unix::fs::FileExt;
-
 use khactl_model::etcd::EtcdHealth;
 use khactl_model::state::{DEFRAGMENT, OperationState};
 use khactl_tests::{Cluster, LONG, SOON, Writer, by_tier, until};
@@ -42,28 +39,8 @@ fn fill(cluster: &Cluster, key: &str, count: usize) {
 }
 
 fn the_corrupt_member_is_replaced_although_the_alarm_names_another(cluster: &Cluster) {
-    let (value, altered) = (b"original-value-0123456789", b"ALTERED");
-    cluster.sh("cp3", "etcdctl put /test/value original-value-0123456789");
-    let path = cluster.host("cp3").data_dir().join("etcd/member/snap/db");
-    let is_altered = || {
-        cluster
-            .sh("cp3", "etcdctl get --consistency s /test/value")
-            .contains("ALTERED")
-    };
-    until("the member serves an altered value", SOON, || {
-        let (bytes, file) = (
-            fs::read(&path).unwrap(),
-            OpenOptions::new().write(true).open(&path).unwrap(),
-        );
-        for (at, _) in bytes
-            .windows(value.len())
-            .enumerate()
-            .filter(|(_, found)| found == value)
-        {
-            file.write_all_at(altered, at as u64).unwrap();
-        }
-        is_altered().then_some(())
-    });
+    cluster.put_canary();
+    cluster.corrupt_canary("cp3");
     let named =
         u64::from_str_radix(&cluster.leaders_status().unwrap().etcd[1].member_id, 16).unwrap();
     let raise = format!(
@@ -74,7 +51,10 @@ fn the_corrupt_member_is_replaced_although_the_alarm_names_another(cluster: &Clu
         cluster.sh("cp1", &raise);
         cluster.await_problem("KHA3296");
     });
-    assert!(causes[0].contains("CORRUPT") && !is_altered(), "{causes:?}");
+    assert!(
+        causes[0].contains("CORRUPT") && cluster.has_intact_canary("cp3"),
+        "{causes:?}"
+    );
     assert!(!alarms(cluster).contains("CORRUPT"));
 }
 

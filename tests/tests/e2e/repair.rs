@@ -1,7 +1,7 @@
 //! Damaged hosts are rebuilt from the others, and only then. Each test uses one cluster under a writer.
 
 use std::fs;
-use std::os::unix::fs::{FileExt, PermissionsExt, chown};
+use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -351,14 +351,6 @@ fn two_damaged_hosts_are_not_repaired(cluster: &Cluster) {
     cluster.await_ready(HOSTS);
 }
 
-const GOOD: &str = "original-value-0123456789";
-const BAD: &str = "ALTERED!-value-0123456789";
-
-fn value(cluster: &Cluster, host: &str) -> String {
-    let get = "etcdctl get --consistency s --print-value-only /test/value";
-    cluster.sh(host, get).trim().to_owned()
-}
-
 /// Makes the member of cp3 etcd's leader, and changes the value in its file as a faulty disk would.
 fn corrupt_the_leader(cluster: &Cluster) {
     let members = cluster.leaders_status().unwrap().etcd;
@@ -369,19 +361,7 @@ fn corrupt_the_leader(cluster: &Cluster) {
         "cp1",
         &format!("etcdctl --endpoints {urls} move-leader {id}"),
     );
-    let path = at(cluster, "cp3", "etcd/member/snap/db");
-    until("cp3 serves the altered value", SOON, || {
-        let (bytes, file) = (
-            fs::read(&path).ok()?,
-            fs::File::options().write(true).open(&path).ok()?,
-        );
-        for (offset, window) in (0..).zip(bytes.windows(GOOD.len())) {
-            if window == GOOD.as_bytes() {
-                file.write_all_at(BAD.as_bytes(), offset).unwrap();
-            }
-        }
-        (value(cluster, "cp3") == BAD).then_some(())
-    });
+    cluster.corrupt_canary("cp3");
 }
 
 #[test]
@@ -391,10 +371,14 @@ fn long_a_silently_corrupt_member_is_never_copied() {
     let etcd = "  controlPlane:\n    etcd: {extraArgs: {snapshot-count: '10'}}\n";
     let spec = cluster.spec().yaml().replace("  controlPlane:\n", etcd);
     cluster.form_from(&format!("{spec}{NO_LIMIT}"));
-    cluster.sh("cp1", &format!("etcdctl put /test/value {GOOD} && for n in $(seq 30); do etcdctl put /test/other $n; done"));
+    cluster.put_canary();
+    cluster.sh(
+        "cp1",
+        "for n in $(seq 30); do etcdctl put /test/other $n; done",
+    );
     let assert_good = || {
         for host in cluster.names() {
-            assert_eq!(value(&cluster, &host), GOOD, "{host}");
+            assert!(cluster.has_intact_canary(&host), "{host}");
         }
     };
 

@@ -1,53 +1,141 @@
 //! What an operator types while the faults last.
 
-use khactl_tests::{Cluster, Running, SPEC};
+use anyhow::{Context, Result};
+use khactl_tests::{BundleCopy, Cluster, Running, SPEC};
+use tempfile::TempDir;
 
 use crate::schedule::Command;
 
 /// An operation that takes longer continues without its command.
 const TIMEOUT: &str = "90s";
+/// For the operations that restart every host several times.
+const LONG_TIMEOUT: &str = "8m";
+const KEY: &str = "/etc/khactl/backup.key";
 
-/// The cluster's spec. Without `repair`, automatic repairs keep their default rate limit.
-pub(crate) fn spec(cluster: &Cluster, verbosity: usize, repair: bool) -> String {
-    let base = cluster.spec().yaml();
-    let repair = if repair {
-        "  repair: {minInterval: 1s}\n"
-    } else {
-        ""
-    };
-    format!("{base}    scheduler: {{extraArgs: {{v: '{verbosity}'}}}}\n{repair}")
+/// The cluster's settings, backup target and next bundle.
+pub(crate) struct Operator<'a> {
+    cluster: &'a Cluster,
+    /// Whether the spec lifts the rate limit of repairs.
+    repair: bool,
+    recipient: String,
+    /// The backup target, visible on every host.
+    share: TempDir,
+    next_bundle: BundleCopy,
 }
 
-/// Returns the command's row in the report, and its process.
-pub(crate) fn start(
-    cluster: &Cluster,
-    host: &str,
-    command: Command,
-    repair: bool,
-) -> (String, Running) {
-    let names = cluster.names();
-    let (verb, rest) = match command {
-        Command::TransferLeader(to) => ("leader transfer".to_owned(), names[to].clone()),
-        Command::TransferVip(to) => ("vip transfer".to_owned(), names[to].clone()),
-        Command::Restart(component) => (
-            "restart".to_owned(),
-            format!("{component} --timeout {TIMEOUT}"),
-        ),
-        Command::ApplyConfig { verbosity } => {
-            cluster.write(host, SPEC, &spec(cluster, verbosity, repair));
-            ("config apply".to_owned(), format!("-f {SPEC}"))
+pub(crate) struct Started {
+    /// The command's row in the report.
+    pub(crate) verb: String,
+    pub(crate) running: Running,
+    /// The revision to which it restores.
+    pub(crate) restores: Option<i64>,
+}
+
+impl<'a> Operator<'a> {
+    pub(crate) fn new(cluster: &'a Cluster, repair: bool) -> Result<Self> {
+        let key = cluster.sh(
+            "cp1",
+            &format!("khactl backup keygen --out {KEY} >&2; cat {KEY}"),
+        );
+        for host in cluster.names() {
+            cluster.write(&host, KEY, &key);
         }
-        Command::CreateToken => ("token create".to_owned(), String::new()),
-        Command::Repair(target) => (
-            "repair".to_owned(),
-            format!("{} --timeout {TIMEOUT}", names[target]),
-        ),
-        Command::Etcd("defrag") => ("etcd defrag".to_owned(), format!("--timeout {TIMEOUT}")),
-        Command::Etcd(verb) => (format!("etcd {verb}"), String::new()),
-    };
-    let line = format!("{verb} {rest}");
-    cluster.step(&format!("  {host}: khactl {line}"));
-    let arguments: Vec<&str> = line.split_whitespace().collect();
-    let running = cluster.start(host, "khactl", &arguments);
-    (verb, running)
+        let recipient = key.split_whitespace().find(|word| word.starts_with("age1"));
+        Ok(Self {
+            cluster,
+            repair,
+            recipient: recipient
+                .context("the key file names no recipient")?
+                .to_owned(),
+            share: tempfile::tempdir()?,
+            next_bundle: BundleCopy::make(),
+        })
+    }
+
+    pub(crate) fn spec(&self, verbosity: usize) -> String {
+        let (base, share) = (self.cluster.spec().yaml(), self.share.path().display());
+        let repair = if self.repair {
+            "  repair: {minInterval: 1s}\n"
+        } else {
+            ""
+        };
+        format!(
+            "{base}    scheduler: {{extraArgs: {{v: '{verbosity}'}}}}\n{repair}  security: {{encryptSecrets: true}}\n  \
+             backup: {{recipients: [{}], targets: {{share: {{directory: {share}}}}}}}\n",
+            self.recipient
+        )
+    }
+
+    /// Waits until the backup covers every write so far, and returns the revision of the last.
+    pub(crate) fn await_backup(&self, host: &str) -> i64 {
+        let revision = self.cluster.revision();
+        let covers = |range: &serde_json::Value| range["to_revision"].as_i64() >= Some(revision);
+        khactl_tests::until(
+            &format!("the backup reaches revision {revision}"),
+            khactl_tests::LONG,
+            || {
+                let listed = self.cluster.khactl(host, &["backup", "list"]).stdout;
+                let listings: serde_json::Value = serde_json::from_str(&listed).ok()?;
+                let range = listings[0]["ranges"]
+                    .as_array()?
+                    .iter()
+                    .find(|range| covers(range))?;
+                Some(range["from_revision"].as_i64()?.max(revision))
+            },
+        )
+    }
+
+    /// The arguments of `khactl backup restore`.
+    pub(crate) fn restore_arguments(&self) -> String {
+        format!(
+            "{} --key {KEY} --yes --timeout {LONG_TIMEOUT}",
+            self.share.path().display()
+        )
+    }
+
+    pub(crate) fn start(&self, host: &str, command: Command) -> Started {
+        let (cluster, names) = (self.cluster, self.cluster.names());
+        let confirmed = format!("--yes --timeout {LONG_TIMEOUT}");
+        let mut restores = None;
+        let (verb, rest) = match command {
+            Command::TransferLeader(to) => ("leader transfer", names[to].clone()),
+            Command::TransferVip(to) => ("vip transfer", names[to].clone()),
+            Command::Restart(component) => ("restart", format!("{component} --timeout {TIMEOUT}")),
+            Command::ApplyConfig { verbosity } => {
+                cluster.write(host, SPEC, &self.spec(verbosity));
+                ("config apply", format!("-f {SPEC}"))
+            }
+            Command::CreateToken => ("token create", String::new()),
+            Command::Repair(target) => ("repair", format!("{} --timeout {TIMEOUT}", names[target])),
+            Command::Etcd("defrag") => ("etcd defrag", format!("--timeout {TIMEOUT}")),
+            Command::Etcd(verb) => (&*format!("etcd {verb}"), String::new()),
+            Command::UpgradeOrRollBack
+                if cluster
+                    .status(host)
+                    .is_some_and(|status| status.upgrade.is_some()) =>
+            {
+                ("upgrade rollback", confirmed)
+            }
+            Command::UpgradeOrRollBack => (
+                "upgrade apply",
+                format!("--bundle {} {confirmed}", self.next_bundle.path()),
+            ),
+            Command::Rotate(key) => ("certs rotate-ca", format!("{key} {confirmed}")),
+            Command::Restore => {
+                let revision = restores.insert(self.await_backup(host));
+                (
+                    "backup restore",
+                    format!("{} --to-revision {revision}", self.restore_arguments()),
+                )
+            }
+        };
+        let line = format!("{verb} {rest}");
+        cluster.step(&format!("  {host}: khactl {line}"));
+        let arguments: Vec<&str> = line.split_whitespace().collect();
+        Started {
+            verb: verb.to_owned(),
+            running: cluster.start(host, "khactl", &arguments),
+            restores,
+        }
+    }
 }

@@ -22,12 +22,12 @@ const CORRUPT_BYTES: u64 = 16 << 10;
 pub(crate) struct Disk<'a>(pub(crate) &'a LabHost);
 
 impl Disk<'_> {
-    /// Moves an idle host to a new disk.
+    /// Gives the host an empty disk.
     pub(crate) fn create(&self) -> Result<()> {
         self.0.kill()?;
         self.0.boot()?;
         self.shell(&format!(
-            "mkdir /var/log/khactl/disk; truncate -s 6G {IMAGE}; mkfs.ext4 -q -m 0 {IMAGE}"
+            "rm -rf /var/log/khactl/disk; mkdir /var/log/khactl/disk; truncate -s 6G {IMAGE}; mkfs.ext4 -q -m 0 {IMAGE}"
         ))?;
         self.boot()?;
         self.shell(&format!("chmod 711 {DATA}"))?;

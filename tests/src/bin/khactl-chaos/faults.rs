@@ -15,6 +15,7 @@ pub(crate) fn begin(cluster: &Cluster, index: usize, fault: Fault) -> Result<()>
         Fault::Pause => host.pause()?,
         Fault::Partition(partition) => cluster.lab().cut_each(&cuts(hosts, index, partition))?,
         Fault::FullDisk => disk.fill()?,
+        Fault::Corruption => cluster.corrupt_canary(host.name()),
         Fault::Damage { part, harm, file } => {
             // khad watches certificates. The rest is read at startup, so its damage would stay hidden until a later round.
             let live = part == Part::Certificates && file.is_some_and(|file| file % 2 == 0);
@@ -51,7 +52,7 @@ pub(crate) fn end(cluster: &Cluster, index: usize, fault: Fault) -> Result<()> {
         Fault::Pause => host.resume()?,
         Fault::Partition(_) => cluster.lab().heal(host.name())?,
         Fault::FullDisk => disk.empty()?,
-        Fault::Damage { .. } => {}
+        Fault::Damage { .. } | Fault::Corruption => {}
         Fault::Rollback { part, .. } => {
             host.kill()?;
             disk.boot()?;

@@ -8,6 +8,7 @@ mod reads;
 mod report;
 mod run;
 mod schedule;
+mod secrets;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,12 +18,16 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::{Parser, ValueEnum};
 use khactl_sys::clock::boottime;
-use khactl_tests::{Cluster, Random};
+use khactl_tests::{Cluster, Random, built_bundle, bundle_of};
 
+use commands::Operator;
 use disk::Disk;
 use report::Report;
 use run::Run;
 use schedule::{Kind, Schedule};
+
+/// The release on which a run with upgrades starts.
+const PREVIOUS_RELEASE: &str = "v1.33.4";
 
 /// Injects random faults into a lab cluster; needs root. KHACTL_SEED repeats a run's faults.
 #[derive(Debug, Parser)]
@@ -67,23 +72,35 @@ fn main() -> Result<ExitCode> {
     } else {
         &arguments.only
     };
-    let repair = [Kind::Damage, Kind::Rollback, Kind::Maintenance]
-        .iter()
-        .any(|kind| kinds.contains(kind));
+    let repair = [
+        Kind::Damage,
+        Kind::Rollback,
+        Kind::Maintenance,
+        Kind::Corruption,
+    ]
+    .iter()
+    .any(|kind| kinds.contains(kind));
     let mut schedule = Schedule {
         hosts: arguments.hosts.into(),
         kinds: kinds.to_vec(),
         dice: |sides| *random.choose(&(0..sides).collect::<Vec<_>>()),
     };
-    let cluster = Cluster::boot("chaos", schedule.hosts);
+    let bundle = if kinds.contains(&Kind::Upgrade) {
+        bundle_of(PREVIOUS_RELEASE)
+    } else {
+        built_bundle()
+    };
+    let cluster = Cluster::boot_with("chaos", schedule.hosts, &bundle);
     for host in cluster.lab().hosts() {
         Disk(host).create()?;
     }
-    cluster.form_from(&commands::spec(&cluster, 0, repair));
+    let operator = Operator::new(&cluster, repair)?;
+    cluster.form_from(&operator.spec(0));
+    cluster.put_canary();
 
     let mut report = Report::default();
     let limit = Duration::from_secs(arguments.converge_seconds.into());
-    let mut run = Run::start(&cluster, &mut report, limit, repair)?;
+    let mut run = Run::start(&cluster, &mut report, limit, &operator)?;
     let end = boottime() + Duration::from_mins(arguments.minutes.into());
     let rounds = (1_u64..).map(|number| (number, schedule.next_round()));
     let mut rounds = rounds.skip(arguments.skip).take_while(|_| boottime() < end);

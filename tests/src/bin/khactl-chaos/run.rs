@@ -3,32 +3,35 @@
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
-use khactl_lab::measure::{SampleKind, micros};
+use anyhow::{Result, bail, ensure};
+use khactl_lab::measure::micros;
 use khactl_lab::oracle::Oracle;
 use khactl_lab::{Power, VIP};
+use khactl_model::status::ClusterStatus;
 use khactl_sys::clock::boottime;
-use khactl_tests::{Cluster, Running, Writer};
+use khactl_tests::{Cluster, Running};
 
+use crate::commands::Operator;
+use crate::disk::Disk;
 use crate::reads::Reads;
 use crate::report::Report;
 use crate::schedule::{Fault, Round};
-use crate::{commands, faults, health};
+use crate::secrets::{RESTORE_GAP, Secrets};
+use crate::{faults, health};
 
 /// Also systemd's `RestartSec` for khad.
 const POLL: Duration = Duration::from_secs(1);
 /// A cluster has converged once it stays healthy for this long. The leader trusts a host's last report for some seconds.
 const STABLE: Duration = Duration::from_secs(5);
-const COMMAND_LIMIT: Duration = Duration::from_mins(4);
+const COMMAND_LIMIT: Duration = Duration::from_mins(10);
 
 pub(crate) struct Run<'a> {
     cluster: &'a Cluster,
     report: &'a mut Report,
     /// How long the cluster may take to converge.
     limit: Duration,
-    /// Whether the spec lifts the rate limit of repairs.
-    repair: bool,
-    writer: Writer,
+    operator: &'a Operator<'a>,
+    secrets: Secrets,
     reads: Reads,
     oracle: Oracle,
     /// How many overlaps of the oracle have been reported.
@@ -40,19 +43,16 @@ impl<'a> Run<'a> {
         cluster: &'a Cluster,
         report: &'a mut Report,
         limit: Duration,
-        repair: bool,
+        operator: &'a Operator<'a>,
     ) -> Result<Self> {
         Ok(Self {
             oracle: Oracle::start(cluster.lab(), &[VIP.into()])?,
-            // Each write adds a ConfigMap that must stay until the final comparison, and a starting API server loads them all into
-            // its watch cache. The default rate adds up to 90,000 in 30 minutes, on a machine that runs every host. The convergence
-            // limit would then depend on the length of the run, and not only on the recovery from a fault.
-            writer: Writer::start_with(cluster, &["--every-ms", "100"]),
+            secrets: Secrets::start(cluster)?,
             reads: Reads::start(cluster)?,
             cluster,
             report,
             limit,
-            repair,
+            operator,
             overlaps: 0,
         })
     }
@@ -62,7 +62,7 @@ impl<'a> Run<'a> {
         let (cluster, names) = (self.cluster, self.cluster.names());
         let command = round
             .command
-            .map(|(host, command)| commands::start(cluster, &names[host], command, self.repair));
+            .map(|(host, command)| self.operator.start(&names[host], command));
         for wave in &round.waves {
             self.supervise_for(wave.gap, round);
             for &(host, fault) in &wave.faults {
@@ -74,7 +74,7 @@ impl<'a> Run<'a> {
             if wave
                 .faults
                 .iter()
-                .any(|(_, fault)| !matches!(fault, Fault::Damage { .. }))
+                .any(|(_, fault)| !matches!(fault, Fault::Damage { .. } | Fault::Corruption))
             {
                 self.supervise_for(wave.hold, round);
             }
@@ -83,10 +83,25 @@ impl<'a> Run<'a> {
                 self.start_agent(host);
             }
         }
-        if let Some((verb, running)) = command {
-            self.await_command(&verb, running, round);
+        let restores = command.and_then(|command| {
+            self.await_command(&command.verb, command.running, round);
+            command.restores
+        });
+        self.converge(round)?;
+        // The revision shows whether the restore has committed, whatever became of its command.
+        if let Some(revision) =
+            restores.filter(|revision| cluster.revision() > revision + RESTORE_GAP)
+        {
+            self.report.add(
+                "writes undone by a restore",
+                self.secrets.restored_to(revision),
+            );
+            // Reads of the restored state are older than what was acknowledged before.
+            self.reads.take_stale();
         }
-        self.converge(round)
+        self.report
+            .check("Secrets that differ", &self.secrets.differences(cluster)?);
+        Ok(())
     }
 
     /// The checks that need no healthy cluster.
@@ -99,25 +114,70 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Stops the writer, and compares its record with the API.
-    pub(crate) fn finish(self) -> Result<()> {
+    /// Stops the writer, and compares its record with the API, and then with the backup, restored on a clean host.
+    pub(crate) fn finish(mut self) -> Result<()> {
         let spans = self.oracle.answers()?.spans().len();
         self.report
             .add("VIP: periods with one holder", spans as u64);
         self.report.add("reads checked", self.reads.count());
-        let first_us = self
-            .writer
-            .samples()
-            .iter()
-            .find(|sample| sample.ok && sample.kind == SampleKind::Write)
-            .map_or(0, |sample| sample.at_us);
-        let outage = self.writer.silence(first_us, micros(boottime()));
+        let cluster = self.cluster;
+        self.secrets.stop();
+        self.report.add(
+            "writes: longest outage in seconds",
+            self.secrets.longest_outage().as_secs(),
+        );
+        self.report.add("writes acknowledged", self.secrets.count());
+        ensure!(self.secrets.count() > 0, "no write was acknowledged");
         self.report
-            .add("writes: longest outage in seconds", outage.as_secs());
-        let (acknowledged, lost) = self.writer.verify(self.cluster);
-        self.report.add("writes acknowledged", acknowledged as u64);
-        self.report.check("writes lost", &lost);
+            .check("Secrets that differ", &self.secrets.differences(cluster)?);
+
+        cluster.step("all hosts are lost, and the backup is restored on a clean one");
+        self.operator.await_backup("cp1");
+        for host in cluster.lab().hosts() {
+            host.kill()?;
+        }
+        Disk(cluster.host("cp1")).create()?;
+        cluster.sh(
+            "cp1",
+            &format!(
+                "khactl backup restore {}",
+                self.operator.restore_arguments()
+            ),
+        );
+        self.report.check(
+            "Secrets that differ in the backup",
+            &self.secrets.differences(cluster)?,
+        );
+        ensure!(
+            cluster.has_intact_canary("cp1"),
+            "the backup holds corrupt data"
+        );
         Ok(())
+    }
+
+    /// Takes a backup if a member is corrupt. That compares the members, which etcd does by itself only every four hours.
+    fn undetected_corruption(&self) -> Option<String> {
+        let mut names = self.cluster.names().into_iter();
+        let corrupt = names.find(|host| !self.cluster.has_intact_canary(host))?;
+        self.cluster.khactl(&corrupt, &["backup", "create"]);
+        Some(format!("{corrupt} serves corrupt data"))
+    }
+
+    /// Resumes an operation that the leader has paused because of a fault, once every host is ready again.
+    fn resume_paused(&mut self, status: &ClusterStatus) {
+        let is_ready = status.hosts.iter().all(|host| host.state == "ready");
+        for paused in status
+            .operations
+            .iter()
+            .filter(|found| found.paused && is_ready)
+        {
+            self.cluster.khactl(
+                &status.seen_by,
+                &["operation", "resume", &paused.id.to_string()],
+            );
+            self.report
+                .add(&format!("commands: operation resume ({})", paused.kind), 1);
+        }
     }
 
     fn await_command(&mut self, verb: &str, mut running: Running, round: &Round) {
@@ -147,13 +207,18 @@ impl<'a> Run<'a> {
         let mut healthy_since = None;
         let took = loop {
             let now = boottime();
-            let reason = health::unconverged(self.cluster).or_else(|| {
-                let since = healthy_since.filter(|since| now >= *since + STABLE)?;
-                Some(format!(
-                    "{} fails",
-                    self.reads.failing_since(micros(since))?
-                ))
-            });
+            if let Some(status) = self.cluster.leaders_status() {
+                self.resume_paused(&status);
+            }
+            let reason = health::unconverged(self.cluster)
+                .or_else(|| self.undetected_corruption())
+                .or_else(|| {
+                    let since = healthy_since.filter(|since| now >= *since + STABLE)?;
+                    Some(format!(
+                        "{} fails",
+                        self.reads.failing_since(micros(since))?
+                    ))
+                });
             match reason {
                 // A late convergence is a violation, but the run can continue after it.
                 Some(reason) if now > began + 2 * self.limit => {

@@ -17,6 +17,17 @@ const COMPONENTS: [&str; 5] = [
     "khavip",
 ];
 
+/// The keys whose rotation needs no operator, and does not lock out a host whose disk is later rolled back.
+const KEYS: [&str; 5] = [
+    "encryption",
+    "encryption",
+    "etcd",
+    "front-proxy",
+    "lease-key",
+];
+/// An upgrade or a rotation is refused on an unhealthy cluster, so the fault strikes up to this long after it has begun.
+const HEAD_START_SECONDS_MAX: usize = 40;
+
 /// What `--only` selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Kind {
@@ -30,6 +41,13 @@ pub(crate) enum Kind {
     Command,
     /// `khactl repair` and `khactl etcd`
     Maintenance,
+    /// An etcd member's data changes silently
+    Corruption,
+    /// An upgrade to the next minor version, or its rollback
+    Upgrade,
+    Rotation,
+    /// A restore in place, to a recent revision
+    Restore,
 }
 
 /// What a host stores.
@@ -76,6 +94,7 @@ pub(crate) enum Fault {
     Pause,
     Partition(Partition),
     FullDisk,
+    Corruption,
     Damage {
         part: Part,
         harm: Harm,
@@ -99,6 +118,9 @@ pub(crate) enum Command {
     CreateToken,
     Repair(usize),
     Etcd(&'static str),
+    UpgradeOrRollBack,
+    Rotate(&'static str),
+    Restore,
 }
 
 /// Faults that begin and end together.
@@ -140,7 +162,13 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
             self.enabled(&[Kind::PowerCut, Kind::Pause, Kind::Partition, Kind::FullDisk]);
         let transient = faults.clone();
         // Damage has the most variations.
-        faults.extend(self.enabled(&[Kind::Damage, Kind::Damage, Kind::Damage, Kind::Rollback]));
+        faults.extend(self.enabled(&[
+            Kind::Damage,
+            Kind::Damage,
+            Kind::Damage,
+            Kind::Rollback,
+            Kind::Corruption,
+        ]));
         let first = (!faults.is_empty()).then(|| self.pick(&faults));
         let rolls_back = first == Some(Kind::Rollback);
         if let Some(kind) = first {
@@ -152,13 +180,32 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
                 waves.push(self.wave(kind, &victims, gap));
             }
         }
-        let commands = self.enabled(&[Kind::Command, Kind::Command, Kind::Maintenance]);
+        let commands = self.enabled(&[
+            Kind::Command,
+            Kind::Command,
+            Kind::Maintenance,
+            Kind::Upgrade,
+            Kind::Rotation,
+            Kind::Restore,
+        ]);
         let runs_command =
             !commands.is_empty() && !rolls_back && (waves.is_empty() || (self.dice)(2) == 0);
         let command = runs_command.then(|| {
             let kind = self.pick(&commands);
             (self.pick(&spared), self.command(kind, victims[0]))
         });
+        if let (Some((_, command)), Some(wave)) = (command, waves.first_mut()) {
+            wave.gap = match command {
+                Command::UpgradeOrRollBack | Command::Rotate(_) => {
+                    self.seconds(HEAD_START_SECONDS_MAX)
+                }
+                // A restore moves the files that damage and corruption look for.
+                Command::Restore if first.is_some_and(|kind| transient.contains(&kind)) => {
+                    self.seconds(GAP_SECONDS_MAX)
+                }
+                _ => Duration::ZERO,
+            };
+        }
         Round {
             victims,
             waves,
@@ -194,15 +241,24 @@ impl<D: FnMut(usize) -> usize> Schedule<D> {
                 part: ((self.dice)(2) == 0).then(|| self.pick(&PARTS)),
                 older: (self.dice)(2) == 0,
             },
-            Kind::Command | Kind::Maintenance => return None,
+            Kind::Corruption => Fault::Corruption,
+            Kind::Command | Kind::Maintenance | Kind::Upgrade | Kind::Rotation | Kind::Restore => {
+                return None;
+            }
         })
     }
 
     /// A repair discards data, so it counts as damage, and names a victim.
     fn command(&mut self, kind: Kind, victim: usize) -> Command {
-        if kind == Kind::Maintenance {
-            let etcd = Command::Etcd(self.pick(&["defrag", "defrag", "status", "alarms"]));
-            return self.pick(&[Command::Repair(victim), etcd]);
+        match kind {
+            Kind::Maintenance => {
+                let etcd = Command::Etcd(self.pick(&["defrag", "defrag", "status", "alarms"]));
+                return self.pick(&[Command::Repair(victim), etcd]);
+            }
+            Kind::Upgrade => return Command::UpgradeOrRollBack,
+            Kind::Rotation => return Command::Rotate(self.pick(&KEYS)),
+            Kind::Restore => return Command::Restore,
+            _ => {}
         }
         let (host, component) = ((self.dice)(self.hosts), self.pick(&COMPONENTS));
         let verbosity = (self.dice)(3);
@@ -237,6 +293,7 @@ impl fmt::Display for Fault {
             Self::Pause => f.write_str("pause"),
             Self::Partition(_) => f.write_str("partition"),
             Self::FullDisk => f.write_str("full disk"),
+            Self::Corruption => f.write_str("silent corruption"),
             Self::Damage { part, .. } => write!(f, "damage to {part:?}"),
             Self::Rollback { .. } => f.write_str("rollback"),
         }
