@@ -63,6 +63,12 @@ pub fn full_is_due(spec: &BackupSpec, state: &ClusterState, inputs: &str, now_ms
     })
 }
 
+/// Whether a restore on a clean host is so recent that an original which still runs may have stored no full backup since.
+pub fn is_recent_restore(spec: &BackupSpec, restored_at_ms: i64, now_ms: i64) -> bool {
+    let due_ms = spec.schedule.next_after(restored_at_ms);
+    due_ms.is_some_and(|due_ms| now_ms <= due_ms + GRACE_MS)
+}
+
 /// Whether the scheduled drill is due. The first one follows the first backup.
 pub fn drill_is_due(spec: &BackupSpec, state: &ClusterState, now_ms: i64) -> bool {
     let last = state.backups.last_drill.as_ref();

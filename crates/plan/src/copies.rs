@@ -5,7 +5,7 @@ use khactl_model::facts::ComponentState;
 use khactl_model::status::{ClusterStatus, ComponentStatus, Problem};
 use std::collections::BTreeMap;
 
-use crate::etcd::damage::{blames_host, is_mismatch};
+use crate::etcd::damage::{blames_data, blames_host, is_mismatch};
 use crate::problem;
 
 /// The state of one host's etcd data.
@@ -15,6 +15,8 @@ pub enum DataCopy {
     Intact(Option<u64>),
     /// It is missing, damaged or rolled back: why.
     Unusable(String),
+    /// The member exits, and its log does not say whether the data is the cause: how it exits.
+    Failing(String),
     /// The members have different data, and no majority shows whether this one is right.
     Disputed,
     /// The host does not answer, or its member is not running for another reason.
@@ -68,7 +70,12 @@ pub fn copy_of(host: &str, statuses: &[ClusterStatus]) -> DataCopy {
             if lines.any(|line| is_mismatch(line) || blames_host(line)) {
                 return DataCopy::Unknown;
             }
-            DataCopy::Unusable(format!("etcd exits soon after it starts ({})", crash.how))
+            // An OOM kill or a bad flag causes an exit too.
+            let why = format!("etcd exits soon after it starts ({})", crash.how);
+            match blames_data(&crash.last_lines) {
+                Some(_) => DataCopy::Unusable(why),
+                None => DataCopy::Failing(why),
+            }
         }
         Some((Some(_), _)) => DataCopy::Intact(None),
         _ => DataCopy::Unknown,
@@ -102,7 +109,8 @@ pub fn reset_warning(copies: &Copies, own: &str) -> Option<String> {
             "{own} may have the only intact copy of the cluster's etcd data, because the members have different data"
         ));
     }
-    let unknown = others().filter(|(_, copy)| **copy == DataCopy::Unknown);
+    let unknown =
+        others().filter(|(_, copy)| matches!(copy, DataCopy::Unknown | DataCopy::Failing(_)));
     let unknown: Vec<_> = unknown.map(|(name, _)| name.as_str()).collect();
     Some(if unknown.is_empty() {
         format!("{own} has the only intact copy of the cluster's etcd data")

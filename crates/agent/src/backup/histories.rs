@@ -1,7 +1,9 @@
 //! Backups that another cluster with this cluster's ID has written to a target: the problem in `status`, and deleting them.
 
 use khactl_backup::{Ancestor, Catalog, History};
+use khactl_model::spec::BackupSpec;
 use khactl_model::status::Problem;
+use khactl_plan::backup::is_recent_restore;
 use khactl_plan::problem::FOREIGN_HISTORY;
 
 use super::ancestors;
@@ -17,13 +19,24 @@ const REFUSED: &str = "KHA2516";
 const ACTIVE_MS: i64 = 120_000;
 
 /// Sets or clears the problem of a target. One that cannot be listed has another problem.
-pub(super) async fn report(node: &Node, place: &Place) {
+pub(super) async fn report(node: &Node, spec: &BackupSpec, place: &Place) {
     let (cluster_id, ancestors) = (&node.member.cluster_id, ancestors::current(node).await);
-    let read = place.with(|target| async move { Catalog::read_fulls(&*target, cluster_id).await });
-    let Some(fulls) = read.await.ok().filter(|_| !ancestors.is_empty()) else {
+    // Former hosts that return ship only segments until their next full backup is due. Listing segments is expensive.
+    let with_segments = is_recent_restore(spec, node.restored_at_ms, time::wall_ms())
+        || node.backup.is_failing(&place.id, Activity::History);
+    let former = ancestors
+        .iter()
+        .rfind(|ancestor| with_segments && ancestor.from_ms < node.restored_at_ms);
+    let read = place.with(|target| async move {
+        match former {
+            Some(former) => Catalog::read_tail(&*target, cluster_id, former.timeline).await,
+            None => Catalog::read_fulls(&*target, cluster_id).await,
+        }
+    });
+    let Some(catalog) = read.await.ok().filter(|_| !ancestors.is_empty()) else {
         return;
     };
-    let foreign = fulls.foreign(&ancestors);
+    let foreign = catalog.foreign(&ancestors);
     let ids: Vec<&str> = foreign.iter().map(|(history, _)| &*history.id).collect();
     let found = (!ids.is_empty()).then(|| Problem {
         code: FOREIGN_HISTORY.to_owned(),

@@ -42,7 +42,7 @@ pub(super) async fn run(node: &Node, spec: &BackupSpec, place: &Place) {
             prune_due_ms = (!pruned).then(|| time::boot_ms() + PRUNE_RETRY_MS);
         }
         if failure.is_none() {
-            histories::report(node, place).await;
+            histories::report(node, spec, place).await;
         }
         let delay = if failed_before {
             REPROBE_AFTER

@@ -2,6 +2,7 @@
 
 use khactl_backup::{Catalog, Keys, Retention, read_archive};
 use khactl_model::spec::BackupSpec;
+use khactl_plan::backup::is_recent_restore;
 use std::fs::File;
 
 use super::targets::Place;
@@ -57,6 +58,8 @@ async fn delete_expired(
         monthly: kept.monthly,
     };
     let ancestors = ancestors::current(node).await;
+    let is_recent = is_recent_restore(spec, node.restored_at_ms, time::wall_ms());
+    let catalog = catalog.without_shared(&ancestors, node.restored_at_ms, is_recent);
     let expired = &catalog.prunable(&retention, cluster_id, &ancestors);
     if unverified && verifiable && !expired.is_empty() {
         let fulls = catalog.own(&ancestors).fulls.into_iter();

@@ -17,6 +17,8 @@ const DOING: &str = "verify the backup";
 const DOWNLOAD: &str = "archive";
 /// The codes of an archive that is truncated, altered or no archive at all.
 const DAMAGED: [&str; 3] = ["KHA2502", "KHA2503", "KHA2505"];
+/// The codes of a bad sector or a damaged age header. If a second archive has one too, the cause is the disk or the key.
+const UNREADABLE: [&str; 2] = ["KHA2501", "KHA2514"];
 
 /// Where a backup comes from.
 #[derive(Debug)]
@@ -129,10 +131,15 @@ async fn verify_target(
     let (manifest, contents) = loop {
         let refusal = match fetch(&work, target, &cluster_id, &chain, wanted, note).await {
             Ok(opened) => break opened,
-            Err(refusal) if DAMAGED.contains(&refusal.code.as_str()) => Refused {
-                wrong: format!("{}: {}", chain.full.path(&cluster_id), refusal.wrong),
-                ..refusal
-            },
+            Err(refusal)
+                if DAMAGED.contains(&refusal.code.as_str())
+                    || (damaged.is_empty() && UNREADABLE.contains(&refusal.code.as_str())) =>
+            {
+                Refused {
+                    wrong: format!("{}: {}", chain.full.path(&cluster_id), refusal.wrong),
+                    ..refusal
+                }
+            }
             Err(refusal) => return Err(after(&damaged, refusal)),
         };
         let Some(earlier) = wanted.point.and_then(|_| catalog.fall_back(&chain)) else {
@@ -315,7 +322,8 @@ async fn unpack(
                 "the archive is signed by {}, and not by {signer}",
                 manifest.signer
             ),
-            "do not restore it unless you know where it comes from; `--signer` names the expected fingerprint",
+            "do not restore it unless you know where it comes from; `--signer` names the expected fingerprint, which is the \
+             former one for a backup from before a rotation of the sealing key",
         ));
     }
     Ok((manifest, Contents::parse(DOING, opened.entries)?))

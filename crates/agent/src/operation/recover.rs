@@ -215,9 +215,10 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), Refused> {
         return Err(Refused::new("KHA2540", DOING, wrong, NO_MAJORITY_ADVICE));
     }
     match (copies.get(name), better) {
-        (Some(DataCopy::Unusable(why)), better) => {
+        (Some(DataCopy::Unusable(why) | DataCopy::Failing(why)), better) => {
             let advice = better.unwrap_or_else(|| {
-                "no other host that answers has usable data either. Start the other hosts and try there, or restore a backup: \
+                "no other host is known to have usable data. `khactl logs etcd` shows why a member exits. \
+                 Start the other hosts and try there, or restore a backup: \
                  without a majority of the hosts, power them off, keep their disks, and restore on a clean host. Do not reset \
                  any host. See docs/troubleshooting.md, A lost quorum; nothing was changed"
                     .to_owned()

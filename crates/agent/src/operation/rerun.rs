@@ -43,7 +43,8 @@ pub(super) fn refuse_different(node: &Node, doing: &str, asked: &Params) -> Resu
             "operation {id}, an init, import or restore with other settings, is not complete on this host:\n{}",
             lines.join("\n")
         ),
-        "run the original command to follow it. To use the new settings, first run `khactl reset` on this host, which \
+        "run the original command to follow it, or `khactl status` if khactl 0.2.0 began it and recorded no settings. \
+         To use the new settings, first run `khactl reset` on this host, which \
          deletes its data, including anything written since; nothing was changed",
     ))
 }

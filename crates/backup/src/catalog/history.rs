@@ -75,6 +75,25 @@ impl Catalog {
         self.within(&branches, &members)
     }
 
+    /// Leaves out what a cluster inherited at its restore on a clean host, if another cluster may need that too. `is_recent` says
+    /// that an original without continuous backup may not have written since.
+    #[must_use]
+    pub fn without_shared(
+        self,
+        ancestors: &[Ancestor],
+        restored_at_ms: i64,
+        is_recent: bool,
+    ) -> Self {
+        let was_continuous = self
+            .segments
+            .iter()
+            .any(|segment| segment.from_ms < restored_at_ms);
+        if (is_recent && !was_continuous) || !self.foreign(ancestors).is_empty() {
+            return self.filtered(|_, at_ms| at_ms >= restored_at_ms);
+        }
+        self
+    }
+
     /// Everything that is not in [`Self::own`], by branch.
     pub fn foreign(&self, ancestors: &[Ancestor]) -> Vec<(History, Self)> {
         let branches = self.branches();

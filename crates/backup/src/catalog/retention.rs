@@ -11,8 +11,8 @@ use crate::{FullKind, FullName, SegmentName};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
-/// For each counted backup: enough for an upgrade and a rotation of all keys.
-const MILESTONES_MAX: usize = 24;
+/// Times [`Retention::count`], for each counted backup. By default that is enough for an upgrade and a rotation of all keys.
+const MILESTONES_PER_COUNT: usize = 3;
 
 /// How many scheduled and requested backups to keep. A backup is kept if any rule keeps it.
 ///
@@ -137,7 +137,10 @@ fn worth_keeping(group: &[Link], most: usize) -> impl Iterator<Item = FullName> 
     let (milestones, others): (Vec<_>, Vec<_>) = others
         .into_iter()
         .partition(|link| link.full.kind() == Some(FullKind::Milestone));
-    let milestones = milestones.into_iter().rev().take(MILESTONES_MAX);
+    let milestones = milestones
+        .into_iter()
+        .rev()
+        .take(MILESTONES_PER_COUNT * most.max(1));
     let useful = others
         .into_iter()
         .filter(|link| link.begins_range || link.full.kind() == Some(FullKind::Triggered));

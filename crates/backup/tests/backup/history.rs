@@ -155,6 +155,37 @@ fn a_copy_keeps_its_ancestor_up_to_the_fork_and_never_prunes_one_that_continued(
 }
 
 #[test]
+fn a_copy_prunes_what_it_inherited_only_once_no_other_cluster_can_need_it() {
+    for (continuous, original_restored, is_recent, prunes) in [
+        (true, true, false, false),
+        (false, false, true, false),
+        (false, false, false, true),
+        (true, false, true, true),
+    ] {
+        let (mut site, mut first) = Site::new();
+        let inherited = site.target.fulls[0].0.path(CLUSTER);
+        if continuous {
+            site.run(&mut [&mut first]);
+        }
+        if original_restored {
+            site.restore(&first);
+        }
+        let copy = site.restore(&first);
+        let superseded = site.full(&copy, Counted).path(CLUSTER);
+        site.full(&copy, Counted);
+        let catalog = site
+            .target
+            .without_shared(&copy, copy[1].from_ms, is_recent);
+        let paths = catalog.prunable(&Retention::default(), CLUSTER, &copy);
+        assert_eq!(
+            (paths.contains(&inherited), paths.contains(&superseded)),
+            (prunes, true),
+            "{continuous} {original_restored} {is_recent}"
+        );
+    }
+}
+
+#[test]
 fn a_clean_host_must_choose_between_histories_that_overlap() {
     let (mut site, production, mut rehearsal) = rehearsed();
     let refusal = message(site.target.history(None));
@@ -256,9 +287,11 @@ fn routine_changes_do_not_delete_the_backup_before_an_upgrade() {
     assert!(site.target.fulls.iter().any(|(full, _)| *full == safety));
     for _ in 0..50 {
         site.full(&cluster, Milestone);
-        site.prune(&cluster, 1);
+        site.prune(&cluster, 8);
     }
     assert_eq!(site.target.fulls.len(), 1 + 1 + 24);
+    site.prune(&cluster, 1);
+    assert_eq!(site.target.fulls.len(), 1 + 1 + 3);
 }
 
 #[test]

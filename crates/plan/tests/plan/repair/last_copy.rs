@@ -29,6 +29,12 @@ fn a_copy_is_intact_only_while_its_member_runs_without_a_known_fault() {
         looping: true,
         ..CrashFact::default()
     });
+    assert!(
+        matches!(copy(&status), DataCopy::Failing(_)),
+        "an OOM kill logs nothing"
+    );
+    assert!(reset_warning(&copies([copy(&status), lost(), lost()]), "cp1").is_some());
+    status.components[0] = etcd("cp1", Some("walpb: crc mismatch"));
     assert!(matches!(copy(&status), Unusable(_)));
     status.etcd.push(EtcdStatus {
         host: "cp1".to_owned(),
