@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup chaos soak sim package docs machine-test vagrant-test
+.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup chaos fuzz soak sim package docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -26,7 +26,7 @@ PER_RELEASE := test(/^(cluster|supervision|config)::/)
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
 SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint scripts/browser \
-  scripts/monitoring-lint scripts/parts crates/lab/src/node/*.sh
+  scripts/monitoring-lint scripts/parts scripts/fuzz crates/lab/src/node/*.sh
 KHACTL_WORKERS ?= 2
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -150,6 +150,10 @@ soak: build kube ## long-running tests: a thousand crashes, a kill at every step
 chaos: setup build kube ## random faults and commands under a writer and the VIP oracle (KHACTL_CHAOS_MINUTES, KHACTL_SEED; as root)
 	@$(ENV); cargo build --locked --workspace --bin khactl-chaos --test root_realtime
 	@$(ENV); "$$CARGO_TARGET_DIR/debug/khactl-chaos" --logs "$$KHACTL_CACHE/chaos"
+
+fuzz: ## fuzz each of our parsers for five minutes (KHACTL_FUZZ_SECONDS, TARGETS)
+	@scripts/setup fuzz
+	@scripts/fuzz $(TARGETS)
 
 sim: setup ## simulate the lease with five million seeds, and the life cycle with 100,000 (KHACTL_SIM_SEEDS, KHACTL_LIFECYCLE_SEEDS, KHACTL_SIM_FIRST)
 	@$(ENV); KHACTL_SIM_SEEDS=$${KHACTL_SIM_SEEDS:-5000000} cargo nextest run --locked --profile soak -p khactl-lease --no-capture -E 'test(/^simulation::no_seed/)'
