@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 const PATH: &str = "/api/v1/namespaces/default/secrets";
 /// Every Secret stays until the end, a starting API server loads them all, and a rotation rewrites them all. At a higher rate, the
 /// time to converge would depend on the length of the run.
-const INTERVAL: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// A restore raises etcd's revision by more than this, and writes never do.
 pub(crate) const RESTORE_GAP: i64 = 500_000_000;
