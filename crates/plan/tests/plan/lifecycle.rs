@@ -45,7 +45,7 @@ fn run(start: &World, actions: &[Action]) -> Checked {
 }
 
 /// Removes actions for as long as the same rule is violated.
-fn minimize(start: &World, mut actions: Vec<Action>, violation: String) -> String {
+fn minimize(start: &World, mut actions: Vec<Action>, violation: &str) -> String {
     let rule = violation.split(':').next().unwrap_or_default();
     let shorter = (0..actions.len()).rev().find_map(|index| {
         let mut shorter = actions.clone();
@@ -58,7 +58,7 @@ fn minimize(start: &World, mut actions: Vec<Action>, violation: String) -> Strin
     match shorter {
         Some((index, violation)) => {
             actions.remove(index);
-            minimize(start, actions, violation)
+            minimize(start, actions, &violation)
         }
         None => format!("{violation}\nminimal sequence: {actions:?}"),
     }
@@ -82,7 +82,7 @@ fn no_sequence_violates_the_rules_for_data() {
                 for seed in (first..first + count).skip(thread).step_by(threads) {
                     let actions = actions::sequence(seed);
                     if let Err(violation) = run(start, &actions) {
-                        panic!("seed {seed}: {}", minimize(start, actions, violation));
+                        panic!("seed {seed}: {}", minimize(start, actions, &violation));
                     }
                     if (seed - first) % 5_000 == 4_999 {
                         println!(

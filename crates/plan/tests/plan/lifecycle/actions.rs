@@ -228,7 +228,7 @@ impl Fault {
                     .etcd_health
                     .entry(host)
                     .or_insert_with(healthy_etcd)
-                    .free_bytes = 0
+                    .free_bytes = 0;
             }
             Self::BreakApiServer => world.broken_api_server = Some(host),
             Self::PowerOff | Self::StopAgent | Self::Downgrade | Self::Elect => {}

@@ -136,10 +136,10 @@ impl Data {
                 self.loaded_keys.insert(host, keys_of(&cluster.state));
             }
             Effect::EnsureProcess(process) if process.name == Etcd => {
-                self.check_at_startup(cluster, host)
+                self.check_at_startup(cluster, host);
             }
             Effect::EtcdRemove { host_name, .. } if cluster.runs(host_name, Etcd) => {
-                cluster.end(host_name, Etcd, 0)
+                cluster.end(host_name, Etcd, 0);
             }
             Effect::EtcdAddLearner { host_name, .. } => {
                 let source = self.copy(cluster, cluster.etcd_leader).unwrap().clone();
