@@ -57,7 +57,9 @@ fn manifest(input: &[u8]) -> Option<()> {
     let _refused = Package::verify(input.to_vec());
     let mut collector = Collector::default();
     collector.read("input.yaml", input);
-    let package = Package::new(collector.finish().ok()?).ok()?;
+    // khactl refuses an input without objects.
+    let objects = collector.finish().ok().filter(|found| !found.is_empty())?;
+    let package = Package::new(objects).ok()?;
     Package::verify(package.bytes).expect("khad accepts what khactl has packed");
     Some(())
 }
