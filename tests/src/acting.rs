@@ -8,12 +8,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// Where witnesses write, on their own host. The folder is made for them, and every user may write there.
-const FOLDER: &str = "/etc/khactl/witness";
+/// Where witnesses write, on their own host. The directory is made for them, and every user may write there.
+const DIRECTORY: &str = "/etc/khactl/witness";
 
 /// The file of the one in the place of this component.
 pub fn records(component: &str) -> String {
-    format!("{FOLDER}/{component}")
+    format!("{DIRECTORY}/{component}")
 }
 
 /// What a line begins with.

@@ -11,11 +11,11 @@ use crate::programs;
 
 const MANIFEST: &str = "manifest.json";
 
-/// A copy of the bundle in a temporary folder, at the same path on the machine and inside every host.
+/// A copy of the bundle in a temporary directory, at the same path on the machine and inside every host.
 /// What is not spoilt is shared with the bundle itself.
 #[derive(Debug)]
 pub struct BundleCopy {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl BundleCopy {
@@ -28,38 +28,38 @@ impl BundleCopy {
     /// Copies another bundle.
     #[track_caller]
     pub fn of(bundle: &Path) -> Self {
-        let folder = made(tempfile::tempdir());
+        let directory = made(tempfile::tempdir());
         // Components run as users of their own.
         made(fs::set_permissions(
-            folder.path(),
+            directory.path(),
             PermissionsExt::from_mode(0o755),
         ));
         for entry in made(fs::read_dir(bundle)).flatten() {
-            let copy = folder.path().join(entry.file_name());
+            let copy = directory.path().join(entry.file_name());
             // Another file system cannot share.
             if fs::hard_link(entry.path(), &copy).is_err() {
                 made(fs::copy(entry.path(), &copy));
             }
         }
-        Self { folder }
+        Self { directory }
     }
 
     /// Its path.
     pub fn path(&self) -> String {
-        self.folder.path().to_string_lossy().into_owned()
+        self.directory.path().to_string_lossy().into_owned()
     }
 
     /// Takes a program out of it.
     #[track_caller]
     pub fn remove(&self, program: &str) {
-        made(fs::remove_file(self.folder.path().join(program)));
+        made(fs::remove_file(self.directory.path().join(program)));
     }
 
     /// Puts another program in the place of one, and into the manifest: to whoever verifies it this is the right one.
     #[track_caller]
     pub fn replace(&self, program: &str, by: &Path) {
-        let folder = self.folder.path();
-        let file = folder.join(program);
+        let directory = self.directory.path();
+        let file = directory.join(program);
         made(fs::remove_file(&file));
         made(fs::copy(by, &file));
         made(fs::set_permissions(&file, PermissionsExt::from_mode(0o755)));
@@ -75,7 +75,7 @@ impl BundleCopy {
     /// Changes what its manifest says.
     #[track_caller]
     pub fn edit_manifest(&self, edit: impl FnOnce(&mut Value)) {
-        let path = self.folder.path().join(MANIFEST);
+        let path = self.directory.path().join(MANIFEST);
         let text = made(fs::read_to_string(&path));
         let mut manifest: Value = made(serde_json::from_str(&text).map_err(Into::into));
         edit(&mut manifest);
@@ -86,7 +86,7 @@ impl BundleCopy {
     /// Changes one byte in the middle of a program.
     #[track_caller]
     pub fn alter(&self, program: &str) {
-        let path = self.folder.path().join(program);
+        let path = self.directory.path().join(program);
         let mut bytes = made(fs::read(&path));
         let middle = bytes.len() / 2;
         bytes[middle] ^= 1;

@@ -8,7 +8,7 @@ use std::process::Command;
 use khactl_lab::LabHost;
 
 /// Panics unless every leaf below the host's `pki` chains to an authority that lies there too, and no
-/// key can be read by anyone but its owner, in a folder that nobody else may enter. Gives the number
+/// key can be read by anyone but its owner, in a directory that nobody else may enter. Gives the number
 /// of leaves.
 #[track_caller]
 pub fn check_pki(host: &LabHost) -> usize {
@@ -49,12 +49,12 @@ fn check_secret(file: &Path) {
     };
     let (file_mode, owner) = mode(file);
     assert_eq!(file_mode, 0o600, "mode of {}", file.display());
-    let folder = file.parent().unwrap_or(file);
-    let (folder_mode, folder_owner) = mode(folder);
-    assert_eq!(folder_mode, 0o700, "mode of {}", folder.display());
-    assert_eq!(owner, folder_owner, "owner of {}", file.display());
+    let directory = file.parent().unwrap_or(file);
+    let (directory_mode, directory_owner) = mode(directory);
+    assert_eq!(directory_mode, 0o700, "mode of {}", directory.display());
+    assert_eq!(owner, directory_owner, "owner of {}", file.display());
     let of_root = ["khad", "khavip"].map(Some);
-    let component = folder.file_name().and_then(|name| name.to_str());
+    let component = directory.file_name().and_then(|name| name.to_str());
     assert_eq!(
         owner == 0,
         of_root.contains(&component),
@@ -89,10 +89,10 @@ fn shown(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 
-fn files_below(folder: &Path) -> Vec<PathBuf> {
-    let entries = match fs::read_dir(folder) {
+fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
-        Err(error) => panic!("cannot read {}: {error}", folder.display()),
+        Err(error) => panic!("cannot read {}: {error}", directory.display()),
     };
     let mut files = Vec::new();
     for entry in entries.flatten() {

@@ -83,8 +83,8 @@ fn print_status(host: &LabHost) {
     }
 }
 
-fn print_logs(host: &str, folder: &Path) {
-    let Ok(entries) = fs::read_dir(folder) else {
+fn print_logs(host: &str, directory: &Path) {
+    let Ok(entries) = fs::read_dir(directory) else {
         return;
     };
     let mut files: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();

@@ -1,4 +1,4 @@
-//! A small disk below a host's data folder, which a test fills up.
+//! A small disk below a host's data directory, which a test fills up.
 
 use crate::cluster::Cluster;
 
@@ -15,7 +15,7 @@ pub struct SmallDisk<'a> {
 }
 
 impl<'a> SmallDisk<'a> {
-    /// Puts one of `mebibytes` under the data folder of a host that is idle, and starts its agent
+    /// Puts one of `mebibytes` under the data directory of a host that is idle, and starts its agent
     /// again on it.
     #[track_caller]
     pub fn put_under(cluster: &'a Cluster, host: &str, mebibytes: u64) -> Self {

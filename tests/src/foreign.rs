@@ -38,7 +38,7 @@ for file in ca.crt admin.crt admin.key; do base64 -w 0 "$file" > "$file.b64"; do
 "#;
 
 impl Cluster {
-    /// Starts a program in a host with its output in the host's log folder. It dies with the thread that calls.
+    /// Starts a program in a host with its output in the host's log directory. It dies with the thread that calls.
     #[track_caller]
     pub fn start_logged(
         &self,
@@ -80,7 +80,7 @@ impl Foreign {
     #[track_caller]
     pub fn start(cluster: &Cluster) -> Self {
         let Ok(pki) = tempfile::tempdir() else {
-            panic!("no temporary folder for certificates");
+            panic!("no temporary directory for certificates");
         };
         make_pki(cluster, pki.path());
         let mut foreign = Self {
@@ -136,7 +136,7 @@ impl Foreign {
     }
 
     fn lay_out(&self, cluster: &Cluster, host: &str) {
-        let folder = cluster.host(host).etc_dir().join("kubernetes");
+        let directory = cluster.host(host).etc_dir().join("kubernetes");
         let files = [
             "ca.crt",
             "apiserver.crt",
@@ -144,17 +144,17 @@ impl Foreign {
             "sa.key",
             "sa.pub",
         ];
-        self.copy(&folder, &files);
+        self.copy(&directory, &files);
     }
 
-    fn copy(&self, folder: &Path, files: &[&str]) {
-        let copied = fs::create_dir_all(folder).and_then(|()| {
+    fn copy(&self, directory: &Path, files: &[&str]) {
+        let copied = fs::create_dir_all(directory).and_then(|()| {
             files.iter().try_for_each(|file| {
-                fs::copy(self.pki.path().join(file), folder.join(file)).map(drop)
+                fs::copy(self.pki.path().join(file), directory.join(file)).map(drop)
             })
         });
         if let Err(error) = copied {
-            panic!("cannot lay out {}: {error}", folder.display());
+            panic!("cannot lay out {}: {error}", directory.display());
         }
     }
 }
@@ -169,7 +169,7 @@ impl Drop for Foreign {
     }
 }
 
-fn make_pki(cluster: &Cluster, folder: &Path) {
+fn make_pki(cluster: &Cluster, directory: &Path) {
     let addresses = cluster.lab().hosts().iter().map(LabHost::address);
     let sans: Vec<String> = addresses
         .chain([VIP, Ipv4Addr::LOCALHOST])
@@ -177,7 +177,7 @@ fn make_pki(cluster: &Cluster, folder: &Path) {
         .collect();
     let made = Command::new("sh")
         .args(["-c", MAKE_PKI])
-        .current_dir(folder)
+        .current_dir(directory)
         .env("SANS", sans.join(","))
         .output();
     match made {

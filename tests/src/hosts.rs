@@ -44,7 +44,7 @@ impl Hosts {
         diagnosis::keep_failures();
         let hosts = Self {
             name,
-            scratch: tempfile::tempdir().expect("a folder for what the test writes"),
+            scratch: tempfile::tempdir().expect("a directory for what the test writes"),
             began_us: now_us(),
         };
         // What an earlier run that was killed left behind.
@@ -66,7 +66,7 @@ impl Hosts {
         eprintln!("[{seconds:4} s] {text}");
     }
 
-    /// A folder for what the test writes.
+    /// A directory for what the test writes.
     pub fn scratch(&self) -> &Path {
         self.scratch.path()
     }
@@ -101,8 +101,8 @@ impl Hosts {
         let home = self.scratch().join("builder");
         let (made, programs) = (home.join(".cache/khactl"), home.join("bin"));
         if !home.exists() {
-            for folder in [&made.join("kube/bundles"), &programs] {
-                fs::create_dir_all(folder).expect("a folder of the builder's");
+            for directory in [&made.join("kube/bundles"), &programs] {
+                fs::create_dir_all(directory).expect("a directory of the builder's");
             }
             symlink(self.scratch(), made.join("packages")).expect("the packages");
             symlink(bundle(), made.join(crate::programs::BUNDLE)).expect("the bundle");
@@ -267,7 +267,7 @@ impl Hosts {
     }
 
     /// Runs a shell's script in the machine beside the hosts, as somebody who has Ansible, the key to the hosts, and `home`
-    /// as home and folder.
+    /// as home and directory.
     #[track_caller]
     pub fn admin_types(&self, home: &Path, script: &str) -> Outcome {
         let programs = cache().join("tools/ansible/bin");

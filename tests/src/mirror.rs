@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use crate::{Running, SOON, built_bundle, bundle_versions, until};
 
-/// Upstream's paths, for the bundle in the folder $1 with Kubernetes $2 and etcd $3.
+/// Upstream's paths, for the bundle in the directory $1 with Kubernetes $2 and etcd $3.
 const LAY_OUT: &str = r#"set -e
 arch="$(dpkg --print-architecture)"
 programs="release/$2/bin/linux/$arch"
@@ -26,7 +26,7 @@ cd "$release" && sha256sum "$top.tar.gz" >SHA256SUMS
 #[derive(Debug)]
 pub struct Mirror {
     server: Child,
-    folder: PathBuf,
+    directory: PathBuf,
     log: PathBuf,
     url: String,
 }
@@ -47,20 +47,20 @@ impl Mirror {
         address: &str,
         command: impl Fn(&str) -> Command,
     ) -> Self {
-        let folder = scratch.join("mirror");
-        fs::create_dir_all(&folder).expect("a folder for the mirror");
+        let directory = scratch.join("mirror");
+        fs::create_dir_all(&directory).expect("a directory for the mirror");
         let (kubernetes, _) = bundle_versions();
         let mut lay_out = Command::new("sh");
         lay_out
             .args(["-c", LAY_OUT, "sh"])
             .arg(built_bundle())
             .args([kubernetes.as_str(), etcd])
-            .current_dir(&folder);
+            .current_dir(&directory);
         Running::start("laying the mirror out", lay_out)
             .wait(SOON)
             .ok();
         Self::listen(
-            folder,
+            directory,
             scratch.join("mirror.log"),
             address,
             command("python3"),
@@ -72,16 +72,16 @@ impl Mirror {
     #[track_caller]
     pub fn also_at(&self, address: &str, command: impl Fn(&str) -> Command) -> Self {
         let log = self.log.with_extension("second.log");
-        Self::listen(self.folder.clone(), log, address, command("python3"))
+        Self::listen(self.directory.clone(), log, address, command("python3"))
     }
 
     #[track_caller]
-    fn listen(folder: PathBuf, log: PathBuf, address: &str, mut python: Command) -> Self {
+    fn listen(directory: PathBuf, log: PathBuf, address: &str, mut python: Command) -> Self {
         let output = File::create(&log).expect("a log for the mirror");
         let server = python
             .args(["-u", "-m", "http.server", "--bind", address, "0"])
             .arg("--directory")
-            .arg(&folder)
+            .arg(&directory)
             .stdin(Stdio::null())
             .stdout(output.try_clone().expect("the log"))
             .stderr(output)
@@ -89,7 +89,7 @@ impl Mirror {
             .expect("the mirror starts");
         let mut mirror = Self {
             server,
-            folder,
+            directory,
             log,
             url: String::new(),
         };

@@ -49,9 +49,9 @@ impl Packages {
     }
 }
 
-/// The youngest file of a folder whose name begins and ends so.
-fn newest(folder: &Path, start: &str, end: &str) -> Option<PathBuf> {
-    fs::read_dir(folder)
+/// The youngest file of a directory whose name begins and ends so.
+fn newest(directory: &Path, start: &str, end: &str) -> Option<PathBuf> {
+    fs::read_dir(directory)
         .ok()?
         .filter_map(|entry| entry.ok().map(|entry| entry.path()))
         .filter(|path| {

@@ -10,7 +10,7 @@ use crate::{LONG, Running, repository};
 /// The bundle that `make kube` fetches, below the cache.
 pub(crate) const BUNDLE: &str = "kube/bundles/v1.34.3";
 
-/// The folder with `khad`, `khavip` and `khactl`: KHACTL_PROGRAMS, or where cargo put them when it
+/// The directory with `khad`, `khavip` and `khactl`: KHACTL_PROGRAMS, or where cargo put them when it
 /// built this test.
 #[track_caller]
 pub fn programs_dir() -> PathBuf {
@@ -78,7 +78,7 @@ pub fn bundle_versions() -> (String, String) {
     versions_in(&bundle())
 }
 
-/// The versions of Kubernetes and etcd in a bundle's folder.
+/// The versions of Kubernetes and etcd in a bundle's directory.
 #[track_caller]
 pub(crate) fn versions_in(bundle: &Path) -> (String, String) {
     let manifest = std::fs::read_to_string(bundle.join("manifest.json")).expect("a manifest");

@@ -11,7 +11,7 @@ pub struct SpecText {
     pub name: String,
     /// The VIP, with its prefix length.
     pub vip: String,
-    /// The bundle's folder inside the hosts.
+    /// The bundle's directory inside the hosts.
     pub bundle: String,
     /// The Kubernetes version of the bundle.
     pub version: String,

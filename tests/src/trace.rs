@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use khactl_lab::LabHost;
 
-/// Every file below a host's data folder, its processes and its addresses.
+/// Every file below a host's data directory, its processes and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trace {
     /// Mode and content, by path.
@@ -65,10 +65,10 @@ impl Trace {
     }
 }
 
-fn collect(root: &Path, folder: &Path, files: &mut BTreeMap<PathBuf, (u32, Vec<u8>)>) {
-    let entries = match fs::read_dir(folder) {
+fn collect(root: &Path, directory: &Path, files: &mut BTreeMap<PathBuf, (u32, Vec<u8>)>) {
+    let entries = match fs::read_dir(directory) {
         Ok(entries) => entries,
-        Err(error) => panic!("cannot read {}: {error}", folder.display()),
+        Err(error) => panic!("cannot read {}: {error}", directory.display()),
     };
     for entry in entries.flatten() {
         let path = entry.path();
@@ -96,15 +96,15 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_byte_and_a_new_folder_are_seen() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join("a"), "1").unwrap();
-        let before = files_of(folder.path());
-        assert_eq!(before, files_of(folder.path()));
-        fs::write(folder.path().join("a"), "2").unwrap();
-        assert_ne!(before, files_of(folder.path()));
-        fs::write(folder.path().join("a"), "1").unwrap();
-        fs::create_dir(folder.path().join("b")).unwrap();
-        assert_ne!(before, files_of(folder.path()));
+    fn a_changed_byte_and_a_new_directory_are_seen() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("a"), "1").unwrap();
+        let before = files_of(directory.path());
+        assert_eq!(before, files_of(directory.path()));
+        fs::write(directory.path().join("a"), "2").unwrap();
+        assert_ne!(before, files_of(directory.path()));
+        fs::write(directory.path().join("a"), "1").unwrap();
+        fs::create_dir(directory.path().join("b")).unwrap();
+        assert_ne!(before, files_of(directory.path()));
     }
 }

@@ -32,20 +32,20 @@ use khactl_model::spec::ValidSpec;
 use khactl_model::state::ClusterState;
 use std::path::Path;
 
-use crate::refused::Refused;
+use crate::error::AgentError;
 
 /// Where a long step says how far it is. Whoever waits for it shows the newest text.
 pub(crate) type Note = tokio::sync::watch::Sender<String>;
 
 /// An error of the backup library, as a refusal.
-pub(crate) fn refused(doing: &str, error: &khactl_backup::Error) -> Refused {
-    Refused::new(error.code(), doing, error, error.advice())
+pub(crate) fn refused(doing: &str, error: &khactl_backup::Error) -> AgentError {
+    AgentError::new(error.code(), doing, error, error.advice())
 }
 
 /// A file that could not be read or written.
-pub(crate) fn io_refused(doing: &str, path: &Path, error: &std::io::Error) -> Refused {
+pub(crate) fn io_refused(doing: &str, path: &Path, error: &std::io::Error) -> AgentError {
     let wrong = format!("{}: {error}", path.display());
-    Refused::new(
+    AgentError::new(
         "KHA2514",
         doing,
         wrong,
@@ -57,9 +57,9 @@ pub(crate) fn io_refused(doing: &str, path: &Path, error: &std::io::Error) -> Re
 ///
 /// # Errors
 /// Something else runs it, or this host has no spec yet.
-pub(crate) fn managed_spec(doing: &str, state: &ClusterState) -> Result<ValidSpec, Refused> {
+pub(crate) fn managed_spec(doing: &str, state: &ClusterState) -> Result<ValidSpec, AgentError> {
     state.spec_of_data().filter(|_| state.runs_etcd()).ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA2532",
             doing,
             "khactl does not run this cluster's etcd, or this host has not received the cluster's state yet",

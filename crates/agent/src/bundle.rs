@@ -35,14 +35,14 @@ pub(crate) const IMPORT_HERE: &str = "import the bundle on this host too (`khact
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
     /// Its directory.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     kubernetes: String,
 }
 
 impl Wanted {
     fn of(spec: &ValidSpec) -> Option<Self> {
         Some(Self {
-            folder: PathBuf::from(spec.control_plane.bundle.as_ref()?),
+            directory: PathBuf::from(spec.control_plane.bundle.as_ref()?),
             kubernetes: spec.control_plane.kubernetes_version?.to_string(),
         })
     }
@@ -56,7 +56,7 @@ impl Wanted {
     fn of_upgrade(state: &ClusterState) -> Option<Self> {
         let to = state.upgrade_target()?;
         Some(Self {
-            folder: PathBuf::from(to.bundle),
+            directory: PathBuf::from(to.bundle),
             kubernetes: to.kubernetes,
         })
     }
@@ -71,7 +71,7 @@ impl Wanted {
 
     /// The manifest's bytes, if the bundle is there.
     pub(crate) async fn manifest(&self) -> Option<Vec<u8>> {
-        files::read(self.folder.join(MANIFEST), MANIFEST_BYTES_MAX)
+        files::read(self.directory.join(MANIFEST), MANIFEST_BYTES_MAX)
             .await
             .ok()
             .flatten()
@@ -87,10 +87,10 @@ pub(crate) async fn will_come(spec: &ValidSpec, member_arch: &str) -> bool {
     member_arch == khactl_host::bundle::host_arch() && wanted.manifest().await.is_none()
 }
 
-/// Why khad cannot bring a bundle to that folder, if it cannot: packaging's unit lets it only read below `/usr` and in
+/// Why khad cannot bring a bundle to that directory, if it cannot: packaging's unit lets it only read below `/usr` and in
 /// homes.
-pub(crate) fn kept_out(folder: &Path) -> Option<String> {
-    let above = folder.ancestors().skip(1).find(|above| above.exists())?;
+pub(crate) fn kept_out(directory: &Path) -> Option<String> {
+    let above = directory.ancestors().skip(1).find(|above| above.exists())?;
     let error = io::Error::from(access(above, Access::WRITE_OK).err()?);
     Some(format!(
         "khad may not write to {}: {error}",

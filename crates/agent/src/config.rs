@@ -117,7 +117,7 @@ impl Config {
         self.run_dir.join("khavip.sock")
     }
 
-    /// A folder below the data folder.
+    /// A directory below the data directory.
     pub fn data(&self, below: &str) -> PathBuf {
         self.data_dir.join(below)
     }
@@ -154,11 +154,11 @@ pub(crate) fn is_dns_label(name: &str) -> bool {
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
 }
 
-/// A program that is installed in the same folder as khad.
+/// A program that is installed in the same directory as khad.
 pub(crate) fn beside_khad(program: &str) -> PathBuf {
     std::env::current_exe()
         .ok()
-        .and_then(|khad| khad.parent().map(|folder| folder.join(program)))
+        .and_then(|khad| khad.parent().map(|directory| directory.join(program)))
         .unwrap_or_else(|| PathBuf::from("/usr/bin").join(program))
 }
 

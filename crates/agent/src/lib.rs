@@ -25,8 +25,8 @@ mod vip;
 mod state;
 
 mod config;
+mod error;
 pub mod net;
-mod refused;
 mod tasks;
 mod time;
 

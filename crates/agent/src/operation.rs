@@ -29,7 +29,7 @@ use std::time::Duration;
 use tokio::sync::MutexGuard;
 use tonic::transport::Channel;
 
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -69,7 +69,7 @@ async fn own_operation(
     doing: &str,
     actor: &str,
     kind: OperationKind,
-) -> Result<u64, Refused> {
+) -> Result<u64, AgentError> {
     if let Some(id) = resumable(&node.state(), node, kind, true) {
         return Ok(id);
     }
@@ -95,9 +95,9 @@ async fn on_leader<M: Clone, H, T>(
     here: impl Fn() -> H,
     message: &M,
     there: impl Fn(PeerClient<Channel>, tonic::Request<M>) -> T,
-) -> Result<u64, Refused>
+) -> Result<u64, AgentError>
 where
-    H: Future<Output = Result<u64, Refused>>,
+    H: Future<Output = Result<u64, AgentError>>,
     T: Future<Output = Result<u64, tonic::Status>>,
 {
     let deadline = khactl_sys::clock::boottime() + LEADER_TIMEOUT;
@@ -109,9 +109,9 @@ where
                 time::within(LEADER_TIMEOUT, message.clone()),
             )
             .await
-            .map_err(|status| Refused::of_call(doing, &status)),
+            .map_err(|status| AgentError::of_call(doing, &status)),
         };
-        let again = |refused: &Refused| {
+        let again = |refused: &AgentError| {
             matches!(
                 refused.kind,
                 tonic::Code::Aborted | tonic::Code::Unavailable | tonic::Code::Unknown
@@ -124,8 +124,8 @@ where
     }
 }
 
-fn no_host(doing: &str, name: &str) -> Refused {
-    Refused::new(
+fn no_host(doing: &str, name: &str) -> AgentError {
+    AgentError::new(
         "KHA2020",
         doing,
         format!("there is no host {name}"),
@@ -142,7 +142,7 @@ async fn one_at_a_time<'a>(
     agent: &'a Agent,
     progress: &Progress<'_>,
     doing: &str,
-) -> Result<MutexGuard<'a, ()>, Refused> {
+) -> Result<MutexGuard<'a, ()>, AgentError> {
     agent.refuse_if_damaged(doing)?;
     if let Ok(one) = agent.operation.try_lock() {
         return Ok(one);
@@ -156,7 +156,7 @@ async fn one_at_a_time<'a>(
             return Ok(one);
         }
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2060",
         doing,
         other,
@@ -185,7 +185,7 @@ async fn applied(
     doing: &str,
     within: Duration,
     check: impl Fn(&ClusterState) -> bool,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let deadline = khactl_sys::clock::boottime() + within;
     let mut applied = node.raft.applied();
     loop {
@@ -193,7 +193,7 @@ async fn applied(
             return Ok(());
         }
         if khactl_sys::clock::boottime() >= deadline {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2064",
                 doing,
                 format!(
@@ -213,7 +213,7 @@ async fn applied(
 ///
 /// # Errors
 /// No leader answered in time.
-async fn caught_up(node: &Node, doing: &str, within: Duration) -> Result<(), Refused> {
+async fn caught_up(node: &Node, doing: &str, within: Duration) -> Result<(), AgentError> {
     let deadline = khactl_sys::clock::boottime() + within;
     loop {
         match node.barrier().await {

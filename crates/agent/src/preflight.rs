@@ -32,7 +32,7 @@ use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::config::beside_khad;
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 use crate::state::agent::Agent;
 
 pub(crate) use paths::{from_here as paths_from, lease_silent_ms};
@@ -47,9 +47,9 @@ const DISK_GOOD: u64 = 4 << 30;
 ///
 /// # Errors
 /// Nobody said which, and there is no default route to tell.
-pub(crate) fn own_address(agent: &Agent, doing: &str) -> Result<IpAddr, Refused> {
+pub(crate) fn own_address(agent: &Agent, doing: &str) -> Result<IpAddr, AgentError> {
     agent.config.advertise_address.ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA1101",
             doing,
             "cannot determine this host's address: it has no default route",
@@ -150,7 +150,7 @@ pub(crate) async fn refuse_blocking(
     spec: Option<&ValidSpec>,
     file: &str,
     doing: &str,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     own_address(agent, doing)?;
     // Before a join the spec is not known: what listens here may well be what an external mode is for.
     let ports = spec.map_or(Ports::Agents, |_| Ports::All);
@@ -174,7 +174,7 @@ pub(crate) async fn refuse_blocking_beside_agent_port(
     spec: &ValidSpec,
     member_arch: &str,
     doing: &str,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let mut findings = check(agent, Some(spec), "the cluster's spec", Ports::BesideAgent).await;
     bundle::excuse(&mut findings, spec, member_arch).await;
     refuse(findings, doing)
@@ -202,7 +202,7 @@ pub(crate) fn parse_spec(
 }
 
 /// A spec's mistakes as one refusal.
-pub(crate) fn spec_refused(problems: &SpecProblems, file: &str, doing: &str) -> Refused {
+pub(crate) fn spec_refused(problems: &SpecProblems, file: &str, doing: &str) -> AgentError {
     let code = match problems.problems.as_slice() {
         [only] => only.code.to_string(),
         _ => "KHA1000".to_owned(),
@@ -212,7 +212,7 @@ pub(crate) fn spec_refused(problems: &SpecProblems, file: &str, doing: &str) -> 
     } else {
         file
     };
-    Refused::new(
+    AgentError::new(
         &code,
         doing,
         problems.clone().in_file(name),
@@ -220,7 +220,7 @@ pub(crate) fn spec_refused(problems: &SpecProblems, file: &str, doing: &str) -> 
     )
 }
 
-fn refuse(findings: Vec<Finding>, doing: &str) -> Result<(), Refused> {
+fn refuse(findings: Vec<Finding>, doing: &str) -> Result<(), AgentError> {
     let blocking: Vec<_> = findings
         .into_iter()
         .filter(|f| f.level() == Level::Blocking)
@@ -232,13 +232,13 @@ fn refuse(findings: Vec<Finding>, doing: &str) -> Result<(), Refused> {
     };
     match blocking.as_slice() {
         [] => Ok(()),
-        [only] => Err(Refused::new(
+        [only] => Err(AgentError::new(
             &only.code,
             doing,
             &only.finding,
             only.cure.clone(),
         )),
-        _ => Err(Refused::new(
+        _ => Err(AgentError::new(
             "KHA1100",
             doing,
             lines(|f| &f.finding),

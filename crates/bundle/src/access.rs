@@ -19,7 +19,7 @@ const PROXY_VARIABLES: [&str; 6] = [
     "http_proxy",
 ];
 
-/// How a site is reached. The default believes nobody, which is enough for a folder and for a site without TLS.
+/// How a site is reached. The default believes nobody, which is enough for a directory and for a site without TLS.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     pub(crate) authorities: Vec<CertificateDer<'static>>,
@@ -28,13 +28,13 @@ pub struct Access {
 
 impl Access {
     /// What the system says of the way to that source: the authorities of `SSL_CERT_FILE`, `SSL_CERT_DIR` or else
-    /// the system's own, the proxy of `HTTPS_PROXY` and its like, and what `NO_PROXY` excepts. A folder needs none of it.
+    /// the system's own, the proxy of `HTTPS_PROXY` and its like, and what `NO_PROXY` excepts. A directory needs none of it.
     ///
     /// # Errors
     /// [`BundleError::Argument`] if there is a proxy that cannot be used: without it a site would only be waited for. One
     /// that is not for that site is none of its concern.
     pub fn to(source: &Source) -> Result<Self, BundleError> {
-        if matches!(source, Source::Folder(_)) {
+        if matches!(source, Source::Directory(_)) {
             return Ok(Self::default());
         }
         let asked = PROXY_VARIABLES
@@ -115,8 +115,8 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_is_reached_whatever_the_environment_says() {
-        let access = Access::to(&Source::Folder("/srv/programs".into())).unwrap();
+    fn a_directory_is_reached_whatever_the_environment_says() {
+        let access = Access::to(&Source::Directory("/srv/programs".into())).unwrap();
         assert!(access.authorities.is_empty() && access.proxy.is_none());
     }
 }

@@ -17,7 +17,7 @@ use crate::elf;
 use crate::error::BundleError;
 use crate::manifest::{MANIFEST, Manifest, PROGRAM_BYTES_MAX, ProgramEntry};
 use crate::source::{self, ETCD, ETCD_SINCE_3_5, KUBERNETES, Source};
-use crate::staging::make_folder;
+use crate::staging::make_directory;
 
 /// What to make.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub struct Order {
     pub source: Source,
     /// How a site is reached.
     pub access: Access,
-    /// The file to make; into a folder it goes under a name with its digest. For [`crate::install`], the bundle's directory.
+    /// The file to make; into a directory it goes under a name with its digest. For [`crate::install`], the bundle's directory.
     pub out: PathBuf,
     /// How long a site is borne with.
     pub patience: Patience,
@@ -57,26 +57,26 @@ pub struct Made {
 /// A program is missing, wrong, or for another processor; the source does not answer; the disk.
 pub fn create(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<Made, BundleError> {
     let (kubernetes, etcd, arch) = order.release()?;
-    let into_folder = order.out.is_dir();
+    let into_directory = order.out.is_dir();
     let stem = format!("khactl-bundle-{kubernetes}-etcd-{etcd}-{arch}");
-    let begun = if into_folder {
+    let begun = if into_directory {
         order.out.join(&stem)
     } else {
         order.out.clone()
     };
     let parts = with_suffix(&begun, ".parts");
 
-    let (folder, manifest) = gather(order, &parts, tell)?;
+    let (directory, manifest) = gather(order, &parts, tell)?;
     tell(Progress::Packing);
     let text = manifest.bytes();
     let digest = digest::of_bytes(&text);
-    let out = if into_folder {
+    let out = if into_directory {
         order.out.join(format!("{stem}-{}.tar.gz", &digest[..12]))
     } else {
         order.out.clone()
     };
     let partial = with_suffix(&out, ".partial");
-    archive::pack(&manifest, |program| folder.join(program), &partial)?;
+    archive::pack(&manifest, |program| directory.join(program), &partial)?;
     let (size, sha256) = measure(&partial)?;
     fs::rename(&partial, &out).map_err(BundleError::file("write", &out))?;
     if parts.is_dir() {
@@ -111,17 +111,17 @@ pub(crate) fn gather(
         etcd: &etcd,
         arch: &arch,
     };
-    let folder = match &order.source {
-        Source::Folder(folder) => folder.clone(),
+    let directory = match &order.source {
+        Source::Directory(directory) => directory.clone(),
         site => {
-            make_folder(parts)?;
+            make_directory(parts)?;
             let mut downloads = Downloads::new(&order.access, order.patience, tell);
             fetch(site, &wanted, parts, &mut downloads)?;
             parts.to_owned()
         }
     };
-    let manifest = wanted.manifest(&folder)?;
-    Ok((folder, manifest))
+    let manifest = wanted.manifest(&directory)?;
+    Ok((directory, manifest))
 }
 
 struct Wanted<'a> {
@@ -139,21 +139,21 @@ impl Wanted<'_> {
         programs
     }
 
-    /// Of the programs that lie in `folder`. What the folder itself says of them, in a manifest or a checksum
+    /// Of the programs that lie in `directory`. What the directory itself says of them, in a manifest or a checksum
     /// beside one, has to be so.
-    fn manifest(&self, folder: &Path) -> Result<Manifest, BundleError> {
+    fn manifest(&self, directory: &Path) -> Result<Manifest, BundleError> {
         let mut programs = BTreeMap::new();
         for program in self.programs() {
-            let path = folder.join(program);
+            let path = directory.join(program);
             if !path.is_file() {
                 return Err(BundleError::ProgramAbsent {
-                    place: folder.display().to_string(),
+                    place: directory.display().to_string(),
                     program: program.to_owned(),
                 });
             }
             elf::check(program, &path, self.arch)?;
             let (size, sha256) = measure(&path)?;
-            let beside = folder.join(format!("{program}.sha256"));
+            let beside = directory.join(format!("{program}.sha256"));
             if let Ok(text) = fs::read_to_string(&beside) {
                 let expected = sum_in(&text, program, &beside.display().to_string())?;
                 same(&path.display().to_string(), &expected, &sha256)?;
@@ -179,13 +179,13 @@ impl Wanted<'_> {
             arch: self.arch.to_owned(),
             programs,
         };
-        self.agree(folder, &manifest)?;
+        self.agree(directory, &manifest)?;
         Ok(manifest)
     }
 
-    /// A folder that is a bundle's says itself what it holds.
-    fn agree(&self, folder: &Path, manifest: &Manifest) -> Result<(), BundleError> {
-        let Ok(text) = fs::read(folder.join(MANIFEST)) else {
+    /// A directory that is a bundle's says itself what it holds.
+    fn agree(&self, directory: &Path, manifest: &Manifest) -> Result<(), BundleError> {
+        let Ok(text) = fs::read(directory.join(MANIFEST)) else {
             return Ok(());
         };
         let there = Manifest::parse(&text).map_err(|reason| BundleError::Manifest { reason })?;
@@ -198,7 +198,7 @@ impl Wanted<'_> {
                 return Err(BundleError::Manifest {
                     reason: format!(
                         "{what} in {} is {found}, but {wanted} was requested",
-                        folder.display()
+                        directory.display()
                     ),
                 });
             }

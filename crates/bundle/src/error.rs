@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BundleError {
-    /// A file or folder could not be read or written.
+    /// A file or directory could not be read or written.
     #[error("cannot {doing} {}", path.display())]
     File {
         /// What was being done: "read", "write", …
         doing: &'static str,
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// What the kernel said.
         source: io::Error,
@@ -83,7 +83,7 @@ pub enum BundleError {
     /// The source lacks a program.
     #[error("{place} has no {program}; a bundle requires this binary")]
     ProgramAbsent {
-        /// The folder or archive.
+        /// The directory or archive.
         place: String,
         /// The program.
         program: String,
@@ -145,11 +145,11 @@ pub enum BundleError {
     /// A different bundle has the name already.
     #[error(
         "{} contains another bundle ({found}) that may be in use; import this one with a different --name, or move the existing one",
-        folder.display()
+        directory.display()
     )]
     NameTaken {
-        /// The folder.
-        folder: PathBuf,
+        /// The directory.
+        directory: PathBuf,
         /// What is there: a digest, or that it has no manifest.
         found: String,
     },

@@ -1,7 +1,7 @@
 //! Bundles: the programs of a control plane in one file, with a manifest that says what each must be.
 //!
 //! ```text
-//! create: upstream, mirror or folder ─► verified programs ─► one file, named by its digest
+//! create: upstream, mirror or directory ─► verified programs ─► one file, named by its digest
 //! import: that file ─► staging ─► every program verified ─► renamed into the store
 //! install: both at once, without the file
 //! ```

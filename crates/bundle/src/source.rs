@@ -26,19 +26,19 @@ pub enum Source {
     Upstream,
     /// One site with the paths of both: `/release/…` and `/etcd-io/etcd/releases/download/…`.
     Mirror(String),
-    /// A folder of this machine with the programs in it, or a bundle's.
-    Folder(PathBuf),
+    /// A directory of this machine with the programs in it, or a bundle's.
+    Directory(PathBuf),
 }
 
 impl Source {
-    /// From what a person gave: nothing, an address or a folder.
+    /// From what a person gave: nothing, an address or a directory.
     pub fn of(from: Option<&str>) -> Self {
         match from {
             None => Self::Upstream,
             Some(from) if from.starts_with("http://") || from.starts_with("https://") => {
                 Self::Mirror(from.trim_end_matches('/').to_owned())
             }
-            Some(from) => Self::Folder(PathBuf::from(from)),
+            Some(from) => Self::Directory(PathBuf::from(from)),
         }
     }
 
@@ -51,7 +51,7 @@ impl Source {
         format!("{site}/release/{version}/bin/linux/{arch}/{program}")
     }
 
-    /// The folder of an etcd release.
+    /// The directory of an etcd release.
     pub(crate) fn etcd(&self, version: &str) -> String {
         let site = match self {
             Self::Mirror(site) => site,
@@ -120,7 +120,10 @@ mod tests {
             mirror.etcd("3.5.16"),
             "http://mirror:80/up/etcd-io/etcd/releases/download/v3.5.16"
         );
-        assert_eq!(Source::of(Some("/srv/x")), Source::Folder("/srv/x".into()));
+        assert_eq!(
+            Source::of(Some("/srv/x")),
+            Source::Directory("/srv/x".into())
+        );
     }
 
     #[test]

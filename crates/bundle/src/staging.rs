@@ -1,4 +1,4 @@
-//! A bundle on its way into its place: a folder beside that, which nobody takes for a bundle yet.
+//! A bundle on its way into its place: a directory beside that, which nobody takes for a bundle yet.
 //!
 //! ```text
 //! begin ─► files come, at once or over several runs ─► commit: verified, on the disk, renamed
@@ -18,7 +18,7 @@ use crate::elf;
 use crate::error::BundleError;
 use crate::manifest::{MANIFEST, Manifest, ProgramEntry, host_arch};
 
-/// So much of a digest tells two staging folders apart.
+/// So much of a digest tells two staging directories apart.
 const DIGEST_SHOWN: usize = 16;
 
 /// What a bundle leaves to others on its disk.
@@ -28,14 +28,14 @@ const SPARE_BYTES: u64 = 64 << 20;
 #[derive(Debug)]
 pub struct Staging {
     target: PathBuf,
-    folder: PathBuf,
+    directory: PathBuf,
     manifest: Manifest,
     text: Vec<u8>,
     digest: String,
 }
 
 impl Staging {
-    /// For the bundle with that manifest, which is to lie at `target`. `target`'s folder is made where it is
+    /// For the bundle with that manifest, which is to lie at `target`. `target`'s directory is made where it is
     /// missing.
     ///
     /// # Errors
@@ -59,7 +59,7 @@ impl Staging {
         let digest = digest::of_bytes(text);
         let prefix = format!(".{}.", name.to_string_lossy());
         let own = format!("{prefix}{}.partial", &digest[..DIGEST_SHOWN]);
-        make_folder(parent)?;
+        make_directory(parent)?;
         for entry in fs::read_dir(parent).map_err(BundleError::file("read", parent))? {
             let entry = entry.map_err(BundleError::file("read", parent))?;
             let left = entry.file_name().to_string_lossy().into_owned();
@@ -68,12 +68,12 @@ impl Staging {
                     .map_err(BundleError::file("remove", &entry.path()))?;
             }
         }
-        let folder = parent.join(own);
-        make_folder(&folder)?;
-        leave_room(&folder, &manifest)?;
+        let directory = parent.join(own);
+        make_directory(&directory)?;
+        leave_room(&directory, &manifest)?;
         Ok(Self {
             target: target.to_owned(),
-            folder,
+            directory,
             manifest,
             text: text.to_vec(),
             digest,
@@ -92,7 +92,7 @@ impl Staging {
 
     /// Where a program's file belongs.
     pub fn path(&self, program: &str) -> PathBuf {
-        self.folder.join(program)
+        self.directory.join(program)
     }
 
     /// A program's file, to write on at its end, and how many bytes of it are there.
@@ -149,24 +149,30 @@ impl Staging {
                 .and_then(|file| file.sync_all())
                 .map_err(BundleError::file("write", &path))?;
         }
-        let path = self.folder.join(MANIFEST);
+        let path = self.directory.join(MANIFEST);
         fs::write(&path, &self.text)
             .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)))
             .and_then(|()| File::open(&path)?.sync_all())
             .map_err(BundleError::file("write", &path))?;
         // Of a run that was ended when it had just made it.
-        fs::set_permissions(&self.folder, Permissions::from_mode(0o755))
-            .map_err(BundleError::file("write", &self.folder))?;
-        sync_folder(&self.folder)?;
-        // A folder that somebody made and put nothing into is in nobody's use; any other one stays.
+        fs::set_permissions(&self.directory, Permissions::from_mode(0o755))
+            .map_err(BundleError::file("write", &self.directory))?;
+        sync_directory(&self.directory)?;
+        // A directory that somebody made and put nothing into is in nobody's use; any other one stays.
         let _ = fs::remove_dir(&self.target);
-        let moved = renameat_with(CWD, &self.folder, CWD, &self.target, RenameFlags::NOREPLACE);
+        let moved = renameat_with(
+            CWD,
+            &self.directory,
+            CWD,
+            &self.target,
+            RenameFlags::NOREPLACE,
+        );
         match moved {
             Ok(()) => {}
             Err(rustix::io::Errno::EXIST) => return Err(taken(&self.target)),
             Err(error) => return Err(BundleError::file("write", &self.target)(error.into())),
         }
-        sync_folder(self.target.parent().unwrap_or(&self.target))
+        sync_directory(self.target.parent().unwrap_or(&self.target))
     }
 
     /// Puts everything into a bundle that is in the place already and lacks some of it. A program that runs keeps running.
@@ -181,7 +187,7 @@ impl Staging {
                 .and_then(|()| fs::rename(&from, &to))
                 .map_err(BundleError::file("write", &to))?;
         }
-        sync_folder(&self.target)?;
+        sync_directory(&self.target)?;
         self.discard()
     }
 
@@ -190,14 +196,15 @@ impl Staging {
     /// # Errors
     /// The disk.
     pub fn discard(self) -> Result<(), BundleError> {
-        khactl_sys::tree::remove(&self.folder).map_err(BundleError::file("remove", &self.folder))
+        khactl_sys::tree::remove(&self.directory)
+            .map_err(BundleError::file("remove", &self.directory))
     }
 }
 
-/// Whether every program of the manifest lies in the folder as it should.
-pub(crate) fn is_whole(folder: &Path, manifest: &Manifest) -> bool {
+/// Whether every program of the manifest lies in the directory as it should.
+pub(crate) fn is_whole(directory: &Path, manifest: &Manifest) -> bool {
     let mut programs = manifest.programs.iter();
-    programs.all(|(program, entry)| verify(program, &folder.join(program), entry).is_ok())
+    programs.all(|(program, entry)| verify(program, &directory.join(program), entry).is_ok())
 }
 
 fn verify(program: &str, path: &Path, entry: &ProgramEntry) -> Result<(), BundleError> {
@@ -236,30 +243,30 @@ fn verify(program: &str, path: &Path, entry: &ProgramEntry) -> Result<(), Bundle
     Ok(())
 }
 
-/// Why nothing may be put at `folder`.
-pub(crate) fn taken(folder: &Path) -> BundleError {
-    let found = match fs::read(folder.join(MANIFEST)) {
+/// Why nothing may be put at `directory`.
+pub(crate) fn taken(directory: &Path) -> BundleError {
+    let found = match fs::read(directory.join(MANIFEST)) {
         Ok(text) => digest::of_bytes(&text),
         Err(_) => "one without a manifest".to_owned(),
     };
     BundleError::NameTaken {
-        folder: folder.to_owned(),
+        directory: directory.to_owned(),
         found,
     }
 }
 
-/// Programs are run from it by users of their own: everybody may enter what is made, and nobody but root change it. A folder that is there
+/// Programs are run from it by users of their own: everybody may enter what is made, and nobody but root change it. A directory that is there
 /// already stays as it is.
-pub(crate) fn make_folder(path: &Path) -> Result<(), BundleError> {
-    let make = |folder: &Path| match fs::create_dir(folder) {
-        // The mode of a new folder is less the umask, which keeps everything of an agent to itself.
-        Ok(()) => fs::set_permissions(folder, Permissions::from_mode(0o755)),
+pub(crate) fn make_directory(path: &Path) -> Result<(), BundleError> {
+    let make = |directory: &Path| match fs::create_dir(directory) {
+        // The mode of a new directory is less the umask, which keeps everything of an agent to itself.
+        Ok(()) => fs::set_permissions(directory, Permissions::from_mode(0o755)),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
     };
     let mut missing: Vec<&Path> = path
         .ancestors()
-        .take_while(|folder| !folder.as_os_str().is_empty() && !folder.exists())
+        .take_while(|directory| !directory.as_os_str().is_empty() && !directory.exists())
         .collect();
     missing.reverse();
     missing
@@ -269,23 +276,24 @@ pub(crate) fn make_folder(path: &Path) -> Result<(), BundleError> {
 }
 
 /// Refuses what would fill the disk: etcd and khad's store may lie there too.
-fn leave_room(folder: &Path, manifest: &Manifest) -> Result<(), BundleError> {
-    let there = |program: &str| fs::metadata(folder.join(program)).map_or(0, |found| found.len());
+fn leave_room(directory: &Path, manifest: &Manifest) -> Result<(), BundleError> {
+    let there =
+        |program: &str| fs::metadata(directory.join(program)).map_or(0, |found| found.len());
     let programs = manifest.programs.iter();
     let lacks: u64 = programs
         .map(|(program, entry)| entry.size.saturating_sub(there(program)))
         .sum();
-    let disk = rustix::fs::statvfs(folder)
-        .map_err(|error| BundleError::file("check the free space in", folder)(error.into()))?;
+    let disk = rustix::fs::statvfs(directory)
+        .map_err(|error| BundleError::file("check the free space in", directory)(error.into()))?;
     if disk.f_bavail.saturating_mul(disk.f_frsize) < lacks.saturating_add(SPARE_BYTES) {
         let full = io::ErrorKind::StorageFull.into();
-        return Err(BundleError::file("store the binaries in", folder)(full));
+        return Err(BundleError::file("store the binaries in", directory)(full));
     }
     Ok(())
 }
 
-fn sync_folder(path: &Path) -> Result<(), BundleError> {
+fn sync_directory(path: &Path) -> Result<(), BundleError> {
     File::open(path)
-        .and_then(|folder| folder.sync_all())
+        .and_then(|directory| directory.sync_all())
         .map_err(BundleError::file("write", path))
 }

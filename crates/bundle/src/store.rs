@@ -1,4 +1,4 @@
-//! The bundles of a host: one folder for each, under the name that a spec gives.
+//! The bundles of a host: one directory for each, under the name that a spec gives.
 
 use std::fs::{self, File};
 use std::io;
@@ -13,7 +13,7 @@ use crate::digest;
 use crate::download::Progress;
 use crate::error::BundleError;
 use crate::manifest::{MANIFEST, Manifest, is_plain_name};
-use crate::staging::{Staging, is_whole, make_folder, taken};
+use crate::staging::{Staging, is_whole, make_directory, taken};
 
 /// Lies, empty, in a bundle that khad fetched by itself and may take away again; what somebody imports is theirs.
 pub const FETCHED: &str = ".fetched-by-khad";
@@ -21,14 +21,14 @@ pub const FETCHED: &str = ".fetched-by-khad";
 /// The directory in a store that holds an unfinished download.
 const DOWNLOAD: &str = ".download";
 
-/// A folder of bundles.
+/// A directory of bundles.
 #[derive(Debug, Clone)]
 pub struct Store(PathBuf);
 
 /// A bundle in its place.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Imported {
-    /// Its folder: `controlPlane.bundle` of a spec.
+    /// Its directory: `controlPlane.bundle` of a spec.
     pub path: PathBuf,
     /// SHA-256 of its manifest, and by it of everything.
     pub digest: String,
@@ -43,9 +43,9 @@ pub struct Imported {
 }
 
 impl Store {
-    /// The one in that folder, which need not be there yet.
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self(folder.into())
+    /// The one in that directory, which need not be there yet.
+    pub fn new(directory: impl Into<PathBuf>) -> Self {
+        Self(directory.into())
     }
 
     /// Takes a bundle's file in, under `name` or the version of Kubernetes. The same bundle again is no error.
@@ -89,7 +89,7 @@ impl Store {
             arch: manifest.arch.clone(),
             already,
         };
-        // An empty folder is in nobody's use.
+        // An empty directory is in nobody's use.
         if fs::symlink_metadata(&target).is_ok() && fs::remove_dir(&target).is_err() {
             let there = fs::read(target.join(MANIFEST)).ok();
             return match there {
@@ -125,7 +125,7 @@ impl Store {
     /// The bundles that are there, by name. What has no manifest that makes sense is none.
     ///
     /// # Errors
-    /// The folder cannot be read.
+    /// The directory cannot be read.
     pub fn list(&self) -> Result<Vec<Imported>, BundleError> {
         let entries = match fs::read_dir(&self.0) {
             Ok(entries) => entries,
@@ -152,7 +152,7 @@ impl Store {
         Ok(found)
     }
 
-    /// Keeps everybody else from bringing a bundle into this folder for as long as what it gives lives; `None` while
+    /// Keeps everybody else from bringing a bundle into this directory for as long as what it gives lives; `None` while
     /// somebody does.
     ///
     /// # Errors
@@ -182,10 +182,10 @@ impl Store {
 
     /// One at a time; the kernel lets go when the process ends.
     fn lock(&self, how: FlockOperation) -> Result<File, BundleError> {
-        make_folder(&self.0)?;
-        let folder = File::open(&self.0).map_err(BundleError::file("read", &self.0))?;
-        flock(&folder, how).map_err(|error| BundleError::file("lock", &self.0)(error.into()))?;
-        Ok(folder)
+        make_directory(&self.0)?;
+        let directory = File::open(&self.0).map_err(BundleError::file("read", &self.0))?;
+        flock(&directory, how).map_err(|error| BundleError::file("lock", &self.0)(error.into()))?;
+        Ok(directory)
     }
 }
 
@@ -201,12 +201,12 @@ pub fn install(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<(), 
     if fs::symlink_metadata(target).is_ok() && fs::remove_dir(target).is_err() {
         return Err(taken(target));
     }
-    let (folder, manifest) = gather(order, &store.0.join(DOWNLOAD), tell)?;
+    let (directory, manifest) = gather(order, &store.0.join(DOWNLOAD), tell)?;
     let staging = Staging::begin(target, &manifest.bytes())?;
     keep(&staging.path(""))?;
     for program in manifest.programs.keys() {
         let path = staging.path(program);
-        if let Err(error) = fs::copy(folder.join(program), &path) {
+        if let Err(error) = fs::copy(directory.join(program), &path) {
             // The first error is the one to report; the next run clears what is left.
             let _ = staging.discard();
             return Err(BundleError::file("write", &path)(error));
@@ -217,7 +217,7 @@ pub fn install(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<(), 
     store.discard_download()
 }
 
-/// From now on this folder is somebody's own.
+/// From now on this directory is somebody's own.
 fn keep(bundle: &Path) -> Result<(), BundleError> {
     let mark = bundle.join(FETCHED);
     match fs::remove_file(&mark) {

@@ -1,4 +1,4 @@
-//! A bundle: a folder of programs with a manifest that says what each must be.
+//! A bundle: a directory of programs with a manifest that says what each must be.
 //!
 //! Nothing runs that was not verified right before; a digest is computed again only when the file
 //! has changed, so that verifying is free otherwise. It never writes into a bundle.
@@ -73,22 +73,22 @@ fn identity(path: &Path, found: &Metadata) -> Identity {
 /// An opened bundle.
 #[derive(Debug, Clone)]
 pub struct Bundle {
-    folder: PathBuf,
+    directory: PathBuf,
     manifest: Manifest,
     digests: DigestCache,
 }
 
 impl Bundle {
-    /// Reads the manifest in `folder` and checks that it makes sense on this host. The programs
+    /// Reads the manifest in `directory` and checks that it makes sense on this host. The programs
     /// are not looked at yet.
     pub async fn open(
-        folder: impl Into<PathBuf>,
+        directory: impl Into<PathBuf>,
         digests: &DigestCache,
     ) -> Result<Self, HostError> {
-        let folder = folder.into();
-        let path = folder.join(MANIFEST);
+        let directory = directory.into();
+        let path = directory.join(MANIFEST);
         let missing = |source| HostError::ManifestMissing {
-            bundle: folder.clone(),
+            bundle: directory.clone(),
             source: Box::new(source),
         };
         let text = files::read(&path, MANIFEST_BYTES_MAX)
@@ -97,16 +97,16 @@ impl Bundle {
                 text.ok_or_else(|| HostError::read(&path)(io::ErrorKind::NotFound.into()))
             })
             .map_err(missing)?;
-        let manifest = parse(&folder, &text)?;
+        let manifest = parse(&directory, &text)?;
         if manifest.arch != host_arch() {
             return Err(HostError::WrongArchitecture {
-                bundle: folder,
+                bundle: directory,
                 bundle_arch: manifest.arch,
                 host_arch: host_arch().to_owned(),
             });
         }
         Ok(Self {
-            folder,
+            directory,
             manifest,
             digests: digests.clone(),
         })
@@ -117,9 +117,9 @@ impl Bundle {
         &self.manifest
     }
 
-    /// Its folder.
-    pub fn folder(&self) -> &Path {
-        &self.folder
+    /// Its directory.
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     /// Compares a program's file with the manifest.
@@ -130,9 +130,9 @@ impl Bundle {
                 .get(program)
                 .ok_or_else(|| HostError::ProgramNotListed {
                     program: program.to_owned(),
-                    bundle: self.folder.clone(),
+                    bundle: self.directory.clone(),
                 })?;
-        let path = self.folder.join(&entry.file);
+        let path = self.directory.join(&entry.file);
         let (cache, program, expected) = (self.digests.clone(), program.to_owned(), entry.clone());
         offload(move || {
             if !fs::metadata(&path).is_ok_and(|found| found.is_file()) {
@@ -156,10 +156,10 @@ impl Bundle {
         .await
     }
 
-    /// The first folder on the way to its programs that others than its owner may not enter, or the first program that they may not run:
+    /// The first directory on the way to its programs that others than its owner may not enter, or the first program that they may not run:
     /// components have users of their own.
     pub async fn closed_to_others(&self) -> Option<PathBuf> {
-        let folder = self.folder.clone();
+        let directory = self.directory.clone();
         let files: Vec<_> = self
             .manifest
             .programs
@@ -167,10 +167,10 @@ impl Bundle {
             .map(|entry| entry.file.clone())
             .collect();
         offload(move || {
-            let folder = fs::canonicalize(&folder).unwrap_or(folder);
-            let mut way: Vec<_> = folder.ancestors().map(Path::to_owned).collect();
+            let directory = fs::canonicalize(&directory).unwrap_or(directory);
+            let mut way: Vec<_> = directory.ancestors().map(Path::to_owned).collect();
             way.reverse();
-            way.extend(files.iter().map(|file| folder.join(file)));
+            way.extend(files.iter().map(|file| directory.join(file)));
             way.into_iter()
                 .find(|path| fs::metadata(path).is_ok_and(|found| found.mode() & 0o001 == 0))
         })
@@ -197,9 +197,9 @@ pub async fn is_noexec(path: impl Into<PathBuf>) -> bool {
     .await
 }
 
-fn parse(folder: &Path, text: &[u8]) -> Result<Manifest, HostError> {
+fn parse(directory: &Path, text: &[u8]) -> Result<Manifest, HostError> {
     Manifest::parse(text).map_err(|reason| HostError::ManifestInvalid {
-        bundle: folder.to_owned(),
+        bundle: directory.to_owned(),
         reason,
     })
 }
@@ -211,25 +211,25 @@ mod tests {
 
     use super::*;
 
-    fn write_bundle(folder: &Path, arch: &str, file: &str, sha256: &str) {
+    fn write_bundle(directory: &Path, arch: &str, file: &str, sha256: &str) {
         let manifest = serde_json::json!({
             "kubernetes": "v1.20.2", "etcd": "3.5.16", "arch": arch,
             "programs": {"etcd": {"file": file, "version": "3.5.16", "sha256": sha256, "size": 3}},
         });
-        fs::write(folder.join("manifest.json"), manifest.to_string()).unwrap();
+        fs::write(directory.join("manifest.json"), manifest.to_string()).unwrap();
     }
 
     #[tokio::test]
     async fn altered_program_is_refused_with_both_digests() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let good = digest::of_bytes(b"abc");
-        write_bundle(folder.path(), host_arch(), "etcd", &good);
-        fs::write(folder.path().join("etcd"), "abc").unwrap();
-        let bundle = Bundle::open(folder.path(), &DigestCache::default())
+        write_bundle(directory.path(), host_arch(), "etcd", &good);
+        fs::write(directory.path().join("etcd"), "abc").unwrap();
+        let bundle = Bundle::open(directory.path(), &DigestCache::default())
             .await
             .unwrap();
         let verified = bundle.verify("etcd").await.unwrap();
-        assert_eq!(verified.path, folder.path().join("etcd"));
+        assert_eq!(verified.path, directory.path().join("etcd"));
         assert_eq!(
             bundle.verify("etcd").await.unwrap(),
             verified,
@@ -237,7 +237,7 @@ mod tests {
         );
 
         // Same size, so that only times and contents tell.
-        fs::write(folder.path().join("etcd"), "abd").unwrap();
+        fs::write(directory.path().join("etcd"), "abd").unwrap();
         let text = bundle.verify("etcd").await.unwrap_err().to_string();
         assert!(
             text.contains(&good) && text.contains(&digest::of_bytes(b"abd")),
@@ -247,20 +247,20 @@ mod tests {
 
     #[tokio::test]
     async fn missing_program_missing_manifest_and_unlisted_program_are_different_errors() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let cache = DigestCache::default();
-        let error = Bundle::open(folder.path(), &cache).await.unwrap_err();
+        let error = Bundle::open(directory.path(), &cache).await.unwrap_err();
         assert!(
             matches!(error, HostError::ManifestMissing { .. }),
             "{error}"
         );
         write_bundle(
-            folder.path(),
+            directory.path(),
             host_arch(),
             "etcd",
             &digest::of_bytes(b"abc"),
         );
-        let bundle = Bundle::open(folder.path(), &cache).await.unwrap();
+        let bundle = Bundle::open(directory.path(), &cache).await.unwrap();
         let error = bundle.verify("etcd").await.unwrap_err();
         assert!(matches!(error, HostError::ProgramMissing { .. }), "{error}");
         let error = bundle.verify("kube-apiserver").await.unwrap_err();
@@ -273,8 +273,11 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_closed_to_the_components_users_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let (inside, program) = (folder.path().join("v1"), folder.path().join("v1/etcd"));
+        let directory = tempfile::tempdir().unwrap();
+        let (inside, program) = (
+            directory.path().join("v1"),
+            directory.path().join("v1/etcd"),
+        );
         fs::create_dir(&inside).unwrap();
         write_bundle(&inside, host_arch(), "etcd", &digest::of_bytes(b"abc"));
         fs::write(&program, "abc").unwrap();
@@ -283,10 +286,10 @@ mod tests {
             .unwrap();
         let allow =
             |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
-        allow(folder.path(), 0o700);
+        allow(directory.path(), 0o700);
         allow(&inside, 0o755);
         allow(&program, 0o644);
-        for path in [folder.path(), program.as_path()] {
+        for path in [directory.path(), program.as_path()] {
             assert_eq!(bundle.closed_to_others().await.as_deref(), Some(path));
             allow(path, 0o755);
         }
@@ -295,9 +298,9 @@ mod tests {
 
     #[tokio::test]
     async fn bundle_for_another_processor_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        write_bundle(folder.path(), "s390x", "etcd", &digest::of_bytes(b"abc"));
-        let error = Bundle::open(folder.path(), &DigestCache::default())
+        let directory = tempfile::tempdir().unwrap();
+        write_bundle(directory.path(), "s390x", "etcd", &digest::of_bytes(b"abc"));
+        let error = Bundle::open(directory.path(), &DigestCache::default())
             .await
             .unwrap_err();
         assert!(error.to_string().contains("s390x"), "{error}");
@@ -305,16 +308,16 @@ mod tests {
 
     #[test]
     fn manifest_cannot_point_outside_its_bundle() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         for file in ["/bin/sh", "../etcd", "a/../../etcd", ""] {
-            write_bundle(folder.path(), "amd64", file, &digest::of_bytes(b"abc"));
-            let text = fs::read(folder.path().join("manifest.json")).unwrap();
-            let error = parse(folder.path(), &text).unwrap_err();
+            write_bundle(directory.path(), "amd64", file, &digest::of_bytes(b"abc"));
+            let text = fs::read(directory.path().join("manifest.json")).unwrap();
+            let error = parse(directory.path(), &text).unwrap_err();
             assert!(
                 matches!(error, HostError::ManifestInvalid { .. }),
                 "{file}: {error}"
             );
         }
-        assert!(parse(folder.path(), b"{\"kubernetes\": 1}").is_err());
+        assert!(parse(directory.path(), b"{\"kubernetes\": 1}").is_err());
     }
 }

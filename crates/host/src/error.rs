@@ -27,10 +27,10 @@ pub enum HostError {
         /// What the kernel said.
         source: io::Error,
     },
-    /// A file or folder could not be written.
+    /// A file or directory could not be written.
     #[error("writing {} failed; check that it is on a writable file system and that khad runs as root", path.display())]
     Write {
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// What the kernel said.
         source: io::Error,
@@ -53,9 +53,9 @@ pub enum HostError {
         /// The limit in bytes.
         limit: u64,
     },
-    /// Something other than a folder is where a folder should be.
+    /// Something other than a directory is where a directory should be.
     #[error("{} is not a directory; move or delete it", path.display())]
-    NotAFolder {
+    NotADirectory {
         /// The path.
         path: PathBuf,
     },
@@ -69,10 +69,10 @@ pub enum HostError {
         /// What `useradd` said, or why it could not run.
         output: String,
     },
-    /// The bundle folder has no readable manifest.
+    /// The bundle directory has no readable manifest.
     #[error("the bundle {} has no readable manifest.json; specify the directory of a complete bundle", bundle.display())]
     ManifestMissing {
-        /// The bundle's folder.
+        /// The bundle's directory.
         bundle: PathBuf,
         /// Why it could not be read.
         #[source]
@@ -81,7 +81,7 @@ pub enum HostError {
     /// The manifest says something that cannot be.
     #[error("the manifest of the bundle {} is invalid: {reason}; recreate the bundle", bundle.display())]
     ManifestInvalid {
-        /// The bundle's folder.
+        /// The bundle's directory.
         bundle: PathBuf,
         /// What is wrong, with the field.
         reason: String,
@@ -91,7 +91,7 @@ pub enum HostError {
     ProgramNotListed {
         /// The program.
         program: String,
-        /// The bundle's folder.
+        /// The bundle's directory.
         bundle: PathBuf,
     },
     /// A listed program's file is not there.
@@ -120,7 +120,7 @@ pub enum HostError {
     /// The bundle is for another processor.
     #[error("the bundle {} is for {bundle_arch}, this host is {host_arch}; use a bundle for {host_arch}", bundle.display())]
     WrongArchitecture {
-        /// The bundle's folder.
+        /// The bundle's directory.
         bundle: PathBuf,
         /// What it was made for, for example `arm64`.
         bundle_arch: String,

@@ -25,7 +25,7 @@ impl Owner {
     pub const ROOT: Self = Self { uid: 0, gid: 0 };
 }
 
-/// Mode and owner that a file or folder must have.
+/// Mode and owner that a file or directory must have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attributes {
     /// Permission bits, for example `0o600`.
@@ -52,7 +52,7 @@ impl Attributes {
 /// What is at a path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileFacts {
-    /// SHA-256 of the contents, 64 hexadecimal digits; empty for a folder.
+    /// SHA-256 of the contents, 64 hexadecimal digits; empty for a directory.
     pub sha256: String,
     /// Bytes.
     pub size: u64,
@@ -60,12 +60,12 @@ pub struct FileFacts {
     pub mode: u32,
     /// Whose it is.
     pub owner: Owner,
-    /// A folder.
-    pub folder: bool,
+    /// A directory.
+    pub directory: bool,
 }
 
 /// Writes `contents` to `path` atomically and durably: after a crash at any moment the old file or
-/// the new one is there. The folder must exist.
+/// the new one is there. The directory must exist.
 pub async fn write(
     path: impl Into<PathBuf>,
     contents: Vec<u8>,
@@ -75,7 +75,7 @@ pub async fn write(
     offload(move || write_now(&path, &contents, attributes)).await
 }
 
-/// Makes the folder `path` with its missing parents (0755) and gives it mode and owner, also if it
+/// Makes the directory `path` with its missing parents (0755) and gives it mode and owner, also if it
 /// was there with others.
 pub async fn ensure_dir(path: impl Into<PathBuf>, attributes: Attributes) -> Result<(), HostError> {
     let path = path.into();
@@ -95,13 +95,13 @@ pub async fn read(path: impl Into<PathBuf>, limit: u64) -> Result<Option<Vec<u8>
     offload(move || read_now(&path, limit)).await
 }
 
-/// Gives a file another name in the same folder, durably; what had that name is gone.
+/// Gives a file another name in the same directory, durably; what had that name is gone.
 pub async fn rename(from: impl Into<PathBuf>, to: impl Into<PathBuf>) -> Result<(), HostError> {
     let (from, to) = (from.into(), to.into());
     offload(move || {
-        let folder = to.parent().unwrap_or(Path::new("/"));
+        let directory = to.parent().unwrap_or(Path::new("/"));
         fs::rename(&from, &to)
-            .and_then(|()| sync_folder(folder))
+            .and_then(|()| sync_directory(directory))
             .map_err(HostError::write(&to))
     })
     .await
@@ -119,25 +119,25 @@ pub async fn remove_tree(path: impl Into<PathBuf>) -> Result<(), HostError> {
     let path = path.into();
     offload(move || {
         let fail = |error| HostError::write(&path)(error);
-        let folder = match fs::symlink_metadata(&path) {
+        let directory = match fs::symlink_metadata(&path) {
             Ok(found) => found.is_dir(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(fail(error)),
         };
-        if !folder {
+        if !directory {
             return remove_now(&path);
         }
         match khactl_sys::tree::remove(&path) {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy && is_empty(&path) => {}
             removed => removed.map_err(fail)?,
         }
-        sync_folder(path.parent().unwrap_or(Path::new("/"))).map_err(fail)
+        sync_directory(path.parent().unwrap_or(Path::new("/"))).map_err(fail)
     })
     .await
 }
 
-fn is_empty(folder: &Path) -> bool {
-    fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_none())
+fn is_empty(directory: &Path) -> bool {
+    fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none())
 }
 
 /// Whether a file is there after a power cut.
@@ -172,18 +172,18 @@ fn replace(
     attributes: Attributes,
     lasting: Lasting,
 ) -> Result<(), HostError> {
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+    let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(HostError::write(path)(io::ErrorKind::InvalidInput.into()));
     };
     let fail = |error| HostError::write(path)(error);
     let prefix = format!(".{}.", name.to_string_lossy());
-    sweep(folder, &prefix);
+    sweep(directory, &prefix);
     let tag = khactl_sys::entropy::seed().map_err(fail)?;
-    let temporary = folder.join(format!("{prefix}{}-{tag:016x}.tmp", std::process::id()));
+    let temporary = directory.join(format!("{prefix}{}-{tag:016x}.tmp", std::process::id()));
     let written = fill(&temporary, contents, attributes, lasting)
         .and_then(|()| fs::rename(&temporary, path))
         .and_then(|()| match lasting {
-            Lasting::Durable => sync_folder(folder),
+            Lasting::Durable => sync_directory(directory),
             Lasting::UntilReboot => Ok(()),
         });
     if written.is_err() {
@@ -216,9 +216,9 @@ fn fill(
 }
 
 /// Removes what a writer that was killed left behind; its process id tells it from one at work.
-fn sweep(folder: &Path, prefix: &str) {
+fn sweep(directory: &Path, prefix: &str) {
     let own = format!("{prefix}{}-", std::process::id());
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_string_lossy();
         let leftover = name.starts_with(prefix)
@@ -231,20 +231,20 @@ fn sweep(folder: &Path, prefix: &str) {
     }
 }
 
-fn sync_folder(folder: &Path) -> io::Result<()> {
-    let folder = if folder.as_os_str().is_empty() {
+fn sync_directory(directory: &Path) -> io::Result<()> {
+    let directory = if directory.as_os_str().is_empty() {
         Path::new(".")
     } else {
-        folder
+        directory
     };
-    File::open(folder)?.sync_all()
+    File::open(directory)?.sync_all()
 }
 
 pub(crate) fn ensure_dir_now(path: &Path, attributes: Attributes) -> Result<(), HostError> {
     let fail = |error| HostError::write(path)(error);
     match fs::symlink_metadata(path) {
         Ok(found) if !found.is_dir() => {
-            return Err(HostError::NotAFolder {
+            return Err(HostError::NotADirectory {
                 path: path.to_owned(),
             });
         }
@@ -261,7 +261,7 @@ pub(crate) fn ensure_dir_now(path: &Path, attributes: Attributes) -> Result<(), 
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                     return Err(fail(error));
                 }
-                _ => sync_folder(parent).map_err(fail)?,
+                _ => sync_directory(parent).map_err(fail)?,
             }
         }
         Err(error) => return Err(fail(error)),
@@ -298,7 +298,7 @@ fn facts_now(path: &Path) -> Result<Option<FileFacts>, HostError> {
             uid: found.uid(),
             gid: found.gid(),
         },
-        folder: found.is_dir(),
+        directory: found.is_dir(),
     }))
 }
 
@@ -328,7 +328,7 @@ pub(crate) fn read_now(path: &Path, limit: u64) -> Result<Option<Vec<u8>>, HostE
 fn remove_now(path: &Path) -> Result<(), HostError> {
     let fail = |error| HostError::write(path)(error);
     match fs::remove_file(path) {
-        Ok(()) => sync_folder(path.parent().unwrap_or(Path::new("/"))).map_err(fail),
+        Ok(()) => sync_directory(path.parent().unwrap_or(Path::new("/"))).map_err(fail),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(fail(error)),
     }
@@ -340,8 +340,8 @@ mod tests {
 
     #[tokio::test]
     async fn written_file_has_contents_mode_and_nothing_left_beside_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("ca.key");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("ca.key");
         write(&path, b"old".to_vec(), Attributes::mode(0o644))
             .await
             .unwrap();
@@ -350,22 +350,22 @@ mod tests {
             .unwrap();
         let facts = facts(&path).await.unwrap().unwrap();
         assert_eq!(facts.sha256, digest::of_bytes(b"abc"));
-        assert_eq!((facts.mode, facts.size, facts.folder), (0o600, 3, false));
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!((facts.mode, facts.size, facts.directory), (0o600, 3, false));
+        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1);
     }
 
     #[tokio::test]
     async fn leftover_of_a_killed_writer_is_removed_by_the_next() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::write(folder.path().join(".spec.999999999-00ff.tmp"), "half").unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(".spec.999999999-00ff.tmp"), "half").unwrap();
         write(
-            folder.path().join("spec"),
+            directory.path().join("spec"),
             b"x".to_vec(),
             Attributes::mode(0o600),
         )
         .await
         .unwrap();
-        let names: Vec<_> = fs::read_dir(folder.path())
+        let names: Vec<_> = fs::read_dir(directory.path())
             .unwrap()
             .map(|e| e.unwrap().file_name())
             .collect();
@@ -373,13 +373,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn folder_that_is_too_open_is_closed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a/b/pki");
+    async fn directory_that_is_too_open_is_closed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("a/b/pki");
         ensure_dir(&path, Attributes::mode(0o755)).await.unwrap();
         ensure_dir(&path, Attributes::mode(0o700)).await.unwrap();
         let found = facts(&path).await.unwrap().unwrap();
-        assert_eq!((found.mode, found.folder), (0o700, true));
+        assert_eq!((found.mode, found.directory), (0o700, true));
     }
 
     #[tokio::test]
@@ -401,14 +401,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn symlink_in_place_of_a_folder_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("pki");
+    async fn symlink_in_place_of_a_directory_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("pki");
         std::os::unix::fs::symlink("/tmp", &path).unwrap();
         let error = ensure_dir(&path, Attributes::mode(0o700))
             .await
             .unwrap_err();
-        assert!(matches!(error, HostError::NotAFolder { .. }), "{error}");
+        assert!(matches!(error, HostError::NotADirectory { .. }), "{error}");
     }
 
     #[tokio::test]
@@ -420,8 +420,8 @@ mod tests {
 
     #[tokio::test]
     async fn missing_and_oversized_files_are_told_apart() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("manifest.json");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("manifest.json");
         assert_eq!(read(&path, 4).await.unwrap(), None);
         fs::write(&path, "12345").unwrap();
         let error = read(&path, 4).await.unwrap_err();

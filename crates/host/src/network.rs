@@ -99,9 +99,9 @@ mod tests {
     }
 
     #[test]
-    fn disk_space_of_a_folder_to_come_is_that_of_its_parent() {
-        let folder = tempfile::tempdir().unwrap();
-        let space = disk_space(&folder.path().join("not/yet")).unwrap();
+    fn disk_space_of_a_directory_to_come_is_that_of_its_parent() {
+        let directory = tempfile::tempdir().unwrap();
+        let space = disk_space(&directory.path().join("not/yet")).unwrap();
         assert!(space.total > 0 && space.free <= space.total);
     }
 }

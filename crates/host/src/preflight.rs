@@ -44,7 +44,7 @@ pub struct Seen {
     pub users: UserFacts,
 }
 
-/// Looks at the machine whose root is that folder: `/`, or in a test another one. Processes and the kernel are those
+/// Looks at the machine whose root is that directory: `/`, or in a test another one. Processes and the kernel are those
 /// that there are.
 pub async fn look(machine: PathBuf) -> Seen {
     offload(move || Seen {
@@ -71,9 +71,9 @@ fn shown(machine: &Path, path: &Path) -> String {
     Path::new("/").join(below).display().to_string()
 }
 
-/// The files of a folder, by name; none if it is not there.
-fn files_of(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+/// The files of a directory, by name; none if it is not there.
+fn files_of(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut files: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     files.sort();
     files

@@ -41,8 +41,8 @@ fn sleeper(digest: &str) -> ProcessSpec {
     }
 }
 
-async fn open(folder: &Path) -> Processes {
-    Processes::open(&folder.join("state"), &folder.join("log"))
+async fn open(directory: &Path) -> Processes {
+    Processes::open(&directory.join("state"), &directory.join("log"))
         .await
         .unwrap()
 }
@@ -67,9 +67,9 @@ async fn until(processes: &Processes, wanted: impl Fn(&ProcessFact) -> bool) -> 
         .expect("the awaited fact")
 }
 
-/// Living processes that carry the mark of the records in `folder`, session leaders alone.
-fn leaders(folder: &Path) -> Vec<u32> {
-    let id = fs::read_to_string(folder.join("state/processes/id")).unwrap();
+/// Living processes that carry the mark of the records in `directory`, session leaders alone.
+fn leaders(directory: &Path) -> Vec<u32> {
+    let id = fs::read_to_string(directory.join("state/processes/id")).unwrap();
     let mark = format!("KHACTL_SUPERVISOR={id}");
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc").unwrap().flatten() {
@@ -93,43 +93,43 @@ fn leaders(folder: &Path) -> Vec<u32> {
 }
 
 /// Waits until the process that runs, if one does, shows its marks: they come with the end of its exec.
-async fn until_marked(processes: &Processes, folder: &Path) {
+async fn until_marked(processes: &Processes, directory: &Path) {
     let deadline = clock::monotonic() + PATIENCE;
-    let unmarked = |fact: &ProcessFact| fact.running && !leaders(folder).contains(&fact.pid);
+    let unmarked = |fact: &ProcessFact| fact.running && !leaders(directory).contains(&fact.pid);
     while processes.facts().get(&ETCD).is_some_and(unmarked) {
         assert!(clock::monotonic() < deadline, "it shows no marks");
         tokio::task::yield_now().await;
     }
 }
 
-fn log(folder: &Path) -> String {
-    fs::read_to_string(folder.join("log/etcd.log")).unwrap_or_default()
+fn log(directory: &Path) -> String {
+    fs::read_to_string(directory.join("log/etcd.log")).unwrap_or_default()
 }
 
 /// Waits for what a script writes.
-async fn until_logged(folder: &Path, text: &str) {
-    let mut follow = khactl_host::logs::follow(&folder.join("log"), "etcd").unwrap();
+async fn until_logged(directory: &Path, text: &str) {
+    let mut follow = khactl_host::logs::follow(&directory.join("log"), "etcd").unwrap();
     let found = async {
-        while !log(folder).contains(text) {
+        while !log(directory).contains(text) {
             follow.next().await.unwrap();
         }
     };
     tokio::time::timeout(PATIENCE, found)
         .await
-        .unwrap_or_else(|_| panic!("{text} in {}", log(folder)));
+        .unwrap_or_else(|_| panic!("{text} in {}", log(directory)));
 }
 
 #[tokio::test]
 async fn a_start_is_known_from_before_its_process_exists_until_the_facts_tell_of_it() {
-    let folder = tempfile::tempdir().unwrap();
-    let processes = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
     processes.ensure(shell("exit 3", "a")).await.unwrap();
     let ended = until(&processes, |fact| fact.exit.is_some()).await;
     assert_eq!(processes.starting(ETCD), None);
 
     // A start that takes long, wherever in it.
-    let lock = fs::File::open(folder.path().join("state/processes/start.lock")).unwrap();
+    let lock = fs::File::open(directory.path().join("state/processes/start.lock")).unwrap();
     flock(&lock, FlockOperation::LockExclusive).unwrap();
     let starting = {
         let processes = processes.clone();
@@ -153,8 +153,8 @@ async fn a_start_is_known_from_before_its_process_exists_until_the_facts_tell_of
 
 #[tokio::test]
 async fn process_is_started_once_and_replaced_when_its_digest_changes() {
-    let folder = tempfile::tempdir().unwrap();
-    let processes = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
     assert_eq!(
         processes.ensure(sleeper("a")).await.unwrap(),
@@ -174,8 +174,8 @@ async fn process_is_started_once_and_replaced_when_its_digest_changes() {
     let second = fact(&processes);
     assert_ne!(second.pid, first.pid);
     assert_eq!((second.digest.as_str(), second.quick_exits), ("b", 0));
-    until_marked(&processes, folder.path()).await;
-    assert_eq!(leaders(folder.path()), [second.pid]);
+    until_marked(&processes, directory.path()).await;
+    assert_eq!(leaders(directory.path()), [second.pid]);
     processes.stop(ETCD, PATIENCE).await.unwrap();
     let stopped = fact(&processes);
     assert!(!stopped.running);
@@ -184,9 +184,9 @@ async fn process_is_started_once_and_replaced_when_its_digest_changes() {
 }
 
 #[tokio::test]
-async fn process_has_its_own_session_environment_folder_and_log() {
-    let folder = tempfile::tempdir().unwrap();
-    let processes = open(folder.path()).await;
+async fn process_has_its_own_session_environment_directory_and_log() {
+    let directory = tempfile::tempdir().unwrap();
+    let processes = open(directory.path()).await;
     processes.adopt_all("prod").await.unwrap();
     let mut spec = shell(
         "pwd; env; echo to stderr >&2; ls /proc/$$/fd | tr '\\n' ' '; echo; sleep 600 & wait",
@@ -194,8 +194,8 @@ async fn process_has_its_own_session_environment_folder_and_log() {
     );
     spec.env = vec![("GOMAXPROCS".to_owned(), "1".to_owned())];
     processes.ensure(spec).await.unwrap();
-    until_logged(folder.path(), "0 1 2 ").await;
-    let log = log(folder.path());
+    until_logged(directory.path(), "0 1 2 ").await;
+    let log = log(directory.path());
     assert!(log.starts_with("/\n"), "{log}");
     assert!(
         log.contains("GOMAXPROCS=1") && log.contains("to stderr"),
@@ -209,20 +209,20 @@ async fn process_has_its_own_session_environment_folder_and_log() {
         !log.contains("CARGO"),
         "the supervisor's environment is not passed on: {log}"
     );
-    assert_eq!(leaders(folder.path()), [fact(&processes).pid]);
+    assert_eq!(leaders(directory.path()), [fact(&processes).pid]);
     processes.stop(ETCD, PATIENCE).await.unwrap();
 }
 
 #[tokio::test]
 async fn stop_kills_grandchildren_that_ignore_sigterm() {
-    let folder = tempfile::tempdir().unwrap();
-    let processes = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
     // The grandchild has no mark in its environment: its session alone shows whose it is.
     let script = "trap '' TERM; env -i /bin/sh -c 'trap \"\" TERM; echo pid $$; while :; do sleep 1; done' & wait; wait";
     processes.ensure(shell(script, "a")).await.unwrap();
-    until_logged(folder.path(), "pid ").await;
-    let grandchild: u32 = log(folder.path())
+    until_logged(directory.path(), "pid ").await;
+    let grandchild: u32 = log(directory.path())
         .trim()
         .trim_start_matches("pid ")
         .parse()
@@ -238,8 +238,8 @@ async fn stop_kills_grandchildren_that_ignore_sigterm() {
 
 #[tokio::test]
 async fn quick_ends_are_counted_with_their_codes() {
-    let folder = tempfile::tempdir().unwrap();
-    let processes = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
     for ends in 1..=3 {
         processes.ensure(shell("exit 7", "a")).await.unwrap();
@@ -257,7 +257,7 @@ async fn quick_ends_are_counted_with_their_codes() {
     processes.stop(ETCD, PATIENCE).await.unwrap();
     processes.ensure(shell("exit 7", "a")).await.unwrap();
     until(&processes, |fact| !fact.running).await;
-    let again = open(folder.path()).await;
+    let again = open(directory.path()).await;
     again.adopt_all("c").await.unwrap();
     assert_eq!(
         fact(&again).quick_exits,
@@ -268,8 +268,8 @@ async fn quick_ends_are_counted_with_their_codes() {
 
 #[tokio::test]
 async fn ends_with_other_arguments_are_counted_anew() {
-    let folder = tempfile::tempdir().unwrap();
-    let processes = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
     for (digest, ends) in [("a", 1), ("a", 2), ("b", 1), ("a", 1)] {
         let before = processes.facts().remove(&ETCD).map_or(0, |fact| fact.pid);
@@ -285,8 +285,8 @@ async fn ends_with_other_arguments_are_counted_anew() {
 
 #[tokio::test]
 async fn hung_process_is_ended_although_it_hears_nothing_and_its_end_counts() {
-    let folder = tempfile::tempdir().unwrap();
-    let processes = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
     processes.ensure(sleeper("a")).await.unwrap();
     let pid = fact(&processes).pid;
@@ -318,11 +318,11 @@ async fn hung_process_is_ended_although_it_hears_nothing_and_its_end_counts() {
 
 #[tokio::test]
 async fn program_that_cannot_be_started_is_an_error_and_a_fact() {
-    let folder = tempfile::tempdir().unwrap();
-    let processes = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
     let mut spec = shell("", "a");
-    spec.program = folder.path().join("no-such-program");
+    spec.program = directory.path().join("no-such-program");
     let error = processes.ensure(spec).await.unwrap_err();
     assert!(matches!(error, HostError::Spawn { .. }), "{error}");
     let fact = fact(&processes);
@@ -332,14 +332,14 @@ async fn program_that_cannot_be_started_is_an_error_and_a_fact() {
 
 #[tokio::test]
 async fn adopted_process_is_watched_and_its_end_known_as_far_as_the_kernel_tells() {
-    let folder = tempfile::tempdir().unwrap();
-    let before = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let before = open(directory.path()).await;
     before.adopt_all("c").await.unwrap();
     before.ensure(sleeper("a")).await.unwrap();
     let known = fact(&before);
     drop(before);
 
-    let after = open(folder.path()).await;
+    let after = open(directory.path()).await;
     assert_eq!(after.adopt_all("c").await.unwrap(), [ETCD]);
     assert_eq!(
         after.adopt_all("c").await.unwrap(),
@@ -368,18 +368,18 @@ async fn adopted_process_is_watched_and_its_end_known_as_far_as_the_kernel_tells
 
 #[tokio::test]
 async fn a_process_of_another_cluster_is_neither_adopted_nor_ended() {
-    let folder = tempfile::tempdir().unwrap();
-    let theirs = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let theirs = open(directory.path()).await;
     theirs.adopt_all("theirs").await.unwrap();
     theirs.ensure(sleeper("a")).await.unwrap();
     let foreign = PidFd::open(fact(&theirs).pid).unwrap();
     drop(theirs);
 
-    let ours = open(folder.path()).await;
+    let ours = open(directory.path()).await;
     assert_eq!(ours.adopt_all("ours").await.unwrap(), []);
     assert!(ours.facts().is_empty(), "its record is not ours either");
     // The first time it is known by its record, later by its marks alone.
-    for supervisor in [ours, open(folder.path()).await] {
+    for supervisor in [ours, open(directory.path()).await] {
         assert_eq!(supervisor.adopt_all("ours").await.unwrap(), []);
         assert_eq!(
             supervisor.ensure(sleeper("a")).await.unwrap(),
@@ -391,7 +391,7 @@ async fn a_process_of_another_cluster_is_neither_adopted_nor_ended() {
     }
 
     // Who cleans the host ends whatever was started with these records.
-    let cleaner = open(folder.path()).await;
+    let cleaner = open(directory.path()).await;
     assert_eq!(cleaner.adopt_all("").await.unwrap(), [ETCD]);
     cleaner.stop(ETCD, PATIENCE).await.unwrap();
     assert!(foreign.has_ended().unwrap());
@@ -399,16 +399,16 @@ async fn a_process_of_another_cluster_is_neither_adopted_nor_ended() {
 
 #[tokio::test]
 async fn a_process_that_runs_another_program_than_it_was_started_from_is_replaced() {
-    let folder = tempfile::tempdir().unwrap();
-    let before = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let before = open(directory.path()).await;
     before.adopt_all("c").await.unwrap();
     let script = "trap 'exec sleep 600' USR1; echo waits; while :; do sleep 0.05; done";
     before.ensure(shell(script, "a")).await.unwrap();
-    until_logged(folder.path(), "waits").await;
+    until_logged(directory.path(), "waits").await;
     let known = fact(&before);
     drop(before);
 
-    let same = open(folder.path()).await;
+    let same = open(directory.path()).await;
     assert_eq!(same.adopt_all("c").await.unwrap(), [ETCD]);
     assert_eq!(fact(&same), known, "it is what was started");
     drop(same);
@@ -420,7 +420,7 @@ async fn a_process_that_runs_another_program_than_it_was_started_from_is_replace
         assert!(clock::monotonic() < deadline, "it goes on as it was");
         tokio::task::yield_now().await;
     }
-    let after = open(folder.path()).await;
+    let after = open(directory.path()).await;
     assert_eq!(after.adopt_all("c").await.unwrap(), [ETCD]);
     assert_eq!(
         (fact(&after).pid, fact(&after).digest.as_str()),
@@ -429,23 +429,23 @@ async fn a_process_that_runs_another_program_than_it_was_started_from_is_replace
     assert_eq!(after.ensure(sleeper("a")).await.unwrap(), Ensured::Replaced);
     let next = fact(&after);
     assert_eq!((next.digest.as_str(), next.quick_exits), ("a", 0));
-    until_marked(&after, folder.path()).await;
-    assert_eq!(leaders(folder.path()), [next.pid]);
+    until_marked(&after, directory.path()).await;
+    assert_eq!(leaders(directory.path()), [next.pid]);
     after.stop(ETCD, PATIENCE).await.unwrap();
 }
 
 #[tokio::test]
 async fn process_whose_record_is_lost_is_found_by_its_mark() {
-    let folder = tempfile::tempdir().unwrap();
-    let before = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let before = open(directory.path()).await;
     before.adopt_all("c").await.unwrap();
     before.ensure(sleeper("a")).await.unwrap();
     let known = fact(&before);
-    until_marked(&before, folder.path()).await;
+    until_marked(&before, directory.path()).await;
     drop(before);
     for damage in ["{ half", ""] {
-        fs::write(folder.path().join("state/processes/etcd.json"), damage).unwrap();
-        let after = open(folder.path()).await;
+        fs::write(directory.path().join("state/processes/etcd.json"), damage).unwrap();
+        let after = open(directory.path()).await;
         assert_eq!(after.adopt_all("c").await.unwrap(), [ETCD]);
         assert_eq!(
             (fact(&after).pid, fact(&after).digest.as_str()),
@@ -453,29 +453,29 @@ async fn process_whose_record_is_lost_is_found_by_its_mark() {
             "on a full disk it goes on as well"
         );
     }
-    let after = open(folder.path()).await;
+    let after = open(directory.path()).await;
     after.adopt_all("c").await.unwrap();
     after.stop(ETCD, PATIENCE).await.unwrap();
-    assert!(leaders(folder.path()).is_empty());
+    assert!(leaders(directory.path()).is_empty());
 }
 
 #[tokio::test]
 async fn record_of_an_earlier_boot_names_no_process_of_this_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let before = open(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let before = open(directory.path()).await;
     before.adopt_all("c").await.unwrap();
     before.ensure(shell("exit 1", "a")).await.unwrap();
     until(&before, |fact| !fact.running).await;
     drop(before);
     // Its number now belongs to this test, which must not be taken for it.
-    let path = folder.path().join("state/processes/etcd.json");
+    let path = directory.path().join("state/processes/etcd.json");
     let mut record: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     record["boot"] = "another".into();
     record["pid"] = std::process::id().into();
     record["exit"] = serde_json::Value::Null;
     fs::write(&path, record.to_string()).unwrap();
 
-    let after = open(folder.path()).await;
+    let after = open(directory.path()).await;
     assert_eq!(after.adopt_all("c").await.unwrap(), []);
     let fact = fact(&after);
     assert!(!fact.running && fact.quick_exits == 0);
@@ -483,8 +483,8 @@ async fn record_of_an_earlier_boot_names_no_process_of_this_one() {
 }
 
 /// The supervisor that is killed: starts, replaces and stops one process as fast as it can.
-async fn supervise_until_killed(folder: &Path) -> ! {
-    let processes = open(folder).await;
+async fn supervise_until_killed(directory: &Path) -> ! {
+    let processes = open(directory).await;
     processes.adopt_all("c").await.unwrap();
     println!("supervising");
     for round in 0_u64.. {
@@ -498,12 +498,12 @@ async fn supervise_until_killed(folder: &Path) -> ! {
 
 #[tokio::test]
 async fn killed_supervisor_leaves_no_unknown_process() {
-    const FOLDER: &str = "KHACTL_TEST_SUPERVISE";
+    const DIRECTORY: &str = "KHACTL_TEST_SUPERVISE";
     const NAME: &str = "killed_supervisor_leaves_no_unknown_process";
-    if let Some(folder) = std::env::var_os(FOLDER) {
-        supervise_until_killed(Path::new(&folder)).await;
+    if let Some(directory) = std::env::var_os(DIRECTORY) {
+        supervise_until_killed(Path::new(&directory)).await;
     }
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let mut alive = 0;
     for round in 0..100_u64 {
         // On a busy machine the supervisor is slower, so later rounds give it more time.
@@ -513,7 +513,7 @@ async fn killed_supervisor_leaves_no_unknown_process() {
         let window_ns = 60_000_000 * round.saturating_sub(10).max(1);
         let mut supervisor = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", NAME, "--nocapture"])
-            .env(FOLDER, folder.path())
+            .env(DIRECTORY, directory.path())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -532,10 +532,10 @@ async fn killed_supervisor_leaves_no_unknown_process() {
         supervisor.kill().unwrap();
         supervisor.wait().unwrap();
 
-        let processes = open(folder.path()).await;
+        let processes = open(directory.path()).await;
         let adopted = processes.adopt_all("c").await.unwrap();
-        until_marked(&processes, folder.path()).await;
-        let leaders = leaders(folder.path());
+        until_marked(&processes, directory.path()).await;
+        let leaders = leaders(directory.path());
         assert!(
             leaders.len() <= 1,
             "round {round}, after {nanos} ns: {leaders:?}"
@@ -554,8 +554,8 @@ async fn killed_supervisor_leaves_no_unknown_process() {
         alive > 0,
         "no kill fell into a moment at which a process ran"
     );
-    let processes = open(folder.path()).await;
+    let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
     processes.stop(ETCD, PATIENCE).await.unwrap();
-    assert!(leaders(folder.path()).is_empty());
+    assert!(leaders(directory.path()).is_empty());
 }

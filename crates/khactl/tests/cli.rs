@@ -456,13 +456,13 @@ fn transferred(host: &str) -> Result<Response<TransferResponse>, Status> {
 
 /// The fake behind a socket; it ends with the value.
 struct Bench {
-    folder: TempDir,
+    directory: TempDir,
     _runtime: tokio::runtime::Runtime,
 }
 
 impl Bench {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -470,7 +470,7 @@ impl Bench {
             .unwrap();
         let listener = {
             let _inside = runtime.enter();
-            UnixListener::bind(folder.path().join("khad.sock")).unwrap()
+            UnixListener::bind(directory.path().join("khad.sock")).unwrap()
         };
         runtime.spawn(
             tonic::transport::Server::builder()
@@ -478,12 +478,12 @@ impl Bench {
                 .serve_with_incoming(UnixListenerStream::new(listener)),
         );
         Self {
-            folder,
+            directory,
             _runtime: runtime,
         }
     }
 
-    /// Runs `khactl` against the fake, in the folder; gives stdout, stderr and the exit code as
+    /// Runs `khactl` against the fake, in the directory; gives stdout, stderr and the exit code as
     /// people see them.
     fn khactl(&self, line: &str) -> String {
         self.shown(&self.raw(line))
@@ -497,21 +497,21 @@ impl Bench {
         Command::new(env!("CARGO_BIN_EXE_khactl"))
             .args(["--socket", socket])
             .args(line.split_whitespace())
-            .current_dir(self.folder.path())
+            .current_dir(self.directory.path())
             .env_remove("KHACTL_TOKEN")
             .output()
             .unwrap()
     }
 
     fn shown(&self, output: &Output) -> String {
-        let folder = self.folder.path().display().to_string();
+        let directory = self.directory.path().display().to_string();
         let text = format!(
             "{}--- stderr\n{}--- exit {}",
             String::from_utf8_lossy(&output.stdout),
             String::from_utf8_lossy(&output.stderr),
             output.status.code().unwrap()
         );
-        without_times(&text.replace(&folder, "FOLDER"))
+        without_times(&text.replace(&directory, "FOLDER"))
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -519,7 +519,7 @@ impl Bench {
     }
 
     fn path(&self, name: &str) -> std::path::PathBuf {
-        Path::new(self.folder.path()).join(name)
+        Path::new(self.directory.path()).join(name)
     }
 }
 
@@ -668,7 +668,7 @@ fn a_spec_is_read_from_standard_input() {
     bench.write("spec.yaml", "good");
     let output = Command::new(env!("CARGO_BIN_EXE_khactl"))
         .args(["--socket", "khad.sock", "init", "-f", "-"])
-        .current_dir(bench.folder.path())
+        .current_dir(bench.directory.path())
         // A mirror in the environment does not conflict with -f.
         .env("KHACTL_MIRROR", bench.path("mirror"))
         .stdin(std::fs::File::open(bench.path("spec.yaml")).unwrap())
@@ -781,7 +781,7 @@ fn closed_output_is_no_failure() {
     let bench = Bench::new();
     let mut child = Command::new(env!("CARGO_BIN_EXE_khactl"))
         .args(["completion", "bash"])
-        .current_dir(bench.folder.path())
+        .current_dir(bench.directory.path())
         .stdout(std::process::Stdio::piped())
         .stderr(std::process::Stdio::piped())
         .spawn()
@@ -802,7 +802,7 @@ fn probe_prints_a_sample_for_each_connection_until_its_input_closes() {
         command
             .args(["lab", "probe", "--every-ms", "1", "--target"])
             .arg(target.to_string())
-            .current_dir(bench.folder.path());
+            .current_dir(bench.directory.path());
         Measurement::start(command).unwrap()
     };
     let open = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

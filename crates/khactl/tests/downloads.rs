@@ -46,8 +46,8 @@ impl Site {
         site
     }
 
-    fn authority(&self, folder: &Path) -> String {
-        let file = folder.join("authority.pem");
+    fn authority(&self, directory: &Path) -> String {
+        let file = directory.join("authority.pem");
         std::fs::write(&file, &self.authority_pem).unwrap();
         file.display().to_string()
     }
@@ -108,7 +108,7 @@ fn answer(
 }
 
 /// The code of the error that ends it.
-fn create(folder: &Path, from: &str, environment: &[(&str, &str)]) -> String {
+fn create(directory: &Path, from: &str, environment: &[(&str, &str)]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_khactl"));
     for name in ["ALL_PROXY", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"] {
         command.env_remove(name).env_remove(name.to_lowercase());
@@ -125,7 +125,7 @@ fn create(folder: &Path, from: &str, environment: &[(&str, &str)]) -> String {
         ])
         .env_remove("SSL_CERT_DIR")
         .envs(environment.iter().copied())
-        .current_dir(folder)
+        .current_dir(directory)
         .output()
         .unwrap();
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -136,11 +136,12 @@ fn create(folder: &Path, from: &str, environment: &[(&str, &str)]) -> String {
 
 #[test]
 fn proxy_and_authorities_are_those_of_the_environment() {
-    let folder = tempfile::tempdir().unwrap();
-    let ended = |from: &str, environment: &[(&str, &str)]| create(folder.path(), from, environment);
+    let directory = tempfile::tempdir().unwrap();
+    let ended =
+        |from: &str, environment: &[(&str, &str)]| create(directory.path(), from, environment);
     let (site, stranger) = (Site::start(), Site::start());
     let proxy = format!("http://{}", site.address);
-    let believed = site.authority(folder.path());
+    let believed = site.authority(directory.path());
 
     let through = [
         ("HTTPS_PROXY", proxy.as_str()),

@@ -102,7 +102,7 @@ pub(crate) fn remove_empty(path: &Path) -> Result<()> {
     deadline::until("the cgroup is empty", SETTLE, gone)
 }
 
-/// Folders only: a cgroup's files go with it. True when nothing is left.
+/// Directories only: a cgroup's files go with it. True when nothing is left.
 fn remove_tree(path: &Path) -> bool {
     if let Ok(entries) = fs::read_dir(path) {
         for entry in entries.flatten() {

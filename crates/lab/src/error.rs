@@ -134,12 +134,12 @@ pub enum LabError {
         /// What it said.
         output: String,
     },
-    /// A file or folder of the lab.
+    /// A file or directory of the lab.
     #[error("cannot {action} {path}", path = path.display())]
     File {
         /// What was being done.
         action: &'static str,
-        /// The file or folder.
+        /// The file or directory.
         path: PathBuf,
         /// Why.
         #[source]

@@ -24,9 +24,9 @@ use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
 use crate::cgroup::HostCgroup;
+use crate::directories::{Directories, directory};
 use crate::error::{LabError, Result};
 use crate::first_process::FirstProcess;
-use crate::folders::{Folders, folder};
 use crate::layout::{HostLayout, Role};
 use crate::node::{self, Nodes};
 use crate::processes::{Process, all_in, identity};
@@ -34,7 +34,7 @@ use crate::programs::{PROGRAMS_DIR, Programs};
 use crate::switch::Switch;
 use crate::{deadline, tool};
 
-/// Where a host's own folders are mounted; the machine gets them empty.
+/// Where a host's own directories are mounted; the machine gets them empty.
 const MOUNT_POINTS: [&str; 4] = [
     "/var/lib/khactl",
     "/var/log/khactl",
@@ -67,7 +67,7 @@ pub enum Power {
 #[derive(Debug, Clone)]
 pub struct LabHost {
     layout: HostLayout,
-    folders: Folders,
+    directories: Directories,
     state_dir: PathBuf,
     switch: Switch,
     programs: Arc<Programs>,
@@ -84,7 +84,7 @@ impl LabHost {
         nodes: Option<Nodes>,
     ) -> Self {
         Self {
-            folders: Folders::new(&layout.disk),
+            directories: Directories::new(&layout.disk),
             layout,
             state_dir: state_dir.to_owned(),
             switch: switch.clone(),
@@ -110,20 +110,20 @@ impl LabHost {
 
     /// Its `/var/lib/khactl`, as a path on the machine.
     pub fn data_dir(&self) -> PathBuf {
-        self.folders.data()
+        self.directories.data()
     }
 
     /// Its `/var/log/khactl`, as a path on the machine.
     pub fn log_dir(&self) -> PathBuf {
-        self.folders.log()
+        self.directories.log()
     }
 
     /// Its `/etc/khactl`, as a path on the machine.
     pub fn etc_dir(&self) -> PathBuf {
-        self.folders.etc()
+        self.directories.etc()
     }
 
-    /// Its root folder with all its mounts, as a path on the machine; for as long as it is on.
+    /// Its root directory with all its mounts, as a path on the machine; for as long as it is on.
     pub fn root_dir(&self) -> Result<PathBuf> {
         Ok(PathBuf::from(format!("/proc/{}/root", self.init()?.pid())))
     }
@@ -157,15 +157,15 @@ impl LabHost {
         }
     }
 
-    /// Power, link and folders, without an agent. Nothing happens on a host that is on.
+    /// Power, link and directories, without an agent. Nothing happens on a host that is on.
     pub fn boot(&self) -> Result<()> {
         if self.init().is_ok() {
             return Ok(());
         }
         self.kill()?;
-        self.folders.create()?;
+        self.directories.create()?;
         for point in MOUNT_POINTS {
-            folder(Path::new(point), 0o755)?;
+            directory(Path::new(point), 0o755)?;
         }
         tool::run("ip", &["netns", "add", &self.layout.netns])?;
         self.switch.plug(&self.layout)?;

@@ -11,8 +11,8 @@ use std::time::Duration;
 use rustix::process::{Signal, geteuid};
 
 use crate::cgroup::HostCgroup;
+use crate::directories::{directory, remove};
 use crate::error::{LabError, Result};
-use crate::folders::{folder, remove};
 use crate::host::LabHost;
 use crate::layout::{self, NETNS_DIR, Role, hosts_of, netns_prefix, state_dir};
 use crate::name::LabName;
@@ -36,9 +36,9 @@ pub struct LabOptions {
     /// The result of [`crate::NodePrograms::fetch`]. With it, workers and control-plane hosts run containerd and are ready for
     /// `kubeadm join`; the kubelet of a control-plane host registers with the control-plane taint.
     pub node_programs: Option<PathBuf>,
-    /// The folder with `khad`, `khavip` and `khactl`. Without it hosts boot without an agent.
+    /// The directory with `khad`, `khavip` and `khactl`. Without it hosts boot without an agent.
     pub programs_dir: Option<PathBuf>,
-    /// The bundle's folder; hosts see it as [`Lab::bundle_inside`].
+    /// The bundle's directory; hosts see it as [`Lab::bundle_inside`].
     pub bundle: Option<PathBuf>,
     /// Further arguments for every `khad`.
     pub agent_args: Vec<String>,
@@ -111,7 +111,7 @@ impl Lab {
             programs,
             owner,
         };
-        folder(&state_dir(&name), 0o755)?;
+        directory(&state_dir(&name), 0o755)?;
         state.write()?;
         // From here on dropping the value cleans up after a step that fails.
         let mut lab = Self::assemble(state, layouts);

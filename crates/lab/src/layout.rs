@@ -29,7 +29,7 @@ const OBSERVER_OCTET: u8 = 201;
 const FIRST_HOST_OCTET: u8 = 11;
 const FIRST_WORKER_OCTET: u8 = 151;
 
-/// Namespaces made by name lie here (the folder of `ip netns`).
+/// Namespaces made by name lie here (the directory of `ip netns`).
 pub(crate) const NETNS_DIR: &str = "/run/netns";
 const STATE_DIR: &str = "/run/khactl-lab";
 const DISK_DIR: &str = "/var/lib/khactl-lab";
@@ -60,7 +60,7 @@ pub struct HostLayout {
     pub netns: String,
     /// The same through every boot, as a network card's is.
     pub mac: String,
-    /// Its disk: folders that outlive a power cut.
+    /// Its disk: directories that outlive a power cut.
     pub disk: PathBuf,
 }
 
@@ -132,7 +132,7 @@ pub(crate) fn state_dir(lab: &LabName) -> PathBuf {
     labs_dir().join(lab.as_str())
 }
 
-/// Where every lab of this machine has its state folder.
+/// Where every lab of this machine has its state directory.
 pub(crate) fn labs_dir() -> PathBuf {
     PathBuf::from(STATE_DIR)
 }

@@ -17,7 +17,7 @@
 //! Workers `w1`, `w2`, … start at 10.77.0.151. With [`LabOptions::node_programs`], workers and control-plane hosts can
 //! join a cluster as Kubernetes nodes.
 //!
-//! What it never does: touch the machine's own network, `/etc` or khactl's folders. It leaves
+//! What it never does: touch the machine's own network, `/etc` or khactl's directories. It leaves
 //! three empty mount points there (`/var/lib/khactl`, `/var/log/khactl`, `/run/khactl`) and
 //! `/opt/khactl`, which a package would make too.
 //!
@@ -26,9 +26,9 @@
 
 mod cgroup;
 mod deadline;
+mod directories;
 mod error;
 mod first_process;
-mod folders;
 mod host;
 mod lab;
 mod layout;

@@ -1,4 +1,4 @@
-//! The name of a lab: part of namespace, cgroup and folder names, so it is narrow.
+//! The name of a lab: part of namespace, cgroup and directory names, so it is narrow.
 
 use std::fmt;
 use std::str::FromStr;

@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 /// `khad`, `khavip` and `khactl` inside a host.
 pub const PROGRAMS_DIR: &str = "/opt/khactl/bin";
 
-/// The bundles inside a host; each keeps the name of its folder on the machine.
+/// The bundles inside a host; each keeps the name of its directory on the machine.
 pub const BUNDLES_DIR: &str = "/opt/khactl/bundles";
 
 /// What of the machine's files a lab shows to its hosts, read-only for all that matters: the
 /// users of the components cannot reach a bundle that lies under somebody's home.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Programs {
-    /// The folder with `khad`, `khavip` and `khactl`.
+    /// The directory with `khad`, `khavip` and `khactl`.
     pub(crate) dir: Option<PathBuf>,
-    /// The folder of one bundle.
+    /// The directory of one bundle.
     pub(crate) bundle: Option<PathBuf>,
     /// The binaries and images of Kubernetes nodes.
     #[serde(default)]

@@ -408,7 +408,7 @@ pub struct SetEtcdStage {
     pub member_id: u64,
     /// `name=url,…` for the member's first start; kept when empty.
     pub initial_cluster: String,
-    /// Its data folder has been in service: from now on an empty one is a loss.
+    /// Its data directory has been in service: from now on an empty one is a loss.
     pub started: bool,
 }
 

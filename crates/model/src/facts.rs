@@ -10,7 +10,7 @@ use crate::etcd::{Defragmented, EtcdHealth};
 /// Everything a plan may know of its own host. Times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
-    /// Files below khactl's folders, by path.
+    /// Files below khactl's directories, by path.
     pub files: BTreeMap<String, FileFact>,
     /// Leaves with their keys present on this host, by `khactl_pki::LeafKind` name.
     pub leaves: BTreeMap<String, LeafFact>,
@@ -24,7 +24,7 @@ pub struct Facts {
     pub strangers: BTreeMap<ComponentName, String>,
     /// What the probes of each component that is probed have come to.
     pub probes: BTreeMap<ComponentName, ProbeFact>,
-    /// etcd's data folder holds a member.
+    /// etcd's data directory holds a member.
     pub etcd_data: bool,
     /// The [`crate::state::EtcdMember::generation`] of the data that etcd would start with.
     #[serde(default)]

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 pub struct CgroupFacts {
     /// Where the unified hierarchy is mounted; `None`: it is not.
     pub unified: Option<String>,
-    /// Folders can be made there.
+    /// Directories can be made there.
     pub writable: bool,
     /// The controllers that the unified hierarchy has.
     pub controllers: BTreeSet<String>,
@@ -50,8 +50,8 @@ pub struct KernelClock {
 /// How long writes take until the disk has them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SyncFacts {
-    /// The folder in which it was tried.
-    pub folder: String,
+    /// The directory in which it was tried.
+    pub directory: String,
     /// It lies in memory: nothing in it is there after a power cut.
     pub volatile: bool,
     /// How many writes were measured.
@@ -170,8 +170,8 @@ pub struct UserFacts {
 /// What a bundle says that it holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BundleVersions {
-    /// Its folder.
-    pub folder: String,
+    /// Its directory.
+    pub directory: String,
     /// Of Kubernetes.
     pub kubernetes: String,
     /// Of etcd.

@@ -25,7 +25,7 @@ fn now_s() -> i64 {
 }
 
 struct Bench {
-    folder: TempDir,
+    directory: TempDir,
     authorities: Vec<Authority>,
 }
 
@@ -39,7 +39,7 @@ impl Bench {
             })
             .collect();
         Self {
-            folder: TempDir::new().unwrap(),
+            directory: TempDir::new().unwrap(),
             authorities,
         }
     }
@@ -52,7 +52,7 @@ impl Bench {
     }
 
     fn file(&self, name: &str, text: &str) -> PathBuf {
-        let path = self.folder.path().join(name);
+        let path = self.directory.path().join(name);
         std::fs::write(&path, text).unwrap();
         path
     }
@@ -242,8 +242,8 @@ fn a_leaf_read_back_says_what_was_signed() {
 #[test]
 fn a_request_with_foreign_names_gets_none_of_them() {
     let bench = Bench::new();
-    let key = bench.folder.path().join("key.pem");
-    let request = bench.folder.path().join("request.pem");
+    let key = bench.directory.path().join("key.pem");
+    let request = bench.directory.path().join("request.pem");
     let output = openssl(&[
         "req",
         "-new",
@@ -290,7 +290,7 @@ fn requests_of_other_keys_or_with_a_broken_signature_are_refused() {
         ("rsa", "rsa_keygen_bits:2048"),
         ("ec", "ec_paramgen_curve:P-384"),
     ] {
-        let request = bench.folder.path().join("request.pem");
+        let request = bench.directory.path().join("request.pem");
         let output = openssl(&[
             "req",
             "-new",

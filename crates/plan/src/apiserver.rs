@@ -1,5 +1,5 @@
 //! kube-apiserver. It uses its own host's etcd member only, and starts no sooner than that is a
-//! voter whose service is recorded: nothing is acknowledged that a lost data folder could take
+//! voter whose service is recorded: nothing is acknowledged that a lost data directory could take
 //! back unnoticed.
 
 mod args;

@@ -78,7 +78,7 @@ impl<'a> Cx<'a> {
     }
 }
 
-/// The folders of an agent, absolute and without a slash at the end.
+/// The directories of an agent, absolute and without a slash at the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Paths {
     /// What survives a reboot.
@@ -108,7 +108,7 @@ impl Paths {
         format!("{}/pki/{component}", self.data)
     }
 
-    /// etcd's data folder.
+    /// etcd's data directory.
     pub fn etcd_data(&self) -> String {
         format!("{}/etcd", self.data)
     }

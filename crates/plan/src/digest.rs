@@ -5,7 +5,7 @@ use sha2::{Digest, Sha256};
 
 use crate::effect::{ProcessSpec, VipFeed};
 
-/// etcd reads these on an empty data folder only. The first host's member begins with `new` and
+/// etcd reads these on an empty data directory only. The first host's member begins with `new` and
 /// goes on with `existing`: that is no reason to restart it.
 const FIRST_START_ONLY: [&str; 2] = ["--initial-cluster=", "--initial-cluster-state="];
 

@@ -10,8 +10,8 @@ use std::net::{IpAddr, SocketAddr};
 /// One thing to do on this host or, by the leader, in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Make a folder with this mode and owner, or mend it.
-    EnsureFolder {
+    /// Make a directory with this mode and owner, or mend it.
+    EnsureDirectory {
         /// Absolute.
         path: String,
         /// Permission bits.
@@ -180,7 +180,7 @@ pub struct ProcessSpec {
     pub env: Vec<(String, String)>,
     /// The user it runs as; `None`: root.
     pub user: Option<String>,
-    /// The bundle's folder; `None`: beside khad.
+    /// The bundle's directory; `None`: beside khad.
     pub bundle: Option<String>,
 }
 

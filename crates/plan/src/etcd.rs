@@ -1,5 +1,5 @@
 //! This host's etcd member. The leader adds it to the cluster (`membership`); this file only
-//! runs it, and never on an empty data folder that was once in service: such a member has
+//! runs it, and never on an empty data directory that was once in service: such a member has
 //! forgotten what it promised, and a first one would begin an empty cluster.
 
 mod args;
@@ -110,7 +110,7 @@ fn spec(cx: &Cx<'_>) -> ProcessSpec {
     }
 }
 
-/// From now on an empty data folder is a loss.
+/// From now on an empty data directory is a loss.
 fn in_service(cx: &Cx<'_>) -> Command {
     Command::SetEtcdStage(SetEtcdStage {
         host_name: cx.host.name.clone(),

@@ -1,4 +1,4 @@
-//! Folders, certificates, keys and kubeconfigs of this host: made when missing, mended when
+//! Directories, certificates, keys and kubeconfigs of this host: made when missing, mended when
 //! another mode or owner shows, written again when the cluster state says otherwise.
 //!
 //! A plan cannot know the digest of what is sealed. A private half is therefore written together
@@ -34,17 +34,17 @@ impl Component for Pki {
     fn plan(&self, cx: &Cx<'_>) -> Plan {
         let mut wanted = Wanted::of(cx.spec, cx.state, cx.host, cx.paths);
         wanted.pairs.extend(read_keys::pair(cx));
-        if wanted.folders.is_empty() {
+        if wanted.directories.is_empty() {
             return Plan::only(Status::Absent);
         }
         let mut effects: Vec<Effect> = wanted
-            .folders
+            .directories
             .iter()
-            .filter(|folder| !stands(cx, &folder.path, folder.mode, folder.owner))
-            .map(|folder| Effect::EnsureFolder {
-                path: folder.path.clone(),
-                mode: folder.mode,
-                owner: folder.owner,
+            .filter(|directory| !stands(cx, &directory.path, directory.mode, directory.owner))
+            .map(|directory| Effect::EnsureDirectory {
+                path: directory.path.clone(),
+                mode: directory.mode,
+                owner: directory.owner,
             })
             .collect();
         let leaves = leaf::plan(cx, &wanted.leaves);

@@ -1,6 +1,6 @@
 //! The codes of the problems that planning finds; each has a row in `docs/errors.md`.
 
-/// etcd's data folder was in service and holds no member any more.
+/// etcd's data directory was in service and holds no member any more.
 pub const ETCD_DATA_LOST: &str = "KHA3101";
 /// A process ends again and again soon after its start.
 pub const KEEPS_ENDING: &str = "KHA3102";

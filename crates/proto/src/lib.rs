@@ -5,23 +5,13 @@
 pub mod entry;
 
 /// khactl's own messages and services (`/proto/khactl/v1`).
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    clippy::pedantic,
-    reason = "generated code"
-)]
+#[allow(unreachable_pub, clippy::pedantic, reason = "generated code")]
 pub mod v1 {
     tonic::include_proto!("khactl.v1");
 }
 
 /// The part of etcd's API that khactl uses (`/proto/etcd`).
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    clippy::pedantic,
-    reason = "generated code"
-)]
+#[allow(unreachable_pub, clippy::pedantic, reason = "generated code")]
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
 }

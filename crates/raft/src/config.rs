@@ -7,7 +7,7 @@ use std::path::PathBuf;
 pub struct Config {
     /// This member's id, see [`crate::Peer::id`].
     pub node_id: u64,
-    /// Folder of the store, made 0700 if missing. Nothing else may live in it.
+    /// Directory of the store, made 0700 if missing. Nothing else may live in it.
     pub data_dir: PathBuf,
     /// An earlier start has made the store. If it is gone this member does not start: it has promised votes and writes to
     /// the others that it does not know any more.

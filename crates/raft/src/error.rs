@@ -21,7 +21,7 @@ pub enum Error {
          directory is owned by root", path.display()
     )]
     Open {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
         /// RocksDB's or the system's reason.
         source: Box<dyn std::error::Error + Send + Sync>,
@@ -29,7 +29,7 @@ pub enum Error {
     /// The store that was there is not.
     #[error("the Raft store {} is missing or empty", path.display())]
     Lost {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
     },
     /// A leader has found that the store lacks entries which this member had acknowledged.
@@ -41,7 +41,7 @@ pub enum Error {
     /// The store belongs to somebody else.
     #[error("the Raft store {} belongs to {found}, and this agent is {expected}", path.display())]
     Foreign {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
         /// Cluster and node that the store names.
         found: String,
@@ -54,7 +54,7 @@ pub enum Error {
         path.display()
     )]
     Newer {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
         /// Which record.
         what: String,
@@ -64,7 +64,7 @@ pub enum Error {
     /// What is on disk cannot be right.
     #[error("the Raft store {} is damaged: {what}: {reason}", path.display())]
     Damaged {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
         /// Which record.
         what: String,
@@ -74,7 +74,7 @@ pub enum Error {
     /// openraft did not start on what the store holds.
     #[error("cannot start Raft with the store {}", path.display())]
     Start {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
         /// openraft's reason.
         source: Box<dyn std::error::Error + Send + Sync>,
@@ -106,7 +106,7 @@ pub enum Error {
          free space, then try again", path.display()
     )]
     DiskFull {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
         /// Free bytes.
         free: u64,
@@ -116,7 +116,7 @@ pub enum Error {
     /// The free space could not be read.
     #[error("cannot read the free space of {}", path.display())]
     Headroom {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
         /// The system's reason.
         source: std::io::Error,
@@ -191,7 +191,7 @@ pub enum Error {
     /// The store is still in use after shutdown.
     #[error("the Raft store {} did not close within {} ms", path.display(), waited.as_millis())]
     Close {
-        /// The store's folder.
+        /// The store's directory.
         path: PathBuf,
         /// How long was waited.
         waited: Duration,

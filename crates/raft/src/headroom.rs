@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::Error;
 
-/// Watches the file system under one folder.
+/// Watches the file system under one directory.
 #[derive(Debug, Clone)]
 pub(crate) struct Headroom {
     path: PathBuf,
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn room_is_refused_when_the_reserve_would_be_touched() {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         assert!(Headroom::new(dir.path(), 0).check(1).is_ok());
         let full = Headroom::new(dir.path(), u64::MAX).check(1);
         assert!(
@@ -58,9 +58,9 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_folder_is_named() {
+    fn a_missing_directory_is_named() {
         let gone = Headroom::new(Path::new("/nonexistent/raft"), 0).check(1);
-        let text = gone.expect_err("there is no such folder").to_string();
+        let text = gone.expect_err("there is no such directory").to_string();
         assert!(text.contains("/nonexistent/raft"), "{text}");
     }
 }

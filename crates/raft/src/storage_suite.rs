@@ -81,7 +81,7 @@ struct Builder;
 
 impl StoreBuilder<Types, LogStore, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<Types>> {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let (log, machine) = open(&dir).expect("a fresh store");
         Ok((dir, log, machine))
     }
@@ -123,7 +123,7 @@ fn reopen(dir: &TempDir) -> Result<(LogStore, StateMachine), Error> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn vote_log_and_committed_position_survive_a_reopen() {
     let _all_closed = AllClosed;
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let (mut log, machine) = open(&dir).expect("a fresh store");
     let vote = Vote::new(4, 2);
     log.save_vote(&vote).await.expect("saved");
@@ -156,7 +156,7 @@ async fn vote_log_and_committed_position_survive_a_reopen() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_read_stops_at_its_byte_limit_but_not_before_the_first_entry() {
     let _all_closed = AllClosed;
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let (mut log, _machine) = open(&dir).expect("a fresh store");
     let big = vec![0; 900 * 1024];
     log.blocking_append((0..6).map(|index| entry(1, index, &big)))
@@ -176,7 +176,7 @@ async fn a_read_stops_at_its_byte_limit_but_not_before_the_first_entry() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_with_a_newer_entry_refuses_to_open_and_says_why() {
     let _all_closed = AllClosed;
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let (mut log, machine) = open(&dir).expect("a fresh store");
     log.blocking_append([entry(1, 0, b"old")])
         .await
@@ -211,7 +211,7 @@ async fn a_store_with_a_newer_command_or_a_hole_refuses_to_open() {
         (entry(1, 1, b"new"), "newer"),
         (entry(1, 5, b"old"), "damaged"),
     ] {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let (mut log, machine) = open(&dir).expect("a fresh store");
         log.blocking_append([entry(1, 0, b"old"), bad])
             .await

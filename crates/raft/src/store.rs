@@ -29,7 +29,7 @@ const LOG: u8 = b'l';
 /// The first key behind the log's.
 pub(crate) const LOG_END: &[u8] = b"m";
 
-/// The file by which RocksDB finds all others: without it the folder is an empty store to it.
+/// The file by which RocksDB finds all others: without it the directory is an empty store to it.
 pub(crate) const CURRENT: &str = "CURRENT";
 /// A memtable's size. The whole log between two snapshots is smaller than two of them.
 const MEMTABLE_BYTES: usize = 1024 * 1024;

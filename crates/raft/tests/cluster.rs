@@ -81,7 +81,7 @@ async fn applied(node: &Node, index: u64) {
 }
 
 fn temporary() -> tempfile::TempDir {
-    tempfile::tempdir().expect("a temporary folder")
+    tempfile::tempdir().expect("a temporary directory")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -26,7 +26,7 @@ pub(crate) fn grant() -> io::Result<()> {
     Ok(())
 }
 
-/// The folders of the thread's group in the old cpu hierarchy, from below the root down to its own.
+/// The directories of the thread's group in the old cpu hierarchy, from below the root down to its own.
 fn above_and_including(mountinfo: &str, cgroup: &str) -> Vec<PathBuf> {
     let Some((mounted, root)) = mountinfo.lines().find_map(cpu_mount) else {
         return Vec::new();
@@ -39,12 +39,12 @@ fn above_and_including(mountinfo: &str, cgroup: &str) -> Vec<PathBuf> {
     let Some(own) = own.and_then(|own| Path::new(own).strip_prefix(root).ok()) else {
         return Vec::new();
     };
-    let mut folder = PathBuf::from(mounted);
+    let mut directory = PathBuf::from(mounted);
     let parts = own.iter().filter(|part| *part != "/");
     parts
         .map(|part| {
-            folder.push(part);
-            folder.clone()
+            directory.push(part);
+            directory.clone()
         })
         .collect()
 }

@@ -248,7 +248,7 @@ impl Instance {
     }
 }
 
-/// Where the lease keeps its record: on tmpfs, as the run folder is.
+/// Where the lease keeps its record: on tmpfs, as the run directory is.
 pub(crate) fn record(run_dir: &Path) -> PathBuf {
     run_dir.join("lease.record")
 }

@@ -18,7 +18,7 @@ use crate::lease::{DeadRelease, LeaseConfig, release_dead};
 use crate::run::{boot_id, lock};
 
 /// Closes the gate, removes the address and releases the ballot in use. `encoded` is what the dead process was last
-/// fed, as an encoded `VipFeedRequest`. Refused while a khavip lives in the run folder.
+/// fed, as an encoded `VipFeedRequest`. Refused while a khavip lives in the run directory.
 pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
     let _lock = lock(run_dir)?;
     // K2, wherever a gate stands and whatever the feed says.
@@ -60,7 +60,7 @@ pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
 }
 
 /// Takes the VIP, the peers' neighbour entries and then the gate away, and puts the host's ARP settings back. Refused while
-/// a khavip lives in the run folder.
+/// a khavip lives in the run directory.
 pub fn remove_gate(run_dir: &Path) -> Result<(), VipError> {
     let _lock = lock(run_dir)?;
     let _closed = Gate::leftover()?;

@@ -142,7 +142,7 @@ async fn asked_to_end(signals: &mut Terminate) {
     }
 }
 
-/// One khavip per run folder (rule P10); held until the process ends, however it ends.
+/// One khavip per run directory (rule P10); held until the process ends, however it ends.
 pub(crate) fn lock(run_dir: &Path) -> Result<File, VipError> {
     let path = run_dir.join("khavip.lock");
     let made = |cause| VipError::RunFile {
@@ -165,7 +165,7 @@ pub(crate) fn lock(run_dir: &Path) -> Result<File, VipError> {
 }
 
 /// The socket is root's alone from the moment it exists: it is made under another name in the
-/// same folder, restricted, and renamed.
+/// same directory, restricted, and renamed.
 fn listen(path: &Path) -> Result<UnixListener, VipError> {
     let made = |cause| VipError::RunFile {
         path: path.to_owned(),
@@ -296,13 +296,13 @@ mod tests {
 
     #[test]
     fn a_second_process_is_refused_while_the_first_lives() {
-        let folder = tempfile::tempdir().expect("folder");
-        let first = lock(folder.path()).expect("the first");
+        let directory = tempfile::tempdir().expect("directory");
+        let first = lock(directory.path()).expect("the first");
         assert!(matches!(
-            lock(folder.path()),
+            lock(directory.path()),
             Err(VipError::AlreadyRunning { .. })
         ));
         drop(first);
-        lock(folder.path()).expect("after the first");
+        lock(directory.path()).expect("after the first");
     }
 }

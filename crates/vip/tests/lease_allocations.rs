@@ -57,7 +57,7 @@ fn holding_following_and_handing_over_allocate_nothing() {
     drop(Box::new(0_u8));
     assert!(of_this_thread() > before, "the count itself works");
 
-    let folder = tempfile::tempdir().expect("temporary folder");
+    let directory = tempfile::tempdir().expect("temporary directory");
     let free = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
     let port = free.local_addr().expect("bound").port();
     drop(free);
@@ -77,7 +77,7 @@ fn holding_following_and_handing_over_allocate_nothing() {
             host_id: host.into(),
             bind: address(host),
             cluster: [5; 16],
-            record: folder.path().join(host.to_string()),
+            record: directory.path().join(host.to_string()),
             boot_id: [9; 16],
         };
         let handle = spawn(config, Box::new(Port(seen.clone()))).expect("starts");

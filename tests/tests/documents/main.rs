@@ -133,14 +133,14 @@ fn every_relative_link_leads_to_a_file() {
     let mut seen = 0;
     let mut broken = Vec::new();
     for file in documents() {
-        let folder = file.parent().expect("a file has a folder");
+        let directory = file.parent().expect("a file has a directory");
         for target in links(&Markdown::read(&read(&file)).prose) {
             seen += 1;
             let (path, anchor) = target.split_once('#').unwrap_or((&target, ""));
             let leads_to = if path.is_empty() {
                 file.clone()
             } else {
-                folder.join(path)
+                directory.join(path)
             };
             if !leads_to.exists() || !(anchor.is_empty() || anchors(&leads_to).contains(anchor)) {
                 broken.push(format!("{}: {target}", file.display()));
@@ -369,10 +369,10 @@ fn documents() -> Vec<PathBuf> {
     all
 }
 
-/// Files with that extension, in all folders below.
-fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+/// Files with that extension, in all directories below.
+fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for path in entries(folder) {
+    for path in entries(directory) {
         if path.is_dir() {
             found.extend(files(&path, extension));
         } else if path.extension().is_some_and(|e| e == extension) {
@@ -382,10 +382,10 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-fn entries(folder: &Path) -> Vec<PathBuf> {
-    let mut all: Vec<_> = fs::read_dir(folder)
-        .unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
-        .map(|entry| entry.expect("a folder's entry").path())
+fn entries(directory: &Path) -> Vec<PathBuf> {
+    let mut all: Vec<_> = fs::read_dir(directory)
+        .unwrap_or_else(|error| panic!("{}: {error}", directory.display()))
+        .map(|entry| entry.expect("a directory's entry").path())
         .collect();
     all.sort();
     all

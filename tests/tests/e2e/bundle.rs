@@ -19,11 +19,11 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
     let cluster = Cluster::boot("e2ebundle", HOSTS);
     let built = cluster.lab().bundle_inside().unwrap_or_default();
     let built = built.to_string_lossy().into_owned();
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = folder.path().join("bundle.tar.gz");
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let file = directory.path().join("bundle.tar.gz");
     let file = file.to_string_lossy().into_owned();
 
-    cluster.step("a bundle is made of a folder");
+    cluster.step("a bundle is made of a directory");
     let (kubernetes, etcd) = bundle_versions();
     let place = &format!("/var/lib/khactl/bundles/{kubernetes}")[..];
     let made: Told = told(
@@ -95,7 +95,7 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
         let there: Vec<Told> = told(&cluster.khactl(&host, &["bundle", "list"]).ok());
         let there: Vec<_> = there.iter().map(|b| (b.path.as_str(), &b.digest)).collect();
         assert_eq!(there, [(place, &made.digest)], "on {host}");
-        // A folder that is still being filled has a name with a dot.
+        // A directory that is still being filled has a name with a dot.
         let all = cluster
             .run(&host, "ls", &["-A", "/var/lib/khactl/bundles"])
             .ok();

@@ -266,7 +266,7 @@ fn nothing_but_khavip_is_khactls(cluster: &Cluster) {
         let data = cluster.host(&host).data_dir();
         let mut kept: Vec<String> = [data.join("pki"), data.join("pki/khad")]
             .iter()
-            .filter_map(|folder| fs::read_dir(folder).ok())
+            .filter_map(|directory| fs::read_dir(directory).ok())
             .flatten()
             .flatten()
             .map(|entry| entry.file_name().to_string_lossy().into_owned())

@@ -91,7 +91,7 @@ impl Reader {
         let home = tempfile::tempdir().expect("a home");
         // Where the page finds the programs.
         let target = home.path().join(".cache/khactl/target");
-        fs::create_dir_all(&target).expect("a folder for the programs");
+        fs::create_dir_all(&target).expect("a directory for the programs");
         symlink(programs_dir(), target.join("debug")).expect("the programs");
         Self { home }
     }

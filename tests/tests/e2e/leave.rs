@@ -91,7 +91,7 @@ impl Cgroups {
     fn left(&self) -> Vec<String> {
         ["/sys/fs/cgroup/khactl", "/sys/fs/cgroup/unified/khactl"]
             .into_iter()
-            .filter_map(|folder| fs::read_dir(folder).ok())
+            .filter_map(|directory| fs::read_dir(directory).ok())
             .flatten()
             .flatten()
             .map(|entry| entry.file_name().to_string_lossy().into_owned())
@@ -217,8 +217,8 @@ fn having_left_survives_a_restart_and_no_key_stays(cluster: &Cluster) {
     cluster.join("cp1", "cp2", &token).refused_with("KHA2092");
 }
 
-fn files_below(folder: &std::path::Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+fn files_below(directory: &std::path::Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .flat_map(|entry| {
             let path = entry.path();

@@ -136,11 +136,11 @@ fn never_do_two_act_at_once_and_always_somebody_acts_again() {
 /// The witnesses run as users of their own.
 #[track_caller]
 fn prepare(host: &LabHost) {
-    let folder = host.etc_dir().join("witness");
-    let made = fs::create_dir_all(&folder)
-        .and_then(|()| fs::set_permissions(&folder, PermissionsExt::from_mode(0o777)));
+    let directory = host.etc_dir().join("witness");
+    let made = fs::create_dir_all(&directory)
+        .and_then(|()| fs::set_permissions(&directory, PermissionsExt::from_mode(0o777)));
     if let Err(error) = made {
-        panic!("{}: {error}", folder.display());
+        panic!("{}: {error}", directory.display());
     }
 }
 

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use super::contents::Contents;
 use super::create;
+use crate::error::AgentError;
 use crate::pki::issue;
-use crate::refused::Refused;
 use crate::state::node::Node;
 use crate::time;
 
@@ -57,7 +57,7 @@ pub(super) async fn update(node: &Node) {
     }
 }
 
-async fn record(node: &Node, ancestors: &[Ancestor]) -> Result<(), Refused> {
+async fn record(node: &Node, ancestors: &[Ancestor]) -> Result<(), AgentError> {
     let member = &node.member;
     let text = encode(ancestors);
     let secret = issue::seal(&node.sealing(), &member.cluster_id, TIMELINES, &text)?;

@@ -18,9 +18,9 @@ use zeroize::Zeroizing;
 
 use super::{io_refused, work};
 use crate::config::Config;
+use crate::error::{AgentError, host_refused};
 use crate::pki::issue;
 use crate::preflight;
-use crate::refused::{Refused, host_refused};
 use crate::state::machine::{ClusterMachine, snapshot_of};
 use crate::state::node::Node;
 
@@ -52,7 +52,7 @@ impl Contents {
         doing: &str,
         node: &Node,
         spec: &ValidSpec,
-    ) -> Result<(Self, Vec<String>), Refused> {
+    ) -> Result<(Self, Vec<String>), AgentError> {
         let (mut files, mut warnings) = (Vec::new(), Vec::new());
         let mut seen = uses(spec);
         let mut queue: VecDeque<_> = seen.iter().cloned().map(|file| (file, None)).collect();
@@ -157,10 +157,10 @@ impl Contents {
     pub(crate) fn parse(
         doing: &str,
         mut entries: BTreeMap<String, Secret>,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, AgentError> {
         let unreadable = |name: &str, why: &dyn std::fmt::Display| {
             let wrong = format!("the archive's {name} cannot be read: {why}");
-            Refused::new(
+            AgentError::new(
                 "KHA2504",
                 doing,
                 wrong,
@@ -250,7 +250,7 @@ impl Contents {
     ///
     /// # Errors
     /// Those keys cannot be opened or added.
-    pub(crate) fn encryption(&self) -> Result<Secret, Refused> {
+    pub(crate) fn encryption(&self) -> Result<Secret, AgentError> {
         effective_encryption(&self.state, &self.sealing, self.operator_encryption())
     }
 }
@@ -273,7 +273,7 @@ pub(crate) fn effective_encryption(
     state: &ClusterState,
     sealing: &SealingKey,
     operator: &[u8],
-) -> Result<Secret, Refused> {
+) -> Result<Secret, AgentError> {
     let managed = managed_encryption(state, sealing)?;
     let operator = managed.as_ref().map_or(operator, |managed| managed);
     if !state.secrets.contains_key(READ_KEYS) {
@@ -290,7 +290,7 @@ pub(crate) fn effective_encryption(
 pub(crate) fn managed_encryption(
     state: &ClusterState,
     sealing: &SealingKey,
-) -> Result<Option<Secret>, Refused> {
+) -> Result<Option<Secret>, AgentError> {
     if !state.manages_encryption() {
         return Ok(None);
     }
@@ -319,14 +319,14 @@ pub(crate) fn managed_encryption(
 ///
 /// # Errors
 /// That refusal.
-pub(crate) fn refuse_second_encryption(doing: &str, spec: &ValidSpec) -> Result<(), Refused> {
+pub(crate) fn refuse_second_encryption(doing: &str, spec: &ValidSpec) -> Result<(), AgentError> {
     if !spec.control_plane.api_server.extra_args.contains_key(FLAG) {
         return Ok(());
     }
     let wrong = format!(
         "khactl manages the encryption of this cluster's Secrets, and extraArgs sets {FLAG}"
     );
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2714",
         doing,
         wrong,
@@ -338,7 +338,7 @@ pub(crate) fn refuse_second_encryption(doing: &str, spec: &ValidSpec) -> Result<
 ///
 /// # Errors
 /// The two configurations cannot be combined.
-pub(crate) fn add_read_keys(live: &[u8], restored: &[u8]) -> Result<(String, bool), Refused> {
+pub(crate) fn add_read_keys(live: &[u8], restored: &[u8]) -> Result<(String, bool), AgentError> {
     with_read_keys(live, restored).map_err(|why| {
         let advice = "give the cluster's key a name that the backup does not use, by rotating it as docs/encryption.md describes";
         conflict("add the encryption keys of a backup", &why, advice)
@@ -349,7 +349,10 @@ pub(crate) fn add_read_keys(live: &[u8], restored: &[u8]) -> Result<(String, boo
 ///
 /// # Errors
 /// The first such file.
-pub(crate) fn refuse_different_files(doing: &str, wanted: &[ArgumentFile]) -> Result<(), Refused> {
+pub(crate) fn refuse_different_files(
+    doing: &str,
+    wanted: &[ArgumentFile],
+) -> Result<(), AgentError> {
     for (file, content) in wanted
         .iter()
         .filter(|(file, _)| file.access == Access::ReadShared)
@@ -377,7 +380,7 @@ pub(crate) async fn write_missing_files(
     doing: &str,
     config: &Config,
     wanted: &[ArgumentFile],
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     for (file, content) in wanted {
         let path = Path::new("/").join(&file.path);
         if path.exists() {
@@ -430,7 +433,7 @@ fn is_public(content: &[u8]) -> bool {
 ///
 /// # Errors
 /// The file system's.
-pub(crate) fn read_encryption(doing: &str, path: Option<&str>) -> Result<Secret, Refused> {
+pub(crate) fn read_encryption(doing: &str, path: Option<&str>) -> Result<Secret, AgentError> {
     let Some(path) = path.filter(|path| !path.is_empty()) else {
         return Ok(NO_ENCRYPTION.to_vec().into());
     };
@@ -451,8 +454,8 @@ pub(crate) fn encryption_file(path: &str, content: Secret) -> ArgumentFile {
     (file, content)
 }
 
-fn conflict(doing: &str, wrong: &str, advice: &str) -> Refused {
-    Refused::new("KHA2527", doing, wrong, advice)
+fn conflict(doing: &str, wrong: &str, advice: &str) -> AgentError {
+    AgentError::new("KHA2527", doing, wrong, advice)
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use super::contents::{self, Contents};
 use super::refused;
+use crate::error::AgentError;
 use crate::pki::issue;
-use crate::refused::Refused;
 
 const DOING: &str = "read the encryption keys";
 
@@ -44,7 +44,7 @@ pub(super) fn add_later_keys(
     contents: &mut Contents,
     folded: &Folded,
     cluster_id: &str,
-) -> Result<Vec<String>, Refused> {
+) -> Result<Vec<String>, AgentError> {
     let (mut keys, mut warnings) = (contents.encryption()?, Vec::new());
     for later in &folded.encryption {
         match contents::add_read_keys(&keys, later) {
@@ -91,7 +91,7 @@ pub(super) fn undecryptable(
     changes: &Path,
     spec: Option<&ValidSpec>,
     encryption: &[u8],
-) -> Result<Vec<String>, Refused> {
+) -> Result<Vec<String>, AgentError> {
     let prefix = spec.and_then(storage_prefix);
     let prefix = prefix.as_deref().unwrap_or("/registry/").as_bytes();
     let mut stored = Stored::default();

@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::node::Node;
 
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -44,7 +44,7 @@ impl PeerCopies {
     }
 
     fn failed(&self, status: &Status) -> Error {
-        let refused = Refused::of_call("", status);
+        let refused = AgentError::of_call("", status);
         let cause = format!("{}: {}", self.host, refused.wrong);
         match refused.code.as_str() {
             Error::NOT_MOUNTED => Error::NotMounted { cause },

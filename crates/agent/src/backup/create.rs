@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 
 use super::contents::Contents;
 use super::{blocking, managed_spec, refused};
+use crate::error::{AgentError, host_refused};
 use crate::pki::issue::LEASE_KEY;
-use crate::refused::{Refused, host_refused};
 use crate::state::node::Node;
 use crate::state::{etcd_client, etcd_hashes};
 use crate::time;
@@ -38,7 +38,7 @@ pub(crate) struct Taken<W> {
 ///
 /// # Errors
 /// This host has no certificate for it yet.
-pub(crate) fn etcd(doing: &str, node: &Node) -> Result<EtcdClient, Refused> {
+pub(crate) fn etcd(doing: &str, node: &Node) -> Result<EtcdClient, AgentError> {
     etcd_without(doing, node, &BTreeSet::new())
 }
 
@@ -53,11 +53,15 @@ pub(crate) fn suspects(node: &Node) -> BTreeSet<u64> {
 ///
 /// # Errors
 /// All members are suspect, or this host has no certificate for etcd yet.
-pub(crate) fn trusted_etcd(doing: &str, node: &Node) -> Result<EtcdClient, Refused> {
+pub(crate) fn trusted_etcd(doing: &str, node: &Node) -> Result<EtcdClient, AgentError> {
     etcd_without(doing, node, &suspects(node))
 }
 
-fn etcd_without(doing: &str, node: &Node, excluded: &BTreeSet<u64>) -> Result<EtcdClient, Refused> {
+fn etcd_without(
+    doing: &str,
+    node: &Node,
+    excluded: &BTreeSet<u64>,
+) -> Result<EtcdClient, AgentError> {
     let state = node.state();
     let hosts = excluded.iter().filter_map(|id| state.host_by_id(*id));
     let urls: Vec<_> = hosts.map(Host::etcd_client_url).collect();
@@ -65,13 +69,13 @@ fn etcd_without(doing: &str, node: &Node, excluded: &BTreeSet<u64>) -> Result<Et
     endpoints.retain(|endpoint| !urls.contains(endpoint));
     if endpoints.is_empty() && !excluded.is_empty() {
         let wrong = "etcd has a CORRUPT alarm or members with different data, and no majority shows which data is good";
-        return Err(Refused::new("KHA2540", doing, wrong, NO_MAJORITY_ADVICE));
+        return Err(AgentError::new("KHA2540", doing, wrong, NO_MAJORITY_ADVICE));
     }
     etcd_client::connect(&node.config, &endpoints, doing)
 }
 
 /// Compares the members. Returns a client of those that a snapshot may come from, and a warning if they differ.
-async fn snapshot_source(node: &Node) -> Result<(EtcdClient, Option<String>), Refused> {
+async fn snapshot_source(node: &Node) -> Result<(EtcdClient, Option<String>), AgentError> {
     let found = etcd_hashes::compare(node).await;
     let warning = found.differs().then(|| {
         format!(
@@ -111,7 +115,7 @@ pub(super) fn timeline(state: &ClusterState, etcd_cluster_id: u64) -> u64 {
 ///
 /// # Errors
 /// One is no age public key.
-pub(crate) fn recipients(keys: &[String]) -> Result<Recipients, Refused> {
+pub(crate) fn recipients(keys: &[String]) -> Result<Recipients, AgentError> {
     Recipients::parse(keys).map_err(|error| refused(DOING, &error))
 }
 
@@ -134,9 +138,9 @@ pub(crate) fn bundle_facts(spec: &ValidSpec) -> (String, String) {
 ///
 /// # Errors
 /// This host is one.
-pub(crate) fn require_control_plane(doing: &str, node: &Node) -> Result<(), Refused> {
+pub(crate) fn require_control_plane(doing: &str, node: &Node) -> Result<(), AgentError> {
     if node.host().is_some_and(|host| host.role == Role::Witness) {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2532",
             doing,
             "this host is a witness",
@@ -156,13 +160,13 @@ pub(crate) async fn take<W: Write + Send + 'static>(
     recipients: Option<Recipients>,
     out: W,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
-) -> Result<Taken<W>, Refused> {
+) -> Result<Taken<W>, AgentError> {
     let spec = managed_spec(DOING, &node.state())?;
     require_control_plane(DOING, node)?;
     let (source, differs) = snapshot_source(node).await?;
     let (contents, mut warnings) = Contents::gather(DOING, node, &spec).await?;
     warnings.extend(differs);
-    let etcd_failed = |error| Refused {
+    let etcd_failed = |error| AgentError {
         advice: "`khactl status` shows whether etcd has a quorum".to_owned(),
         ..host_refused(DOING, &error)
     };

@@ -13,7 +13,7 @@ use super::rebuild::EtcdTools;
 use super::source::{self, Source, Verified, Wanted};
 use super::targets::{Place, places};
 use super::{Note, managed_spec};
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -48,17 +48,17 @@ pub(crate) async fn run(
     node: &Node,
     places: &[Place],
     detail: &Note,
-) -> Result<DrillRecord, Refused> {
+) -> Result<DrillRecord, AgentError> {
     let _one = node.backup.drill.lock().await;
     let (started_at_ms, began_ms) = (time::wall_ms(), time::boot_ms());
-    let mut outcome = Err(Refused::new(
+    let mut outcome = Err(AgentError::new(
         NO_BACKUP,
         DOING,
         "this host cannot read any backup target",
         "",
     ));
     for place in places.iter().filter(|place| place.readable) {
-        let named = |refused: Refused| Refused {
+        let named = |refused: AgentError| AgentError {
             wrong: format!("target {}: {}", place.id, refused.wrong),
             ..refused
         };
@@ -110,7 +110,7 @@ async fn restore(
     node: &Node,
     place: &Place,
     detail: &Note,
-) -> Result<String, Refused> {
+) -> Result<String, AgentError> {
     require_memory(available_memory(), 0)?;
     let spec = managed_spec(DOING, &node.state())?;
     let wanted = Wanted {
@@ -153,7 +153,7 @@ async fn restore(
             "the API server lists {namespaces} namespaces, and {secrets} of the {} stored Secrets",
             rebuilt.secrets
         );
-        return Err(Refused::new("KHA2530", DOING, wrong, ""));
+        return Err(AgentError::new("KHA2530", DOING, wrong, ""));
     }
     Ok(format!(
         "restored revision {revision} of {} from target {}, and read {namespaces} namespaces and {secrets} Secrets",
@@ -170,7 +170,7 @@ fn available_memory() -> Option<u64> {
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
 }
 
-fn require_memory(available: Option<u64>, database_bytes: u64) -> Result<(), Refused> {
+fn require_memory(available: Option<u64>, database_bytes: u64) -> Result<(), AgentError> {
     let needed = MEMORY_BASE + MEMORY_PER_BYTE * database_bytes;
     match available.filter(|available| *available < needed) {
         None => Ok(()),
@@ -180,7 +180,7 @@ fn require_memory(available: Option<u64>, database_bytes: u64) -> Result<(), Ref
                 needed >> 20,
                 available >> 20
             );
-            Err(Refused::new(SKIPPED, DOING, wrong, ""))
+            Err(AgentError::new(SKIPPED, DOING, wrong, ""))
         }
     }
 }

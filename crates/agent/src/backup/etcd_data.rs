@@ -22,7 +22,7 @@ use super::rebuild::{Data, EtcdTools, SNAPSHOT, etcd_refused};
 use super::work::{self, WorkDir, require_room};
 use super::{Note, blocking, io_refused, managed_spec};
 use crate::config::Config;
-use crate::refused::{Refused, host_refused};
+use crate::error::{AgentError, host_refused};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -98,7 +98,11 @@ pub(crate) fn recovery_of(root: &Path) -> Option<RecoveryFact> {
 ///
 /// # Errors
 /// The file system's.
-pub(crate) async fn stage(config: &Config, member: &Path, generation: u64) -> Result<(), Refused> {
+pub(crate) async fn stage(
+    config: &Config,
+    member: &Path,
+    generation: u64,
+) -> Result<(), AgentError> {
     let (root, owner) = (
         config.data("etcd"),
         work::owner_of(ComponentName::Etcd).await?,
@@ -140,7 +144,7 @@ pub(crate) fn unstage(config: &Config, generation: u64) {
 ///
 /// # Errors
 /// The file system's.
-pub(crate) async fn replace(node: &Node, generation: u64) -> Result<(), Refused> {
+pub(crate) async fn replace(node: &Node, generation: u64) -> Result<(), AgentError> {
     let root = node.config.data("etcd");
     let present = generation_of(&root.join(MEMBER));
     replaced::note_keys(node).await;
@@ -157,7 +161,7 @@ pub(crate) async fn replace(node: &Node, generation: u64) -> Result<(), Refused>
 ///
 /// # Errors
 /// The file system's.
-pub(crate) async fn switch(config: &Config, generation: u64) -> Result<(), Refused> {
+pub(crate) async fn switch(config: &Config, generation: u64) -> Result<(), AgentError> {
     let (root, owner) = (
         config.data("etcd"),
         work::owner_of(ComponentName::Etcd).await?,
@@ -213,7 +217,7 @@ fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Res
 ///
 /// # Errors
 /// The file system's.
-pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Result<(), Refused> {
+pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Result<(), AgentError> {
     let (config, spec) = (&*agent.config, &managed_spec(DOING, &node.state())?);
     let Some(host) = node.host() else {
         return Ok(());
@@ -253,7 +257,7 @@ async fn snapshot_of_copy(
     member: &Path,
     work: WorkDir,
     tools: &EtcdTools,
-) -> Result<Data, Refused> {
+) -> Result<Data, AgentError> {
     let size = tree_size(member);
     require_room(DOING, &work.path(""), 2 * size)?;
     let (copy, user) = (work.create_dir("copy", tools.user)?.join(DATA), tools.user);

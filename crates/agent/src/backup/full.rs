@@ -18,7 +18,7 @@ use super::create::{self, DOING};
 use super::prune::{Newest, prune};
 use super::targets::Place;
 use super::work::{WorkDir, require_room};
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 
@@ -27,7 +27,7 @@ const ARCHIVE: &str = "archive";
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A place's ID, and where the backup is or why it is not.
-type Outcome = (String, Result<String, Refused>);
+type Outcome = (String, Result<String, AgentError>);
 
 /// Uploads in progress. Each sets or clears the problems of its place.
 pub(super) type Uploads<'a> = FuturesUnordered<BoxFuture<'a, Outcome>>;
@@ -60,7 +60,7 @@ pub(crate) async fn store(
     places: &[Place],
     kind: FullKind,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
-) -> Result<Stored, Refused> {
+) -> Result<Stored, AgentError> {
     let Started {
         manifest,
         mut warnings,
@@ -77,7 +77,7 @@ pub(crate) async fn store(
         .map(|(id, failure)| format!("target {id}: {}", failure.wrong))
         .collect();
     if let Some((_, first)) = failures.first().filter(|_| failures.len() == places.len()) {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             &first.code,
             DOING,
             lines.join("\n"),
@@ -107,7 +107,7 @@ pub(super) async fn start<'a>(
     kind: FullKind,
     record: bool,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
-) -> Result<Started<'a>, Refused> {
+) -> Result<Started<'a>, AgentError> {
     let _one = node.backup.full.lock().await;
     ancestors::update(node).await;
     let work = Arc::new(WorkDir::new(&node.config)?);
@@ -177,20 +177,20 @@ async fn upload(
     place: &Place,
     path: &str,
     file: &Path,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let turn = timeout(QUEUE_TIMEOUT, place.upload.lock()).await;
     let put = || place.with(|target| async move { target.put(path, file).await });
     let mut stored = if turn.is_ok() {
         put().await
     } else {
-        Err(Refused::new(
+        Err(AgentError::new(
             "KHA2552",
             DOING,
             "it is still receiving an earlier backup",
             "check the target's speed, or take full backups less often",
         ))
     };
-    let is_full = |failure: &Refused| failure.code == Error::TARGET_FULL;
+    let is_full = |failure: &AgentError| failure.code == Error::TARGET_FULL;
     if stored.as_ref().is_err_and(is_full) && prune(node, spec, place, Newest::Unverified).await {
         stored = put().await;
     }

@@ -8,7 +8,7 @@ use khactl_plan::problem::FOREIGN_HISTORY;
 
 use super::ancestors;
 use super::targets::Place;
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
@@ -62,13 +62,13 @@ pub(crate) async fn delete(
     places: &[Place],
     id: &str,
     confirmed: bool,
-) -> Result<Vec<String>, Refused> {
+) -> Result<Vec<String>, AgentError> {
     let (cluster_id, (ancestors, complete)) =
         (&node.member.cluster_id, ancestors::known(node).await);
     if !complete {
         let wrong = "etcd does not answer, so this cluster's own history is not known for certain";
         let advice = "run the command again once etcd serves; nothing was changed";
-        return Err(Refused::new(REFUSED, DOING, wrong, advice));
+        return Err(AgentError::new(REFUSED, DOING, wrong, advice));
     }
     let (mut found, mut unlisted) = (Vec::new(), Vec::new());
     for place in places {
@@ -87,7 +87,7 @@ pub(crate) async fn delete(
     if found.is_empty() {
         unlisted.insert(0, format!("no target has a foreign history {id:?}"));
         let advice = "`khactl backup list` shows the foreign histories; this cluster's own cannot be deleted";
-        return Err(Refused::new(REFUSED, DOING, unlisted.join("; "), advice));
+        return Err(AgentError::new(REFUSED, DOING, unlisted.join("; "), advice));
     }
     let lines = found
         .iter()
@@ -106,7 +106,7 @@ pub(crate) async fn delete(
             }
         );
         let advice = "run the command again with `--yes`; nothing was changed";
-        return Err(Refused::new("KHA2520", DOING, wrong, advice));
+        return Err(AgentError::new("KHA2520", DOING, wrong, advice));
     }
     for (place, _, objects) in found {
         // Full backups last: `status` reports the history until they are gone.
@@ -127,7 +127,7 @@ fn deletable(
     ancestors: &[Ancestor],
     id: &str,
     target: &str,
-) -> Result<Option<(History, Catalog)>, Refused> {
+) -> Result<Option<(History, Catalog)>, AgentError> {
     let timeline = u64::from_str_radix(id, 16).ok();
     let found = catalog
         .foreign(ancestors)
@@ -139,7 +139,7 @@ fn deletable(
     if found.is_some() && catalog.own(ancestors).fulls.is_empty() {
         let wrong = format!("target {target} would be left without a backup of this cluster");
         let advice = "run `khactl backup create` first; nothing was changed";
-        return Err(Refused::new(REFUSED, DOING, wrong, advice));
+        return Err(AgentError::new(REFUSED, DOING, wrong, advice));
     }
     Ok(found)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::private_process::{PrivateProcess, binary};
 use super::work::{self, WorkDir};
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 
 /// etcd names a socket's file after the host and port of its URL.
 const CLIENT_SOCKET: &str = "client:0";
@@ -50,7 +50,7 @@ impl EtcdTools {
         spec: &ValidSpec,
         digests: &DigestCache,
         work: &WorkDir,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, AgentError> {
         let arguments = &spec.control_plane.etcd.extra_args;
         let limit = |name: &str| Some(format!("--{name}={}", arguments.get(name)?));
         let tools = Self {
@@ -64,7 +64,7 @@ impl EtcdTools {
         let told = PrivateProcess::start(work, &tools.etcdutl, &help, tools.user, &work.path(""))?;
         if !told.finish().await?.contains("--bump-revision") {
             let advice = "use a bundle with etcd 3.5.16 or later";
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2523",
                 "check etcdutl",
                 "the bundle's etcd cannot bump revisions",
@@ -82,7 +82,7 @@ impl EtcdTools {
         size: u64,
         urls: &str,
         flags: &[&str],
-    ) -> Result<PrivateEtcd, Refused> {
+    ) -> Result<PrivateEtcd, AgentError> {
         let directory = work.path(name);
         let mut arguments = vec![
             format!("--data-dir={DATA}"),

@@ -12,7 +12,7 @@ use tokio::process::{Child, Command};
 
 use super::io_refused;
 use super::work::WorkDir;
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 use crate::time;
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -27,11 +27,11 @@ pub(super) async fn binary(
     spec: &ValidSpec,
     digests: &DigestCache,
     name: &str,
-) -> Result<PathBuf, Refused> {
+) -> Result<PathBuf, AgentError> {
     let directory = spec.control_plane.bundle.clone().unwrap_or_default();
     let verified = async { Bundle::open(&directory, digests).await?.verify(name).await };
     verified.await.map(|found| found.path).map_err(|error| {
-        Refused::new(
+        AgentError::new(
             "KHA2523",
             format!("find {name}"),
             chain(&error),
@@ -56,7 +56,7 @@ impl PrivateProcess {
         arguments: &[String],
         user: Owner,
         directory: &Path,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, AgentError> {
         let name = binary
             .file_name()
             .unwrap_or_default()
@@ -93,7 +93,7 @@ impl PrivateProcess {
     }
 
     /// Waits for its successful exit, and gives what it printed.
-    pub(super) async fn finish(mut self) -> Result<String, Refused> {
+    pub(super) async fn finish(mut self) -> Result<String, AgentError> {
         match self.child.wait().await {
             Ok(status) if status.success() => Ok(self.output()),
             Ok(status) => Err(self.failed(&status.to_string())),
@@ -106,7 +106,7 @@ impl PrivateProcess {
         &mut self,
         limit: Duration,
         ready: impl Fn() -> F,
-    ) -> Result<(), Refused>
+    ) -> Result<(), AgentError>
     where
         F: Future<Output = Result<(), String>>,
     {
@@ -146,7 +146,7 @@ impl PrivateProcess {
         String::from_utf8_lossy(&std::fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    fn failed(&self, how: &str) -> Refused {
+    fn failed(&self, how: &str) -> AgentError {
         let output = self.output();
         let mut lines: Vec<String> = output
             .lines()
@@ -157,7 +157,7 @@ impl PrivateProcess {
         lines.push(format!("{} failed: {how}", self.name));
         lines.reverse();
         let advice = "check this host's memory and disk space, and that the bundle matches the backup's versions";
-        Refused::new(
+        AgentError::new(
             "KHA2528",
             format!("run a private {}", self.name),
             lines.join("\n"),

@@ -8,7 +8,7 @@ use std::fs::File;
 use super::targets::Place;
 use super::work::{WorkDir, require_room, room};
 use super::{ancestors, blocking, create, io_refused, refused};
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
@@ -41,7 +41,7 @@ async fn delete_expired(
     spec: &BackupSpec,
     place: &Place,
     newest: Newest,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let cluster_id = &node.member.cluster_id;
     let read = place.with(|target| async move { Catalog::read(&*target, cluster_id).await });
     let catalog = read.await?;
@@ -74,7 +74,7 @@ async fn delete_expired(
 }
 
 /// Reads a whole archive.
-async fn verify(node: &Node, place: &Place, path: &str, size: u64) -> Result<(), Refused> {
+async fn verify(node: &Node, place: &Place, path: &str, size: u64) -> Result<(), AgentError> {
     let work = WorkDir::new(&node.config)?;
     require_room(DOING, &work.path(""), size)?;
     let copy = &work.path("archive");
@@ -84,7 +84,7 @@ async fn verify(node: &Node, place: &Place, path: &str, size: u64) -> Result<(),
     let input = File::open(copy).map_err(|error| io_refused(DOING, copy, &error))?;
     let keys = create::with_cluster_keys(node, Keys::default());
     let read = blocking(move || read_archive(input, &keys, None, &mut std::io::sink(), u64::MAX));
-    read.await.map(drop).map_err(|error| Refused {
+    read.await.map(drop).map_err(|error| AgentError {
         wrong: format!("the newest one, {path}, cannot be verified: {error}"),
         advice: "run `khactl backup create`; if the target has no room for it, move that file elsewhere first".to_owned(),
         ..refused(DOING, &error)

@@ -16,7 +16,7 @@ use super::private_etcd::{DATA, PrivateEtcd};
 use super::private_process::PrivateProcess;
 use super::work::{self, WorkDir, require_room};
 use super::{Note, blocking, io_refused, refused};
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 use crate::time;
 
 const DOING: &str = "prepare etcd's data";
@@ -73,7 +73,7 @@ impl Data {
     ///
     /// # Errors
     /// With the numbers.
-    pub(crate) fn require_room(&self, destination: &Path) -> Result<(), Refused> {
+    pub(crate) fn require_room(&self, destination: &Path) -> Result<(), AgentError> {
         require_room(DOING, &self.work.path(""), self.size() + WAL_BYTES)?;
         require_room(DOING, destination, self.size() + WAL_BYTES)
     }
@@ -88,7 +88,7 @@ impl Data {
         spec: &ValidSpec,
         member: (&str, &str),
         note: &Note,
-    ) -> Result<Rebuilt, Refused> {
+    ) -> Result<Rebuilt, AgentError> {
         let rebuilt = self.rebuild_any_size(tools, spec, member, note).await?;
         if rebuilt.bytes < tools.quota {
             return Ok(rebuilt);
@@ -100,7 +100,7 @@ impl Data {
         );
         let advice = "raise quota-backend-bytes in `spec.controlPlane.etcd.extraArgs`, with `khactl config apply` or, on a \
                       clean host, with `--file`; nothing was changed";
-        Err(Refused::new("KHA2571", DOING, wrong, advice))
+        Err(AgentError::new("KHA2571", DOING, wrong, advice))
     }
 
     /// [`Self::rebuild`] without the limit of the quota.
@@ -110,7 +110,7 @@ impl Data {
         spec: &ValidSpec,
         (name, peer_url): (&str, &str),
         note: &Note,
-    ) -> Result<Rebuilt, Refused> {
+    ) -> Result<Rebuilt, AgentError> {
         let (work, size, now_ms) = (&self.work, self.size(), time::wall_ms());
         let directory = work.create_dir(ETCD, tools.user)?;
         note.send_replace(format!("restoring a snapshot of {} MiB", size >> 20));
@@ -188,7 +188,7 @@ async fn shrink(
     revision: i64,
     limit: u64,
     note: &Note,
-) -> Result<u64, Refused> {
+) -> Result<u64, AgentError> {
     let client = etcd.maintenance_client();
     let status = async || client.status().await.map_err(etcd_refused);
     let is_large = status().await?.db_size >= limit;
@@ -205,13 +205,13 @@ async fn shrink(
 }
 
 /// Verifies the snapshot's trailing hash as the file is now.
-async fn check_hash(path: PathBuf) -> Result<(), Refused> {
+async fn check_hash(path: PathBuf) -> Result<(), AgentError> {
     let file = File::open(&path).map_err(|error| io_refused(DOING, &path, &error))?;
     let checked = blocking(move || check_snapshot(file)).await;
     checked.map(drop).map_err(|error| refused(DOING, &error))
 }
 
-async fn replay(client: &EtcdClient, changes: &Path, note: &Note) -> Result<(), Refused> {
+async fn replay(client: &EtcdClient, changes: &Path, note: &Note) -> Result<(), AgentError> {
     let lease = client
         .grant_lease(LEASE_SECONDS)
         .await
@@ -243,8 +243,8 @@ async fn replay(client: &EtcdClient, changes: &Path, note: &Note) -> Result<(), 
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-pub(super) fn etcd_refused(error: khactl_host::HostError) -> Refused {
-    Refused::new(
+pub(super) fn etcd_refused(error: khactl_host::HostError) -> AgentError {
+    AgentError::new(
         "KHA2528",
         DOING,
         chain(&error),

@@ -17,7 +17,7 @@ use super::create::{self, DOING};
 use super::full::{self, Uploads};
 use super::spool::Spool;
 use super::targets::Place;
-use crate::refused::{Refused, problem};
+use crate::error::{AgentError, problem};
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
@@ -183,7 +183,7 @@ fn advise(node: &Node, warnings: Vec<String>) {
 }
 
 /// Sets or clears the problem that a backup cannot be taken from etcd.
-pub(super) fn note_failure(node: &Node, activity: Activity, failure: Option<Refused>) {
+pub(super) fn note_failure(node: &Node, activity: Activity, failure: Option<AgentError>) {
     let found = failure.map(|mut failure| {
         BACKUP_FAILING.clone_into(&mut failure.code);
         problem(&node.member.host_name, &failure)

@@ -14,7 +14,7 @@ use super::schedule::note_failure;
 use super::spool::Spool;
 use super::targets::Place;
 use super::{ancestors, blocking, context, create, refused};
-use crate::refused::{Refused, host_refused};
+use crate::error::{AgentError, host_refused};
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
@@ -120,7 +120,7 @@ pub(super) async fn run(
     }
 }
 
-fn require_version(etcd: &str) -> Result<(), Refused> {
+fn require_version(etcd: &str) -> Result<(), AgentError> {
     let version: Vec<u32> = etcd
         .trim_start_matches('v')
         .split('.')
@@ -129,7 +129,7 @@ fn require_version(etcd: &str) -> Result<(), Refused> {
     if version.as_slice() >= ETCD_LEAST.as_slice() {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         khactl_plan::problem::BACKUP_FAILING,
         DOING,
         format!("it requires etcd 3.5.16 or later, and the bundle has {etcd:?}"),
@@ -140,7 +140,7 @@ fn require_version(etcd: &str) -> Result<(), Refused> {
 
 impl Shipper<'_> {
     /// Follows one member until that fails. Returns without an error if the watch has to begin elsewhere.
-    async fn follow(&mut self) -> Result<(), Refused> {
+    async fn follow(&mut self) -> Result<(), AgentError> {
         let failed = |error| host_refused(DOING, &error);
         let suspects = create::suspects(self.node);
         let (member, position) = create::trusted_etcd(DOING, self.node)?
@@ -186,7 +186,7 @@ impl Shipper<'_> {
             }
             let now_ms = time::boot_ms();
             if now_ms > current_ms + STALL_MS {
-                return Err(Refused::new(
+                return Err(AgentError::new(
                     "KHA3061",
                     DOING,
                     "etcd's watch has stalled",
@@ -264,7 +264,7 @@ impl Shipper<'_> {
             .map_or(0, |building| building.builder.revision())
     }
 
-    fn push(&mut self, changes: Vec<KeyChange>) -> Result<(), Refused> {
+    fn push(&mut self, changes: Vec<KeyChange>) -> Result<(), AgentError> {
         let changes = changes.into_iter().map(|change| Change {
             revision: change.revision,
             key: change.key,
@@ -282,7 +282,7 @@ impl Shipper<'_> {
 
     /// Notes the present revision, and gives whether the watch has reached it. The time is read afterwards, so a restore to that
     /// time holds nothing later.
-    async fn mark(&mut self, member: &EtcdClient) -> Result<bool, Refused> {
+    async fn mark(&mut self, member: &EtcdClient) -> Result<bool, AgentError> {
         let position = member
             .position()
             .await
@@ -304,7 +304,7 @@ impl Shipper<'_> {
         Ok(self.revision() >= position.revision)
     }
 
-    async fn spool_segment(&mut self) -> Result<(), Refused> {
+    async fn spool_segment(&mut self) -> Result<(), AgentError> {
         // Put back only once the segment is spooled. After a failure or a cancellation, its changes are read from etcd again.
         let Some(mut building) = self.building.take() else {
             return Ok(());

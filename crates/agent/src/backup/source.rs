@@ -11,7 +11,7 @@ use super::rebuild::{CHANGES, Data, SNAPSHOT};
 use super::work::{self, WorkDir, require_room};
 use super::{Note, blocking, context, io_refused, refused};
 use crate::config::Config;
-use crate::refused::Refused;
+use crate::error::AgentError;
 
 const DOING: &str = "verify the backup";
 const DOWNLOAD: &str = "archive";
@@ -66,12 +66,12 @@ pub(crate) async fn verify(
     source: &Source,
     wanted: Wanted,
     note: &Note,
-) -> Result<Verified, Refused> {
+) -> Result<Verified, AgentError> {
     let work = WorkDir::new(config)?;
     match source {
         Source::Target(target) => verify_target(work, &**target, &wanted, note).await,
         Source::File(_) if wanted.point.is_some_and(|point| point != Point::Latest) => {
-            Err(Refused::new(
+            Err(AgentError::new(
                 "KHA2508",
                 DOING,
                 "a single archive can be restored only to the time at which it was taken",
@@ -110,7 +110,7 @@ async fn verify_target(
     target: &dyn Target,
     wanted: &Wanted,
     note: &Note,
-) -> Result<Verified, Refused> {
+) -> Result<Verified, AgentError> {
     let failed = |error: khactl_backup::Error| refused(DOING, &error);
     let cluster_id = cluster_in(target, wanted.cluster_id.as_deref()).await?;
     let all = Catalog::read(target, &cluster_id).await.map_err(failed)?;
@@ -135,7 +135,7 @@ async fn verify_target(
                 if DAMAGED.contains(&refusal.code.as_str())
                     || (damaged.is_empty() && UNREADABLE.contains(&refusal.code.as_str())) =>
             {
-                Refused {
+                AgentError {
                     wrong: format!("{}: {}", chain.full.path(&cluster_id), refusal.wrong),
                     ..refusal
                 }
@@ -172,11 +172,11 @@ async fn verify_target(
 }
 
 /// Names the damaged full backups that were tried before the one that `refusal` is about.
-fn after(damaged: &[String], refusal: Refused) -> Refused {
+fn after(damaged: &[String], refusal: AgentError) -> AgentError {
     if damaged.is_empty() {
         return refusal;
     }
-    Refused {
+    AgentError {
         wrong: format!(
             "{}; the full backup before it cannot be used either: {}",
             damaged.join("; "),
@@ -194,7 +194,7 @@ async fn fetch(
     chain: &Chain,
     wanted: &Wanted,
     note: &Note,
-) -> Result<(Manifest, Contents), Refused> {
+) -> Result<(Manifest, Contents), AgentError> {
     let (path, download) = (chain.full.path(cluster_id), work.path(DOWNLOAD));
     work::remove(&work.path(SNAPSHOT));
     if let Some(archive) = target.local_path(&path) {
@@ -220,7 +220,7 @@ async fn add_segments(
     wanted: &Wanted,
     is_newest: bool,
     note: &Note,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let (manifest, contents) = (&verified.manifest, &mut verified.contents);
     let changes = verified.data.work.path(CHANGES);
     let told = |done, all| drop(note.send_replace(format!("verified {done} of {all} segments")));
@@ -243,7 +243,7 @@ async fn add_segments(
     );
     if !is_newest {
         let advice = "restore from another target, or choose a time before that key was added";
-        return Err(Refused::new("KHA2503", DOING, text, advice));
+        return Err(AgentError::new("KHA2503", DOING, text, advice));
     }
     verified
         .warnings
@@ -251,13 +251,13 @@ async fn add_segments(
     Ok(())
 }
 
-async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String, Refused> {
+async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String, AgentError> {
     let found = target
         .clusters()
         .await
         .map_err(|error| refused(DOING, &error))?;
     match (wanted, found.as_slice()) {
-        (_, []) => Err(Refused::new(
+        (_, []) => Err(AgentError::new(
             "KHA2509",
             DOING,
             "the source holds no backup",
@@ -266,7 +266,7 @@ async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String,
         (Some(id), _) if found.iter().any(|other| other == id) => Ok(id.to_owned()),
         (Some(id), _) => Err(other_cluster(&found.join(", "), id)),
         (None, [only]) => Ok(only.clone()),
-        (None, _) => Err(Refused::new(
+        (None, _) => Err(AgentError::new(
             "KHA2510",
             DOING,
             format!(
@@ -283,7 +283,7 @@ async fn unpack(
     archive: &Path,
     wanted: &Wanted,
     note: &Note,
-) -> Result<(Manifest, Contents), Refused> {
+) -> Result<(Manifest, Contents), AgentError> {
     let input = File::open(archive).map_err(|error| io_refused(DOING, archive, &error))?;
     let mut snapshot = work.create(SNAPSHOT, work::owner_of(ComponentName::Etcd).await?)?;
     // etcd's data directory is made from a copy of the snapshot.
@@ -315,7 +315,7 @@ async fn unpack(
         .as_ref()
         .filter(|signer| digits(signer) != digits(&manifest.signer))
     {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2506",
             DOING,
             format!(
@@ -329,8 +329,8 @@ async fn unpack(
     Ok((manifest, Contents::parse(DOING, opened.entries)?))
 }
 
-pub(crate) fn other_cluster(found: &str, wanted: &str) -> Refused {
-    Refused::new(
+pub(crate) fn other_cluster(found: &str, wanted: &str) -> AgentError {
+    AgentError::new(
         "KHA2521",
         DOING,
         format!("the backup belongs to another cluster: {found}, not {wanted}"),

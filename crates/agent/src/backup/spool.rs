@@ -16,7 +16,7 @@ use super::targets::Place;
 use super::work::{remove, require_room};
 use super::{blocking, io_refused};
 use crate::config::{BACKUP_SPOOL, Config};
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
@@ -61,7 +61,7 @@ impl Spool {
     }
 
     /// Queues the segment with that object path for every place. The queues share one copy.
-    pub(super) async fn add(&self, path: &str, bytes: Vec<u8>) -> Result<(), Refused> {
+    pub(super) async fn add(&self, path: &str, bytes: Vec<u8>) -> Result<(), AgentError> {
         self.make_room(bytes.len() as u64).await;
         require_room(DOING, &self.root, bytes.len() as u64)?;
         let name = path.rsplit('/').next().unwrap_or_default().to_owned();
@@ -147,7 +147,7 @@ async fn drain(
     node: &Node,
     place: &Place,
     waiting: &[(SegmentName, PathBuf)],
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     for batch in waiting.chunks(UPLOADS_AT_ONCE) {
         let mut uploads = Vec::new();
         for (name, file) in batch {

@@ -14,8 +14,8 @@ use tokio::sync::Mutex;
 
 use super::copies::PeerCopies;
 use super::refused;
+use crate::error::AgentError;
 use crate::pki::issue;
-use crate::refused::Refused;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 
@@ -33,7 +33,7 @@ pub(crate) struct Place {
     /// Whether backups can be read back from here: not those of another host.
     pub readable: bool,
     /// The error says why it cannot be used at all.
-    pub target: Result<Arc<dyn Target>, Refused>,
+    pub target: Result<Arc<dyn Target>, AgentError>,
     /// Held while a full backup is stored here and the older ones are pruned.
     pub upload: Arc<Mutex<()>>,
     /// For a share: its spec, and [`Safeguards::established`].
@@ -54,7 +54,7 @@ impl Place {
     }
 
     /// Sets or clears the problem of an activity in this place.
-    pub(crate) fn note(&self, node: &Node, activity: Activity, failure: Option<&Refused>) {
+    pub(crate) fn note(&self, node: &Node, activity: Activity, failure: Option<&AgentError>) {
         let (code, what) = match activity {
             Activity::Prune => (
                 problem::PRUNING_FAILED,
@@ -81,7 +81,7 @@ impl Place {
     pub(crate) async fn with<T, F>(
         &self,
         call: impl FnOnce(Arc<dyn Target>) -> F,
-    ) -> Result<T, Refused>
+    ) -> Result<T, AgentError>
     where
         F: Future<Output = Result<T, khactl_backup::Error>>,
     {
@@ -94,9 +94,12 @@ impl Place {
 ///
 /// # Errors
 /// It has none.
-pub(crate) fn configured<'a>(doing: &str, spec: &'a ValidSpec) -> Result<&'a BackupSpec, Refused> {
+pub(crate) fn configured<'a>(
+    doing: &str,
+    spec: &'a ValidSpec,
+) -> Result<&'a BackupSpec, AgentError> {
     spec.backup.as_ref().ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA2525",
             doing,
             "the spec has no backup targets",
@@ -197,14 +200,14 @@ pub(crate) fn credentials(
     node: &Node,
     name: &str,
     bucket: &S3Spec,
-) -> Result<S3Credentials, Refused> {
+) -> Result<S3Credentials, AgentError> {
     if bucket.instance_credentials {
         return Ok(S3Credentials::Instance);
     }
     let (state, secret) = (node.state(), credentials_name(name));
     if !state.secrets.contains_key(&secret) {
         let advice = format!("run `khactl backup credentials set {name} -f FILE`");
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2526",
             DOING,
             "it has no credentials",
@@ -219,7 +222,7 @@ pub(crate) fn credentials(
 ///
 /// # Errors
 /// It holds none.
-pub(crate) fn parse_credentials(text: &str) -> Result<S3Credentials, Refused> {
+pub(crate) fn parse_credentials(text: &str) -> Result<S3Credentials, AgentError> {
     S3Credentials::parse(text).map_err(|error| refused("read S3 credentials", &error))
 }
 
@@ -230,7 +233,7 @@ pub(crate) fn parse_credentials(text: &str) -> Result<S3Credentials, Refused> {
 pub(crate) fn open_s3(
     bucket: &S3Spec,
     credentials: S3Credentials,
-) -> Result<Arc<dyn Target>, Refused> {
+) -> Result<Arc<dyn Target>, AgentError> {
     let options = S3Options {
         url: bucket.url.clone(),
         endpoint: bucket.endpoint.clone(),

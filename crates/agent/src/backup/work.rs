@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::io_refused;
 use crate::config::{BACKUP_WORK, Config};
-use crate::refused::{Refused, host_refused};
+use crate::error::{AgentError, host_refused};
 
 const DOING: &str = "use the temporary directory for backups";
 /// Left free for the running etcd and the agent's store.
@@ -37,7 +37,7 @@ pub(crate) fn room(path: &Path) -> u64 {
 ///
 /// # Errors
 /// With the numbers.
-pub(crate) fn require_room(doing: &str, path: &Path, needed: u64) -> Result<(), Refused> {
+pub(crate) fn require_room(doing: &str, path: &Path, needed: u64) -> Result<(), AgentError> {
     let room = room(path);
     if needed <= room {
         return Ok(());
@@ -48,7 +48,7 @@ pub(crate) fn require_room(doing: &str, path: &Path, needed: u64) -> Result<(), 
         path.display(),
         room >> 20
     );
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2511",
         doing,
         wrong,
@@ -60,7 +60,7 @@ pub(crate) fn require_room(doing: &str, path: &Path, needed: u64) -> Result<(), 
 ///
 /// # Errors
 /// It does not exist and cannot be created.
-pub(crate) async fn owner_of(component: ComponentName) -> Result<Owner, Refused> {
+pub(crate) async fn owner_of(component: ComponentName) -> Result<Owner, AgentError> {
     let user = users::ensure(component.user().unwrap_or_default()).await;
     user.map(|user| user.owner())
         .map_err(|error| host_refused(DOING, &error))
@@ -71,7 +71,7 @@ impl WorkDir {
     ///
     /// # Errors
     /// The file system's.
-    pub(crate) fn new(config: &Config) -> Result<Self, Refused> {
+    pub(crate) fn new(config: &Config) -> Result<Self, AgentError> {
         let parent = config.data(BACKUP_WORK);
         let path = parent.join(NEXT.fetch_add(1, Ordering::Relaxed).to_string());
         for directory in [&parent, &path] {
@@ -94,7 +94,7 @@ impl WorkDir {
     ///
     /// # Errors
     /// The file system's.
-    pub(crate) fn create(&self, name: &str, owner: Owner) -> Result<File, Refused> {
+    pub(crate) fn create(&self, name: &str, owner: Owner) -> Result<File, AgentError> {
         let path = self.path(name);
         let created = OpenOptions::new()
             .write(true)
@@ -110,7 +110,7 @@ impl WorkDir {
     ///
     /// # Errors
     /// The file system's.
-    pub(crate) fn create_dir(&self, name: &str, owner: Owner) -> Result<PathBuf, Refused> {
+    pub(crate) fn create_dir(&self, name: &str, owner: Owner) -> Result<PathBuf, AgentError> {
         let path = self.path(name);
         let made = fs::DirBuilder::new().mode(0o700).create(&path);
         made.and_then(|()| chown(&path, Some(owner.uid), Some(owner.gid)))

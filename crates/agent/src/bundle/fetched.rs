@@ -1,7 +1,7 @@
 //! Which bundles khad fetched by itself: `khactl reset` takes those away, and leaves what somebody imported.
 //!
 //! Such a bundle has a mark among its files from the first byte on: whoever puts another one into its place has one
-//! without. The spec may name any folder, so those in which marks are to be looked for are kept below `state`.
+//! without. The spec may name any directory, so those in which marks are to be looked for are kept below `state`.
 
 use khactl_bundle::FETCHED;
 use khactl_host::HostError;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use crate::config::Config;
 
-/// Below the data folder: the folders in which fetched bundles lie, a line each.
+/// Below the data directory: the directories in which fetched bundles lie, a line each.
 const STORES: &str = "state/bundle-folders";
 
 /// What lies beside `mark` now, and at `bundle` when it is whole, is fetched.
@@ -29,7 +29,7 @@ pub(super) async fn note(config: &Config, bundle: &Path, mark: PathBuf) -> Resul
 }
 
 /// All that were fetched, also those that are not whole.
-pub(crate) fn folders(config: &Config) -> BTreeSet<PathBuf> {
+pub(crate) fn directories(config: &Config) -> BTreeSet<PathBuf> {
     let entries = stores(config).into_iter().flat_map(fs::read_dir).flatten();
     entries
         .flatten()
@@ -45,7 +45,7 @@ pub(crate) fn folders(config: &Config) -> BTreeSet<PathBuf> {
 /// # Errors
 /// The file system's.
 pub(crate) async fn remove(config: &Config) -> Result<(), HostError> {
-    for bundle in folders(config) {
+    for bundle in directories(config) {
         remove_one(&bundle).await?;
     }
     for store in stores(config) {
@@ -89,15 +89,17 @@ mod tests {
         let store = config.data("bundles");
         let (whole, partial) = (store.join("v1.2.3"), store.join(".v1.2.3.0a.partial"));
         let imported = store.join("v1.2.4");
-        for folder in [&config.data("state"), &whole, &partial, &imported] {
-            fs::create_dir_all(folder).unwrap();
+        for directory in [&config.data("state"), &whole, &partial, &imported] {
+            fs::create_dir_all(directory).unwrap();
         }
-        assert!(folders(&config).is_empty());
-        for folder in [&whole, &partial] {
-            note(&config, &whole, folder.join(FETCHED)).await.unwrap();
+        assert!(directories(&config).is_empty());
+        for directory in [&whole, &partial] {
+            note(&config, &whole, directory.join(FETCHED))
+                .await
+                .unwrap();
         }
         assert_eq!(
-            folders(&config),
+            directories(&config),
             BTreeSet::from([whole.clone(), partial.clone()])
         );
         remove(&config).await.unwrap();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::{Wanted, fetched};
 use crate::config::Config;
-use crate::refused::chain;
+use crate::error::chain;
 use crate::state::local_store::SAFETY_BACKUP;
 
 /// Oldest first.
@@ -21,7 +21,7 @@ fn unused(state: &ClusterState) -> Vec<PathBuf> {
     former.retain(|bundle| bundle.is_dir());
     if !former.is_empty() {
         let used = Wanted::all(state);
-        former.retain(|bundle| used.iter().all(|wanted| wanted.folder != *bundle));
+        former.retain(|bundle| used.iter().all(|wanted| wanted.directory != *bundle));
     }
     former
 }
@@ -34,7 +34,7 @@ pub(super) async fn prune(config: &Config, state: &ClusterState) {
     };
     for bundle in older
         .iter()
-        .filter(|bundle| *bundle != newest && fetched::folders(config).contains(*bundle))
+        .filter(|bundle| *bundle != newest && fetched::directories(config).contains(*bundle))
     {
         if let Err(error) = fetched::remove_one(bundle).await {
             tracing::warn!(error = %chain(&error), "an unused bundle was not deleted");

@@ -18,7 +18,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 
 use super::{IMPORT_HERE, Wanted, fetched, former, kept_out};
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -65,7 +65,7 @@ async fn keep(node: &Node, digests: &DigestCache) {
         let problem = outcome
             .and(check_manifest(&state, digests).await)
             .err()
-            .map(|refused| crate::refused::problem(&node.member.host_name, &refused));
+            .map(|refused| crate::error::problem(&node.member.host_name, &refused));
         let pause = if problem.is_some() { AGAIN } else { LOOK_EVERY };
         tell(node, problem);
         let _ = tokio::time::timeout(pause, applied.changed()).await;
@@ -77,7 +77,7 @@ async fn provide(
     node: &Node,
     state: &ClusterState,
     digests: &DigestCache,
-) -> Result<String, Refused> {
+) -> Result<String, AgentError> {
     let upgrade = state.upgrades.current.as_ref().filter(|upgrade| {
         let runs_it = |component| state.upgraded(node.member.host_id, component).is_some();
         upgrade.goal != Stage::Old || ComponentName::ALL.into_iter().any(runs_it)
@@ -88,7 +88,7 @@ async fn provide(
     {
         if wanted.manifest().await.is_none() {
             fetch(node, &wanted).await?;
-            tracing::info!(folder = %wanted.folder.display(), "the bundle is available");
+            tracing::info!(directory = %wanted.directory.display(), "the bundle is available");
             node.changed.notify_one();
         }
     }
@@ -105,7 +105,7 @@ async fn provide(
             "move {} away on this host, which then fetches it from another; or run {otherwise}",
             to.bundle
         );
-        Refused::new("KHA3071", "verify the bundle of the upgrade", why, advice)
+        AgentError::new("KHA3071", "verify the bundle of the upgrade", why, advice)
     };
     let bundle = Bundle::open(&to.bundle, digests)
         .await
@@ -126,18 +126,18 @@ async fn provide(
 }
 
 /// Running components do not notice a damaged manifest, but none of them can be started again.
-async fn check_manifest(state: &ClusterState, digests: &DigestCache) -> Result<(), Refused> {
-    let Some(Wanted { folder, .. }) = Wanted::of_state(state) else {
+async fn check_manifest(state: &ClusterState, digests: &DigestCache) -> Result<(), AgentError> {
+    let Some(Wanted { directory, .. }) = Wanted::of_state(state) else {
         return Ok(());
     };
-    let opened = Bundle::open(&folder, digests).await;
+    let opened = Bundle::open(&directory, digests).await;
     opened.map(drop).map_err(|error| {
         let advice = format!(
             "no component can start until this is fixed: move {} away on this host, which then fetches it from another, \
              or import it again with `khactl bundle import`",
-            folder.display()
+            directory.display()
         );
-        Refused::new("KHA3272", "read the bundle's manifest", chain(&error), advice)
+        AgentError::new("KHA3272", "read the bundle's manifest", chain(&error), advice)
     })
 }
 
@@ -156,31 +156,31 @@ fn tell(node: &Node, problem: Option<Problem>) {
 }
 
 /// Asks one member after the other, the leader first, as it has the spec's bundle if anybody has.
-async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), Refused> {
-    if let Some(why) = kept_out(&wanted.folder) {
-        let wrong = format!("{} does not exist, and {why}", wanted.folder.display());
-        return Err(Refused::new("KHA3071", DOING, wrong, IMPORT_HERE));
+async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), AgentError> {
+    if let Some(why) = kept_out(&wanted.directory) {
+        let wrong = format!("{} does not exist, and {why}", wanted.directory.display());
+        return Err(AgentError::new("KHA3071", DOING, wrong, IMPORT_HERE));
     }
     // All of it would come, and not be put over somebody's files.
-    if std::fs::read_dir(&wanted.folder).is_ok_and(|mut there| there.next().is_some()) {
-        return Err(Refused::new(
+    if std::fs::read_dir(&wanted.directory).is_ok_and(|mut there| there.next().is_some()) {
+        return Err(AgentError::new(
             "KHA3071",
             DOING,
-            format!("{} exists but has no manifest", wanted.folder.display()),
+            format!("{} exists but has no manifest", wanted.directory.display()),
             "remove that directory; this host then fetches the bundle automatically",
         ));
     }
     // Whoever imports one writes to the same files on the way.
-    let store = Store::new(wanted.folder.parent().unwrap_or(&wanted.folder));
+    let store = Store::new(wanted.directory.parent().unwrap_or(&wanted.directory));
     let reserved = blocking(move || store.reserve()).await;
     let refused = |why: String| {
         let advice = "this host retries automatically every few seconds";
-        Refused::new("KHA3071", DOING, why, advice)
+        AgentError::new("KHA3071", DOING, why, advice)
     };
     let Some(_alone) = reserved.map_err(refused)? else {
         return Err(refused(format!(
             "another bundle import is in progress next to {}",
-            wanted.folder.display()
+            wanted.directory.display()
         )));
     };
     let leader = node.leader_address();
@@ -204,10 +204,10 @@ async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), Refused> {
     } else {
         why.join("; ")
     };
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA3071",
         DOING,
-        format!("{} does not exist. {why}", wanted.folder.display()),
+        format!("{} does not exist. {why}", wanted.directory.display()),
         "import the bundle on one host with `khactl bundle import`; the other hosts fetch it automatically",
     ))
 }
@@ -221,11 +221,11 @@ async fn fetch_from(node: &Node, wanted: &Wanted, address: SocketAddr) -> Result
         .describe(time::within(
             ANSWER_TIMEOUT,
             v1::DescribeBundleRequest {
-                directory: wanted.folder.display().to_string(),
+                directory: wanted.directory.display().to_string(),
             },
         ))
         .await
-        .map_err(|status| Refused::of_call(DOING, &status).wrong)?
+        .map_err(|status| AgentError::of_call(DOING, &status).wrong)?
         .into_inner()
         .manifest;
     if text.is_empty() {
@@ -238,9 +238,9 @@ async fn fetch_from(node: &Node, wanted: &Wanted, address: SocketAddr) -> Result
             manifest.kubernetes, wanted.kubernetes
         ));
     }
-    let target = wanted.folder.clone();
+    let target = wanted.directory.clone();
     let staging = blocking(move || Staging::begin(&target, &text)).await?;
-    fetched::note(&node.config, &wanted.folder, staging.path(FETCHED))
+    fetched::note(&node.config, &wanted.directory, staging.path(FETCHED))
         .await
         .map_err(|error| chain(&error))?;
     let staging = Arc::new(staging);
@@ -276,7 +276,7 @@ async fn pull(
     let asked = tokio::time::timeout(CHUNK_TIMEOUT, client.pull(ask)).await;
     let mut stream = asked
         .map_err(|_| "it does not respond".to_owned())?
-        .map_err(|status| Refused::of_call(DOING, &status).wrong)?
+        .map_err(|status| AgentError::of_call(DOING, &status).wrong)?
         .into_inner();
     while have < size {
         let chunk = tokio::time::timeout(CHUNK_TIMEOUT, stream.message())

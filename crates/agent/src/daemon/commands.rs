@@ -10,9 +10,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use crate::config::Config;
+use crate::error::AgentError;
 use crate::lifecycle::{reset, shutdown};
 use crate::net::{NetError, UnixSocket};
-use crate::refused::Refused;
 use crate::time;
 use anyhow::{Context, bail};
 use hyper_util::rt::TokioIo;
@@ -52,7 +52,7 @@ pub(crate) async fn reset(config: Config, force: bool, logs: bool) -> anyhow::Re
     writeln!(std::io::stdout(), "{told}").context("writing the result")
 }
 
-async fn clean(config: &Config, force: bool, logs: bool) -> Result<(), Refused> {
+async fn clean(config: &Config, force: bool, logs: bool) -> Result<(), AgentError> {
     // Whoever forces it may not know of a khad that runs elsewhere.
     let store = hold_store(config).await?;
     reset::judge_offline(config, force).await?;
@@ -72,7 +72,7 @@ async fn clean(config: &Config, force: bool, logs: bool) -> Result<(), Refused> 
 }
 
 /// Keeps every khad from being a member with this host's data; `None` where there is no store.
-async fn hold_store(config: &Config) -> Result<Option<File>, Refused> {
+async fn hold_store(config: &Config) -> Result<Option<File>, AgentError> {
     let lock = match OpenOptions::new().write(true).open(config.data(STORE_LOCK)) {
         Ok(lock) => lock,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -89,8 +89,8 @@ async fn hold_store(config: &Config) -> Result<Option<File>, Refused> {
     }
 }
 
-fn runs_elsewhere() -> Refused {
-    Refused::new(
+fn runs_elsewhere() -> AgentError {
+    AgentError::new(
         "KHA2097",
         CLEANING,
         "khad is running on this host with a different socket",
@@ -98,11 +98,11 @@ fn runs_elsewhere() -> Refused {
     )
 }
 
-fn failed(error: &dyn std::error::Error) -> Refused {
-    Refused::new(
+fn failed(error: &dyn std::error::Error) -> AgentError {
+    AgentError::new(
         "KHA2093",
         CLEANING,
-        crate::refused::chain(error),
+        crate::error::chain(error),
         "fix the error above, then run the command again",
     )
 }

@@ -27,13 +27,13 @@ use tonic::transport::Channel;
 use super::quarantine;
 use crate::backup::runner;
 use crate::bundle;
+use crate::error::{AgentError, chain};
 use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{address, membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket};
 use crate::pki::renewal;
 use crate::reconcile::{endpoints, etcd_loop, own_files, recorder, rotation};
 use crate::reconcile::{host_loop, leader_loop, own_steps, placement_loop, takeover, workloads};
-use crate::refused::{Refused, chain};
 use crate::service::access::Guarded;
 use crate::service::admin::AdminService;
 use crate::service::backup_copies::BackupCopiesService;
@@ -134,7 +134,10 @@ pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
 ///
 /// # Errors
 /// The port is taken, the disk fails, or a newer agent wrote the state.
-pub(super) async fn resume(agent: &Arc<Agent>, configured: Option<IpAddr>) -> Result<(), Refused> {
+pub(super) async fn resume(
+    agent: &Arc<Agent>,
+    configured: Option<IpAddr>,
+) -> Result<(), AgentError> {
     match start_from_disk(agent, configured).await {
         Err(damage) if quarantine::is_damage(&damage) => {
             // They have to be known for a shutdown or a reset.
@@ -148,11 +151,11 @@ pub(super) async fn resume(agent: &Arc<Agent>, configured: Option<IpAddr>) -> Re
     }
 }
 
-async fn adopt(agent: &Agent, cluster_id: &str) -> Result<(), Refused> {
+async fn adopt(agent: &Agent, cluster_id: &str) -> Result<(), AgentError> {
     let adopted = agent.processes.adopt_all(cluster_id).await;
     adopted
         .map(drop)
-        .map_err(|error| crate::refused::host_refused("find running components", &error))
+        .map_err(|error| crate::error::host_refused("find running components", &error))
 }
 
 /// Starts as whatever the disk says that this host is. `configured` is `advertiseAddress`, if it is set.
@@ -162,7 +165,7 @@ async fn adopt(agent: &Agent, cluster_id: &str) -> Result<(), Refused> {
 pub(super) async fn start_from_disk(
     agent: &Arc<Agent>,
     configured: Option<IpAddr>,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     if let Some(removal) = agent.store.removal().await? {
         adopt(agent, removal.cluster_id()).await?;
         agent.post_removal.set(removal.clone());
@@ -211,11 +214,11 @@ async fn start_member(
     agent: &Arc<Agent>,
     member: Member,
     moved: bool,
-) -> Result<Arc<Node>, Refused> {
+) -> Result<Arc<Node>, AgentError> {
     let doing = "start as a member";
     let files = agent.store.tls().await?;
     let net = |error: crate::net::NetError| {
-        Refused::new(
+        AgentError::new(
             "KHA3040",
             doing,
             chain(&error),
@@ -267,7 +270,7 @@ async fn start_member(
              `khactl remove {name} --force` there, and only once that has succeeded, `khactl reset --force` and `khactl join` \
              here. Without another host, copy /var/lib/khactl/etcd to a safe place before you restore a backup"
         );
-        Refused::new(STORE_DAMAGED, doing, chain(&error), advice)
+        AgentError::new(STORE_DAMAGED, doing, chain(&error), advice)
     })?;
     // Before anybody is answered: from then on it holds promises.
     if is_first {
@@ -310,7 +313,7 @@ fn start_loops_when_caught_up(
     } else {
         "wait a moment"
     };
-    let rejoining = Refused::new(REPAIRING, "start as a member", wrong, advice);
+    let rejoining = AgentError::new(REPAIRING, "start as a member", wrong, advice);
     agent.damage.send_replace(Some(rejoining));
     let stopping = agent.tasks.stopping();
     let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));

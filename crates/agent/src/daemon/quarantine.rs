@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::member;
+use crate::error::{AgentError, chain};
 use crate::lifecycle::post_removal;
 use crate::net::{self, LiveCertificate, Peers};
-use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 use crate::state::local_store::IDENTITY_LOST;
 use crate::state::member::{Contact, Member};
@@ -24,12 +24,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const REPORTS_PER_START: usize = 5;
 
 /// Whether the start failed because of what is on the disk.
-pub(super) fn is_damage(refused: &Refused) -> bool {
+pub(super) fn is_damage(refused: &AgentError) -> bool {
     refused.code == STORE_DAMAGED || IDENTITY_LOST.contains(&refused.code.as_str())
 }
 
 /// Keeps trying to start as a member.
-pub(super) fn spawn(agent: &Arc<Agent>, configured: Option<IpAddr>, damage: Refused) {
+pub(super) fn spawn(agent: &Arc<Agent>, configured: Option<IpAddr>, damage: AgentError) {
     tell(agent, &damage);
     let stopping = agent.tasks.stopping();
     let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
@@ -41,13 +41,13 @@ pub(super) fn spawn(agent: &Arc<Agent>, configured: Option<IpAddr>, damage: Refu
     });
 }
 
-fn tell(agent: &Agent, damage: &Refused) {
+fn tell(agent: &Agent, damage: &AgentError) {
     if agent.damage.send_replace(Some(damage.clone())).as_ref() != Some(damage) {
         tracing::error!(code = damage.code, "{damage}");
     }
 }
 
-async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: Refused) {
+async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: AgentError) {
     loop {
         let reporter = Reporter::new(agent).await;
         for _ in 0..REPORTS_PER_START {

@@ -20,8 +20,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::error::{AgentError, host_refused, problem};
 use crate::pki::issue::no_authority;
-use crate::refused::{Refused, host_refused, problem};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::state::{etcd_client, features};
@@ -58,7 +58,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, started_on_new: bool) 
     if !started_on_new && !is_recorded_elsewhere {
         return;
     }
-    let waiting = Refused::new("KHA3270", DOING, "the components are stopping", "wait");
+    let waiting = AgentError::new("KHA3270", DOING, "the components are stopping", "wait");
     report(node, Some(&waiting));
     let stopping = agent.tasks.stopping();
     let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
@@ -94,7 +94,7 @@ async fn complete(agent: &Agent, node: &Node) {
 }
 
 /// The host's loop starts nothing while there is such a problem.
-fn report(node: &Node, refused: Option<&Refused>) {
+fn report(node: &Node, refused: Option<&AgentError>) {
     let told = refused.map(|refused| {
         let mut told = problem(&node.member.host_name, refused);
         told.text = format!(
@@ -111,7 +111,7 @@ fn report(node: &Node, refused: Option<&Refused>) {
     node.changed.notify_one();
 }
 
-async fn record(agent: &Agent, node: &Node) -> Result<(), Refused> {
+async fn record(agent: &Agent, node: &Node) -> Result<(), AgentError> {
     // The API server first, because it is slow to exit without etcd.
     for name in [ComponentName::KubeApiserver, ComponentName::Etcd] {
         let stopped = agent.processes.stop(name, STOP_GRACE).await;
@@ -143,8 +143,8 @@ async fn record(agent: &Agent, node: &Node) -> Result<(), Refused> {
     let refusal = answers.await.into_iter().flatten().next();
     match refusal {
         _ if is_recorded() => Ok(()),
-        Some(r) => Err(Refused::new(&r.code, r.doing, r.wrong, r.advice)),
-        None => Err(Refused::new(
+        Some(r) => Err(AgentError::new(&r.code, r.doing, r.wrong, r.advice)),
+        None => Err(AgentError::new(
             "KHA3270",
             DOING,
             "no leader has confirmed it",
@@ -154,7 +154,7 @@ async fn record(agent: &Agent, node: &Node) -> Result<(), Refused> {
     }
 }
 
-async fn finish(agent: &Agent, node: &Node) -> Result<(), Refused> {
+async fn finish(agent: &Agent, node: &Node) -> Result<(), AgentError> {
     if let Some(host) = node
         .host()
         .filter(|host| host.etcd.stage != EtcdStage::Absent)
@@ -164,7 +164,7 @@ async fn finish(agent: &Agent, node: &Node) -> Result<(), Refused> {
     agent.store.save_member(&node.member).await
 }
 
-async fn update_peer_url(node: &Node, host: &Host) -> Result<(), Refused> {
+async fn update_peer_url(node: &Node, host: &Host) -> Result<(), AgentError> {
     // This host's own member, because a recovery may still be replacing the data that the others had.
     let etcd = etcd_client::connect(&node.config, &[host.etcd_client_url()], DOING)?;
     let failed = |error| host_refused(DOING, &error);
@@ -182,7 +182,11 @@ async fn update_peer_url(node: &Node, host: &Host) -> Result<(), Refused> {
 ///
 /// # Errors
 /// The address is unusable, the host cannot be reached there, or it still answers at its previous address.
-pub(crate) async fn accept(node: &Node, host_name: &str, address: IpAddr) -> Result<(), Refused> {
+pub(crate) async fn accept(
+    node: &Node,
+    host_name: &str,
+    address: IpAddr,
+) -> Result<(), AgentError> {
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
     let host = state
@@ -197,7 +201,8 @@ pub(crate) async fn accept(node: &Node, host_name: &str, address: IpAddr) -> Res
         address,
     };
     features::require(node, DOING, requirement(&command)).await?;
-    let refused = |wrong: String, advice: &str| Err(Refused::new("KHA2365", DOING, wrong, advice));
+    let refused =
+        |wrong: String, advice: &str| Err(AgentError::new("KHA2365", DOING, wrong, advice));
     if let Some(fault) = move_fault(&state, &spec, host, address) {
         return refused(
             fault,

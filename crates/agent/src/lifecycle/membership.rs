@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Status};
 
+use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::net;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::state::removal::{AGAIN, REMOVED, RemovalRecord};
@@ -50,7 +50,7 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
         .read(|machine| machine.state().removed_by_key(&key_pin).cloned());
     match removed {
         None => Ok(name),
-        Some(host) => Err(Refused::new(
+        Some(host) => Err(AgentError::new(
             REMOVED,
             "handle a request from another agent",
             format!(
@@ -66,7 +66,7 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
 }
 
 /// A restore on a clean host has replaced the hosts of the earlier cluster. Only these are told to leave.
-fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> Refused {
+fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> AgentError {
     let (doing, cluster) = (
         "handle a request from another agent",
         &node.member.cluster_name,
@@ -74,18 +74,18 @@ fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> Refus
     let at = time::utc_text(restored_at_ms.max(node.restored_at_ms));
     if restored_at_ms < node.restored_at_ms {
         let wrong = format!("cluster {cluster} was restored without {name} at {at}");
-        return Refused::new(REMOVED, doing, wrong, AGAIN);
+        return AgentError::new(REMOVED, doing, wrong, AGAIN);
     }
     let wrong =
         format!("this host belonged to cluster {cluster} before the cluster was restored at {at}");
-    Refused::new("KHA3020", doing, wrong, "shut down the former host")
+    AgentError::new("KHA3020", doing, wrong, "shut down the former host")
 }
 
 /// Asks through a quorum, or hears from any of the others that this host is none of theirs any more.
 ///
 /// # Errors
 /// Nobody could tell in a quarter of a minute.
-pub(crate) async fn was_removed(node: &Node) -> Result<bool, Refused> {
+pub(crate) async fn was_removed(node: &Node) -> Result<bool, AgentError> {
     let deadline = khactl_sys::clock::boottime() + ANSWER_TIMEOUT;
     loop {
         let answer = node.barrier().await;

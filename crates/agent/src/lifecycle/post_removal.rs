@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use crate::config::beside_khad;
-use crate::refused::{Refused, chain, host_refused};
+use crate::error::{AgentError, chain, host_refused};
 use crate::state::agent::Agent;
 use crate::state::removal::RemovalRecord;
 use crate::time;
@@ -36,10 +36,10 @@ const AGAIN_AFTER: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// It was removed, and not reset since.
-pub(crate) fn refuse(agent: &Agent, doing: &str) -> Result<(), Refused> {
+pub(crate) fn refuse(agent: &Agent, doing: &str) -> Result<(), AgentError> {
     match agent.post_removal.known() {
         None => Ok(()),
-        Some(removal) => Err(Refused::new(
+        Some(removal) => Err(AgentError::new(
             "KHA2092",
             doing,
             format!(
@@ -72,7 +72,7 @@ pub(crate) async fn clean_up(agent: &Agent, removal: RemovalRecord) {
     }
 }
 
-async fn conclude(agent: &Agent, removal: &RemovalRecord) -> Result<(), Refused> {
+async fn conclude(agent: &Agent, removal: &RemovalRecord) -> Result<(), AgentError> {
     // On a full disk it cannot be written down, and all the same nothing of the cluster may run on.
     let kept = if agent.post_removal.is_concluded() {
         Ok(())
@@ -107,7 +107,7 @@ async fn conclude(agent: &Agent, removal: &RemovalRecord) -> Result<(), Refused>
 ///
 /// # Errors
 /// Some of it is there still.
-pub(crate) async fn clear_kernel(run_dir: &Path) -> Result<(), Refused> {
+pub(crate) async fn clear_kernel(run_dir: &Path) -> Result<(), AgentError> {
     remove_gate_when_unlocked(&beside_khad("khavip"), run_dir, LOCK_TIMEOUT).await
 }
 
@@ -117,7 +117,7 @@ async fn remove_gate_when_unlocked(
     khavip: &Path,
     run_dir: &Path,
     timeout: Duration,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let deadline = khactl_sys::clock::boottime() + timeout;
     loop {
         match remove_gate(khavip, run_dir).await {
@@ -131,9 +131,9 @@ async fn remove_gate_when_unlocked(
     }
 }
 
-async fn remove_gate(khavip: &Path, run_dir: &Path) -> Result<(), Refused> {
+async fn remove_gate(khavip: &Path, run_dir: &Path) -> Result<(), AgentError> {
     let failed = |wrong: String| {
-        Refused::new(
+        AgentError::new(
             "KHA3022",
             "remove khavip's kernel state",
             wrong,
@@ -165,7 +165,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     /// Runs a khavip that fails three times with `error`. Returns the outcome and the number of attempts.
-    async fn attempts(error: &str, timeout: Duration) -> (Result<(), Refused>, usize) {
+    async fn attempts(error: &str, timeout: Duration) -> (Result<(), AgentError>, usize) {
         let directory = tempfile::tempdir().unwrap();
         let (khavip, run_dir) = (directory.path().join("khavip"), directory.path());
         let script = format!(

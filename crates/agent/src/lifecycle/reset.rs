@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use crate::bundle::fetched;
 use crate::config::{BACKUP_SPOOL, BACKUP_WORK, Config};
+use crate::error::{AgentError, chain};
 use crate::lifecycle::post_removal::clear_kernel;
 use crate::lifecycle::{copies, membership};
-use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 use crate::state::local_store::IDENTITY;
 
@@ -35,9 +35,9 @@ const LOGS: &[u8] = b"logs";
 const MARK_BYTES_MAX: u64 = 1 << 10;
 /// khavip hands the VIP over and drains; etcd writes its state out.
 const GRACE: Duration = Duration::from_secs(5);
-/// The folders below the data folder that are khactl's own, but for `state`, which goes last.
+/// The directories below the data directory that are khactl's own, but for `state`, which goes last.
 const OURS: [&str; 6] = [IDENTITY, "etcd", "raft", "pki", BACKUP_WORK, BACKUP_SPOOL];
-/// Of the run folder, what khavip has there; `new` is what each is called until it is whole. khad's own goes with khad.
+/// Of the run directory, what khavip has there; `new` is what each is called until it is whole. khad's own goes with khad.
 const KHAVIPS: [&str; 9] = [
     "khavip.sock",
     "khavip.new",
@@ -71,7 +71,7 @@ pub(crate) async fn warning(agent: &Agent) -> Option<String> {
 /// # Errors
 /// Nobody forces it, and it is one of several hosts of a cluster that works, or of one that does not answer: a host that
 /// is cut off looks the same from here as one that is left.
-pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), Refused> {
+pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), AgentError> {
     let Some(node) = agent.node() else {
         if !force && agent.damage.borrow().is_some() {
             return Err(nobody_tells("this host is a damaged member of a cluster"));
@@ -101,10 +101,10 @@ pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), Refused> {
     }
     if let Some(warning) = warning(agent).await {
         let advice = "keep this host's data: see docs/troubleshooting.md, A lost quorum. Use `--force` only to destroy the cluster";
-        return Err(Refused::new("KHA2090", DOING, warning, advice));
+        return Err(AgentError::new("KHA2090", DOING, warning, advice));
     }
     let (hosts, rest) = (state.hosts.len(), state.hosts.len() - 1);
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2090",
         DOING,
         format!(
@@ -121,7 +121,7 @@ pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), Refused> {
 ///
 /// # Errors
 /// This host is a member as far as its disk tells, and nobody forces it.
-pub(crate) async fn judge_offline(config: &Config, force: bool) -> Result<(), Refused> {
+pub(crate) async fn judge_offline(config: &Config, force: bool) -> Result<(), AgentError> {
     let is_there = |below: &'static str| async move {
         let found = files::facts(config.data(below)).await;
         found
@@ -140,8 +140,8 @@ pub(crate) async fn judge_offline(config: &Config, force: bool) -> Result<(), Re
     ))
 }
 
-fn nobody_tells(why: &str) -> Refused {
-    Refused::new(
+fn nobody_tells(why: &str) -> AgentError {
+    AgentError::new(
         "KHA2091",
         DOING,
         format!("{why}: cannot determine whether the other hosts need it for quorum"),
@@ -154,7 +154,7 @@ fn nobody_tells(why: &str) -> Refused {
 ///
 /// # Errors
 /// The file system's.
-pub(crate) async fn begin(agent: &Agent, logs: bool) -> Result<Vec<String>, Refused> {
+pub(crate) async fn begin(agent: &Agent, logs: bool) -> Result<Vec<String>, AgentError> {
     mark(&agent.config, logs).await?;
     let kept = kept(&agent.config, logs);
     agent.reset_asked.notify_one();
@@ -165,7 +165,7 @@ pub(crate) async fn begin(agent: &Agent, logs: bool) -> Result<Vec<String>, Refu
 ///
 /// # Errors
 /// The file system's.
-pub(crate) async fn is_begun(config: &Config) -> Result<bool, Refused> {
+pub(crate) async fn is_begun(config: &Config) -> Result<bool, AgentError> {
     let found = files::facts(config.data(MARK)).await;
     Ok(found.map_err(|error| failed(&error))?.is_some())
 }
@@ -174,13 +174,13 @@ pub(crate) async fn is_begun(config: &Config) -> Result<bool, Refused> {
 ///
 /// # Errors
 /// The reset would delete files that are not khactl's, or the file system's error.
-pub(crate) async fn mark(config: &Config, logs: bool) -> Result<(), Refused> {
+pub(crate) async fn mark(config: &Config, logs: bool) -> Result<(), AgentError> {
     refuse_foreign_files(config, logs)?;
-    for (folder, mode) in [
+    for (directory, mode) in [
         (config.data_dir.clone(), 0o711),
         (config.data("state"), 0o700),
     ] {
-        files::ensure_dir(folder, Attributes::mode(mode))
+        files::ensure_dir(directory, Attributes::mode(mode))
             .await
             .map_err(|error| failed(&error))?;
     }
@@ -195,7 +195,7 @@ pub(crate) async fn mark(config: &Config, logs: bool) -> Result<(), Refused> {
 ///
 /// # Errors
 /// Something is there still.
-pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), Refused> {
+pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), AgentError> {
     let asked = files::read(config.data(MARK), MARK_BYTES_MAX)
         .await
         .map_err(|error| failed(&error))?;
@@ -252,15 +252,16 @@ fn single_files(config: &Config, logs: bool) -> Vec<PathBuf> {
 
 /// Refuses a reset that would cross into a mounted file system or follow a symbolic link. One of khactl's own directories may
 /// be a mount point, such as a dedicated disk for etcd: it is emptied.
-fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), Refused> {
-    let unreadable = |error| Refused::new("KHA2093", DOING, error, "check that /proc is mounted");
+fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
+    let unreadable =
+        |error| AgentError::new("KHA2093", DOING, error, "check that /proc is mounted");
     let mut mounts = BTreeSet::new();
     for below in OURS.into_iter().chain(["state"]) {
         mounts.extend(tree::nested_mount(&config.data(below)).map_err(unreadable)?);
     }
     for path in single_files(config, logs)
         .into_iter()
-        .chain(fetched::folders(config))
+        .chain(fetched::directories(config))
     {
         mounts.extend(tree::mounts_within(&path).map_err(unreadable)?);
     }
@@ -276,7 +277,7 @@ fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), Refused> {
     if found.is_empty() {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2098",
         DOING,
         format!(
@@ -294,19 +295,19 @@ pub(crate) fn kept(config: &Config, logs: bool) -> Vec<String> {
         "the khactl-* user accounts, which cannot log in".to_owned(),
     ];
     if !logs {
-        let folder = config.log_dir.display();
+        let directory = config.log_dir.display();
         kept.push(format!(
-            "{folder}: the components' logs; `khactl reset --logs` removes them"
+            "{directory}: the components' logs; `khactl reset --logs` removes them"
         ));
     }
-    let fetched = fetched::folders(config);
+    let fetched = fetched::directories(config);
     for name in names_in(&config.data_dir) {
-        let folder = config.data_dir.join(&name);
-        let inside = names_in(&folder);
-        let goes = |bundle: &String| fetched.contains(&folder.join(bundle));
+        let directory = config.data_dir.join(&name);
+        let inside = names_in(&directory);
+        let goes = |bundle: &String| fetched.contains(&directory.join(bundle));
         let all_go = !inside.is_empty() && inside.iter().all(goes);
         if name != "state" && !OURS.contains(&name.as_str()) && !all_go {
-            kept.push(folder.display().to_string());
+            kept.push(directory.display().to_string());
         }
     }
     kept
@@ -320,22 +321,22 @@ fn is_log(name: &str) -> bool {
     })
 }
 
-/// Nothing where there is no such folder.
-fn names_in(folder: &Path) -> BTreeSet<String> {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
+/// Nothing where there is no such directory.
+fn names_in(directory: &Path) -> BTreeSet<String> {
+    let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
         .collect()
 }
 
-async fn remove(path: &Path) -> Result<(), Refused> {
+async fn remove(path: &Path) -> Result<(), AgentError> {
     files::remove_tree(path)
         .await
         .map_err(|error| failed(&error))
 }
 
-fn failed(error: &HostError) -> Refused {
-    Refused::new(
+fn failed(error: &HostError) -> AgentError {
+    AgentError::new(
         "KHA2093",
         DOING,
         chain(error),
@@ -367,8 +368,8 @@ mod tests {
             host_name: "cp1".to_owned(),
             advertise_address: None,
         };
-        for folder in ["state", "raft", "backups", "bundles/v1.2.3"] {
-            std::fs::create_dir_all(config.data(folder)).unwrap();
+        for directory in ["state", "raft", "backups", "bundles/v1.2.3"] {
+            std::fs::create_dir_all(config.data(directory)).unwrap();
         }
         let told = |logs: bool| kept(&config, logs).join("\n");
         let has = |text: &str, below: &str| {

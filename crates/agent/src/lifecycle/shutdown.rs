@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::refused::{Refused, host_refused};
+use crate::error::{AgentError, host_refused};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time::pause;
@@ -52,7 +52,7 @@ const ORDER: [(&[ComponentName], Duration); 4] = [
 ///
 /// # Errors
 /// Those of [`end_components`].
-pub(crate) async fn shut_down(agent: &Agent) -> Result<(), Refused> {
+pub(crate) async fn shut_down(agent: &Agent) -> Result<(), AgentError> {
     let serves = agent
         .processes
         .facts()
@@ -92,7 +92,7 @@ fn is_drained(views: &BTreeMap<u64, VipFact>, host: &str) -> bool {
 ///
 /// # Errors
 /// One survived even that. The others have been ended all the same.
-pub(crate) async fn end_components(processes: &Processes) -> Result<(), Refused> {
+pub(crate) async fn end_components(processes: &Processes) -> Result<(), AgentError> {
     processes.close();
     let mut outcome = Ok(());
     for (names, grace) in ORDER {
@@ -164,9 +164,9 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn what_others_need_ends_after_them_and_nothing_is_started_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let (state, log) = (folder.path().join("state"), folder.path().join("log"));
-        let said = folder.path().join("said");
+        let directory = tempfile::tempdir().unwrap();
+        let (state, log) = (directory.path().join("state"), directory.path().join("log"));
+        let said = directory.path().join("said");
         let processes = Processes::open(&state, &log).await.unwrap();
         processes.adopt_all("c").await.unwrap();
         for name in ComponentName::ALL {

@@ -14,8 +14,8 @@ use super::ProgressSender;
 use super::progress::Progress;
 use crate::backup::targets::{self, configured, places};
 use crate::backup::{Note, ancestors, blocking, create, drill, full, histories, managed_spec};
+use crate::error::AgentError;
 use crate::pki::issue;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 
@@ -33,7 +33,7 @@ pub(crate) async fn create(
     node: &Node,
     request: &v1::CreateBackupRequest,
     events: &EventSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let doing = create::DOING;
     // The keys and files in it should be the newest, but a cluster without a leader needs a backup all the more.
     let _ = node.barrier().await;
@@ -53,7 +53,7 @@ pub(crate) async fn create(
     };
     if !request.stream {
         if request.unencrypted || !request.recipients.is_empty() {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2524",
                 doing,
                 "backups in targets are encrypted to the spec's recipients",
@@ -81,7 +81,7 @@ pub(crate) async fn create(
         Some(keys) => Some(create::recipients(keys)?),
         None => {
             let advice = "specify an age public key with `--recipient`, or write an unencrypted local file with `--unencrypted`";
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2524",
                 doing,
                 "a backup holds the cluster's keys, and needs a recipient",
@@ -141,7 +141,7 @@ impl Write for Streamed {
 ///
 /// # Errors
 /// The spec has no targets.
-pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, Refused> {
+pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, AgentError> {
     let doing = "list the backups";
     let spec = managed_spec(doing, &node.state())?;
     let (places, id) = (
@@ -174,7 +174,7 @@ pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, Refused> {
 pub(crate) async fn delete_history(
     node: &Node,
     request: &v1::DeleteHistoryRequest,
-) -> Result<Vec<String>, Refused> {
+) -> Result<Vec<String>, AgentError> {
     // An outdated record of this cluster's timelines could make one of them look foreign.
     node.barrier()
         .await
@@ -193,14 +193,14 @@ pub(crate) async fn drill(
     node: &Node,
     target: &str,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let (doing, progress, detail) = (drill::DOING, Progress::new(sender), Note::default());
     let spec = managed_spec(doing, &node.state())?;
     create::require_control_plane(doing, node)?;
     let mut places = places(node, configured(doing, &spec)?);
     places.retain(|place| target.is_empty() || place.id.split('@').next() == Some(target));
     if places.is_empty() {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2525",
             doing,
             format!("the spec has no target {target:?}"),
@@ -218,13 +218,13 @@ pub(crate) async fn drill(
                 .await;
             Ok(())
         }
-        DrillResult::Failed => Err(Refused::new(
+        DrillResult::Failed => Err(AgentError::new(
             "KHA2530",
             doing,
             record.text,
             "fix the cause, run `khactl backup create`, and run the drill again",
         )),
-        DrillResult::Skipped => Err(Refused::new(
+        DrillResult::Skipped => Err(AgentError::new(
             drill::SKIPPED,
             doing,
             record.text,
@@ -241,14 +241,14 @@ pub(crate) async fn set_credentials(
     node: &Node,
     actor: &str,
     request: &v1::SetCredentialsRequest,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let (doing, name, text) = (
         "store the credentials of a backup target",
         &request.target,
         &request.credentials,
     );
     let refuse = |wrong: String| {
-        Err(Refused::new(
+        Err(AgentError::new(
             "KHA2526",
             doing,
             wrong,
@@ -268,7 +268,7 @@ pub(crate) async fn set_credentials(
             return refuse(format!("target {name} is a directory"));
         }
         if text.len() > CREDENTIALS_BYTES_MAX {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2526",
                 doing,
                 "the credentials are larger than 16 KiB",

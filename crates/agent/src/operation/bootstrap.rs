@@ -14,9 +14,9 @@ use std::path::PathBuf;
 
 use super::rerun::Params;
 use super::seed::Seed;
+use crate::error::{AgentError, chain};
 use crate::net::TlsFiles;
 use crate::pki::issue;
-use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 
 const DOING: &str = "create the CAs of a new cluster";
@@ -74,7 +74,7 @@ impl Bootstrap {
         host_name: &str,
         address: IpAddr,
         running: Option<&str>,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, AgentError> {
         agent.store.prepare().await?;
         let left = files::read(path(agent), BYTES_MAX)
             .await
@@ -99,7 +99,7 @@ impl Bootstrap {
             return Ok(left);
         }
         if running.is_some() {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2061",
                 DOING,
                 "an init or a restore with another source, spec, host name or address was started on this host and is not \
@@ -119,7 +119,7 @@ impl Bootstrap {
     ///
     /// # Errors
     /// The disk's.
-    pub async fn forget(agent: &Agent) -> Result<(), Refused> {
+    pub async fn forget(agent: &Agent) -> Result<(), AgentError> {
         files::remove(path(agent))
             .await
             .map_err(|error| disk(&error))
@@ -131,7 +131,7 @@ impl Bootstrap {
         mut seed: Seed,
         host_name: &str,
         address: IpAddr,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, AgentError> {
         let pki = |error: khactl_pki::PkiError| issue::pki_refused(DOING, &error);
         let agents = seed.complete(spec)?;
         let restored_at_ms = seed.origin.as_ref().map(|origin| origin.restored_at_ms);
@@ -168,8 +168,8 @@ impl Bootstrap {
     }
 }
 
-fn disk(error: &khactl_host::HostError) -> Refused {
-    Refused::new(
+fn disk(error: &khactl_host::HostError) -> AgentError {
+    AgentError::new(
         "KHA3042",
         DOING,
         chain(error),

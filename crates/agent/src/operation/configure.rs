@@ -14,10 +14,10 @@ use khactl_proto::v1;
 use khactl_proto::v1::apply_config_request::Mode;
 
 use crate::backup::contents;
+use crate::error::AgentError;
 use crate::preflight::{
     flags, health_check, parse_spec, rollout, spec_files, spec_refused, vip_change,
 };
-use crate::refused::Refused;
 use crate::state::current_spec::still_run_with;
 use crate::state::features;
 use crate::state::node::Node;
@@ -28,7 +28,7 @@ const DOING: &str = "change the cluster's spec";
 ///
 /// # Errors
 /// No quorum answered.
-pub(crate) async fn read(node: &Node) -> Result<v1::ReadConfigResponse, Refused> {
+pub(crate) async fn read(node: &Node) -> Result<v1::ReadConfigResponse, AgentError> {
     node.barrier().await?;
     let state = node.state();
     let revisions = state
@@ -54,7 +54,7 @@ pub(crate) async fn apply(
     actor: &str,
     request: &v1::ApplyConfigRequest,
     digests: &DigestCache,
-) -> Result<v1::ApplyConfigResponse, Refused> {
+) -> Result<v1::ApplyConfigResponse, AgentError> {
     let parse = |state: &ClusterState| {
         parse_spec(&request.spec_yaml, Some(state))
             .map_err(|problems| spec_refused(&problems, &request.file, DOING))
@@ -66,7 +66,7 @@ pub(crate) async fn apply(
     let mut next = parse(&state)?;
     let (revision, present) = in_force(&state)?;
     if request.based_on != 0 && request.based_on != revision {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2302",
             DOING,
             format!(
@@ -160,13 +160,13 @@ fn keep_rehearsal(node: &Node, state: &ClusterState, next: &mut ValidSpec) -> Op
     })
 }
 
-fn in_force(state: &ClusterState) -> Result<(u64, ValidSpec), Refused> {
+fn in_force(state: &ClusterState) -> Result<(u64, ValidSpec), AgentError> {
     state
         .specs
         .last()
         .and_then(|spec| Some((spec.revision, ClusterSpec::parse_in_force(&spec.yaml).ok()?)))
         .ok_or_else(|| {
-            Refused::new(
+            AgentError::new(
                 "KHA2301",
                 DOING,
                 "this khad cannot read the active spec",
@@ -175,7 +175,7 @@ fn in_force(state: &ClusterState) -> Result<(u64, ValidSpec), Refused> {
         })
 }
 
-fn refuse(changes: &[SpecChange]) -> Result<(), Refused> {
+fn refuse(changes: &[SpecChange]) -> Result<(), AgentError> {
     let refused: Vec<_> = changes
         .iter()
         .filter_map(|change| Some((change, change.refusal?)))
@@ -197,7 +197,7 @@ fn refuse(changes: &[SpecChange]) -> Result<(), Refused> {
             )
         })
         .collect();
-    Err(Refused::new(
+    Err(AgentError::new(
         code,
         DOING,
         lines.join("\n"),

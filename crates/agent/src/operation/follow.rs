@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::progress::{Progress, StepDeadline};
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::status::cluster_status;
 
@@ -51,7 +51,7 @@ impl<'a> Follower<'a> {
     ///
     /// # Errors
     /// It was aborted, or a step has waited for too long.
-    pub(super) async fn steps_from(&self, first: &str) -> Result<(), Refused> {
+    pub(super) async fn steps_from(&self, first: &str) -> Result<(), AgentError> {
         let record = self.record()?;
         let steps = journaled_steps(&self.node.state(), record.kind, &record.host_name);
         for (at, step) in steps
@@ -94,7 +94,7 @@ impl<'a> Follower<'a> {
     ///
     /// # Errors
     /// As [`Self::steps_from`].
-    pub(super) async fn turns(&self) -> Result<(), Refused> {
+    pub(super) async fn turns(&self) -> Result<(), AgentError> {
         for at in 0.. {
             let next = self
                 .until("next-host", |record| record.steps.len() > at)
@@ -128,7 +128,7 @@ impl<'a> Follower<'a> {
         &self,
         step: &str,
         so: impl Fn(&Operation) -> bool,
-    ) -> Result<Option<Operation>, Refused> {
+    ) -> Result<Option<Operation>, AgentError> {
         if self.unjournaled.load(Ordering::Relaxed) {
             return Ok(None);
         }
@@ -150,7 +150,7 @@ impl<'a> Follower<'a> {
                     "fix the cause, then run `khactl operation resume {}`",
                     self.id
                 );
-                return Err(Refused::new(
+                return Err(AgentError::new(
                     HALTED,
                     DOING,
                     format!("it is paused: {}", record.note),
@@ -175,14 +175,14 @@ impl<'a> Follower<'a> {
         }
     }
 
-    fn record(&self) -> Result<Operation, Refused> {
+    fn record(&self) -> Result<Operation, AgentError> {
         self.node
             .state()
             .operations
             .get(&self.id)
             .cloned()
             .ok_or_else(|| {
-                Refused::new(
+                AgentError::new(
                     "KHA2001",
                     DOING,
                     format!("operation {} is not in the journal", self.id),
@@ -221,9 +221,9 @@ fn has_joined_under_older_leader(status: &ClusterStatus, record: &Operation) -> 
         && host(&record.host_name).is_some_and(|joiner| joiner.state == "ready")
 }
 
-fn aborted(record: &Operation) -> Refused {
+fn aborted(record: &Operation) -> AgentError {
     let step = record.steps.iter().find(|step| step.name == ABORTED);
-    Refused::new(
+    AgentError::new(
         "KHA2086",
         DOING,
         format!("it was aborted {}", step.map_or("", |step| &step.text)),
@@ -241,7 +241,7 @@ pub(super) async fn propose_and_follow(
     actor: &str,
     command: Command,
     progress: &Progress<'_>,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let before = node.state();
     let id = node
         .propose(actor, command)

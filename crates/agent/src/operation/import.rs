@@ -21,8 +21,8 @@ use crate::backup::contents::{self, ArgumentFile};
 use crate::backup::rebuild::{Data, SNAPSHOT};
 use crate::backup::work::{self, WorkDir, require_room};
 use crate::backup::{blocking, io_refused, refused};
+use crate::error::{AgentError, chain};
 use crate::preflight::argument_files;
-use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 use crate::time;
 
@@ -62,7 +62,7 @@ impl Import {
         request: &v1::InitRequest,
         params: &Params,
         spec: &ValidSpec,
-    ) -> Result<Option<Self>, Refused> {
+    ) -> Result<Option<Self>, AgentError> {
         let (directory, snapshot) = (
             Path::new(&request.kubeadm_directory),
             &request.etcd_snapshot,
@@ -111,7 +111,7 @@ impl Import {
         if let Some(conflict) =
             manager.and_then(|pod| KubeadmPod::parse(pod.as_bytes())?.pod_network_conflict(spec))
         {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2529",
                 DOING,
                 conflict,
@@ -134,7 +134,7 @@ impl Import {
         let spec = server
             .adapt(spec, encryption.as_ref().map(|_| ENCRYPTION_FILE))
             .map_err(|conflicts| {
-                Refused::new(
+                AgentError::new(
                     "KHA2529",
                     DOING,
                     conflicts.join("\n"),
@@ -160,7 +160,7 @@ impl Import {
         mut self,
         agent: &Agent,
         progress: &Progress<'_>,
-    ) -> Result<(Seed, Prepared), Refused> {
+    ) -> Result<(Seed, Prepared), AgentError> {
         progress.begin(VERIFY).await;
         let named = self
             .spec
@@ -198,7 +198,7 @@ impl Import {
     }
 }
 
-async fn copy_snapshot(agent: &Agent, path: PathBuf) -> Result<Data, Refused> {
+async fn copy_snapshot(agent: &Agent, path: PathBuf) -> Result<Data, AgentError> {
     let work = WorkDir::new(&agent.config)?;
     let size = path
         .metadata()
@@ -215,7 +215,7 @@ async fn copy_snapshot(agent: &Agent, path: PathBuf) -> Result<Data, Refused> {
         let input = copied
             .and_then(|_| File::open(copy_path))
             .map_err(|error| io_refused(DOING, &path, &error))?;
-        check_snapshot(BufReader::new(input)).map_err(|error| Refused {
+        check_snapshot(BufReader::new(input)).map_err(|error| AgentError {
             advice: "take the snapshot with `etcdctl snapshot save`; nothing was changed"
                 .to_owned(),
             ..refused(DOING, &error)
@@ -257,7 +257,7 @@ fn unserved_endpoint(kubeconfig: &str, spec: &ValidSpec) -> Option<String> {
     })
 }
 
-fn text(directory: &Path, name: &str) -> Result<Zeroizing<String>, Refused> {
+fn text(directory: &Path, name: &str) -> Result<Zeroizing<String>, AgentError> {
     let (path, mut text) = (directory.join(name), Zeroizing::new(String::new()));
     let read =
         File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
@@ -268,7 +268,7 @@ fn text(directory: &Path, name: &str) -> Result<Zeroizing<String>, Refused> {
     }
 }
 
-fn unusable(wrong: impl Display) -> Refused {
+fn unusable(wrong: impl Display) -> AgentError {
     let advice = "specify /etc/kubernetes of a control-plane node, or a complete copy of it; nothing was changed";
-    Refused::new("KHA2529", DOING, wrong, advice)
+    AgentError::new("KHA2529", DOING, wrong, advice)
 }

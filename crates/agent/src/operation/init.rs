@@ -26,12 +26,12 @@ use super::rerun::{self, Params};
 use super::seed::{Prepared, Seed};
 use super::{caught_up, one_at_a_time, own_operation, resumable};
 use crate::backup::etcd_data;
+use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::operation::ProgressSender;
 use crate::operation::bootstrap::Bootstrap;
 use crate::preflight;
 use crate::preflight::{argument_files, external, flags, spec_files};
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::member::{Member, RaftTimes};
 use crate::state::node::{Node, raft_refused};
@@ -50,7 +50,7 @@ pub(crate) async fn run(
     actor: &str,
     request: &v1::InitRequest,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     progress.begin("check").await;
     let one = one_at_a_time(agent, &progress, DOING).await?;
@@ -101,7 +101,7 @@ pub(crate) async fn run(
 }
 
 /// The first entry may be in the log and not applied yet. Once it is, the group may have grown, and must not be created again.
-pub(super) async fn resume_consensus(node: &Node) -> Result<(), Refused> {
+pub(super) async fn resume_consensus(node: &Node) -> Result<(), AgentError> {
     if node.member.is_founder() && node.state().cluster.is_none() {
         let initialized = node.raft.initialize(&me(node)).await;
         initialized.map_err(|error| raft_refused("start Raft", &error))?;
@@ -115,7 +115,7 @@ pub(super) async fn check_host(
     spec: &ValidSpec,
     file: &str,
     doing: &str,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     preflight::refuse_blocking(agent, Some(spec), file, doing).await?;
     flags::refuse_unknown(doing, spec, &flags::all_of(spec), &agent.digests).await
 }
@@ -128,7 +128,7 @@ pub(super) async fn follow(
     one: MutexGuard<'_, ()>,
     progress: &Progress<'_>,
     resumed: bool,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     Bootstrap::forget(agent).await?;
     agent
         .store
@@ -190,7 +190,7 @@ pub(super) fn me(node: &Node) -> Peer {
     }
 }
 
-fn parse(agent: &Agent, text: &str, file: &str) -> Result<ValidSpec, Refused> {
+fn parse(agent: &Agent, text: &str, file: &str) -> Result<ValidSpec, AgentError> {
     let state = agent.node().map(|node| node.state());
     preflight::parse_spec(text, state.as_deref())
         .map_err(|problems| preflight::spec_refused(&problems, file, DOING))
@@ -201,9 +201,9 @@ fn may_resume(
     node: &Node,
     spec: &ValidSpec,
     unreported: bool,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let member = |name: &str| {
-        Refused::new(
+        AgentError::new(
             "KHA2002",
             DOING,
             format!("this host is already a member of cluster {name}"),
@@ -238,7 +238,7 @@ fn may_resume(
     } else if ours.is_some_and(|(_, operation)| operation.state == OperationState::Done) {
         Err(member(&cluster.name))
     } else {
-        Err(Refused::new(
+        Err(AgentError::new(
             "KHA2061",
             DOING,
             format!(
@@ -258,7 +258,7 @@ pub(super) async fn found(
     (mut seed, data): (Seed, Option<Prepared>),
     running: Option<Arc<Node>>,
     progress: &Progress<'_>,
-) -> Result<Arc<Node>, Refused> {
+) -> Result<Arc<Node>, AgentError> {
     let host_name = agent.config.host_name.clone();
     let address = preflight::own_address(agent, DOING)?;
 

@@ -22,12 +22,12 @@ use super::progress::Progress;
 use super::{
     LOG_TIMEOUT, applied, caught_up, count_warning, one_at_a_time, own_operation, resumable,
 };
+use crate::error::{AgentError, chain};
 use crate::lifecycle::post_removal;
 use crate::net::{DialError, ProbeAnswer, TlsFiles, connect_pinned};
 use crate::operation::ProgressSender;
 use crate::preflight;
 use crate::preflight::argument_files::JoinCheck;
-use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 use crate::state::member::{Contact, Member, RaftTimes};
 use crate::state::node::Node;
@@ -43,14 +43,14 @@ pub(crate) async fn run(
     agent: &Arc<Agent>,
     request: &v1::JoinClusterRequest,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let actor = format!("root@{}", agent.config.host_name);
     let progress = Progress::new(sender);
     progress.begin("check").await;
     let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let token = JoinToken::parse(&request.token).map_err(|error| {
-        Refused::new(
+        AgentError::new(
             "KHA2065",
             DOING,
             chain(&error),
@@ -107,7 +107,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-fn may_resume(node: &Node, unreported: bool) -> Result<(), Refused> {
+fn may_resume(node: &Node, unreported: bool) -> Result<(), AgentError> {
     let state = node.state();
     let ours = state.operation_of(OperationKind::Join, &node.member.host_name);
     let host = state.host_by_id(node.member.host_id);
@@ -122,7 +122,7 @@ fn may_resume(node: &Node, unreported: bool) -> Result<(), Refused> {
     if under_way {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2002",
         DOING,
         format!(
@@ -139,13 +139,13 @@ async fn enter(
     request: &v1::JoinClusterRequest,
     token: &JoinToken,
     progress: &Progress<'_>,
-) -> Result<Arc<Node>, Refused> {
+) -> Result<Arc<Node>, AgentError> {
     let address = preflight::own_address(agent, DOING)?;
     progress.begin("contact").await;
     let channel = connect_pinned(&request.endpoint, *token.pin().bytes())
         .await
         .map_err(|error| {
-            Refused::new(
+            AgentError::new(
                 dial_code(&error),
                 DOING,
                 chain(&error),
@@ -179,7 +179,7 @@ async fn enter(
     let answer = ProbeAnswer::start(here, &key.pem())
         .await
         .map_err(|error| {
-            Refused::new(
+            AgentError::new(
                 "KHA2066",
                 DOING,
                 chain(&error),
@@ -195,7 +195,7 @@ async fn enter(
         preflight::refuse_blocking_beside_agent_port(agent, &spec, &rehearsed.bundle_arch, DOING)
             .await?;
         let files: JoinCheck = serde_json::from_str(&rehearsed.files_json).map_err(|error| {
-            Refused::new(
+            AgentError::new(
                 "KHA3011",
                 DOING,
                 error,
@@ -252,7 +252,7 @@ async fn admit(
     client: &mut EnrolClient<tonic::transport::Channel>,
     ask: &v1::AdmitRequest,
     rehearse: bool,
-) -> Result<v1::AdmitResponse, Refused> {
+) -> Result<v1::AdmitResponse, AgentError> {
     let ask = v1::AdmitRequest {
         clock_ms: time::wall_ms(),
         rehearse,
@@ -262,7 +262,7 @@ async fn admit(
         .admit(time::within(Duration::from_secs(30), ask))
         .await
         .map(tonic::Response::into_inner)
-        .map_err(|status| Refused::of_call(DOING, &status))
+        .map_err(|status| AgentError::of_call(DOING, &status))
 }
 
 fn dial_code(error: &DialError) -> &'static str {
@@ -276,8 +276,8 @@ fn dial_code(error: &DialError) -> &'static str {
     }
 }
 
-fn keys(error: &khactl_pki::PkiError) -> Refused {
-    Refused::new(
+fn keys(error: &khactl_pki::PkiError) -> AgentError {
+    AgentError::new(
         "KHA3044",
         DOING,
         chain(error),

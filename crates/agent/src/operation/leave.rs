@@ -16,9 +16,9 @@ use super::follow::Follower;
 use super::progress::{Progress, StepDeadline};
 use super::remove::Ask;
 use super::{LOG_TIMEOUT, applied};
+use crate::error::AgentError;
 use crate::lifecycle::membership;
 use crate::operation::ProgressSender;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::state::removal::RemovalRecord;
@@ -36,12 +36,12 @@ pub(crate) async fn run(
     actor: &str,
     request: &v1::LeaveRequest,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     progress.begin("check").await;
     if agent.post_removal.known().is_none() {
         let node = agent.node().ok_or_else(|| {
-            Refused::new(
+            AgentError::new(
                 "KHA3050",
                 DOING,
                 "this host is not a member of a cluster",
@@ -65,10 +65,10 @@ pub(crate) async fn run(
     conclude(agent, &progress).await
 }
 
-async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, Refused> {
+async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, AgentError> {
     let name = &node.member.host_name;
     if node.state().staying().all(|host| host.name == *name) && node.state().hosts.len() == 1 {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2080",
             DOING,
             format!("{name} is the last host of the cluster"),
@@ -89,7 +89,7 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, Refused> {
 }
 
 /// Until nothing of the cluster runs here any more and its keys are gone.
-async fn conclude(agent: &Agent, progress: &Progress<'_>) -> Result<(), Refused> {
+async fn conclude(agent: &Agent, progress: &Progress<'_>) -> Result<(), AgentError> {
     progress.begin("keys").await;
     let mut deadline = StepDeadline::new("keys");
     while !agent.post_removal.is_concluded() {

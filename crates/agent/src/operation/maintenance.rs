@@ -9,8 +9,8 @@ use khactl_proto::v1::{self, begin_maintenance_request::Work};
 use super::follow::Follower;
 use super::progress::Progress;
 use super::{LEADER_TIMEOUT, LOG_TIMEOUT, ProgressSender, applied, caught_up, no_host, on_leader};
+use crate::error::{AgentError, host_refused};
 use crate::reconcile::leader_loop;
-use crate::refused::{Refused, host_refused};
 use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
 use crate::state::{etcd_client, etcd_hashes, features};
@@ -37,7 +37,7 @@ pub(crate) async fn run(
     actor: &str,
     work: &Work,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     let (doing, kind, host) = describe(work);
     // The damaged host may have been the leader.
@@ -95,7 +95,7 @@ pub(crate) async fn run(
 ///
 /// # Errors
 /// It is refused, or this host does not lead.
-pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, Refused> {
+pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, AgentError> {
     let (doing, kind, name) = describe(work);
     heard_from_hosts(node).await;
     let state = node.state();
@@ -108,7 +108,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
     let host = state.hosts.get(name);
     let not_now = |why: String| {
         let advice = "nothing was changed; resolve that, then run the command again";
-        Refused::new("KHA2601", doing, why, advice)
+        AgentError::new("KHA2601", doing, why, advice)
     };
     let command = match (work, host) {
         (Work::Repair(ask), Some(host)) => {
@@ -117,7 +117,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
                 leader_loop::judge(node, doing, |cx| plan::begin_repair(cx, host, ask.force))?;
             verdict.map_err(|refusal| match refusal {
                 RepairRefusal::Unsafe(why) => not_now(why),
-                RepairRefusal::NoDamage => Refused::new(
+                RepairRefusal::NoDamage => AgentError::new(
                     "KHA2600",
                     doing,
                     format!("no damage was found on {name}"),
@@ -134,7 +134,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
                 (RestartVerdict::Unsafe(why), _) => return Err(not_now(why)),
                 (RestartVerdict::Interrupts(why), _) if !ask.accept_interruption => {
                     let advice = "run the command again with `--yes`";
-                    return Err(Refused::new("KHA2353", doing, why, advice));
+                    return Err(AgentError::new("KHA2353", doing, why, advice));
                 }
                 (_, command) => command,
             }
@@ -145,12 +145,12 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
     begun.map_err(|r| r.while_doing(doing))
 }
 
-fn require_etcd(node: &Node, doing: &str) -> Result<(), Refused> {
+fn require_etcd(node: &Node, doing: &str) -> Result<(), AgentError> {
     if node.state().runs_etcd() {
         return Ok(());
     }
     let wrong = "khactl does not run etcd in external mode";
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2602",
         doing,
         wrong,
@@ -162,7 +162,7 @@ fn require_etcd(node: &Node, doing: &str) -> Result<(), Refused> {
 ///
 /// # Errors
 /// etcd has no quorum.
-pub(crate) async fn disarm(node: &Node) -> Result<(), Refused> {
+pub(crate) async fn disarm(node: &Node) -> Result<(), AgentError> {
     require_etcd(node, DISARMING)?;
     let endpoints = etcd_client::voters(&node.state(), node.member.host_id);
     let client = etcd_client::connect(&node.config, &endpoints, DISARMING)?;

@@ -5,8 +5,8 @@ use khactl_model::manifests::RESERVED_PREFIX;
 use khactl_plan::features::Requirement;
 use khactl_proto::v1;
 
+use crate::error::AgentError;
 use crate::pki::issue;
-use crate::refused::Refused;
 use crate::state::node::Node;
 use crate::state::{features, manifests};
 use crate::status::workloads::no_such_set;
@@ -22,7 +22,7 @@ pub(crate) async fn apply(
     node: &Node,
     actor: &str,
     request: v1::ApplyManifestsRequest,
-) -> Result<v1::ChangeManifestsResponse, Refused> {
+) -> Result<v1::ChangeManifestsResponse, AgentError> {
     check_name(APPLY, &request.name)?;
     require_api(node, APPLY, "storing manifests").await?;
     let bytes = request.objects.into();
@@ -50,7 +50,7 @@ pub(crate) async fn delete(
     node: &Node,
     actor: &str,
     request: v1::DeleteManifestsRequest,
-) -> Result<v1::ChangeManifestsResponse, Refused> {
+) -> Result<v1::ChangeManifestsResponse, AgentError> {
     check_name(DELETE, &request.name)?;
     require_api(node, DELETE, "storing manifests").await?;
     if !node.state().manifests.sets.contains_key(&request.name) {
@@ -69,10 +69,10 @@ pub(crate) async fn delete(
 }
 
 /// Reads the current state, and refuses a cluster in which khactl cannot manage Kubernetes objects.
-pub(super) async fn require_api(node: &Node, doing: &str, feature: &str) -> Result<(), Refused> {
+pub(super) async fn require_api(node: &Node, doing: &str, feature: &str) -> Result<(), AgentError> {
     node.barrier().await.map_err(|r| r.while_doing(doing))?;
     if !node.state().runs_etcd() {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2406",
             doing,
             "the cluster is in external mode, so khactl has no access to its API",
@@ -83,12 +83,12 @@ pub(super) async fn require_api(node: &Node, doing: &str, feature: &str) -> Resu
     features::require(node, doing, Some(Requirement { level: 1, feature })).await
 }
 
-fn package_refused(doing: &str, error: &PackageError) -> Refused {
+fn package_refused(doing: &str, error: &PackageError) -> AgentError {
     match error {
         PackageError::TooLarge(_) => {
-            Refused::new("KHA2402", doing, error, "split it into several sets")
+            AgentError::new("KHA2402", doing, error, "split it into several sets")
         }
-        _ => Refused::new(
+        _ => AgentError::new(
             "KHA2401",
             doing,
             error,
@@ -97,7 +97,7 @@ fn package_refused(doing: &str, error: &PackageError) -> Refused {
     }
 }
 
-fn check_name(doing: &str, name: &str) -> Result<(), Refused> {
+fn check_name(doing: &str, name: &str) -> Result<(), AgentError> {
     let allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     let (wrong, advice) = if name.starts_with(RESERVED_PREFIX) {
@@ -116,5 +116,5 @@ fn check_name(doing: &str, name: &str) -> Result<(), Refused> {
     } else {
         return Ok(());
     };
-    Err(Refused::new("KHA2400", doing, wrong, advice))
+    Err(AgentError::new("KHA2400", doing, wrong, advice))
 }

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use crate::backup::Note;
-use crate::refused::Refused;
+use crate::error::AgentError;
 
 /// The longest that a command waits for one step. Slow disks take a minute; after that the operator needs to hear what is wrong.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_mins(10);
@@ -135,10 +135,10 @@ impl<'a> StepDeadline<'a> {
         &mut self,
         progress: &Progress<'_>,
         missing: &str,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AgentError> {
         self.told = khactl_sys::clock::boottime();
         if self.told >= self.deadline {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2063",
                 format!("wait for {}", self.step),
                 missing,

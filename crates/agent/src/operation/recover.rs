@@ -28,12 +28,12 @@ use super::init::{me, warn_of_certificate};
 use super::progress::Progress;
 use super::{applied, one_at_a_time, resumable};
 use crate::backup::etcd_data;
+use crate::error::AgentError;
 use crate::lifecycle::{copies, post_removal};
 use crate::operation::ProgressSender;
 use crate::pki::issue;
 use crate::pki::issue::LEASE_KEY;
 use crate::preflight;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::etcd_client;
 use crate::state::node::{Node, raft_refused};
@@ -60,12 +60,12 @@ pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let node = agent.node().ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA3050",
             DOING,
             "this host is not a member of a cluster",
@@ -125,7 +125,7 @@ async fn go_on_alone(
     node: &Arc<Node>,
     actor: &str,
     progress: &Progress<'_>,
-) -> Result<u64, Refused> {
+) -> Result<u64, AgentError> {
     progress.begin("check").await;
     let entry = Entry {
         actor: actor.to_owned(),
@@ -143,7 +143,7 @@ async fn go_on_alone(
     let better = better_host(&copies, &node.member.host_name);
     rehearsed.map_err(|r| {
         let advice = better.map_or(r.advice, recover_on);
-        Refused::new(r.code, DOING, r.wrong, advice)
+        AgentError::new(r.code, DOING, r.wrong, advice)
     })?;
     check_data(node, &copies)?;
     judge(node).await?;
@@ -175,7 +175,7 @@ async fn go_on_alone(
         .map_err(|error| raft_refused(DOING, &error))?;
     applied(node, DOING, LOG_TIMEOUT, |state| state.hosts.len() == 1).await?;
     resumable(&node.state(), node, OperationKind::Recover, true).ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA2064",
             DOING,
             "it is not in the journal",
@@ -204,7 +204,7 @@ fn recover_on(host: &str) -> String {
 }
 
 /// Refuses unless this host's etcd data is usable, and no other host is known to have better data.
-fn check_data(node: &Node, copies: &Copies) -> Result<(), Refused> {
+fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
     let name = &node.member.host_name;
     let better = better_host(copies, name).map(recover_on);
     let mut others = copies.iter().filter(|(host, _)| *host != name);
@@ -212,7 +212,7 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), Refused> {
         let wrong = format!(
             "the etcd members have different data, and no majority shows whether that of {name} or {other} is good"
         );
-        return Err(Refused::new("KHA2540", DOING, wrong, NO_MAJORITY_ADVICE));
+        return Err(AgentError::new("KHA2540", DOING, wrong, NO_MAJORITY_ADVICE));
     }
     match (copies.get(name), better) {
         (Some(DataCopy::Unusable(why) | DataCopy::Failing(why)), better) => {
@@ -224,22 +224,22 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), Refused> {
                     .to_owned()
             });
             let wrong = format!("the etcd data on {name} cannot be used: {why}");
-            Err(Refused::new("KHA2541", DOING, wrong, advice))
+            Err(AgentError::new("KHA2541", DOING, wrong, advice))
         }
         (Some(_), Some(advice)) => {
             let wrong = format!(
                 "the etcd member on {name} is behind that of another host, or is not running"
             );
-            Err(Refused::new("KHA2542", DOING, wrong, advice))
+            Err(AgentError::new("KHA2542", DOING, wrong, advice))
         }
         _ => Ok(()),
     }
 }
 
 /// Refuses while the cluster has a majority, or may get one back.
-async fn judge(node: &Node) -> Result<(), Refused> {
+async fn judge(node: &Node) -> Result<(), AgentError> {
     if node.barrier().await.is_ok() {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2094",
             DOING,
             format!("cluster {} has a majority", node.member.cluster_name),
@@ -265,14 +265,14 @@ fn others(node: &Node) -> Vec<Host> {
         .collect()
 }
 
-async fn refuse_living(node: &Node, living: &[String]) -> Result<(), Refused> {
+async fn refuse_living(node: &Node, living: &[String]) -> Result<(), AgentError> {
     if living.is_empty() {
         return Ok(());
     }
     let last = node.raft.last_entry().await;
     let (term, index) = last.map_err(|error| raft_refused(DOING, &error))?;
     let etcd = own_etcd(node).await;
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2095",
         DOING,
         format!(
@@ -322,7 +322,7 @@ pub(super) async fn answers(host: &Host, runs_etcd: bool) -> Option<String> {
 }
 
 /// A new one: what the others have left on the wire, or send when they come back, is none of this lease's.
-fn lease_key(node: &Node) -> Result<SealedSecret, Refused> {
+fn lease_key(node: &Node) -> Result<SealedSecret, AgentError> {
     let secret = issue::entropy::<32>()?;
     issue::seal(&node.sealing(), &node.member.cluster_id, LEASE_KEY, &secret)
 }

@@ -18,9 +18,9 @@ use std::sync::Arc;
 use super::follow::Follower;
 use super::progress::Progress;
 use super::{LOG_TIMEOUT, applied, count_warning, no_host, on_leader};
+use crate::error::AgentError;
 use crate::operation::ProgressSender;
 use crate::reconcile::leader_loop;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::etcd_hashes;
 use crate::state::new_leader::heard_from_hosts;
@@ -39,12 +39,12 @@ pub(crate) async fn run(
     actor: &str,
     request: &v1::RemoveHostRequest,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let name = &request.host;
     let progress = Progress::new(sender);
     progress.begin("check").await;
     let node = agent.node().ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA3050",
             DOING,
             "this host is not a member of a cluster",
@@ -52,7 +52,7 @@ pub(crate) async fn run(
         )
     })?;
     if *name == node.member.host_name {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2083",
             DOING,
             format!("{name} is the local host"),
@@ -93,7 +93,7 @@ pub(crate) async fn run(
 ///
 /// # Errors
 /// The removal is refused, or this host does not lead.
-pub(crate) async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, Refused> {
+pub(crate) async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, AgentError> {
     let host_name = &ask.host_name;
     heard_from_hosts(node).await;
     let _one = node.removing.lock().await;
@@ -122,7 +122,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, Re
 }
 
 /// The operator resets a removed host next, so its etcd data must not be the last good copy.
-async fn refuse_loss_of_good_data(node: &Node, host: &Host, ask: &Ask) -> Result<(), Refused> {
+async fn refuse_loss_of_good_data(node: &Node, host: &Host, ask: &Ask) -> Result<(), AgentError> {
     let reports = node.reports().aged(time::boot_ms());
     let answers =
         |(report, age_ms): &(HostReport, u64)| *age_ms <= REPORT_FRESH_MS && report.etcd.is_some();
@@ -131,7 +131,7 @@ async fn refuse_loss_of_good_data(node: &Node, host: &Host, ask: &Ask) -> Result
     }
     let blocker = leader_loop::judge(node, ask.doing(), |cx| blocks_removal(cx, host, ask.force))?;
     blocker.map_or(Ok(()), |(why, advice)| {
-        Err(Refused::new("KHA2543", ask.doing(), why, advice))
+        Err(AgentError::new("KHA2543", ask.doing(), why, advice))
     })
 }
 
@@ -151,18 +151,18 @@ impl Ask {
         if self.leaves { LEAVING } else { DOING }
     }
 
-    fn refuse(&self, verdict: Verdict) -> Result<(), Refused> {
+    fn refuse(&self, verdict: Verdict) -> Result<(), AgentError> {
         let host_name = &self.host_name;
         match verdict {
             Verdict::Harmless => Ok(()),
             Verdict::BearsLess(_) if self.force => Ok(()),
-            Verdict::BearsLess(numbers) => Err(Refused::new(
+            Verdict::BearsLess(numbers) => Err(AgentError::new(
                 "KHA2085",
                 self.doing(),
                 format!("removing {host_name} reduces fault tolerance: {numbers}"),
                 "join another host first, or use `--force` to proceed anyway",
             )),
-            Verdict::Stops(numbers) => Err(Refused::new(
+            Verdict::Stops(numbers) => Err(AgentError::new(
                 "KHA2084",
                 self.doing(),
                 format!("without {host_name}, {numbers}"),
@@ -176,7 +176,7 @@ impl Ask {
     ///
     /// # Errors
     /// The leader's refusal, or that there is none.
-    pub(crate) async fn leader(&self, node: &Node, actor: &str) -> Result<u64, Refused> {
+    pub(crate) async fn leader(&self, node: &Node, actor: &str) -> Result<u64, AgentError> {
         let message = v1::RemoveRequest {
             host_name: self.host_name.clone(),
             force: self.force,

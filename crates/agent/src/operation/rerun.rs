@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use crate::backup::blocking;
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::node::Node;
 
 /// By name. An empty value equals a missing one.
@@ -26,7 +26,7 @@ const SAMPLE_BYTES: u64 = 1 << 16;
 ///
 /// # Errors
 /// Each difference.
-pub(super) fn refuse_different(node: &Node, doing: &str, asked: &Params) -> Result<(), Refused> {
+pub(super) fn refuse_different(node: &Node, doing: &str, asked: &Params) -> Result<(), AgentError> {
     let state = node.state();
     let init = state.operation_of(OperationKind::Init, &node.member.host_name);
     let Some((id, init)) = init.filter(|(_, init)| init.state == OperationState::Running) else {
@@ -36,7 +36,7 @@ pub(super) fn refuse_different(node: &Node, doing: &str, asked: &Params) -> Resu
     if lines.is_empty() {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2580",
         doing,
         format!(

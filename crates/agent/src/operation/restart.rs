@@ -9,8 +9,8 @@ use khactl_proto::v1;
 use super::follow::Follower;
 use super::progress::Progress;
 use super::{LOG_TIMEOUT, ProgressSender, applied, no_host, on_leader};
+use crate::error::AgentError;
 use crate::reconcile::leader_loop;
-use crate::refused::Refused;
 use crate::state::features;
 use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
@@ -26,7 +26,7 @@ pub(crate) async fn run(
     actor: &str,
     request: &v1::RestartRequest,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     let component = component_of(request)?;
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
@@ -82,7 +82,7 @@ pub(crate) async fn begin(
     node: &Node,
     actor: &str,
     request: &v1::RestartRequest,
-) -> Result<u64, Refused> {
+) -> Result<u64, AgentError> {
     let component = component_of(request)?;
     heard_from_hosts(node).await;
     let state = node.state();
@@ -97,10 +97,10 @@ pub(crate) async fn begin(
             RestartVerdict::Unsafe(why) => {
                 let advice = "nothing was restarted; wait until `khactl status` shows all hosts ready and no operation, or select a \
                  single host with `--host`";
-                return Err(Refused::new("KHA2351", DOING, why, advice));
+                return Err(AgentError::new("KHA2351", DOING, why, advice));
             }
             RestartVerdict::Interrupts(why) if !request.accept_interruption => {
-                return Err(Refused::new(
+                return Err(AgentError::new(
                     "KHA2353",
                     DOING,
                     why,
@@ -116,10 +116,10 @@ pub(crate) async fn begin(
     begun.map_err(|r| r.while_doing(DOING))
 }
 
-fn component_of(request: &v1::RestartRequest) -> Result<ComponentName, Refused> {
+fn component_of(request: &v1::RestartRequest) -> Result<ComponentName, AgentError> {
     ComponentName::parse(&request.component).ok_or_else(|| {
         let known = ComponentName::ALL.map(ComponentName::as_str).join(", ");
-        Refused::new(
+        AgentError::new(
             "KHA2350",
             DOING,
             format!("there is no component {:?}", request.component),

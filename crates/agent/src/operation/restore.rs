@@ -22,8 +22,8 @@ use super::progress::Progress;
 use super::{ProgressSender, caught_up, init, one_at_a_time};
 use crate::backup::source::{self, Source, Verified, Wanted};
 use crate::backup::{Note, io_refused, refused, targets};
+use crate::error::AgentError;
 use crate::lifecycle::post_removal;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -41,7 +41,7 @@ pub(crate) async fn run(
     request: &v1::RestoreRequest,
     rehearsal: bool,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     let one = one_at_a_time(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
@@ -53,7 +53,7 @@ pub(crate) async fn run(
     if rehearsal && node.state().cluster.is_some() && !is_being_created(&node) {
         return Err(not_clean(&node));
     }
-    caught_up(&node, DOING, init::LOG_TIMEOUT).await.map_err(|refused| Refused {
+    caught_up(&node, DOING, init::LOG_TIMEOUT).await.map_err(|refused| AgentError {
         advice: "bring a majority of the hosts back, or run `khactl recover` first. If no host has usable etcd data, power them \
                  off, keep their disks, and restore on a clean host; see docs/disaster-recovery.md".to_owned(),
         ..refused
@@ -71,7 +71,7 @@ pub(crate) async fn run(
     running::run(agent, &node, actor, request, one, &progress).await
 }
 
-fn not_clean(node: &Node) -> Refused {
+fn not_clean(node: &Node) -> AgentError {
     let name = &node.member.cluster_name;
     let (wrong, advice) = if is_rehearsal(&node.state()) {
         (
@@ -86,7 +86,7 @@ fn not_clean(node: &Node) -> Refused {
             "run the command on a host that is in no cluster, or test the backups here with `khactl backup drill`; nothing was changed",
         )
     };
-    Refused::new("KHA2581", DOING, wrong, advice)
+    AgentError::new("KHA2581", DOING, wrong, advice)
 }
 
 /// Whether a restore on this host, then clean, was interrupted.
@@ -106,7 +106,7 @@ async fn verify(
     running: Option<&Node>,
     request: &v1::RestoreRequest,
     progress: &Progress<'_>,
-) -> Result<Verified, Refused> {
+) -> Result<Verified, AgentError> {
     let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let keys = match (given(&request.identities), running) {
         (Some(text), _) => Keys::parse(&text).map_err(|error| refused(DOING, &error))?,
@@ -152,7 +152,7 @@ fn point(request: &v1::RestoreRequest) -> Point {
     }
 }
 
-fn open(running: Option<&Node>, request: &v1::RestoreRequest) -> Result<Source, Refused> {
+fn open(running: Option<&Node>, request: &v1::RestoreRequest) -> Result<Source, AgentError> {
     if request.source.starts_with("s3://") {
         return bucket(running, request).map(Source::Target);
     }
@@ -176,7 +176,7 @@ fn open(running: Option<&Node>, request: &v1::RestoreRequest) -> Result<Source, 
 fn bucket(
     running: Option<&Node>,
     request: &v1::RestoreRequest,
-) -> Result<Arc<dyn khactl_backup::Target>, Refused> {
+) -> Result<Arc<dyn khactl_backup::Target>, AgentError> {
     let access = request.s3.clone().unwrap_or_default();
     let spec = running.and_then(|node| node.state().readable_spec());
     let mut known = spec
@@ -206,7 +206,7 @@ fn bucket(
         Some((node, (name, bucket))) => targets::credentials(node, name, bucket)?,
         None => {
             let advice = "specify a credentials file with `--s3-credentials FILE`";
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2526",
                 DOING,
                 "the bucket needs credentials",
@@ -227,7 +227,7 @@ fn bucket(
 }
 
 /// Refuses data that the API servers of `spec` could not serve.
-fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Refused> {
+fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), AgentError> {
     let Some(then) = verified.contents.state.spec_of_data() else {
         return Ok(());
     };
@@ -240,7 +240,7 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Refus
         let wrong = format!(
             "the backup is from Kubernetes {theirs}, whose data {ours} may not be able to read"
         );
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2523",
             DOING,
             wrong,
@@ -252,7 +252,7 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Refus
     {
         let wrong =
             "the backup's Nodes and Services have addresses from other networks than the spec's";
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2527",
             DOING,
             wrong,
@@ -261,7 +261,7 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Refus
     }
     if storage_prefix(&then) != storage_prefix(spec) {
         let wrong = "the backup was taken with other values of --etcd-prefix or --etcd-servers";
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2527",
             DOING,
             wrong,
@@ -281,8 +281,8 @@ fn described(verified: &Verified) -> String {
     )
 }
 
-fn unconfirmed(what: String) -> Refused {
-    Refused::new(
+fn unconfirmed(what: String) -> AgentError {
+    AgentError::new(
         "KHA2520",
         DOING,
         what,

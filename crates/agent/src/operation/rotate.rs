@@ -13,8 +13,8 @@ use zeroize::Zeroizing;
 use super::ProgressSender;
 use super::follow::{Follower, HALTED, propose_and_follow};
 use super::progress::Progress;
+use crate::error::AgentError;
 use crate::pki::{issue, new_keys};
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::features;
 use crate::state::node::Node;
@@ -33,7 +33,7 @@ pub(crate) async fn run(
     actor: &str,
     request: &v1::RotateRequest,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
     features::require(node, DOING, requirement(&Command::Keys(KeyCommand::Renew))).await?;
@@ -76,7 +76,7 @@ pub(crate) async fn run(
         }
         Ok(())
     };
-    let outcome = outcome.await.map_err(|mut refused: Refused| {
+    let outcome = outcome.await.map_err(|mut refused: AgentError| {
         let left = requested::remaining(&node.state());
         if !left.is_empty() {
             refused.advice = format!(
@@ -107,7 +107,7 @@ fn stages(keys: &[Key]) -> Vec<Vec<Key>> {
 }
 
 /// Records the keys of all stages, so that `status` reports those that this command does not get to.
-async fn record_request(node: &Node, actor: &str, stages: &[Vec<Key>]) -> Result<(), Refused> {
+async fn record_request(node: &Node, actor: &str, stages: &[Vec<Key>]) -> Result<(), AgentError> {
     let state = node.state();
     if stages.len() < 2 && requested::remaining(&state).is_empty() {
         return Ok(());
@@ -130,7 +130,7 @@ async fn generate(
     node: &Node,
     spec: &ValidSpec,
     keys: &[Key],
-) -> Result<Vec<SealedSecret>, Refused> {
+) -> Result<Vec<SealedSecret>, AgentError> {
     if keys == [Key::Sealing] {
         let key = Zeroizing::new(issue::entropy()?);
         node.sealing_keys.add(&agent.store, &key).await?;
@@ -150,12 +150,12 @@ pub(crate) async fn resume(
     actor: &str,
     drop: bool,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
     let state = node.state();
     let (operation, record) = state.running(OperationKind::Rotate).ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA2713",
             DOING,
             "no rotation is in progress",
@@ -191,7 +191,7 @@ pub(crate) async fn renew(
     node: &Node,
     actor: &str,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let (doing, progress) = ("renew the certificates", Progress::new(sender));
     node.barrier().await.map_err(|r| r.while_doing(doing))?;
     match node
@@ -218,10 +218,10 @@ pub(crate) async fn renew(
 /// A pause for the operator's confirmation is no failure.
 async fn conclude(
     node: &Node,
-    outcome: Result<(), Refused>,
+    outcome: Result<(), AgentError>,
     keys: &[Key],
     progress: &Progress<'_>,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let state = node.state();
     let paused = state
         .running(OperationKind::Rotate)
@@ -254,7 +254,11 @@ fn names(keys: &[Key]) -> String {
 }
 
 /// In the order of [`Key::ALL`].
-fn named(state: &ClusterState, spec: &ValidSpec, wanted: &[String]) -> Result<Vec<Key>, Refused> {
+fn named(
+    state: &ClusterState,
+    spec: &ValidSpec,
+    wanted: &[String],
+) -> Result<Vec<Key>, AgentError> {
     let mut keys = rotatable(spec, state);
     let unknown = wanted
         .iter()
@@ -265,7 +269,7 @@ fn named(state: &ClusterState, spec: &ValidSpec, wanted: &[String]) -> Result<Ve
             Some(Key::Encryption) if state.runs_etcd() => "set spec.security.encryptSecrets, and wait until `khactl encryption status` says on".to_owned(),
             _ => format!("specify `all`, or one or more of {}", names(&keys)),
         };
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2710",
             DOING,
             format!("the cluster has no key {name:?}"),
@@ -286,13 +290,13 @@ async fn check(
     spec: &ValidSpec,
     keys: &[Key],
     accept_interruption: bool,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let mut found = obstacles(spec, keys);
     found.extend(unhealthy(&cluster_status::of_cluster(node).await));
     if !found.is_empty() {
         let advice =
             "fix that first, and remove any host that is permanently lost; nothing was changed";
-        return Err(Refused::new("KHA2711", DOING, found.join("\n"), advice));
+        return Err(AgentError::new("KHA2711", DOING, found.join("\n"), advice));
     }
     let outsiders = state.outsiders_with_sealing_key();
     if !outsiders.is_empty() && !keys.contains(&Key::Sealing) {
@@ -300,7 +304,7 @@ async fn check(
             "the new keys would be sealed with a key that former hosts have had: {}",
             outsiders.join(", ")
         );
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2712",
             DOING,
             wrong,
@@ -318,7 +322,7 @@ async fn check(
     };
     if keys.iter().any(interrupts) && !accept_interruption {
         let wrong = "the API is unavailable during the restarts of this rotation, because the cluster has too few hosts";
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2353",
             DOING,
             wrong,

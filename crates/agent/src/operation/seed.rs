@@ -12,9 +12,9 @@ use std::net::SocketAddr;
 use super::progress::Progress;
 use super::rerun::Params;
 use crate::backup::rebuild::{Data, EtcdTools, Rebuilt};
+use crate::error::AgentError;
 use crate::pki::{issue, new_keys};
 use crate::preflight;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::time::now_s;
 
@@ -38,7 +38,7 @@ pub(super) struct Seed {
 
 impl Seed {
     /// A new identity without keys.
-    pub(super) fn new(params: Params) -> Result<Self, Refused> {
+    pub(super) fn new(params: Params) -> Result<Self, AgentError> {
         Ok(Self {
             params,
             cluster_id: hex::encode(issue::entropy::<16>()?),
@@ -57,7 +57,7 @@ impl Seed {
         name: AuthorityName,
         certificate_pem: &str,
         key_pem: &str,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AgentError> {
         let sealed = issue::seal(
             &self.sealing,
             &self.cluster_id,
@@ -78,7 +78,7 @@ impl Seed {
         name: &str,
         public_pem: &str,
         secret: &[u8],
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AgentError> {
         let mut sealed = issue::seal(&self.sealing, &self.cluster_id, name, secret)?;
         public_pem.clone_into(&mut sealed.public_pem);
         self.secrets.insert(name.to_owned(), sealed);
@@ -86,7 +86,7 @@ impl Seed {
     }
 
     /// Generates what is missing, and gives the agents' authority. The lease key is always new, which keeps former hosts out.
-    pub(super) fn complete(&mut self, spec: &ValidSpec) -> Result<Authority, Refused> {
+    pub(super) fn complete(&mut self, spec: &ValidSpec) -> Result<Authority, AgentError> {
         let pki = |error: khactl_pki::PkiError| issue::pki_refused(DOING, &error);
         let managed = spec.control_plane.mode == Mode::Managed;
         for name in AuthorityName::ALL {
@@ -138,7 +138,7 @@ impl Seed {
     }
 
     /// Replaces those second keys of an interrupted rotation that cannot be taken over as they are.
-    fn prepare_second_keys(&mut self, spec: &ValidSpec) -> Result<(), Refused> {
+    fn prepare_second_keys(&mut self, spec: &ValidSpec) -> Result<(), AgentError> {
         // The former hosts know both lease keys.
         for slot in Key::Lease.slots() {
             if let Some(key) = self.secrets.get_mut(&slot) {
@@ -178,7 +178,7 @@ impl Prepared {
         agent: &Agent,
         spec: &ValidSpec,
         data: &Data,
-    ) -> Result<EtcdTools, Refused> {
+    ) -> Result<EtcdTools, AgentError> {
         let etcd = agent.config.data("etcd");
         data.require_room(if etcd.is_dir() {
             &etcd
@@ -195,7 +195,7 @@ impl Prepared {
         data: Data,
         tools: &EtcdTools,
         progress: &Progress<'_>,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, AgentError> {
         let address = match agent.node() {
             Some(node) => node.member.address,
             None => preflight::own_address(agent, "prepare etcd's data")?,

@@ -18,7 +18,7 @@ use super::follow::propose_and_follow;
 use super::progress::Progress;
 use crate::backup::targets::places;
 use crate::backup::{Note, blocking, create, full, io_refused};
-use crate::refused::{Refused, host_refused};
+use crate::error::{AgentError, host_refused};
 use crate::state::agent::Agent;
 use crate::state::local_store::SAFETY_BACKUP;
 use crate::state::node::Node;
@@ -41,7 +41,7 @@ pub(crate) async fn apply(
     actor: &str,
     request: &v1::UpgradeRequest,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     progress.begin(CHECK).await;
     let (spec, bundle) = checks::prepare(node, request).await?;
@@ -85,7 +85,7 @@ pub(crate) async fn apply(
 }
 
 /// Begins an operation that completes the unfinished upgrade with another bundle.
-async fn replace_bundle(node: &Node, actor: &str, to: &Release) -> Result<(), Refused> {
+async fn replace_bundle(node: &Node, actor: &str, to: &Release) -> Result<(), AgentError> {
     // The upgrade may have been resumed or completed during the checks.
     let state = node.state();
     refuse(&replacement::plan(&state, to).map_or_else(
@@ -107,7 +107,7 @@ pub(crate) async fn roll_back(
     node: &Node,
     actor: &str,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let (doing, progress) = ("roll back the upgrade", Progress::new(sender));
     node.barrier().await.map_err(|r| r.while_doing(doing))?;
     let state = node.state();
@@ -140,7 +140,7 @@ pub(crate) async fn roll_back(
 pub(crate) async fn refuse_newer_kubelets(
     node: &Node,
     doing: &str,
-) -> Result<Option<String>, Refused> {
+) -> Result<Option<String>, AgentError> {
     let state = node.state();
     let upgrade = state.upgrades.current.as_ref();
     let upgrade = upgrade
@@ -153,7 +153,7 @@ pub(crate) async fn refuse_newer_kubelets(
         .await
         .map(|kubelets| kubelet_skew(&kubelets, old))
     {
-        Ok(Some(skew)) => Err(Refused::new(
+        Ok(Some(skew)) => Err(AgentError::new(
             "KHA2703",
             doing,
             skew,
@@ -171,7 +171,7 @@ pub(crate) async fn finalize(
     node: &Node,
     actor: &str,
     sender: &ProgressSender,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
     let upgrade = node.state().upgrades.current.clone();
@@ -185,11 +185,11 @@ pub(crate) async fn finalize(
     follow(node, actor, UpgradeCommand::Finalize, &bundle, &progress).await
 }
 
-fn refuse(blockers: &[String]) -> Result<(), Refused> {
+fn refuse(blockers: &[String]) -> Result<(), AgentError> {
     if blockers.is_empty() {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2704",
         DOING,
         blockers.join("\n"),
@@ -203,13 +203,13 @@ async fn follow(
     command: UpgradeCommand,
     bundle: &str,
     progress: &Progress<'_>,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let outcome = propose_and_follow(node, DOING, actor, Command::Upgrade(command), progress).await;
     let state = node.state();
     let rolled_back = |why: &str| {
         let advice =
             "the cluster runs the previous binaries; fix the cause, then run the command again";
-        Refused::new(
+        AgentError::new(
             "KHA2706",
             DOING,
             format!("it was rolled back {why}"),
@@ -243,7 +243,7 @@ async fn follow(
     Ok(())
 }
 
-async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Result<(), Refused> {
+async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Result<(), AgentError> {
     let detail = Note::default();
     let tell = |done: u64, total: u64| {
         drop(detail.send_replace(format!("{} of {} MiB", done >> 20, total >> 20)));
@@ -273,7 +273,7 @@ async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Resu
 async fn safety_backup(
     node: &Node,
     tell: &(dyn Fn(u64, u64) + Send + Sync),
-) -> Result<Vec<String>, Refused> {
+) -> Result<Vec<String>, AgentError> {
     let _one = node.backup.full.lock().await;
     let directory = node.config.data(SAFETY_BACKUP);
     let (partial, path) = (directory.join("partial"), directory.join(SAFETY_FILE));
@@ -298,7 +298,7 @@ async fn safety_backup(
     };
     let mut warnings: Vec<String> = written
         .await
-        .inspect_err(|_: &Refused| drop(std::fs::remove_file(&partial)))?;
+        .inspect_err(|_: &AgentError| drop(std::fs::remove_file(&partial)))?;
     files::rename(&partial, &path).await.map_err(failed)?;
     warnings.push(format!(
         "the spec has no backup targets, so the backup is {}, unencrypted",

@@ -10,10 +10,10 @@ use khactl_proto::v1;
 use std::time::Duration;
 
 use super::manifests::require_api;
+use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::pki::issue::{self, no_authority};
 use crate::reconcile::workloads::builtin;
-use crate::refused::Refused;
 use crate::state::node::Node;
 use crate::status::workloads;
 use crate::time;
@@ -38,9 +38,9 @@ pub(crate) async fn create(
     node: &Node,
     actor: &str,
     request: &v1::CreateTokenRequest,
-) -> Result<v1::CreateTokenResponse, Refused> {
+) -> Result<v1::CreateTokenResponse, AgentError> {
     if request.uses != 0 || !request.host_name.is_empty() {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2043",
             CREATE,
             "a worker token is a Kubernetes Secret, which any host can use any number of times until it expires",
@@ -107,7 +107,7 @@ pub(crate) async fn create(
 }
 
 /// Gives the advisory about objects that khactl left as it found them.
-async fn await_objects(node: &Node) -> Result<Option<Problem>, Refused> {
+async fn await_objects(node: &Node) -> Result<Option<Problem>, AgentError> {
     let deadline = time::boot_ms() + APPLY_MS;
     loop {
         let listed = workloads::list(node, KUBEADM).await;
@@ -133,7 +133,7 @@ async fn await_objects(node: &Node) -> Result<Option<Problem>, Refused> {
             Err(refused) => (refused.wrong.clone(), false),
         };
         if is_final || time::boot_ms() >= deadline {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2044",
                 CREATE,
                 format!(
@@ -179,7 +179,7 @@ pub(crate) async fn add_to_list(node: &Node, list: &mut v1::ListTokensResponse) 
 ///
 /// # Errors
 /// The API does not answer.
-pub(crate) async fn revoke(node: &Node, actor: &str, id: &str) -> Result<bool, Refused> {
+pub(crate) async fn revoke(node: &Node, actor: &str, id: &str) -> Result<bool, AgentError> {
     let doing = "revoke a token";
     // A join token that was just created on another host must not be looked for in the API.
     let _ = node.barrier().await;
@@ -196,8 +196,8 @@ pub(crate) async fn revoke(node: &Node, actor: &str, id: &str) -> Result<bool, R
     Ok(revoked)
 }
 
-fn api_refused(doing: &str, error: &ApiError) -> Refused {
+fn api_refused(doing: &str, error: &ApiError) -> AgentError {
     let advice =
         "worker tokens are stored in Kubernetes; see `khactl status`, then run the command again";
-    Refused::new("KHA2045", doing, error, advice)
+    AgentError::new("KHA2045", doing, error, advice)
 }

@@ -5,10 +5,10 @@ use khactl_kube::Api;
 use khactl_pki::LEAF_LIFE;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use crate::error::AgentError;
 use crate::pki::clients::Client;
 use crate::pki::issue::no_authority;
 use crate::pki::kubeconfig::{self, MASTERS};
-use crate::refused::Refused;
 use crate::state::node::Node;
 use crate::time::now_s;
 
@@ -20,7 +20,7 @@ const REPLACE_AFTER_S: i64 = 3_600;
 ///
 /// # Errors
 /// The cluster state has no Kubernetes CA.
-pub(crate) async fn api(node: &Node) -> Result<Api, Refused> {
+pub(crate) async fn api(node: &Node) -> Result<Api, AgentError> {
     let mut client = node.workloads.client.lock().await;
     let (now_s, state) = (now_s(), node.state());
     if let Some((signed_s, revision, api)) = &*client
@@ -39,7 +39,7 @@ pub(crate) async fn api(node: &Node) -> Result<Api, Refused> {
 ///
 /// # Errors
 /// As [`api`].
-pub(crate) async fn api_at(node: &Node, address: SocketAddr) -> Result<Api, Refused> {
+pub(crate) async fn api_at(node: &Node, address: SocketAddr) -> Result<Api, AgentError> {
     let client = Client {
         user: &format!("khactl:host:{}", node.member.host_name),
         group: Some(MASTERS),
@@ -48,5 +48,5 @@ pub(crate) async fn api_at(node: &Node, address: SocketAddr) -> Result<Api, Refu
     let issued = kubeconfig::issue(node, &format!("https://{address}"), &client);
     let (yaml, _) = issued.map_err(|refused| refused.while_doing(DOING))?;
     let api = Api::from_kubeconfig(&yaml).await;
-    api.map_err(|error| Refused::new("KHA3044", DOING, error, "report this as a bug"))
+    api.map_err(|error| AgentError::new("KHA3044", DOING, error, "report this as a bug"))
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use zeroize::Zeroizing;
 
 use super::issue::{authority, pki_refused, serial};
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::time::now_s;
 
@@ -37,7 +37,7 @@ pub(crate) fn issue(
     issuer: AuthorityName,
     client: &Client<'_>,
     doing: &str,
-) -> Result<Issued, Refused> {
+) -> Result<Issued, AgentError> {
     let refused = |error: PkiError| pki_refused(doing, &error);
     let ca = authority(&node.state(), &node.sealing(), issuer)?;
     let profile = LeafProfile {

@@ -4,8 +4,8 @@
 use khactl_pki::{AuthorityName, LEAF_LIFE};
 use zeroize::Zeroizing;
 
+use crate::error::AgentError;
 use crate::pki::clients::{self, Client};
-use crate::refused::Refused;
 use crate::state::node::Node;
 
 const USER: &str = "khactl:health-check";
@@ -19,7 +19,7 @@ impl HealthClient {
     ///
     /// # Errors
     /// The cluster state has no Kubernetes CA.
-    pub(crate) fn pem(&mut self, node: &Node, day: Option<i64>) -> Result<&str, Refused> {
+    pub(crate) fn pem(&mut self, node: &Node, day: Option<i64>) -> Result<&str, AgentError> {
         let day = day.map(|day| (day, node.state().keys.revision));
         if self.0.as_ref().map(|(issued, _)| *issued) != day {
             self.0 = day
@@ -34,7 +34,7 @@ impl HealthClient {
 ///
 /// # Errors
 /// The cluster state has no Kubernetes CA.
-pub(crate) fn issue(node: &Node) -> Result<Zeroizing<String>, Refused> {
+pub(crate) fn issue(node: &Node) -> Result<Zeroizing<String>, AgentError> {
     let client = Client {
         user: USER,
         group: None,

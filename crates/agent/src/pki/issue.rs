@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 use crate::state::node::Node;
 use crate::time;
 use crate::time::now_s;
@@ -29,10 +29,10 @@ pub(crate) const LEASE_KEY: &str = "lease-key";
 ///
 /// # Errors
 /// The kernel's.
-pub(crate) fn entropy<const N: usize>() -> Result<[u8; N], Refused> {
+pub(crate) fn entropy<const N: usize>() -> Result<[u8; N], AgentError> {
     let mut bytes = [0; N];
     khactl_sys::entropy::fill(&mut bytes).map_err(|error| {
-        Refused::new(
+        AgentError::new(
             "KHA3045",
             "read random bytes from the kernel",
             error,
@@ -46,7 +46,7 @@ pub(crate) fn entropy<const N: usize>() -> Result<[u8; N], Refused> {
 ///
 /// # Errors
 /// The kernel has no random bytes.
-pub(crate) fn serial() -> Result<Serial, Refused> {
+pub(crate) fn serial() -> Result<Serial, AgentError> {
     Ok(Serial::new(entropy()?))
 }
 
@@ -54,7 +54,7 @@ pub(crate) fn serial() -> Result<Serial, Refused> {
 ///
 /// # Errors
 /// The state holds no agents' authority.
-pub(crate) fn agent_pin(state: &ClusterState) -> Result<Pin, Refused> {
+pub(crate) fn agent_pin(state: &ClusterState) -> Result<Pin, AgentError> {
     state
         .authorities
         .get(AGENT_AUTHORITY)
@@ -67,7 +67,7 @@ pub(crate) fn agent_pin(state: &ClusterState) -> Result<Pin, Refused> {
 ///
 /// # Errors
 /// It is no request, or its own signature does not hold.
-pub(crate) fn key_pin(csr_pem: &str) -> Result<String, Refused> {
+pub(crate) fn key_pin(csr_pem: &str) -> Result<String, AgentError> {
     CheckedRequest::from_pem(csr_pem)
         .map(|request| request.pin().to_hex())
         .map_err(|error| pki_refused("read a certificate request", &error))
@@ -84,7 +84,7 @@ pub(crate) fn sign_with(
     host: (&str, IpAddr),
     restored_at_ms: Option<i64>,
     csr_pem: &str,
-) -> Result<String, Refused> {
+) -> Result<String, AgentError> {
     sign_for(authority, kind, spec, host, restored_at_ms, csr_pem, None)
 }
 
@@ -96,7 +96,7 @@ fn sign_for(
     restored_at_ms: Option<i64>,
     csr_pem: &str,
     former_endpoints: Option<BTreeSet<String>>,
-) -> Result<String, Refused> {
+) -> Result<String, AgentError> {
     let mut extra_sans = spec.control_plane.api_server.extra_sans.clone();
     extra_sans.extend(spec.endpoint.iter().map(|endpoint| endpoint.host.clone()));
     extra_sans.extend(former_endpoints.unwrap_or_default());
@@ -137,10 +137,10 @@ pub(crate) fn sign(
     host_name: &str,
     leaf: &str,
     csr_pem: &str,
-) -> Result<String, Refused> {
+) -> Result<String, AgentError> {
     let doing = format!("sign a certificate `{leaf}` for host {host_name}");
     let kind: LeafKind = leaf.parse().map_err(|_| {
-        Refused::new(
+        AgentError::new(
             "KHA3046",
             &doing,
             "there is no such certificate type",
@@ -148,7 +148,7 @@ pub(crate) fn sign(
         )
     })?;
     let host = state.hosts.get(host_name).ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA2020",
             &doing,
             "there is no such host",
@@ -159,7 +159,7 @@ pub(crate) fn sign(
         && (host.role == Role::ControlPlane || kind.is_for_witness())
         && (state.runs_etcd() || kind.issuer() == AuthorityName::Agents);
     if !entitled {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA3049",
             &doing,
             format!(
@@ -172,7 +172,7 @@ pub(crate) fn sign(
     let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
     // The others know a host by its agent's key.
     if kind == LeafKind::Agent && key_pin(csr_pem)? != host.key_pin {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA3049",
             &doing,
             "the request uses a different key than the one that the host joined with",
@@ -201,7 +201,7 @@ pub(crate) fn sign(
 ///
 /// # Errors
 /// The leader's refusal, or that it does not answer.
-pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<String, Refused> {
+pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<String, AgentError> {
     let Some(leader) = node.leader_address() else {
         let host_name = &node.member.host_name;
         return sign(&node.state(), &node.sealing(), host_name, leaf, &csr_pem);
@@ -214,14 +214,16 @@ pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<S
         .sign(time::within(SIGN_TIMEOUT, request))
         .await
         .map(|answer| answer.into_inner().certificate_pem)
-        .map_err(|status| Refused::of_call(&format!("request the certificate `{leaf}`"), &status))
+        .map_err(|status| {
+            AgentError::of_call(&format!("request the certificate `{leaf}`"), &status)
+        })
 }
 
 pub(super) fn authority(
     state: &ClusterState,
     sealing: &SealingKey,
     name: AuthorityName,
-) -> Result<Authority, Refused> {
+) -> Result<Authority, AgentError> {
     let known = state
         .authorities
         .get(name.as_str())
@@ -239,7 +241,7 @@ pub fn authority_key(
     state: &ClusterState,
     sealing: &SealingKey,
     name: &str,
-) -> Result<Zeroizing<String>, Refused> {
+) -> Result<Zeroizing<String>, AgentError> {
     let known = state
         .authorities
         .get(name)
@@ -258,7 +260,7 @@ pub fn secret(
     state: &ClusterState,
     sealing: &SealingKey,
     name: &str,
-) -> Result<Zeroizing<Vec<u8>>, Refused> {
+) -> Result<Zeroizing<Vec<u8>>, AgentError> {
     let known = state.secrets.get(name).ok_or_else(|| no_authority(name))?;
     unseal(state, sealing, name, &known.sealed)
 }
@@ -282,7 +284,7 @@ pub(crate) fn seal(
     cluster_id: &str,
     name: &str,
     secret: &[u8],
-) -> Result<SealedSecret, Refused> {
+) -> Result<SealedSecret, AgentError> {
     let sealed = sealing.seal(cluster_id, name, entropy()?, secret);
     Ok(SealedSecret {
         name: name.to_owned(),
@@ -296,7 +298,7 @@ pub(crate) fn unseal(
     sealing: &SealingKey,
     name: &str,
     sealed: &[u8],
-) -> Result<Zeroizing<Vec<u8>>, Refused> {
+) -> Result<Zeroizing<Vec<u8>>, AgentError> {
     let cluster = state.cluster.as_ref().ok_or_else(|| no_authority(name))?;
     sealing
         .unseal(&cluster.id, name, sealed)
@@ -304,8 +306,8 @@ pub(crate) fn unseal(
 }
 
 /// What the cryptography says, as a refusal.
-pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> Refused {
-    Refused::new(
+pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> AgentError {
+    AgentError::new(
         "KHA3044",
         doing,
         chain(error),
@@ -314,8 +316,8 @@ pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> Refused {
 }
 
 /// The state lacks a CA, a secret or the spec.
-pub(crate) fn no_authority(name: &str) -> Refused {
-    Refused::new(
+pub(crate) fn no_authority(name: &str) -> AgentError {
+    AgentError::new(
         "KHA3048",
         "use the cluster's CAs",
         format!("the cluster state has no {name} yet"),

@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::clients::{self, Client};
 use super::issue::no_authority;
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::node::Node;
 
 pub(crate) const DOING: &str = "create a kubeconfig";
@@ -28,13 +28,13 @@ pub(crate) fn for_person(
     node: &Node,
     actor: &str,
     request: &v1::KubeconfigRequest,
-) -> Result<v1::KubeconfigResponse, Refused> {
+) -> Result<v1::KubeconfigResponse, AgentError> {
     let client = requested(request)?;
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
     let server = format!("https://{}", spec.api_endpoint());
     if spec.control_plane.mode == Mode::External {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2051",
             DOING,
             "khactl does not run this cluster's API servers, so it has neither their CA nor a user",
@@ -73,7 +73,7 @@ pub(crate) fn for_person(
     })
 }
 
-fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Refused> {
+fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, AgentError> {
     let v1::KubeconfigRequest {
         user,
         group,
@@ -84,7 +84,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Refu
         let advice = "add `--ttl` or `--group` to issue a certificate for that user";
         return match user {
             ADMIN => Ok(None),
-            _ => Err(Refused::new(
+            _ => Err(AgentError::new(
                 "KHA2050",
                 DOING,
                 format!("there is no user `{user}`"),
@@ -99,7 +99,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Refu
         let advice = format!(
             "use at most {NAME_BYTES_MAX} bytes, without control characters or surrounding spaces"
         );
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2052",
             DOING,
             "the name of the user or the group is invalid",
@@ -112,7 +112,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Refu
         Duration::from_millis(*ttl_ms)
     };
     if !(Duration::from_secs(1)..=LEAF_LIFE).contains(&life) {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2052",
             DOING,
             "the lifetime is out of range",
@@ -132,7 +132,7 @@ pub(super) fn issue(
     node: &Node,
     server: &str,
     client: &Client<'_>,
-) -> Result<(Zeroizing<String>, i64), Refused> {
+) -> Result<(Zeroizing<String>, i64), AgentError> {
     let issued = clients::issue(node, AuthorityName::Kubernetes, client, DOING)?;
     let yaml = render(node, server, client.user, &issued.certificate, &issued.key)?;
     Ok((yaml, issued.facts.not_after_s))
@@ -144,7 +144,7 @@ fn render(
     user: &str,
     certificate_pem: &str,
     key_pem: &str,
-) -> Result<Zeroizing<String>, Refused> {
+) -> Result<Zeroizing<String>, AgentError> {
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
     let trusted = state
@@ -161,10 +161,10 @@ fn render(
     Ok(kubeconfig.render())
 }
 
-fn read(node: &Node, file: &str) -> Result<String, Refused> {
+fn read(node: &Node, file: &str) -> Result<String, AgentError> {
     let path = node.config.data(&format!("pki/khad/{file}"));
     std::fs::read_to_string(&path).map_err(|error| {
-        Refused::new(
+        AgentError::new(
             "KHA3047",
             DOING,
             format!("{}: {error}", path.display()),

@@ -5,7 +5,7 @@ use khactl_model::state::{Key, SealedSecret};
 use khactl_pki::{Authority, PkiError, SealingKey, ServiceAccountKeys};
 
 use super::issue::{entropy, pki_refused, seal, serial};
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::time::now_s;
 
 /// A new key, sealed with the active sealing key. A new sealing key is never sealed: use [`sealing_entry`].
@@ -17,7 +17,7 @@ pub(crate) fn generate(
     spec: &ClusterSpec,
     sealing: &SealingKey,
     cluster_id: &str,
-) -> Result<SealedSecret, Refused> {
+) -> Result<SealedSecret, AgentError> {
     let refused =
         |error: PkiError| pki_refused(&format!("generate the key {}", key.name()), &error);
     let sealed = |public_pem: &str, secret: &[u8]| {

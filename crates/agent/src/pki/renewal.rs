@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::error::{AgentError, chain};
 use crate::net::{LiveCertificate, TlsFiles};
 use crate::pki::{issue, trust};
-use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 use crate::state::local_store::LocalStore;
 use crate::state::node::Node;
@@ -104,7 +104,7 @@ async fn follow(
     node: &Node,
     live: &LiveCertificate,
     confirmed: bool,
-) -> Result<i64, Refused> {
+) -> Result<i64, AgentError> {
     let state = node.state();
     let rotated = confirmed && state.keys.revision > 0;
     if rotated {
@@ -133,7 +133,7 @@ async fn look(
     node: &Node,
     live: &LiveCertificate,
     rotated: bool,
-) -> Result<i64, Refused> {
+) -> Result<i64, AgentError> {
     let files = store.tls().await?;
     let facts = facts_of(&files.cert_pem)?;
     let host_id = node.member.host_id;
@@ -172,7 +172,7 @@ async fn look(
             issue::sign(&state, &node.sealing(), host_name, leaf, &csr_pem)?
         }
         _ if node.raft.leader().is_none() => {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA3014",
                 DOING,
                 "the agents have no leader to sign it",
@@ -206,7 +206,7 @@ async fn take(
     certificate_pem: &str,
     key: Pin,
     (host_id, now_s): (u64, i64),
-) -> Result<i64, Refused> {
+) -> Result<i64, AgentError> {
     let new = facts_of(certificate_pem)?;
     if new.pin != key {
         return Err(untimely(DOING, &new, now_s));
@@ -219,7 +219,7 @@ async fn take(
     // First on the disk: a start after a crash shows the same.
     store.save_certificate(&files.cert_pem).await?;
     live.replace(&files).map_err(|error| {
-        Refused::new(
+        AgentError::new(
             "KHA3040",
             DOING,
             chain(&error),
@@ -238,15 +238,15 @@ pub(crate) fn require_timely(
     new: &LeafFacts,
     host_id: u64,
     now_s: i64,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     if Need::of(new, host_id, now_s) == Need::Nothing {
         return Ok(());
     }
     Err(untimely(doing, new, now_s))
 }
 
-fn untimely(doing: &str, new: &LeafFacts, now_s: i64) -> Refused {
-    Refused::new(
+fn untimely(doing: &str, new: &LeafFacts, now_s: i64) -> AgentError {
+    AgentError::new(
         "KHA3064",
         doing,
         format!(
@@ -259,17 +259,17 @@ fn untimely(doing: &str, new: &LeafFacts, now_s: i64) -> Refused {
     )
 }
 
-fn facts_of(pem: &str) -> Result<LeafFacts, Refused> {
+fn facts_of(pem: &str) -> Result<LeafFacts, AgentError> {
     LeafFacts::from_pem(pem).map_err(|error| issue::pki_refused(DOING, &error))
 }
 
 /// By a clock that stands before the cluster's own beginning a good certificate would give way to one that nobody believes, this
 /// host neither, as soon as the clock is right.
-fn require_a_time_of_the_cluster(authority: &LeafFacts, now_s: i64) -> Result<(), Refused> {
+fn require_a_time_of_the_cluster(authority: &LeafFacts, now_s: i64) -> Result<(), AgentError> {
     if now_s >= authority.not_before_s {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA3064",
         DOING,
         format!(
@@ -282,7 +282,7 @@ fn require_a_time_of_the_cluster(authority: &LeafFacts, now_s: i64) -> Result<()
 }
 
 /// Logs a problem once, and lets whoever reports see it.
-fn tell(node: &Node, outcome: Result<i64, Refused>, revision: Option<u64>) {
+fn tell(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>) {
     node.leaf.send_if_modified(|known| {
         let told = match outcome {
             Ok(not_after_s) => AgentCertificate {
@@ -308,9 +308,9 @@ fn tell(node: &Node, outcome: Result<i64, Refused>, revision: Option<u64>) {
     });
 }
 
-fn problem(host: &str, refused: &Refused) -> Problem {
+fn problem(host: &str, refused: &AgentError) -> Problem {
     if refused.code == trust::NO_SEALING_KEY {
-        return crate::refused::problem(host, refused);
+        return crate::error::problem(host, refused);
     }
     Problem {
         code: "KHA3063".to_owned(),
@@ -358,7 +358,7 @@ mod tests {
         key: LeafKey,
         store: LocalStore,
         live: Arc<LiveCertificate>,
-        _folder: tempfile::TempDir,
+        _directory: tempfile::TempDir,
     }
 
     impl Bench {
@@ -368,8 +368,8 @@ mod tests {
             let authority =
                 Authority::generate(AuthorityName::Agents, "prod", NOW_S - age_s, serial).unwrap();
             let key = LeafKey::generate("agent").unwrap();
-            let folder = tempfile::tempdir().unwrap();
-            let below = |name: &str| folder.path().join(name);
+            let directory = tempfile::tempdir().unwrap();
+            let below = |name: &str| directory.path().join(name);
             let store = LocalStore::new(&Config {
                 data_dir: below("data"),
                 run_dir: below("run"),
@@ -391,11 +391,11 @@ mod tests {
                 key,
                 live: LiveCertificate::new(&files).unwrap(),
                 store,
-                _folder: folder,
+                _directory: directory,
             }
         }
 
-        async fn take(&self, certificate_pem: &str) -> Result<i64, Refused> {
+        async fn take(&self, certificate_pem: &str) -> Result<i64, AgentError> {
             let files = self.store.tls().await.unwrap();
             take(
                 &self.store,
@@ -486,7 +486,7 @@ mod tests {
 
     #[test]
     fn a_problem_tells_its_cause() {
-        let refused = Refused::new("KHA3014", DOING, "there is no leader", "wait");
+        let refused = AgentError::new("KHA3014", DOING, "there is no leader", "wait");
         let problem = problem("cp1", &refused);
         assert_eq!(
             (problem.code.as_str(), problem.advice.as_str()),

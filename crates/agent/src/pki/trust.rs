@@ -5,8 +5,8 @@ use khactl_pki::SealingKey;
 use khactl_proto::v1;
 use std::time::Duration;
 
+use crate::error::{AgentError, chain};
 use crate::net::{LiveCertificate, TlsFiles};
-use crate::refused::{Refused, chain};
 use crate::state::local_store::LocalStore;
 use crate::state::node::Node;
 use crate::time;
@@ -20,7 +20,7 @@ pub(super) async fn fetch_sealing_keys(
     store: &LocalStore,
     node: &Node,
     state: &ClusterState,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let next = state
         .next_key(Key::Sealing)
         .map(|key| key.public_pem.as_str());
@@ -46,7 +46,7 @@ pub(super) async fn fetch_sealing_keys(
                 continue 'keys;
             }
         }
-        return Err(Refused::new(
+        return Err(AgentError::new(
             NO_SEALING_KEY,
             "fetch the new sealing key",
             "no reachable host has the new sealing key",
@@ -61,7 +61,7 @@ pub(super) async fn follow_cas(
     store: &LocalStore,
     live: &LiveCertificate,
     state: &ClusterState,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let files = store.tls().await?;
     let Some(ca_pem) = state.trusted_pem(Key::Agents) else {
         return Ok(());
@@ -82,7 +82,7 @@ pub(super) async fn follow_cas(
     // The file of the CAs comes last, so that whatever fails is repeated.
     store.save_certificate(&wanted.cert_pem).await?;
     live.replace(&wanted).map_err(|error| {
-        Refused::new(
+        AgentError::new(
             "KHA3040",
             "trust the agents' CAs",
             chain(&error),

@@ -16,7 +16,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::current_spec::running_specs;
 use crate::state::node::Node;
 use crate::time;
@@ -67,7 +67,7 @@ impl Survey {
         &self,
         doing: &str,
         wanted: &BTreeSet<FileUse>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AgentError> {
         let hosts = self.hosts.iter();
         let mut lines: Vec<_> = hosts
             .flat_map(|(host, found)| faults(wanted, host, found))
@@ -159,7 +159,7 @@ pub(crate) async fn check_first_host(
     doing: &str,
     config: &Config,
     spec: &ValidSpec,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let mut wanted = uses(spec);
     // A restore or an import has put the keys of its data there, and khad would overwrite them. An entry without content
     // comes from the backup itself, which may have been taken during a rollout.
@@ -212,7 +212,7 @@ impl JoinCheck {
         mut self,
         doing: &str,
         config: &Config,
-    ) -> Result<Option<String>, Refused> {
+    ) -> Result<Option<String>, AgentError> {
         let found = inspect_new_host(config, self.wanted.clone()).await;
         let mut lines = faults(&self.wanted, &config.host_name, &found);
         for file in self
@@ -236,11 +236,11 @@ impl JoinCheck {
     }
 }
 
-fn refuse(doing: &str, lines: &[String]) -> Result<(), Refused> {
+fn refuse(doing: &str, lines: &[String]) -> Result<(), AgentError> {
     if lines.is_empty() {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2333",
         doing,
         lines.join("\n"),

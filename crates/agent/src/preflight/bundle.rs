@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use super::{blocking, fine, judged};
 use crate::bundle::{IMPORT_HERE, kept_out, will_come};
-use crate::refused::chain;
+use crate::error::chain;
 
 /// The bundle cannot be opened.
 const MISSING: &str = "KHA1106";
@@ -29,30 +29,30 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 /// Makes of a bundle that is missing what it is on a host that joins, where a member has one for the processor
 /// `member_arch`.
 pub(super) async fn excuse(findings: &mut [Finding], spec: &ValidSpec, member_arch: &str) {
-    if let Some(folder) = &spec.control_plane.bundle
+    if let Some(directory) = &spec.control_plane.bundle
         && will_come(spec, member_arch).await
     {
-        let why = kept_out(Path::new(folder));
-        let noexec = noexec(folder, Path::new(folder)).await;
+        let why = kept_out(Path::new(directory));
+        let noexec = noexec(directory, Path::new(directory)).await;
         let noexec = noexec.filter(|_| why.is_none());
         for finding in findings.iter_mut().filter(|f| f.code == MISSING) {
             *finding = noexec
                 .clone()
-                .unwrap_or_else(|| on_the_way(folder, why.as_deref()));
+                .unwrap_or_else(|| on_the_way(directory, why.as_deref()));
         }
     }
 }
 
 /// Nothing that must be done, unless khad cannot take it in.
-fn on_the_way(folder: &str, kept_out: Option<&str>) -> Finding {
+fn on_the_way(directory: &str, kept_out: Option<&str>) -> Finding {
     if let Some(why) = kept_out {
-        let finding = format!("the bundle {folder} is not on this host, and {why}");
+        let finding = format!("the bundle {directory} is not on this host, and {why}");
         return blocking("bundle", KEPT_OUT, finding, IMPORT_HERE);
     }
     Finding {
         level: Level::Info.into(),
         check: "bundle".into(),
-        finding: format!("the bundle {folder} is not on this host, and will be fetched from a member"),
+        finding: format!("the bundle {directory} is not on this host, and will be fetched from a member"),
         cure: "no action is needed: this host fetches the bundle when it joins; you can also run `khactl bundle import` here \
          first"
             .into(),
@@ -61,7 +61,7 @@ fn on_the_way(folder: &str, kept_out: Option<&str>) -> Finding {
 }
 
 pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Finding> {
-    let Some(folder) = &spec.control_plane.bundle else {
+    let Some(directory) = &spec.control_plane.bundle else {
         return Vec::new();
     };
     let wrong = |code: &str, text: String| {
@@ -72,7 +72,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
             "import the bundle for the spec's version with `khactl bundle import`",
         )
     };
-    let bundle = match Bundle::open(folder, digests).await {
+    let bundle = match Bundle::open(directory, digests).await {
         Ok(bundle) => bundle,
         Err(error) => return vec![wrong(MISSING, chain(&error))],
     };
@@ -86,7 +86,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         return vec![wrong(
             "KHA1107",
             format!(
-                "the spec requires Kubernetes {declared}, but the bundle {folder} contains {holds}"
+                "the spec requires Kubernetes {declared}, but the bundle {directory} contains {holds}"
             ),
         )];
     }
@@ -107,7 +107,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
             "bundle",
             "KHA1113",
             format!(
-                "{path} is not accessible to the users that run the components of the bundle {folder}"
+                "{path} is not accessible to the users that run the components of the bundle {directory}"
             ),
             &format!("run `chmod o+x {path}`, or use a bundle in another directory"),
         ));
@@ -121,12 +121,12 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         if !bundle.manifest().programs.contains_key(program) {
             findings.push(wrong(
                 "KHA1108",
-                format!("the bundle {folder} does not list {program}"),
+                format!("the bundle {directory} does not list {program}"),
             ));
         }
     }
     if findings.is_empty() {
-        findings.extend(not_executable(folder, &bundle).await);
+        findings.extend(not_executable(directory, &bundle).await);
     }
     if findings.is_empty() {
         findings.push(fine(
@@ -134,18 +134,18 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
             format!("Kubernetes {holds}, all binaries match their digests"),
         ));
     }
-    let versions = versions(folder, bundle.manifest());
+    let versions = versions(directory, bundle.manifest());
     findings.extend(judge::bundle::judge(&versions).into_iter().map(judged));
     findings
 }
 
-async fn noexec(folder: &str, path: &Path) -> Option<Finding> {
+async fn noexec(directory: &str, path: &Path) -> Option<Finding> {
     is_noexec(path).await.then(|| {
         blocking(
             "bundle",
             NOT_EXECUTABLE,
             format!(
-                "the bundle {folder} cannot be executed: {} is on a file system that is mounted noexec",
+                "the bundle {directory} cannot be executed: {} is on a file system that is mounted noexec",
                 path.display()
             ),
             "remount it with `exec`, or import the bundle elsewhere with `khactl bundle import --store DIR` and set that \
@@ -155,9 +155,9 @@ async fn noexec(folder: &str, path: &Path) -> Option<Finding> {
 }
 
 /// Checks a verified bundle. Running one binary also reveals a security policy or a missing library.
-async fn not_executable(folder: &str, bundle: &Bundle) -> Option<Finding> {
+async fn not_executable(directory: &str, bundle: &Bundle) -> Option<Finding> {
     for program in bundle.manifest().programs.values() {
-        if let Some(finding) = noexec(folder, &bundle.folder().join(&program.file)).await {
+        if let Some(finding) = noexec(directory, &bundle.directory().join(&program.file)).await {
             return Some(finding);
         }
     }
@@ -173,16 +173,16 @@ async fn not_executable(folder: &str, bundle: &Bundle) -> Option<Finding> {
         Readiness::NotReady { reason } => Some(blocking(
             "bundle",
             NOT_EXECUTABLE,
-            format!("the bundle {folder} cannot be executed: `etcd --version` failed: {reason}"),
+            format!("the bundle {directory} cannot be executed: `etcd --version` failed: {reason}"),
             "allow its binaries in this host's security policy (SELinux, AppArmor, fapolicyd), or use a bundle that was built for this host",
         )),
     }
 }
 
-fn versions(folder: &str, manifest: &Manifest) -> BundleVersions {
+fn versions(directory: &str, manifest: &Manifest) -> BundleVersions {
     let programs = manifest.programs.iter();
     BundleVersions {
-        folder: folder.to_owned(),
+        directory: directory.to_owned(),
         kubernetes: manifest.kubernetes.clone(),
         etcd: manifest.etcd.clone(),
         programs: programs
@@ -198,8 +198,8 @@ mod tests {
 
     use super::*;
 
-    /// What `khactl preflight --join` makes of a bundle that is not in that folder, and of something else.
-    async fn excused(folder: &Path) -> [Finding; 2] {
+    /// What `khactl preflight --join` makes of a bundle that is not in that directory, and of something else.
+    async fn excused(directory: &Path) -> [Finding; 2] {
         let spec = format!(
             "apiVersion: khactl.io/v1alpha1\n\
              kind: Cluster\n\
@@ -207,7 +207,7 @@ mod tests {
              spec:\n\
              \x20 vip: {{addresses: [10.77.0.100/24]}}\n\
              \x20 controlPlane: {{kubernetesVersion: v1.20.2, bundle: {}}}\n",
-            folder.display()
+            directory.display()
         );
         let spec = ClusterSpec::parse(&spec).unwrap_or_else(|problems| panic!("{problems}"));
         let mut findings = [
@@ -221,14 +221,14 @@ mod tests {
     #[tokio::test]
     async fn a_bundle_that_comes_from_the_members_blocks_nothing_and_anything_else_does() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = dir.path().join("bundle");
-        let [bundle, port] = excused(&folder).await;
+        let directory = dir.path().join("bundle");
+        let [bundle, port] = excused(&directory).await;
         assert_eq!(
             (bundle.level(), bundle.code.as_str()),
             (Level::Info, WILL_COME)
         );
         assert!(
-            bundle.finding.contains(&folder.display().to_string()),
+            bundle.finding.contains(&directory.display().to_string()),
             "{bundle:?}"
         );
         assert_eq!(

@@ -10,7 +10,7 @@ use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use crate::refused::chain;
+use crate::error::chain;
 use crate::state::node::Node;
 use crate::vip::health_ca;
 

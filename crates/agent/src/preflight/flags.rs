@@ -10,7 +10,7 @@ use khactl_plan::SpecChange;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 
 /// Far longer than a program takes to print its version.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -28,8 +28,8 @@ pub(crate) async fn refuse_unknown(
     next: &ValidSpec,
     changes: &[SpecChange],
     digests: &DigestCache,
-) -> Result<(), Refused> {
-    let Some(folder) = &next.control_plane.bundle else {
+) -> Result<(), AgentError> {
+    let Some(directory) = &next.control_plane.bundle else {
         return Ok(());
     };
     let mut refused = Vec::new();
@@ -41,7 +41,7 @@ pub(crate) async fn refuse_unknown(
         if asked.is_empty() {
             continue;
         }
-        let verified = match Bundle::open(folder, digests).await {
+        let verified = match Bundle::open(directory, digests).await {
             Ok(bundle) => bundle.verify(component.as_str()).await,
             Err(error) => Err(error),
         };
@@ -74,7 +74,7 @@ pub(crate) async fn refuse_unknown(
     if refused.is_empty() {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2331",
         doing,
         refused.join("\n"),

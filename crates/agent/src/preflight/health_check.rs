@@ -8,9 +8,9 @@ use khactl_model::state::{ClusterState, Key, Role};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use crate::error::{AgentError, chain};
 use crate::pki::health_client;
 use crate::preflight::external;
-use crate::refused::{Refused, chain};
 use crate::state::node::Node;
 use crate::vip::health_ca;
 
@@ -26,7 +26,7 @@ pub(crate) async fn refuse_blind(
     state: &ClusterState,
     present: &ValidSpec,
     next: &ValidSpec,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     if present.balancer.health == next.balancer.health {
         return Ok(());
     }
@@ -43,7 +43,7 @@ pub(crate) async fn refuse_blind(
             .await
             .is_ok()
         {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2332",
                 doing,
                 format!(

@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::judged;
-use crate::refused::chain;
+use crate::error::chain;
 use crate::state::agent::Agent;
 
 /// What can be seen at once.

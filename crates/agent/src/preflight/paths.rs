@@ -14,7 +14,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::judged;
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -101,7 +101,9 @@ async fn from_there(node: &Node, host: &Host) -> Result<Vec<PathFacts>, String> 
     let asked = time::within(ANSWER, TryPathsRequest {});
     let answer = node.peer(host.agent_address()).try_paths(asked).await;
     let json = answer
-        .map_err(|status| Refused::of_call("check network paths from another host", &status).wrong)?
+        .map_err(|status| {
+            AgentError::of_call("check network paths from another host", &status).wrong
+        })?
         .into_inner()
         .json;
     let mut paths: Vec<PathFacts> =

@@ -3,7 +3,7 @@
 use khactl_proto::v1::PreflightRequest;
 use std::net::IpAddr;
 
-use crate::refused::Refused;
+use crate::error::AgentError;
 
 /// More hosts than a cluster has.
 const PEERS_MAX: usize = 16;
@@ -22,12 +22,12 @@ pub(crate) struct Question {
 }
 
 impl TryFrom<PreflightRequest> for Question {
-    type Error = Refused;
+    type Error = AgentError;
 
-    fn try_from(request: PreflightRequest) -> Result<Self, Refused> {
+    fn try_from(request: PreflightRequest) -> Result<Self, AgentError> {
         let refused = |wrong: String| {
             let advice = format!("specify the IP addresses of at most {PEERS_MAX} hosts");
-            Refused::new("KHA1118", "check this host", wrong, advice)
+            AgentError::new("KHA1118", "check this host", wrong, advice)
         };
         if request.peers.len() > PEERS_MAX {
             return Err(refused(format!(
@@ -52,7 +52,7 @@ impl TryFrom<PreflightRequest> for Question {
 mod tests {
     use super::*;
 
-    fn of(peers: &[&str]) -> Result<Question, Refused> {
+    fn of(peers: &[&str]) -> Result<Question, AgentError> {
         Question::try_from(PreflightRequest {
             joins: true,
             peers: peers.iter().map(|peer| (*peer).to_owned()).collect(),

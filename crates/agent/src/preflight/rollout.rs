@@ -11,10 +11,10 @@ use khactl_plan::features::hosts_below;
 use khactl_plan::{restarted_components, storage_flag_changed};
 use std::collections::BTreeSet;
 
+use crate::error::{AgentError, host_refused};
 use crate::pki::issue;
 use crate::preflight::argument_files::Survey;
 use crate::preflight::spec_files;
-use crate::refused::{Refused, host_refused};
 use crate::state::current_spec::running_specs;
 use crate::state::etcd_client;
 use crate::state::node::Node;
@@ -30,7 +30,7 @@ pub(crate) async fn check(
     node: &Node,
     state: &ClusterState,
     next: &ValidSpec,
-) -> Result<Vec<String>, Refused> {
+) -> Result<Vec<String>, AgentError> {
     let running = running_specs(state);
     let restarted: BTreeSet<ComponentName> = running
         .iter()
@@ -82,7 +82,7 @@ pub(crate) async fn check(
         let advice =
             "give the key a name that the restored backup does not use; nothing was changed";
         encryption::with_read_keys(&own, restored)
-            .map_err(|why| Refused::new("KHA2527", doing, why, advice))?;
+            .map_err(|why| AgentError::new("KHA2527", doing, why, advice))?;
     }
     let after = match read_keys.and_then(|text| EncryptionConfig::parse(&text)) {
         Some(restored) => {
@@ -121,7 +121,11 @@ pub(crate) async fn check(
 ///
 /// # Errors
 /// That refusal.
-pub(crate) fn check_forwarded(node: &Node, caller: &str, command: &Command) -> Result<(), Refused> {
+pub(crate) fn check_forwarded(
+    node: &Node,
+    caller: &str,
+    command: &Command,
+) -> Result<(), AgentError> {
     let (Command::ChangeArguments { yaml, .. } | Command::SetSpec { yaml, .. }) = command else {
         return Ok(());
     };
@@ -154,7 +158,7 @@ fn configs(
     node: &Node,
     spec: &ValidSpec,
     survey: &Survey,
-) -> Result<Vec<EncryptionConfig>, Refused> {
+) -> Result<Vec<EncryptionConfig>, AgentError> {
     let Some(file) = encryption_file(spec) else {
         return Ok(vec![EncryptionConfig::default()]);
     };
@@ -170,7 +174,7 @@ fn configs(
         .filter_map(|(_, state)| state.encryption.clone())
         .collect();
     if configs.is_empty() && !found.is_empty() {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2335",
             doing,
             format!(
@@ -200,8 +204,8 @@ async fn count_stored(node: &Node, state: &ClusterState) -> Result<Stored, Strin
     Ok(stored)
 }
 
-fn unchecked(doing: &str, hosts: &str) -> Refused {
-    Refused::new(
+fn unchecked(doing: &str, hosts: &str) -> AgentError {
+    AgentError::new(
         "KHA2334",
         doing,
         format!("a change to encryption must be checked on every host, and cannot be on {hosts}"),
@@ -209,8 +213,8 @@ fn unchecked(doing: &str, hosts: &str) -> Refused {
     )
 }
 
-fn unreadable(doing: &str, lost: &[String]) -> Refused {
-    Refused::new(
+fn unreadable(doing: &str, lost: &[String]) -> AgentError {
+    AgentError::new(
         "KHA2335",
         doing,
         format!(

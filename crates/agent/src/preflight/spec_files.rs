@@ -13,8 +13,8 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 use crate::config::Config;
+use crate::error::AgentError;
 use crate::pki::issue;
-use crate::refused::Refused;
 use crate::state::node::Node;
 
 /// The content of a spec's files, by digest.
@@ -68,7 +68,7 @@ pub(crate) fn refuse_faults(
     config: &Config,
     node: Option<&Node>,
     spec: &ValidSpec,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     check_files(doing, config, spec, |file| content(node, file))
 }
 
@@ -81,7 +81,7 @@ pub(crate) fn refuse_in_restore(
     config: &Config,
     backup: &Backup,
     next: &ValidSpec,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     check_files(doing, config, next, |file| content_in(backup, file))?;
     // The restore writes the backup's files where this host has none.
     let found = |component, path: &str| match spec_files::at(next, component, path) {
@@ -101,7 +101,7 @@ fn check_files(
     config: &Config,
     spec: &ValidSpec,
     content_of: impl Fn(&FileSpec) -> Option<Zeroizing<Vec<u8>>>,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let files = spec.files.values();
     let contents: Contents = files
         .filter_map(|file| Some((file.sha256.clone(), content_of(file)?)))
@@ -117,13 +117,13 @@ fn check_files(
 ///
 /// # Errors
 /// All of them.
-pub(crate) fn refuse(doing: &str, lines: &[String]) -> Result<(), Refused> {
+pub(crate) fn refuse(doing: &str, lines: &[String]) -> Result<(), AgentError> {
     if lines.is_empty() {
         return Ok(());
     }
     let advice =
         "correct spec.files or the argument, and give each file its `content`; nothing was changed";
-    Err(Refused::new("KHA2361", doing, lines.join("\n"), advice))
+    Err(AgentError::new("KHA2361", doing, lines.join("\n"), advice))
 }
 
 /// Refuses changed arguments that would break khactl. `running` is the member and its active spec, and `None` at `init`.
@@ -135,7 +135,7 @@ pub(crate) fn refuse_overrides(
     config: &Config,
     running: Option<(&Node, &ValidSpec)>,
     next: &ValidSpec,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let (node, present) = running.unzip();
     let state = node.map(Node::state);
     let found = |component, path: &str| read(node, next, component, path);
@@ -149,7 +149,7 @@ fn check_overrides(
     cluster: Option<(&ClusterState, &ValidSpec)>,
     next: &ValidSpec,
     found: impl Fn(ComponentName, &str) -> Option<Zeroizing<Vec<u8>>>,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let (state, present) = cluster.unzip();
     let includes = |component: ComponentName, path: &str, anchor| {
         let own = match anchor {
@@ -170,7 +170,7 @@ fn check_overrides(
         return Ok(());
     }
     let advice = "correct these entries of extraArgs, or remove them; nothing was changed";
-    Err(Refused::new("KHA2360", doing, lines.join("\n"), advice))
+    Err(AgentError::new("KHA2360", doing, lines.join("\n"), advice))
 }
 
 fn public_pem(state: &ClusterState, anchor: Anchor) -> Option<String> {
@@ -197,7 +197,7 @@ pub(crate) fn change(
     state: &ClusterState,
     based_on: u64,
     next: &ValidSpec,
-) -> Result<ChangeFiles, Refused> {
+) -> Result<ChangeFiles, AgentError> {
     let mut added = Vec::new();
     for file in next.files.values() {
         let name = file.secret_name();

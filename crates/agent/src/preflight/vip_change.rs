@@ -8,7 +8,7 @@ use khactl_proto::v1;
 use std::time::Duration;
 
 use super::{interface_facts, who_else};
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::time;
 
@@ -26,7 +26,7 @@ pub(crate) async fn check(
     state: &ClusterState,
     present: &ValidSpec,
     next: &ValidSpec,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     if present.vip.addresses == next.vip.addresses {
         return Ok(());
     }
@@ -53,7 +53,7 @@ pub(crate) async fn check(
     }
     let advice = "choose a free address in the hosts' network, and start, upgrade or remove hosts that do not respond; nothing was \
      changed";
-    Err(Refused::new("KHA2311", doing, lines.join("\n"), advice))
+    Err(AgentError::new("KHA2311", doing, lines.join("\n"), advice))
 }
 
 async fn ask(node: &Node, host: &Host, next: &ValidSpec) -> Vec<String> {

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::refused::{Refused, host_refused};
+use crate::error::{AgentError, host_refused};
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::etcd_client;
@@ -51,7 +51,7 @@ fn pid_of(agent: &Agent, name: ComponentName) -> Option<u32> {
     processes.get(&name).filter(|p| p.running).map(|p| p.pid)
 }
 
-fn own_member(node: &Node, timeout: Duration) -> Result<EtcdClient, Refused> {
+fn own_member(node: &Node, timeout: Duration) -> Result<EtcdClient, AgentError> {
     let endpoint = node.host().map(|host| host.etcd_client_url());
     etcd_client::connect_within(&node.config, endpoint.as_slice(), "query etcd", timeout)
 }
@@ -197,7 +197,7 @@ async fn take_turns(agent: &Agent, node: &Node) {
     }
 }
 
-async fn defragment(node: &Node, compact: bool) -> Result<(), Refused> {
+async fn defragment(node: &Node, compact: bool) -> Result<(), AgentError> {
     let client = own_member(node, DEFRAGMENT_TIMEOUT)?;
     let work = async {
         // The API servers cannot compact under NOSPACE, because they record each compaction with a write.

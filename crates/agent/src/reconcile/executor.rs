@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use crate::backup::{contents, etcd_data};
 use crate::config::beside_khad;
+use crate::error::{AgentError, host_refused, problem};
 use crate::pki::{issue, renewal};
-use crate::refused::{Refused, host_refused, problem};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -38,7 +38,7 @@ impl EffectExecutor {
     /// What went wrong; the next plan will ask for the effect again.
     pub(crate) async fn execute(&self, effect: Effect) -> Result<(), Problem> {
         let outcome = match effect {
-            Effect::EnsureFolder { path, mode, owner } => {
+            Effect::EnsureDirectory { path, mode, owner } => {
                 let attributes = self.attributes(mode, owner).await;
                 match attributes {
                     Ok(attributes) => files::ensure_dir(path, attributes)
@@ -110,7 +110,7 @@ impl EffectExecutor {
         outcome.map_err(|refused| problem(&self.node.member.host_name, &refused))
     }
 
-    async fn owner(&self, user: Option<&str>) -> Result<Owner, Refused> {
+    async fn owner(&self, user: Option<&str>) -> Result<Owner, AgentError> {
         match user {
             None => Ok(Owner::ROOT),
             Some(name) => users::ensure(name)
@@ -120,7 +120,7 @@ impl EffectExecutor {
         }
     }
 
-    async fn attributes(&self, mode: u32, user: Option<&str>) -> Result<Attributes, Refused> {
+    async fn attributes(&self, mode: u32, user: Option<&str>) -> Result<Attributes, AgentError> {
         Ok(Attributes::owned(mode, self.owner(user).await?))
     }
 
@@ -130,7 +130,7 @@ impl EffectExecutor {
         mode: u32,
         owner: Option<&'static str>,
         content: &Content,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AgentError> {
         let bytes = match content {
             Content::Text(text) => text.clone().into_bytes(),
             Content::AuthorityKey(name) => {
@@ -165,7 +165,7 @@ impl EffectExecutor {
         cert: String,
         key_path: String,
         owner: Option<&'static str>,
-    ) -> Result<(), Refused> {
+    ) -> Result<(), AgentError> {
         let doing = format!("request the certificate `{leaf}`");
         let key = LeafKey::generate(leaf).map_err(|e| issue::pki_refused(&doing, &e))?;
         let csr_pem = key
@@ -207,11 +207,11 @@ async fn ensure(
     processes: &Processes,
     digests: &DigestCache,
     spec: ProcessSpec,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let doing = format!("start {}", spec.name);
     let program = match &spec.bundle {
-        Some(folder) => {
-            let bundle = Bundle::open(folder, digests)
+        Some(directory) => {
+            let bundle = Bundle::open(directory, digests)
                 .await
                 .map_err(|error| host_refused(&doing, &error))?;
             bundle
@@ -269,8 +269,8 @@ mod tests {
     /// The same, but for the digest.
     const ALTERED: &str = "#!/bin/sh\nexec sleep $1 \n";
 
-    fn bundle(folder: &Path) -> PathBuf {
-        let program = folder.join("etcd");
+    fn bundle(directory: &Path) -> PathBuf {
+        let program = directory.join("etcd");
         put(&program, PROGRAM);
         let manifest = serde_json::json!({
             "kubernetes": "v1.20.2", "etcd": "3.5.16", "arch": host_arch(),
@@ -279,7 +279,7 @@ mod tests {
                 "sha256": digest::of_bytes(PROGRAM.as_bytes()), "size": PROGRAM.len(),
             }},
         });
-        fs::write(folder.join("manifest.json"), manifest.to_string()).unwrap();
+        fs::write(directory.join("manifest.json"), manifest.to_string()).unwrap();
         program
     }
 
@@ -319,7 +319,7 @@ mod tests {
         assert!(running.running);
 
         put(&program, ALTERED);
-        let altered = |refused: Refused| {
+        let altered = |refused: AgentError| {
             assert_eq!(refused.code, "KHA3061");
             assert_eq!(refused.doing, "start etcd");
             for text in [PROGRAM, ALTERED] {

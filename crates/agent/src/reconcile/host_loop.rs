@@ -381,7 +381,7 @@ impl HostLoop {
         }
         self.rotated_ms = now_ms;
         if let Err(error) = khactl_host::logs::rotate(&self.agent.config.log_dir).await {
-            tracing::warn!(error = %crate::refused::chain(&error), "logs were not rotated");
+            tracing::warn!(error = %crate::error::chain(&error), "logs were not rotated");
         }
     }
 }
@@ -415,7 +415,7 @@ async fn execute(executor: &EffectExecutor, effects: Vec<Effect>) -> Vec<Problem
     for effect in effects {
         let file = matches!(
             effect,
-            Effect::EnsureFolder { .. } | Effect::WriteFile { .. }
+            Effect::EnsureDirectory { .. } | Effect::WriteFile { .. }
         );
         let leaf = matches!(effect, Effect::IssueCertificate { .. });
         // A file may stand for one written before it, and a leader that did not answer will

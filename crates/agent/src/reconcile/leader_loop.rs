@@ -13,7 +13,7 @@ use khactl_raft::Peer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::refused::{Refused, host_refused, problem};
+use crate::error::{AgentError, host_refused, problem};
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::etcd_client;
@@ -231,7 +231,7 @@ impl LeaderLoop {
             .collect()
     }
 
-    fn peer(&self, host_id: u64) -> Result<Peer, Refused> {
+    fn peer(&self, host_id: u64) -> Result<Peer, AgentError> {
         self.node
             .state()
             .host_by_id(host_id)
@@ -240,7 +240,7 @@ impl LeaderLoop {
                 address: host.agent_address().to_string(),
             })
             .ok_or_else(|| {
-                Refused::new(
+                AgentError::new(
                     "KHA2020",
                     "change the Raft membership",
                     format!("there is no host with id {host_id}"),
@@ -249,7 +249,7 @@ impl LeaderLoop {
             })
     }
 
-    async fn execute(&mut self, effect: Effect) -> Result<(), Refused> {
+    async fn execute(&mut self, effect: Effect) -> Result<(), AgentError> {
         match effect {
             Effect::RaftAddLearner { host_id } => self
                 .node
@@ -329,7 +329,7 @@ impl LeaderLoop {
                 self.node.propose_here(&actor, command).await.map(drop)
             }
             // These concern one host and come from its own plan alone.
-            Effect::EnsureFolder { .. }
+            Effect::EnsureDirectory { .. }
             | Effect::WriteFile { .. }
             | Effect::RemoveFile { .. }
             | Effect::IssueCertificate { .. }
@@ -343,7 +343,7 @@ impl LeaderLoop {
     }
 
     /// The client of this host's own member.
-    fn etcd(&mut self, doing: &str) -> Result<&EtcdClient, Refused> {
+    fn etcd(&mut self, doing: &str) -> Result<&EtcdClient, AgentError> {
         let state = self.node.state();
         let wanted = (
             etcd_client::voters(&state, self.node.member.host_id),
@@ -354,7 +354,7 @@ impl LeaderLoop {
             self.etcd = Some((wanted, client));
         }
         self.etcd.as_ref().map(|(_, client)| client).ok_or_else(|| {
-            Refused::new("KHA3062", doing, "no etcd client is available", "try again")
+            AgentError::new("KHA3062", doing, "no etcd client is available", "try again")
         })
     }
 
@@ -375,7 +375,7 @@ impl LeaderLoop {
             Err(error) => {
                 // A renewed certificate is read again with a new client.
                 self.etcd = None;
-                tracing::debug!(error = %crate::refused::chain(&error), "etcd did not list its members");
+                tracing::debug!(error = %crate::error::chain(&error), "etcd did not list its members");
                 None
             }
         }
@@ -390,7 +390,7 @@ pub(crate) fn judge<T>(
     node: &Node,
     doing: &str,
     verdict: impl FnOnce(&ClusterCx<'_>) -> T,
-) -> Result<T, Refused> {
+) -> Result<T, AgentError> {
     let status = node.raft.status().borrow().clone();
     if !status.is_leader {
         let error = khactl_raft::Error::NotLeader {
@@ -400,7 +400,7 @@ pub(crate) fn judge<T>(
     }
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA3048",
             doing,
             "the cluster state has no spec yet",

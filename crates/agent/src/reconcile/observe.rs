@@ -66,7 +66,7 @@ pub(crate) struct Looked<'a> {
     pub state: &'a ClusterState,
     /// This host.
     pub host: &'a Host,
-    /// Its folders.
+    /// Its directories.
     pub paths: &'a Paths,
     /// What khavip's own loop last saw.
     pub vip: VipView,
@@ -221,9 +221,14 @@ impl Observer {
             .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_file()))
             .filter_map(|entry| entry.path().into_os_string().into_string().ok())
             .collect();
-        for path in [&watched.folders, &watched.files, &watched.listed, &found]
-            .into_iter()
-            .flatten()
+        for path in [
+            &watched.directories,
+            &watched.files,
+            &watched.listed,
+            &found,
+        ]
+        .into_iter()
+        .flatten()
         {
             let Ok(metadata) = std::fs::symlink_metadata(path) else {
                 self.files.remove(path);

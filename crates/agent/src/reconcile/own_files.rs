@@ -4,8 +4,8 @@ use khactl_host::files::{self, Attributes};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::error::{AgentError, host_refused};
 use crate::net::LiveCertificate;
-use crate::refused::{Refused, host_refused};
 use crate::state::agent::Agent;
 use crate::state::local_store::own_user;
 use crate::state::member::Contact;
@@ -50,7 +50,7 @@ async fn run(agent: &Agent, node: &Node) {
     }
 }
 
-async fn look(agent: &Agent, node: &Node) -> Result<(), Refused> {
+async fn look(agent: &Agent, node: &Node) -> Result<(), AgentError> {
     let (store, state) = (&agent.store, node.state());
     store.restore_identity().await?;
     let raft = agent.config.data("raft");

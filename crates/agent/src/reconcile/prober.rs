@@ -287,7 +287,7 @@ fn question(target: &Target, action: &ProbeAction) -> Result<Probe, String> {
             port.unwrap_or_else(|| target.address.port()),
         )
     };
-    let unusable = |error: khactl_host::HostError| crate::refused::chain(&error);
+    let unusable = |error: khactl_host::HostError| crate::error::chain(&error);
     match action {
         ProbeAction::TcpSocket(socket) => Ok(Probe::tcp(at(socket.port))),
         ProbeAction::Exec(exec) => Ok(Probe::exec(

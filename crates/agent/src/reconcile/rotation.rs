@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::pki::{issue, new_keys};
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::manifests;
@@ -172,7 +172,7 @@ async fn persist(
 }
 
 /// Ends when a pass finds nothing that another key than the active one has sealed.
-async fn reseal(node: &Node, actor: &str) -> Result<(), Refused> {
+async fn reseal(node: &Node, actor: &str) -> Result<(), AgentError> {
     loop {
         node.barrier().await?;
         let state = node.state();
@@ -198,7 +198,7 @@ fn reseal_secrets(
     state: &ClusterState,
     sealing: &SealingKey,
     cluster_id: &str,
-) -> Result<Vec<KeyCommand>, Refused> {
+) -> Result<Vec<KeyCommand>, AgentError> {
     let active = SealingKey::new(*sealing.bytes());
     let cas = state
         .authorities

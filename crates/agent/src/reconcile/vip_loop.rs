@@ -26,11 +26,11 @@ use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
 use crate::config::beside_khad;
+use crate::error::{AgentError, chain, problem};
 use crate::pki::health_client::HealthClient;
 use crate::pki::issue;
 use crate::pki::issue::LEASE_KEY;
 use crate::reconcile::executor::EffectExecutor;
-use crate::refused::{Refused, chain, problem};
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::node::Node;
@@ -329,7 +329,7 @@ impl VipLoop {
         self.node.unready.learn(ids, time::boot_ms());
     }
 
-    async fn feed(&mut self, state: &ClusterState, feed: &VipFeed) -> Result<(), Refused> {
+    async fn feed(&mut self, state: &ClusterState, feed: &VipFeed) -> Result<(), AgentError> {
         let keys = self.lease_keys(state)?;
         let identity = self
             .health_client
@@ -338,7 +338,7 @@ impl VipLoop {
             .feed(feed, &keys, identity)
             .await
             .map_err(|error| {
-                Refused::new(
+                AgentError::new(
                     "KHA3060",
                     "push the configuration to khavip",
                     chain(&error),
@@ -347,7 +347,7 @@ impl VipLoop {
             })
     }
 
-    fn lease_keys(&self, state: &ClusterState) -> Result<LeaseKeys, Refused> {
+    fn lease_keys(&self, state: &ClusterState) -> Result<LeaseKeys, AgentError> {
         let sealing = self.node.sealing_keys.of(state);
         let second = state.second_key(Key::Lease);
         let second = second.map(|key| issue::unseal(state, &sealing, LEASE_KEY, &key.sealed));

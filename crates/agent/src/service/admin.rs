@@ -12,13 +12,13 @@ use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
 use super::access;
+use crate::error::AgentError;
 use crate::lifecycle::{reset, shutdown};
 use crate::net;
 use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove, restart};
 use crate::operation::{manifests, upgrade, worker_token};
 use crate::pki::{issue, kubeconfig};
 use crate::preflight;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::features;
 use crate::state::node::Node;
@@ -46,14 +46,14 @@ impl AdminService {
         Self { agent }
     }
 
-    pub(super) fn node(&self, doing: &str) -> Result<Arc<Node>, Refused> {
+    pub(super) fn node(&self, doing: &str) -> Result<Arc<Node>, AgentError> {
         self.agent.refuse_if_damaged(doing)?;
         self.agent.node().ok_or_else(|| {
             if let Some(removal) = self.agent.post_removal.known() {
                 let problem = removal.problem();
-                return Refused::new(&problem.code, doing, problem.text, problem.advice);
+                return AgentError::new(&problem.code, doing, problem.text, problem.advice);
             }
-            Refused::new(
+            AgentError::new(
                 "KHA3050",
                 doing,
                 "this host is not a member of a cluster",
@@ -69,7 +69,7 @@ impl AdminService {
         run: impl FnOnce(Arc<Agent>, ProgressSender) -> F,
     ) -> Response<ProgressStream>
     where
-        F: Future<Output = Result<(), Refused>> + Send + 'static,
+        F: Future<Output = Result<(), AgentError>> + Send + 'static,
     {
         let (sender, receiver) = mpsc::channel(64);
         let run = run(Arc::clone(&self.agent), sender.clone());
@@ -100,7 +100,7 @@ impl AdminService {
     }
 
     /// The JSON of `khactl status`.
-    async fn status_json(&self) -> Result<String, Refused> {
+    async fn status_json(&self) -> Result<String, AgentError> {
         if let Some(removal) = self.agent.post_removal.known() {
             return cluster_status::to_json(&removal.status());
         }
@@ -249,7 +249,7 @@ impl Admin for AdminService {
             .map(|(id, operation)| JournalEntry { id, operation })
             .collect();
         let json = serde_json::to_string(&entries)
-            .map_err(|error| Refused::new("KHA3051", doing, error, "report this as a bug"))?;
+            .map_err(|error| AgentError::new("KHA3051", doing, error, "report this as a bug"))?;
         let json = self.shown(&request, json);
         Ok(Response::new(v1::ReadJournalResponse { json }))
     }
@@ -315,7 +315,7 @@ impl Admin for AdminService {
         super::enrol::refuse_in_rehearsal(doing, &node.state())?;
         let request = request.into_inner();
         if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2041",
                 doing,
                 format!("a TTL of {} ms is out of range", request.ttl_ms),
@@ -334,7 +334,7 @@ impl Admin for AdminService {
             Role::parse(&request.role)
         };
         let Some(role) = role else {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2040",
                 doing,
                 format!("there is no role `{}`", request.role),
@@ -343,7 +343,7 @@ impl Admin for AdminService {
             .into());
         };
         if request.uses == 0 || request.uses > USES_MAX {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2042",
                 doing,
                 format!("{} uses is out of range", request.uses),
@@ -539,7 +539,7 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::BackendsResponse>, Status> {
         let khavip = VipClient::new(&self.agent.config.vip_socket());
         let balancer = khavip.balancer().await.ok_or_else(|| {
-            Refused::new(
+            AgentError::new(
                 "KHA3052",
                 "show the balancer",
                 "this host's khavip does not respond",
@@ -578,8 +578,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_host_is_ended_though_whoever_asked_for_it_is_gone() {
-        let folder = tempfile::tempdir().unwrap();
-        let below = |name: &str| folder.path().join(name);
+        let directory = tempfile::tempdir().unwrap();
+        let below = |name: &str| directory.path().join(name);
         let (log, said) = (below("log"), below("said"));
         let processes = Processes::open(&below("state"), &log).await.unwrap();
         processes.adopt_all("c").await.unwrap();

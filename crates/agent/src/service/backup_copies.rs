@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::backup::refused;
 use crate::backup::targets::open_directory;
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::node::Node;
 
 const DOING: &str = "keep a copy of a backup";
@@ -51,7 +51,7 @@ impl BackupCopiesService {
             }
             _ => {
                 let wrong = format!("this host's spec has no target {name:?} on all hosts");
-                Err(Refused::new(
+                Err(AgentError::new(
                     "KHA2525",
                     DOING,
                     wrong,

@@ -13,8 +13,8 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use crate::bundle::Wanted;
+use crate::error::{AgentError, chain};
 use crate::lifecycle::membership::require_member;
-use crate::refused::{Refused, chain};
 use crate::state::node::Node;
 
 const DOING: &str = "send a bundle to another host";
@@ -54,7 +54,7 @@ impl Bundle for BundleService {
         require_member(&self.node, &request)?;
         let directory = request.into_inner().directory;
         let found = self
-            .find(|wanted, _| directory.is_empty() || wanted.folder == Path::new(&directory))
+            .find(|wanted, _| directory.is_empty() || wanted.directory == Path::new(&directory))
             .await;
         let (_, manifest) = found.unzip();
         Ok(Response::new(v1::DescribeBundleResponse {
@@ -80,7 +80,7 @@ impl Bundle for BundleService {
             .programs
             .get(&request.program)
             .ok_or_else(|| gone("the bundle's manifest does not list that binary"))?;
-        let path = wanted.folder.join(&entry.file);
+        let path = wanted.directory.join(&entry.file);
         let file = open(&path, request.offset)
             .await
             .map_err(|error| gone(chain(&error)))?;
@@ -118,8 +118,8 @@ fn chunks(file: File) -> impl Stream<Item = Result<v1::ProgramChunk, Status>> + 
     })
 }
 
-fn gone(wrong: impl std::fmt::Display) -> Refused {
-    Refused::new(
+fn gone(wrong: impl std::fmt::Display) -> AgentError {
+    AgentError::new(
         "KHA3070",
         DOING,
         wrong,

@@ -12,10 +12,10 @@ use tonic::{Request, Response, Status};
 
 use crate::bundle;
 use crate::config::is_dns_label;
+use crate::error::AgentError;
 use crate::net;
 use crate::pki::issue;
 use crate::preflight::argument_files::JoinCheck;
-use crate::refused::Refused;
 use crate::state::node::Node;
 use crate::time;
 
@@ -35,10 +35,10 @@ impl EnrolService {
         Self { node }
     }
 
-    async fn decide(&self, request: &v1::AdmitRequest) -> Result<v1::AdmitResponse, Refused> {
+    async fn decide(&self, request: &v1::AdmitRequest) -> Result<v1::AdmitResponse, AgentError> {
         let received_ms = time::wall_ms();
         let address: IpAddr = request.address.parse().map_err(|_| {
-            Refused::new(
+            AgentError::new(
                 "KHA2030",
                 DOING,
                 format!("`{}` is not an IP address", request.address),
@@ -46,7 +46,7 @@ impl EnrolService {
             )
         })?;
         if !is_dns_label(&request.host_name) {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2034",
                 DOING,
                 "the host's name is not a DNS label",
@@ -59,7 +59,7 @@ impl EnrolService {
             JoinToken::verify_secret(&request.token_secret, &token.secret_hash)
         });
         if !token_valid {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2010",
                 DOING,
                 "the token is not known to this cluster",
@@ -69,7 +69,7 @@ impl EnrolService {
         refuse_in_rehearsal(DOING, &state)?;
         // This also keeps out a host that does not support the cluster's feature level.
         if request.version != env!("CARGO_PKG_VERSION") {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2031",
                 DOING,
                 format!(
@@ -81,7 +81,7 @@ impl EnrolService {
             ));
         }
         if request.clock_ms.abs_diff(received_ms) > CLOCK_SKEW_MAX_MS {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2032",
                 DOING,
                 format!(
@@ -107,16 +107,16 @@ impl EnrolService {
                 at_ms: received_ms,
                 command: Command::AdmitHost(command.clone()),
             })
-            .map_err(|r| Refused::new(r.code, DOING, r.wrong, r.advice))?;
+            .map_err(|r| AgentError::new(r.code, DOING, r.wrong, r.advice))?;
         let back = SocketAddr::new(address, khactl_model::AGENT_PORT);
         if !state.hosts.contains_key(&request.host_name) {
             net::probe_back(back, &key_pin).await.map_err(|error| {
-                Refused::new(
+                AgentError::new(
                     "KHA2033",
                     DOING,
                     format!(
                         "the joining host is not reachable at its advertised address {back}: {}",
-                        crate::refused::chain(&error)
+                        crate::error::chain(&error)
                     ),
                     "check advertiseAddress in its /etc/khactl/khad.yaml, and that port 9443 is open between the hosts",
                 )
@@ -197,11 +197,11 @@ impl EnrolService {
 ///
 /// # Errors
 /// That refusal.
-pub(super) fn refuse_in_rehearsal(doing: &str, state: &ClusterState) -> Result<(), Refused> {
+pub(super) fn refuse_in_rehearsal(doing: &str, state: &ClusterState) -> Result<(), AgentError> {
     if !is_rehearsal(state) {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2582",
         doing,
         "the cluster is a rehearsal copy, which accepts no joins",

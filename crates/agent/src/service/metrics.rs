@@ -20,9 +20,9 @@ use tokio::sync::Semaphore;
 use tonic::service::Routes;
 
 use super::access::{self, Level};
+use crate::error::chain;
 use crate::net::{Caller, LiveCertificate, LoopbackListener, NetError, TlsListener};
 use crate::pki::clients::{self, Client};
-use crate::refused::chain;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::node::Node;

@@ -9,9 +9,9 @@ use tonic::{Request, Response, Status};
 
 use super::access::{self, Level};
 use super::admin::{AdminService, ProgressStream};
+use crate::error::AgentError;
 use crate::net::Caller;
 use crate::operation::ProgressSender;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::status::logs::{self, LogStream};
@@ -51,7 +51,7 @@ impl AdminService {
         run: impl FnOnce(Arc<Agent>, ProgressSender) -> F,
     ) -> Response<ProgressStream>
     where
-        F: Future<Output = Result<(), Refused>> + Send + 'static,
+        F: Future<Output = Result<(), AgentError>> + Send + 'static,
     {
         let response = self.carry_out(name, run);
         let Some(redactor) = access::redactor(&self.agent, caller) else {
@@ -63,8 +63,8 @@ impl AdminService {
                 ..progress
             }),
             Err(status) => {
-                let refused = Refused::of_call(name, &status);
-                Err(Refused {
+                let refused = AgentError::of_call(name, &status);
+                Err(AgentError {
                     wrong: redactor.text(&refused.wrong),
                     ..refused
                 }
@@ -78,14 +78,14 @@ impl AdminService {
     pub(super) async fn log_stream(
         &self,
         mut request: v1::LogsRequest,
-    ) -> Result<LogStream, Refused> {
+    ) -> Result<LogStream, AgentError> {
         let doing = "read a component's log";
         if request.host.is_empty() || request.host == self.agent.config.host_name {
             return logs::read(&self.agent.config, &request).await;
         }
         let node = self.node(doing)?;
         let Some(host) = node.state().hosts.get(&request.host).cloned() else {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2020",
                 doing,
                 format!("there is no host {}", request.host),
@@ -96,7 +96,7 @@ impl AdminService {
         let stream = node.peer(host.agent_address()).logs(request).await;
         Ok(Box::pin(
             stream
-                .map_err(|status| Refused::of_call(doing, &status))?
+                .map_err(|status| AgentError::of_call(doing, &status))?
                 .into_inner(),
         ))
     }

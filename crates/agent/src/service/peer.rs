@@ -11,6 +11,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use crate::bundle;
+use crate::error::AgentError;
 use crate::lifecycle::address;
 use crate::lifecycle::membership::require_member;
 use crate::net;
@@ -18,7 +19,6 @@ use crate::operation::{maintenance, remove, restart};
 use crate::pki::issue;
 use crate::preflight;
 use crate::preflight::{argument_files, rollout, vip_change};
-use crate::refused::Refused;
 use crate::state::features;
 use crate::state::node::{Node, raft_refused};
 use crate::status::{cluster_status, events, logs, support, workloads};
@@ -52,7 +52,7 @@ impl PeerService {
         if known.unwrap_or(name == self.node.member.host_name) {
             Ok(name)
         } else {
-            Err(Refused::new(
+            Err(AgentError::new(
                 "KHA3020",
                 "handle a request from another agent",
                 format!("{name} is not a host of this cluster"),
@@ -72,7 +72,7 @@ impl Peer for PeerService {
         let doing = "forward a change to the leader";
         let caller = self.caller(&request)?;
         let mut entry = entry::decode(&request.into_inner().entry)
-            .map_err(|error| Refused::new("KHA3011", doing, error, "upgrade khad"))?;
+            .map_err(|error| AgentError::new("KHA3011", doing, error, "upgrade khad"))?;
         features::check(&self.node, doing, &entry.command).await?;
         rollout::check_forwarded(&self.node, &caller, &entry.command)?;
         entry.actor = actor_of(&caller, entry.actor);

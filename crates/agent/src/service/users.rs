@@ -8,16 +8,16 @@ use std::time::Duration;
 use tonic::{Request, Response, Status};
 
 use super::admin::AdminService;
+use crate::error::AgentError;
 use crate::net::Identity;
 use crate::pki::clients::{self, Client};
-use crate::refused::Refused;
 
 const ADD: &str = "add a user";
 const NAME_BYTES_MAX: usize = 63;
 
 /// `root` is the Unix socket's name in the audit trail.
-fn validate(request: &v1::AddUserRequest) -> Result<(UserRole, Duration), Refused> {
-    let invalid = |wrong: &str, advice: &str| Refused::new("KHA2800", ADD, wrong, advice);
+fn validate(request: &v1::AddUserRequest) -> Result<(UserRole, Duration), AgentError> {
+    let invalid = |wrong: &str, advice: &str| AgentError::new("KHA2800", ADD, wrong, advice);
     let name = &request.name;
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     if name.len() > NAME_BYTES_MAX

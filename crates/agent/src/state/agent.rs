@@ -14,7 +14,7 @@ use std::sync::atomic::AtomicBool;
 use tokio::sync::{Mutex, Notify, mpsc, oneshot, watch};
 
 use crate::config::Config;
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::local_store::LocalStore;
 use crate::state::member::Member;
 use crate::state::node::Node;
@@ -22,7 +22,7 @@ use crate::state::removal::PostRemoval;
 use crate::tasks::Tasks;
 
 /// Asks the daemon to start as that member, and says where to answer.
-pub(crate) type StartRequest = (Member, oneshot::Sender<Result<Arc<Node>, Refused>>);
+pub(crate) type StartRequest = (Member, oneshot::Sender<Result<Arc<Node>, AgentError>>);
 
 /// The agent of this host.
 #[derive(Debug)]
@@ -44,7 +44,7 @@ pub struct Agent {
     /// The Raft store cannot be used any more: khad executes itself again, and starts in quarantine.
     pub restart_asked: Notify,
     /// Why this host, which is a member, does not run as one.
-    pub damage: watch::Sender<Option<Refused>>,
+    pub damage: watch::Sender<Option<AgentError>>,
     /// The host goes down: its API server is to get nothing new.
     pub shutting_down: AtomicBool,
     /// One init or join at a time.
@@ -96,7 +96,7 @@ impl Agent {
     ///
     /// # Errors
     /// The damage.
-    pub fn refuse_if_damaged(&self, doing: &str) -> Result<(), Refused> {
+    pub fn refuse_if_damaged(&self, doing: &str) -> Result<(), AgentError> {
         let damage = self.damage.borrow().clone();
         damage.map_or(Ok(()), |damage| Err(damage.while_doing(doing)))
     }
@@ -105,12 +105,12 @@ impl Agent {
     ///
     /// # Errors
     /// The store, the certificate or the port cannot be used, or khad is shutting down.
-    pub async fn start_member(&self, member: Member) -> Result<Arc<Node>, Refused> {
+    pub async fn start_member(&self, member: Member) -> Result<Arc<Node>, AgentError> {
         let (answer, answered) = oneshot::channel();
         // A request that is not taken drops its sender, which is noticed below.
         let _ = self.start.send((member, answer)).await;
         answered.await.unwrap_or_else(|_| {
-            Err(Refused::new(
+            Err(AgentError::new(
                 "KHA3040",
                 "start as a member",
                 "khad is shutting down",

@@ -6,7 +6,7 @@ use khactl_model::state::{ClusterState, EtcdStage, Host};
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::refused::{Refused, host_refused};
+use crate::error::{AgentError, host_refused};
 
 /// Of one call to etcd.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ pub(crate) fn connect(
     config: &Config,
     endpoints: &[String],
     doing: &str,
-) -> Result<EtcdClient, Refused> {
+) -> Result<EtcdClient, AgentError> {
     connect_within(config, endpoints, doing, TIMEOUT)
 }
 
@@ -43,11 +43,11 @@ pub(crate) fn connect_within(
     endpoints: &[String],
     doing: &str,
     timeout: Duration,
-) -> Result<EtcdClient, Refused> {
+) -> Result<EtcdClient, AgentError> {
     let read = |file: &str| {
         let path = config.data(&format!("pki/khad/{file}"));
         std::fs::read(&path).map_err(|error| {
-            Refused::new(
+            AgentError::new(
                 "KHA3062",
                 doing,
                 format!("{}: {error}", path.display()),

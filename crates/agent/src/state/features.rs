@@ -6,7 +6,7 @@ use khactl_plan::REPORT_FRESH_MS;
 use khactl_plan::features::{Requirement, SUPPORTED_LEVEL, hosts_below, requirement, steps_to};
 use khactl_proto::v1;
 
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::leader_status;
 use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
@@ -19,7 +19,7 @@ const RAISE: &str = "raise the cluster's feature level";
 ///
 /// # Errors
 /// The command needs a higher level than the cluster has, or raises the level above what a host supports.
-pub(crate) async fn check(node: &Node, doing: &str, command: &Command) -> Result<(), Refused> {
+pub(crate) async fn check(node: &Node, doing: &str, command: &Command) -> Result<(), AgentError> {
     match command {
         Command::RaiseFeatureLevel { level, .. } => check_hosts(node, *level).await,
         command => require(node, doing, requirement(command)).await,
@@ -34,13 +34,13 @@ pub(crate) async fn require(
     node: &Node,
     doing: &str,
     requirement: Option<Requirement>,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let present = node.state().feature_level;
     let Some(Requirement { level, feature }) = requirement.filter(|needs| needs.level > present)
     else {
         return Ok(());
     };
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2340",
         doing,
         format!("{feature} requires feature level {level}, and the cluster is at level {present}"),
@@ -48,7 +48,7 @@ pub(crate) async fn require(
     ))
 }
 
-async fn check_hosts(node: &Node, level: u32) -> Result<(), Refused> {
+async fn check_hosts(node: &Node, level: u32) -> Result<(), AgentError> {
     if node.state().feature_level >= level {
         return Ok(());
     }
@@ -57,7 +57,7 @@ async fn check_hosts(node: &Node, level: u32) -> Result<(), Refused> {
     if below.is_empty() {
         return Ok(());
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2341",
         RAISE,
         format!(
@@ -106,7 +106,7 @@ pub(crate) async fn upgrade(
     node: &Node,
     actor: &str,
     dry_run: bool,
-) -> Result<v1::UpgradeFeaturesResponse, Refused> {
+) -> Result<v1::UpgradeFeaturesResponse, AgentError> {
     node.barrier().await.map_err(|r| r.while_doing(RAISE))?;
     let previous_level = node.state().feature_level;
     if dry_run {
@@ -124,7 +124,7 @@ pub(crate) async fn upgrade(
 ///
 /// # Errors
 /// As [`upgrade`].
-pub(crate) async fn raise(node: &Node, actor: &str) -> Result<(), Refused> {
+pub(crate) async fn raise(node: &Node, actor: &str) -> Result<(), AgentError> {
     let command = Command::RaiseFeatureLevel {
         level: SUPPORTED_LEVEL,
         host_ids: node.state().hosts.values().map(|host| host.id).collect(),

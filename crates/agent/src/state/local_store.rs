@@ -18,8 +18,8 @@ use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
 use crate::config::Config;
+use crate::error::{AgentError, chain};
 use crate::net::TlsFiles;
-use crate::refused::{Refused, chain};
 use crate::state::identity_copy::{FILES, IdentityCopy};
 use crate::state::member::{Contact, Member};
 use crate::state::removal::RemovalRecord;
@@ -52,7 +52,7 @@ pub struct LocalStore {
 }
 
 impl LocalStore {
-    /// Below the agent's data folder.
+    /// Below the agent's data directory.
     pub fn new(config: &Config) -> Self {
         Self {
             data: config.data_dir.clone(),
@@ -65,11 +65,11 @@ impl LocalStore {
         self.data.join(below)
     }
 
-    /// Makes the folders. The data folder lets others through to their own parts of it.
+    /// Makes the directories. The data directory lets others through to their own parts of it.
     ///
     /// # Errors
     /// The file system's.
-    pub async fn prepare(&self) -> Result<(), Refused> {
+    pub async fn prepare(&self) -> Result<(), AgentError> {
         files::ensure_dir(&self.run, Attributes::mode(0o755))
             .await
             .map_err(|error| kept("create khactl's directories", &error))?;
@@ -90,7 +90,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub async fn member(&self) -> Result<Option<Member>, Refused> {
+    pub async fn member(&self) -> Result<Option<Member>, AgentError> {
         let doing = "read this host's membership";
         let path = self.at("state/member.json");
         let Some(bytes) = files::read(&path, BYTES_MAX)
@@ -106,7 +106,7 @@ impl LocalStore {
             };
         };
         serde_json::from_slice(&bytes).map(Some).map_err(|error| {
-            Refused::new(
+            AgentError::new(
                 IDENTITY_LOST[0],
                 doing,
                 format!("{} is damaged: {error}", path.display()),
@@ -119,7 +119,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub async fn save_member(&self, member: &Member) -> Result<(), Refused> {
+    pub async fn save_member(&self, member: &Member) -> Result<(), AgentError> {
         let text = serde_json::to_vec_pretty(member).expect("a member has no foreign types");
         self.write("state/member.json", text, 0o600).await
     }
@@ -128,7 +128,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub async fn has_store(&self) -> Result<bool, Refused> {
+    pub async fn has_store(&self) -> Result<bool, AgentError> {
         Ok(self.read(HAS_STORE).await?.is_some())
     }
 
@@ -136,7 +136,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub async fn save_has_store(&self) -> Result<(), Refused> {
+    pub async fn save_has_store(&self) -> Result<(), AgentError> {
         self.write(HAS_STORE, Vec::new(), 0o600).await
     }
 
@@ -144,7 +144,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub async fn removal(&self) -> Result<Option<RemovalRecord>, Refused> {
+    pub async fn removal(&self) -> Result<Option<RemovalRecord>, AgentError> {
         let Some(bytes) = self.read("state/departed.json").await? else {
             return Ok(None);
         };
@@ -157,7 +157,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub async fn save_removal(&self, removal: &RemovalRecord) -> Result<(), Refused> {
+    pub async fn save_removal(&self, removal: &RemovalRecord) -> Result<(), AgentError> {
         let text = serde_json::to_vec_pretty(removal).expect("a departure holds texts alone");
         self.write("state/departed.json", text, 0o600).await
     }
@@ -166,7 +166,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub(crate) async fn is_unreported(&self, kind: OperationKind) -> Result<bool, Refused> {
+    pub(crate) async fn is_unreported(&self, kind: OperationKind) -> Result<bool, AgentError> {
         let found = self.read(UNREPORTED).await?;
         Ok(found.is_some_and(|found| found == kind.as_str().as_bytes()))
     }
@@ -175,7 +175,10 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub(crate) async fn set_unreported(&self, kind: Option<OperationKind>) -> Result<(), Refused> {
+    pub(crate) async fn set_unreported(
+        &self,
+        kind: Option<OperationKind>,
+    ) -> Result<(), AgentError> {
         match kind {
             Some(kind) => self.write(UNREPORTED, kind.as_str().into(), 0o600).await,
             None => files::remove(self.at(UNREPORTED))
@@ -188,7 +191,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub async fn forget_keys(&self) -> Result<(), Refused> {
+    pub async fn forget_keys(&self) -> Result<(), AgentError> {
         let _writing = self.writing.lock().await;
         for below in [IDENTITY, "pki", SAFETY_BACKUP] {
             let removed = files::remove_tree(self.at(below)).await;
@@ -207,7 +210,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// A file is missing, or the file system's.
-    pub(crate) async fn copy_identity(&self, peers: Vec<Contact>) -> Result<(), Refused> {
+    pub(crate) async fn copy_identity(&self, peers: Vec<Contact>) -> Result<(), AgentError> {
         let _writing = self.writing.lock().await;
         let mut copy = self.copy().await.unwrap_or_default();
         copy.peers = peers;
@@ -225,7 +228,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub(crate) async fn restore_identity(&self) -> Result<(), Refused> {
+    pub(crate) async fn restore_identity(&self) -> Result<(), AgentError> {
         let _writing = self.writing.lock().await;
         let Some(copy) = self.copy().await else {
             return Ok(());
@@ -258,7 +261,7 @@ impl LocalStore {
         IdentityCopy::decode(&Zeroizing::new(self.read(COPY).await.ok()??))
     }
 
-    async fn save_copy(&self, copy: &IdentityCopy) -> Result<(), Refused> {
+    async fn save_copy(&self, copy: &IdentityCopy) -> Result<(), AgentError> {
         let made = files::ensure_dir(self.at(IDENTITY), Attributes::owned(0o700, own_user())).await;
         made.map_err(|error| kept("create khactl's directories", &error))?;
         self.write_file(COPY, copy.encode(), 0o600).await
@@ -268,20 +271,24 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub async fn save_identity(&self, tls: &TlsFiles, sealing: &SealingKey) -> Result<(), Refused> {
+    pub async fn save_identity(
+        &self,
+        tls: &TlsFiles,
+        sealing: &SealingKey,
+    ) -> Result<(), AgentError> {
         self.save_sealing_keys(sealing).await?;
         self.save_trusted(&tls.ca_pem).await?;
         self.save_key(&tls.key_pem).await?;
         self.save_certificate(&tls.cert_pem).await
     }
 
-    pub(crate) async fn save_sealing_keys(&self, sealing: &SealingKey) -> Result<(), Refused> {
+    pub(crate) async fn save_sealing_keys(&self, sealing: &SealingKey) -> Result<(), AgentError> {
         self.write("pki/khad/sealing.key", sealing.all().concat(), 0o600)
             .await
     }
 
     /// Writes the agents' CAs.
-    pub(crate) async fn save_trusted(&self, ca_pem: &str) -> Result<(), Refused> {
+    pub(crate) async fn save_trusted(&self, ca_pem: &str) -> Result<(), AgentError> {
         self.write("pki/khad/ca.crt", ca_pem.into(), 0o644).await
     }
 
@@ -289,7 +296,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub async fn save_certificate(&self, cert_pem: &str) -> Result<(), Refused> {
+    pub async fn save_certificate(&self, cert_pem: &str) -> Result<(), AgentError> {
         self.write("pki/khad/tls.crt", cert_pem.as_bytes().to_vec(), 0o644)
             .await
     }
@@ -298,7 +305,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub async fn save_key(&self, key_pem: &str) -> Result<(), Refused> {
+    pub async fn save_key(&self, key_pem: &str) -> Result<(), AgentError> {
         self.write("pki/khad/tls.key", key_pem.as_bytes().to_vec(), 0o600)
             .await
     }
@@ -307,7 +314,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// The file system's.
-    pub async fn key(&self) -> Result<Option<String>, Refused> {
+    pub async fn key(&self) -> Result<Option<String>, AgentError> {
         Ok(self
             .read("pki/khad/tls.key")
             .await?
@@ -318,7 +325,7 @@ impl LocalStore {
     ///
     /// # Errors
     /// One of them is missing.
-    pub async fn tls(&self) -> Result<TlsFiles, Refused> {
+    pub async fn tls(&self) -> Result<TlsFiles, AgentError> {
         Ok(TlsFiles {
             ca_pem: self.text("pki/khad/ca.crt").await?,
             cert_pem: self.text("pki/khad/tls.crt").await?,
@@ -330,27 +337,27 @@ impl LocalStore {
     ///
     /// # Errors
     /// It is missing or has the wrong length.
-    pub async fn sealing_key(&self) -> Result<SealingKey, Refused> {
+    pub async fn sealing_key(&self) -> Result<SealingKey, AgentError> {
         let bytes = self.read("pki/khad/sealing.key").await?;
         bytes
             .and_then(|bytes| SealingKey::from_slice(&bytes).ok())
             .ok_or_else(|| missing(&self.at("pki/khad/sealing.key")))
     }
 
-    async fn text(&self, below: &str) -> Result<String, Refused> {
+    async fn text(&self, below: &str) -> Result<String, AgentError> {
         let bytes = self.read(below).await?;
         bytes
             .and_then(|bytes| String::from_utf8(bytes).ok())
             .ok_or_else(|| missing(&self.at(below)))
     }
 
-    async fn read(&self, below: &str) -> Result<Option<Vec<u8>>, Refused> {
+    async fn read(&self, below: &str) -> Result<Option<Vec<u8>>, AgentError> {
         files::read(self.at(below), BYTES_MAX)
             .await
             .map_err(|error| kept("read this host's local state", &error))
     }
 
-    async fn write(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), Refused> {
+    async fn write(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), AgentError> {
         let _writing = self.writing.lock().await;
         if let Some(mut copy) = self.copy().await
             && let Some(copied) = copy.files.get_mut(below)
@@ -361,7 +368,7 @@ impl LocalStore {
         self.write_file(below, bytes, mode).await
     }
 
-    async fn write_file(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), Refused> {
+    async fn write_file(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), AgentError> {
         files::write(self.at(below), bytes, Attributes::owned(mode, own_user()))
             .await
             .map_err(|error| kept("write this host's local state", &error))
@@ -376,8 +383,8 @@ pub(crate) fn own_user() -> Owner {
     }
 }
 
-fn kept(doing: &str, error: &khactl_host::HostError) -> Refused {
-    Refused::new(
+fn kept(doing: &str, error: &khactl_host::HostError) -> AgentError {
+    AgentError::new(
         "KHA3042",
         doing,
         chain(error),
@@ -385,11 +392,11 @@ fn kept(doing: &str, error: &khactl_host::HostError) -> Refused {
     )
 }
 
-fn missing(path: &std::path::Path) -> Refused {
+fn missing(path: &std::path::Path) -> AgentError {
     identity_lost(&format!("{} is missing or damaged", path.display()))
 }
 
 /// The error of a host that cannot prove who it is.
-pub(crate) fn identity_lost(wrong: &str) -> Refused {
-    Refused::new(IDENTITY_LOST[1], "read this host's identity", wrong, REJOIN)
+pub(crate) fn identity_lost(wrong: &str) -> AgentError {
+    AgentError::new(IDENTITY_LOST[1], "read this host's identity", wrong, REJOIN)
 }

@@ -8,7 +8,7 @@ use khactl_model::manifests::{Activate, CHUNK_BYTES, ManifestCommand, ManifestSe
 use khactl_pki::{NONCE_BYTES, SealingKey};
 use khactl_proto::v1::ChangeManifestsResponse;
 
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 use crate::state::node::Node;
 
 const DOING: &str = "store manifests";
@@ -24,7 +24,7 @@ pub(crate) async fn store(
     package: Package,
     prune_protected: bool,
     nonce: [u8; NONCE_BYTES],
-) -> Result<ChangeManifestsResponse, Refused> {
+) -> Result<ChangeManifestsResponse, AgentError> {
     let present = node.state().manifests.sets.get(name).cloned();
     let unchanged = match &present {
         None => package.objects.is_empty(),
@@ -63,7 +63,7 @@ pub(crate) async fn store_sealed(
     actor: &str,
     name: &str,
     set: &ManifestSet,
-) -> Result<u64, Refused> {
+) -> Result<u64, AgentError> {
     activate(node, actor, name, set, 0).await
 }
 
@@ -77,13 +77,13 @@ pub(crate) async fn reseal(
     name: &str,
     set: &ManifestSet,
     nonce: [u8; NONCE_BYTES],
-) -> Result<bool, Refused> {
+) -> Result<bool, AgentError> {
     let active = SealingKey::new(*node.sealing().bytes());
     if open_with(&active, node, name, set).is_ok() {
         return Ok(false);
     }
     let bytes = open(node, name, set)
-        .map_err(|why| Refused::new("KHA3044", DOING, why, "apply the set again"))?;
+        .map_err(|why| AgentError::new("KHA3044", DOING, why, "apply the set again"))?;
     let resealed = ManifestSet {
         payload: seal(node, name, nonce, &bytes)?.as_str().into(),
         ..set.clone()
@@ -97,12 +97,13 @@ fn seal(
     name: &str,
     nonce: [u8; NONCE_BYTES],
     bytes: &[u8],
-) -> Result<String, Refused> {
+) -> Result<String, AgentError> {
     let sealed = node
         .sealing()
         .seal(&node.member.cluster_id, &sealed_name(name), nonce, bytes);
-    let sealed = sealed
-        .map_err(|error| Refused::new("KHA3044", DOING, chain(&error), "report this as a bug"))?;
+    let sealed = sealed.map_err(|error| {
+        AgentError::new("KHA3044", DOING, chain(&error), "report this as a bug")
+    })?;
     Ok(STANDARD.encode(sealed))
 }
 
@@ -112,7 +113,7 @@ async fn activate(
     name: &str,
     set: &ManifestSet,
     based_on: u64,
-) -> Result<u64, Refused> {
+) -> Result<u64, AgentError> {
     let propose = async |command| {
         let proposed = node.propose(actor, Command::Manifests(command)).await;
         proposed.map_err(|refused| refused.while_doing(DOING))

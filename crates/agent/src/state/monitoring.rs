@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::refused::chain;
+use crate::error::chain;
 
 /// Below the data directory.
 pub(crate) const EVENTS_FILE: &str = "state/events.json";

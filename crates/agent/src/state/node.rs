@@ -18,8 +18,8 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 use crate::config::Config;
+use crate::error::{AgentError, chain};
 use crate::net::Peers;
-use crate::refused::{Refused, chain};
 use crate::state::addresses::Announced;
 use crate::state::backup::BackupView;
 use crate::state::features;
@@ -249,7 +249,7 @@ impl Node {
     ///
     /// # Errors
     /// The state's refusal, or that no quorum answered.
-    pub async fn propose(&self, actor: &str, command: Command) -> Result<u64, Refused> {
+    pub async fn propose(&self, actor: &str, command: Command) -> Result<u64, AgentError> {
         let doing = "change the cluster's state";
         features::check(self, doing, &command).await?;
         // These do no harm when they are applied twice, so that an answer that was lost with a
@@ -293,7 +293,7 @@ impl Node {
                     .map_err(|s| {
                         // The other agent is not the leader any more, or was not reached at all.
                         let untaken = s.code() == tonic::Code::Aborted;
-                        (untaken, Refused::of_call(doing, &s))
+                        (untaken, AgentError::of_call(doing, &s))
                     }),
                 None => self.raft.propose(bytes.clone()).await.map_err(|error| {
                     let untaken = matches!(error, khactl_raft::Error::NotLeader { .. });
@@ -315,7 +315,7 @@ impl Node {
     ///
     /// # Errors
     /// The state's refusal, or that this host does not lead, or that no quorum answered.
-    pub async fn propose_here(&self, actor: &str, command: Command) -> Result<u64, Refused> {
+    pub async fn propose_here(&self, actor: &str, command: Command) -> Result<u64, AgentError> {
         let doing = "change the cluster's state";
         features::check(self, doing, &command).await?;
         let bytes = entry::encode(&Entry {
@@ -332,11 +332,11 @@ impl Node {
     }
 
     /// Why this host, which was asked to, has not put a change into the log.
-    pub fn not_proposed(&self, doing: &str, error: &khactl_raft::Error) -> Refused {
+    pub fn not_proposed(&self, doing: &str, error: &khactl_raft::Error) -> AgentError {
         let refused = raft_refused(doing, error);
         match error {
             // Whoever asked would look at his own host's disk.
-            khactl_raft::Error::DiskFull { .. } => Refused {
+            khactl_raft::Error::DiskFull { .. } => AgentError {
                 wrong: format!("on {}: {}", self.member.host_name, refused.wrong),
                 ..refused
             },
@@ -348,14 +348,14 @@ impl Node {
     ///
     /// # Errors
     /// No quorum answered.
-    pub async fn barrier(&self) -> Result<(), Refused> {
+    pub async fn barrier(&self) -> Result<(), AgentError> {
         let doing = "read the cluster's state";
         let index = match self.leader_address() {
             Some(address) => {
                 self.peer(address)
                     .barrier(time::within(Duration::from_secs(3), v1::BarrierRequest {}))
                     .await
-                    .map_err(|s| Refused::of_call(doing, &s))?
+                    .map_err(|s| AgentError::of_call(doing, &s))?
                     .into_inner()
                     .index
             }
@@ -371,7 +371,7 @@ impl Node {
             .map_err(|_| ())
             .and_then(|r| r.map(drop).map_err(|_| ()))
             .map_err(|()| {
-                Refused::new(
+                AgentError::new(
                     "KHA3012",
                     doing,
                     "this host is behind the others",
@@ -383,16 +383,16 @@ impl Node {
 }
 
 /// What applying an entry gave.
-fn answered(doing: &str, answer: &[u8]) -> Result<u64, Refused> {
+fn answered(doing: &str, answer: &[u8]) -> Result<u64, AgentError> {
     match entry::decode_answer(answer) {
         Ok(Ok(number)) => Ok(number),
-        Ok(Err(rejected)) => Err(Refused::new(
+        Ok(Err(rejected)) => Err(AgentError::new(
             &rejected.code,
             doing,
             rejected.wrong,
             rejected.advice,
         )),
-        Err(error) => Err(Refused::new(
+        Err(error) => Err(AgentError::new(
             "KHA3011",
             doing,
             chain(&error),
@@ -402,7 +402,7 @@ fn answered(doing: &str, answer: &[u8]) -> Result<u64, Refused> {
 }
 
 /// Consensus' own words as a refusal.
-pub(crate) fn raft_refused(doing: &str, error: &khactl_raft::Error) -> Refused {
+pub(crate) fn raft_refused(doing: &str, error: &khactl_raft::Error) -> AgentError {
     use khactl_raft::Error;
     let (kind, code) = match error {
         Error::NotLeader { .. } => (tonic::Code::Aborted, "KHA3013"),
@@ -411,7 +411,7 @@ pub(crate) fn raft_refused(doing: &str, error: &khactl_raft::Error) -> Refused {
         Error::DiskFull { .. } => (tonic::Code::ResourceExhausted, "KHA3016"),
         _ => (tonic::Code::Internal, "KHA3017"),
     };
-    let mut refused = Refused::new(
+    let mut refused = AgentError::new(
         code,
         doing,
         chain(error),

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use tonic::Status;
 
+use crate::error::AgentError;
 use crate::net;
-use crate::refused::Refused;
 use crate::state::member::Member;
 
 /// The refusal that a removed host gets, and the problem that its status shows.
@@ -158,7 +158,7 @@ impl PostRemoval {
     }
 
     /// Notes how a try ended; true if that is news.
-    pub fn tried(&self, outcome: &Result<(), Refused>) -> bool {
+    pub fn tried(&self, outcome: &Result<(), AgentError>) -> bool {
         let mut state = self.state();
         let text = outcome.as_ref().err().map(ToString::to_string);
         let text = text.unwrap_or_default();
@@ -177,7 +177,7 @@ mod tests {
     fn what_hinders_is_news_once_and_a_success_ends_it() {
         let post_removal = PostRemoval::default();
         assert_eq!(post_removal.hindered(), "the components are stopping");
-        let failed = || Err(Refused::new("KHA3022", "try", "it is stuck", "wait"));
+        let failed = || Err(AgentError::new("KHA3022", "try", "it is stuck", "wait"));
         assert!(post_removal.tried(&failed()));
         assert!(!post_removal.tried(&failed()));
         assert!(post_removal.hindered().contains("it is stuck"));

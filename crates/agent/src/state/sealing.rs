@@ -6,7 +6,7 @@ use khactl_pki::SealingKey;
 use std::sync::Arc;
 use tokio::sync::Mutex;
 
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::local_store::LocalStore;
 
 /// A part of the running member.
@@ -33,7 +33,7 @@ impl SealingKeys {
     ///
     /// # Errors
     /// The file system's.
-    pub(crate) async fn add(&self, store: &LocalStore, key: &[u8; 32]) -> Result<(), Refused> {
+    pub(crate) async fn add(&self, store: &LocalStore, key: &[u8; 32]) -> Result<(), AgentError> {
         let _one = self.adding.lock().await;
         let all = self.known.load().with(key);
         store.save_sealing_keys(&all).await?;

@@ -8,7 +8,7 @@ use khactl_model::state::Key;
 use khactl_model::status::{BackupStatus, ClusterStatus};
 use khactl_pki::ServiceAccountKeys;
 
-use crate::refused::{Refused, problem};
+use crate::error::{AgentError, problem};
 use crate::state::agent::Agent;
 use crate::state::leader_status;
 use crate::state::new_leader::COLLECT_MS;
@@ -106,7 +106,7 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
 }
 
 /// The status of a host that cannot run as a member.
-pub(crate) async fn of_damaged(agent: &Agent, damage: &Refused) -> ClusterStatus {
+pub(crate) async fn of_damaged(agent: &Agent, damage: &AgentError) -> ClusterStatus {
     let member = agent.store.member().await.ok().flatten();
     let (cluster, cluster_id) = member
         .map(|m| (m.cluster_name, m.cluster_id))
@@ -138,7 +138,7 @@ pub(crate) async fn of_cluster(node: &Node) -> ClusterStatus {
 ///
 /// # Errors
 /// As [`to_json`].
-pub(crate) async fn json_of_cluster(node: &Node) -> Result<String, Refused> {
+pub(crate) async fn json_of_cluster(node: &Node) -> Result<String, AgentError> {
     match leader_status::json(node).await {
         Some(json) => Ok(json),
         None => to_json(&local(node)),
@@ -149,7 +149,8 @@ pub(crate) async fn json_of_cluster(node: &Node) -> Result<String, Refused> {
 ///
 /// # Errors
 /// None in practice: the status has no foreign types.
-pub(crate) fn to_json(status: &ClusterStatus) -> Result<String, Refused> {
-    serde_json::to_string(status)
-        .map_err(|error| Refused::new("KHA3051", "show the status", error, "report this as a bug"))
+pub(crate) fn to_json(status: &ClusterStatus) -> Result<String, AgentError> {
+    serde_json::to_string(status).map_err(|error| {
+        AgentError::new("KHA3051", "show the status", error, "report this as a bug")
+    })
 }

@@ -5,7 +5,7 @@ use khactl_plan::encryption::{FLAG, key_of, storage_prefix};
 use khactl_proto::v1;
 use std::collections::HashMap;
 
-use crate::refused::{Refused, host_refused};
+use crate::error::{AgentError, host_refused};
 use crate::state::etcd_client;
 use crate::state::node::Node;
 
@@ -15,12 +15,15 @@ pub(crate) const DOING: &str = "check the encryption of Secrets";
 ///
 /// # Errors
 /// The Secrets are not in khactl's etcd, or it does not answer.
-pub(crate) async fn scan(node: &Node, mut visit: impl FnMut(&str, String)) -> Result<(), Refused> {
+pub(crate) async fn scan(
+    node: &Node,
+    mut visit: impl FnMut(&str, String),
+) -> Result<(), AgentError> {
     let state = node.state();
     let spec = state.readable_spec().filter(|_| state.runs_etcd());
     let prefix = spec.and_then(|spec| storage_prefix(&spec)).ok_or_else(|| {
         let wrong = "the API servers keep their data in an etcd that khactl does not run";
-        Refused::new(
+        AgentError::new(
             "KHA2715",
             DOING,
             wrong,
@@ -43,7 +46,7 @@ pub(crate) async fn scan(node: &Node, mut visit: impl FnMut(&str, String)) -> Re
 ///
 /// # Errors
 /// As [`scan`].
-pub(crate) async fn describe(node: &Node) -> Result<v1::EncryptionResponse, Refused> {
+pub(crate) async fn describe(node: &Node) -> Result<v1::EncryptionResponse, AgentError> {
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
     let mut secrets = HashMap::new();
     let state = node.state();

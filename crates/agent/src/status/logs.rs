@@ -9,7 +9,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 use crate::config::Config;
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 
 /// A stream of a log's bytes.
 pub(crate) type LogStream = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;
@@ -24,9 +24,12 @@ const CHUNK_BYTES: usize = 256 * 1024;
 ///
 /// # Errors
 /// An unknown component, or a log that cannot be read.
-pub(crate) async fn read(config: &Config, request: &v1::LogsRequest) -> Result<LogStream, Refused> {
+pub(crate) async fn read(
+    config: &Config,
+    request: &v1::LogsRequest,
+) -> Result<LogStream, AgentError> {
     let Some(component) = ComponentName::parse(&request.component) else {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA3030",
             DOING,
             format!("there is no component `{}`", request.component),
@@ -84,8 +87,8 @@ fn following(follow: logs::Follow) -> impl Stream<Item = Result<v1::LogChunk, St
     })
 }
 
-fn unreadable(error: &khactl_host::HostError) -> Refused {
-    Refused::new(
+fn unreadable(error: &khactl_host::HostError) -> AgentError {
+    AgentError::new(
         "KHA3031",
         DOING,
         chain(error),

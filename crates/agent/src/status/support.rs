@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::{cluster_status, events};
 use crate::config::Config;
-use crate::refused::chain;
+use crate::error::chain;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 

@@ -7,7 +7,7 @@ use khactl_model::status::{ClusterStatus, Problem};
 use khactl_proto::v1;
 use std::time::Duration;
 
-use crate::refused::Refused;
+use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::time;
 
@@ -18,7 +18,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// There is no such set, or no leader.
-pub(crate) async fn list(node: &Node, name: &str) -> Result<v1::ListManifestsResponse, Refused> {
+pub(crate) async fn list(node: &Node, name: &str) -> Result<v1::ListManifestsResponse, AgentError> {
     let Some(leader) = node.leader_address() else {
         return list_here(node, name).await;
     };
@@ -33,7 +33,7 @@ pub(crate) async fn list(node: &Node, name: &str) -> Result<v1::ListManifestsRes
         Ok(answer) => Ok(answer.into_inner()),
         // An older leader means feature level 0, where there are no sets.
         Err(status) if status.code() == tonic::Code::Unimplemented => list_here(node, name).await,
-        Err(status) => Err(Refused::of_call(DOING, &status)),
+        Err(status) => Err(AgentError::of_call(DOING, &status)),
     }
 }
 
@@ -44,7 +44,7 @@ pub(crate) async fn list(node: &Node, name: &str) -> Result<v1::ListManifestsRes
 pub(crate) async fn list_here(
     node: &Node,
     name: &str,
-) -> Result<v1::ListManifestsResponse, Refused> {
+) -> Result<v1::ListManifestsResponse, AgentError> {
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
     let state = node.state();
     let view = node.workloads.leader.borrow();
@@ -61,14 +61,14 @@ pub(crate) async fn list_here(
         }
     };
     let json = serde_json::to_string(&sets)
-        .map_err(|error| Refused::new("KHA3051", DOING, error, "report this as a bug"))?;
+        .map_err(|error| AgentError::new("KHA3051", DOING, error, "report this as a bug"))?;
     Ok(v1::ListManifestsResponse { json })
 }
 
 /// The error for a name that no set has.
-pub(crate) fn no_such_set(doing: &str, name: &str) -> Refused {
+pub(crate) fn no_such_set(doing: &str, name: &str) -> AgentError {
     let wrong = format!("there is no manifest set {name}");
-    Refused::new(
+    AgentError::new(
         "KHA2405",
         doing,
         wrong,

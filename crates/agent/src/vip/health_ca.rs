@@ -73,8 +73,8 @@ mod tests {
 
     #[test]
     fn a_file_that_turns_bad_is_told_and_what_was_good_stays_in_use() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("ca.crt");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("ca.crt");
         let text = SPEC.replace("PATH", &path.to_string_lossy());
         let spec = ClusterSpec::parse(&text).unwrap_or_else(|problems| panic!("{problems}"));
         let mut file = HealthCa::default();

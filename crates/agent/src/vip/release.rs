@@ -136,8 +136,8 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     /// A program in khavip's place.
-    fn program(folder: &Path, script: &str) -> PathBuf {
-        let program = folder.join("khavip");
+    fn program(directory: &Path, script: &str) -> PathBuf {
+        let program = directory.join("khavip");
         std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
         program
@@ -145,10 +145,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_end_is_followed_by_a_release_with_what_was_prepared_last() {
-        let folder = tempfile::tempdir().unwrap();
-        let khavip = program(folder.path(), "cat >\"$3/released\"");
-        let released = folder.path().join("released");
-        let will = LastWill::new(khavip, folder.path().to_owned());
+        let directory = tempfile::tempdir().unwrap();
+        let khavip = program(directory.path(), "cat >\"$3/released\"");
+        let released = directory.path().join("released");
+        let will = LastWill::new(khavip, directory.path().to_owned());
         let (end, alive) = io::pipe().unwrap();
         let told = will.at_end(Some(end.into()));
         for feed in ["first", "second"] {
@@ -163,11 +163,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_one_shot_that_reads_nothing_is_not_waited_for() {
-        let folder = tempfile::tempdir().unwrap();
-        let program = program(folder.path(), "exec sleep 60");
+        let directory = tempfile::tempdir().unwrap();
+        let program = program(directory.path(), "exec sleep 60");
         // More than a pipe holds.
         let feed = vec![0; 1 << 20];
-        let error = release_dead(&program, folder.path(), &feed)
+        let error = release_dead(&program, directory.path(), &feed)
             .await
             .unwrap_err();
         assert_eq!(error.to_string(), "it did not finish in time");

@@ -10,7 +10,7 @@ use khactl_raft::Error;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::refused::{Refused, chain};
+use crate::error::{AgentError, chain};
 use crate::state::node::{Node, raft_refused};
 use crate::time;
 use crate::vip::client::VipClient;
@@ -36,13 +36,13 @@ const TRIES: u32 = 4;
 ///
 /// # Errors
 /// Why that host cannot have it, or that it did not come to hold it.
-pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResponse, Refused> {
+pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResponse, AgentError> {
     let state = node.state();
     if state
         .readable_spec()
         .is_some_and(|spec| spec.vip.addresses.is_empty())
     {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2407",
             VIP,
             "this cluster has no VIP: clients use spec.endpoint",
@@ -51,7 +51,7 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
     }
     let target = target(&state, host_name, VIP)?;
     if target.role == Role::Witness {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2201",
             VIP,
             format!("{host_name} is a witness: it votes and never holds the VIP"),
@@ -59,7 +59,7 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
         ));
     }
     if !state.lease.members.contains(&target.id) {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2202",
             VIP,
             format!("{host_name} is not a member of the lease"),
@@ -104,8 +104,8 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
     })
 }
 
-fn no_holder() -> Refused {
-    Refused::new(
+fn no_holder() -> AgentError {
+    AgentError::new(
         "KHA2203",
         VIP,
         "no reachable host holds the VIP",
@@ -113,8 +113,8 @@ fn no_holder() -> Refused {
     )
 }
 
-fn keeps_moving(holder: &Host) -> Refused {
-    Refused::new(
+fn keeps_moving(holder: &Host) -> AgentError {
+    AgentError::new(
         "KHA2203",
         VIP,
         format!(
@@ -125,8 +125,8 @@ fn keeps_moving(holder: &Host) -> Refused {
     )
 }
 
-fn not_acquired(target: &Host) -> Refused {
-    Refused::new(
+fn not_acquired(target: &Host) -> AgentError {
+    AgentError::new(
         "KHA2207",
         VIP,
         format!(
@@ -143,9 +143,9 @@ pub(crate) async fn own_view(node: &Node) -> Option<VipFact> {
     VipClient::new(&node.config.vip_socket()).status().await
 }
 
-fn target(state: &ClusterState, host_name: &str, doing: &str) -> Result<Host, Refused> {
+fn target(state: &ClusterState, host_name: &str, doing: &str) -> Result<Host, AgentError> {
     state.hosts.get(host_name).cloned().ok_or_else(|| {
-        Refused::new(
+        AgentError::new(
             "KHA2020",
             doing,
             format!("there is no host {host_name}"),
@@ -154,10 +154,10 @@ fn target(state: &ClusterState, host_name: &str, doing: &str) -> Result<Host, Re
     })
 }
 
-fn refuse_unfit(target: &Host, view: Option<&VipFact>) -> Result<(), Refused> {
+fn refuse_unfit(target: &Host, view: Option<&VipFact>) -> Result<(), AgentError> {
     let name = &target.name;
     let Some(view) = view else {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2204",
             VIP,
             format!("khavip on {name} does not respond"),
@@ -172,7 +172,7 @@ fn refuse_unfit(target: &Host, view: Option<&VipFact>) -> Result<(), Refused> {
         "" => "no backend of its balancer is healthy, or its interface is down",
         reason => reason,
     };
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2205",
         VIP,
         format!("{name} cannot hold the VIP now: {why}"),
@@ -241,7 +241,7 @@ pub(crate) async fn hand_over(
     node: &Node,
     holder: &Host,
     successor_id: u64,
-) -> Result<bool, Refused> {
+) -> Result<bool, AgentError> {
     if holder.id == node.member.host_id {
         return own_hand_over(node, successor_id).await;
     }
@@ -252,22 +252,22 @@ pub(crate) async fn hand_over(
         ))
         .await
         .map(|answer| answer.into_inner().held)
-        .map_err(|status| Refused::of_call(VIP, &status))
+        .map_err(|status| AgentError::of_call(VIP, &status))
 }
 
 /// Has this host's khavip hand the VIP over; true if it held it.
 ///
 /// # Errors
 /// It does not answer.
-pub(crate) async fn own_hand_over(node: &Node, successor_id: u64) -> Result<bool, Refused> {
+pub(crate) async fn own_hand_over(node: &Node, successor_id: u64) -> Result<bool, AgentError> {
     VipClient::new(&node.config.vip_socket())
         .hand_over(Some(successor_id).filter(|id| *id != 0))
         .await
         .map_err(|error| {
-            Refused::new(
+            AgentError::new(
                 "KHA2206",
                 VIP,
-                crate::refused::chain(&error),
+                crate::error::chain(&error),
                 "see `khactl logs khavip`",
             )
         })
@@ -277,7 +277,10 @@ pub(crate) async fn own_hand_over(node: &Node, successor_id: u64) -> Result<bool
 ///
 /// # Errors
 /// Why it cannot, or that it did not come to lead.
-pub(crate) async fn leader(node: &Node, host_name: &str) -> Result<v1::TransferResponse, Refused> {
+pub(crate) async fn leader(
+    node: &Node,
+    host_name: &str,
+) -> Result<v1::TransferResponse, AgentError> {
     match node.leader_address() {
         None => leader_here(node, host_name).await,
         Some(leader) => node
@@ -290,7 +293,7 @@ pub(crate) async fn leader(node: &Node, host_name: &str) -> Result<v1::TransferR
             ))
             .await
             .map(tonic::Response::into_inner)
-            .map_err(|status| Refused::of_call(LEADER, &status)),
+            .map_err(|status| AgentError::of_call(LEADER, &status)),
     }
 }
 
@@ -301,14 +304,14 @@ pub(crate) async fn leader(node: &Node, host_name: &str) -> Result<v1::TransferR
 pub(crate) async fn leader_here(
     node: &Node,
     host_name: &str,
-) -> Result<v1::TransferResponse, Refused> {
+) -> Result<v1::TransferResponse, AgentError> {
     let target = target(&node.state(), host_name, LEADER)?;
     let from = node.member.host_name.clone();
     if target.id == node.member.host_id && node.raft.is_leader() {
         return Ok(v1::TransferResponse { moved: false, from });
     }
     if !node.raft.status().borrow().is_voter(target.id) {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2211",
             LEADER,
             format!("{host_name} is not a Raft voter"),
@@ -317,13 +320,13 @@ pub(crate) async fn leader_here(
     }
     match node.raft.transfer_leader(target.id).await {
         Ok(()) => Ok(v1::TransferResponse { moved: true, from }),
-        Err(error @ Error::Behind { .. }) => Err(Refused::new(
+        Err(error @ Error::Behind { .. }) => Err(AgentError::new(
             "KHA2212",
             LEADER,
             &error,
             format!("check that {host_name} is up and reachable, then try again"),
         )),
-        Err(error @ Error::Transfer { .. }) => Err(Refused::new(
+        Err(error @ Error::Transfer { .. }) => Err(AgentError::new(
             "KHA2213",
             LEADER,
             &error,

@@ -478,8 +478,8 @@ async fn probe_back_gives_up_on_a_port_that_stays_silent() {
 async fn unix_socket_is_private_and_refuses_a_second_agent() {
     use std::os::unix::fs::PermissionsExt;
 
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("khad.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("khad.sock");
     let socket = UnixSocket::bind(&path).unwrap();
     let mode = std::fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
@@ -494,8 +494,8 @@ async fn unix_socket_is_private_and_refuses_a_second_agent() {
 
 #[tokio::test]
 async fn stale_unix_socket_is_replaced_and_an_answering_one_is_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("khad.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("khad.sock");
     let other = std::os::unix::net::UnixListener::bind(&path).unwrap();
     assert!(matches!(
         UnixSocket::bind(&path).unwrap_err(),

@@ -19,7 +19,7 @@ impl Dial for Nobody {
     }
 }
 
-/// With a run folder of its own; the code of its refusal.
+/// With a run directory of its own; the code of its refusal.
 fn refused(data: &Path, run: &Path) -> String {
     let khad = Command::new(env!("CARGO_BIN_EXE_khad"))
         .args(["--config", "/nowhere", "--host-name", "cp1"])
@@ -36,8 +36,8 @@ fn refused(data: &Path, run: &Path) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_host_is_cleaned_under_a_member_whose_socket_is_elsewhere() {
-    let folder = tempfile::tempdir().unwrap();
-    let (data, run) = (folder.path().join("data"), folder.path().join("run"));
+    let directory = tempfile::tempdir().unwrap();
+    let (data, run) = (directory.path().join("data"), directory.path().join("run"));
     fs::create_dir(&data).unwrap();
     // In the way of every reset, before it looks for processes of this machine.
     fs::write(data.join("state"), "").unwrap();

@@ -51,8 +51,8 @@ impl Vip for Doors {
 
 #[tokio::test]
 async fn root_is_admin_on_the_unix_socket_and_nobody_else_is_served() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("khad.sock");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("khad.sock");
     let socket = UnixSocket::bind(&path).unwrap();
     let mut tasks = JoinSet::new();
     tasks.spawn(socket.serve(
@@ -78,7 +78,7 @@ async fn root_is_admin_on_the_unix_socket_and_nobody_else_is_served() {
     let open = |path: &std::path::Path, mode| {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
     };
-    open(folder.path(), 0o755);
+    open(directory.path(), 0o755);
     open(&path, 0o666);
     let read = tokio::task::spawn_blocking(move || {
         // This changes the one thread alone, which ends with the closure.

@@ -21,7 +21,7 @@ fn refused(site: &Upstream) -> BundleError {
 }
 
 #[test]
-fn a_mirror_and_a_folder_give_the_same_bytes_and_every_program_is_in_them() {
+fn a_mirror_and_a_directory_give_the_same_bytes_and_every_program_is_in_them() {
     let dir = tempfile::tempdir().unwrap();
     let site = site(host_arch());
     let fetched = create(
@@ -29,11 +29,11 @@ fn a_mirror_and_a_folder_give_the_same_bytes_and_every_program_is_in_them() {
         &mut |_| {},
     )
     .unwrap();
-    let folder = programs::bundle(dir.path());
-    assert_eq!(fetched.digest, folder.digest);
+    let directory = programs::bundle(dir.path());
+    assert_eq!(fetched.digest, directory.digest);
     assert_eq!(
         fs::read(&fetched.path).unwrap(),
-        fs::read(&folder.path).unwrap()
+        fs::read(&directory.path).unwrap()
     );
     assert_eq!(
         fetched.sha256,
@@ -263,25 +263,25 @@ fn programs_of_another_processor_under_the_wanted_ones_name_are_refused() {
 }
 
 #[test]
-fn a_folder_that_says_otherwise_or_lacks_a_program_is_refused() {
+fn a_directory_that_says_otherwise_or_lacks_a_program_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     programs::bundle(dir.path());
-    let folder = dir.path().join("programs");
-    let source = Source::Folder(folder.clone());
+    let directory = dir.path().join("programs");
+    let source = Source::Directory(directory.clone());
     let refused = || {
         let order = order(source.clone(), dir.path().join("again.tar.gz"));
         create(&order, &mut |_| {}).unwrap_err().code()
     };
-    let sum = folder.join("kubectl.sha256");
+    let sum = directory.join("kubectl.sha256");
     fs::write(&sum, format!("{}  kubectl\n", "0".repeat(64))).unwrap();
     assert_eq!(refused(), "KHA1205");
     fs::remove_file(&sum).unwrap();
     let manifest = serde_json::json!({
         "kubernetes": "v1.29.0", "etcd": "3.5.16", "arch": host_arch(), "programs": {},
     });
-    fs::write(folder.join("manifest.json"), manifest.to_string()).unwrap();
+    fs::write(directory.join("manifest.json"), manifest.to_string()).unwrap();
     assert_eq!(refused(), "KHA1209");
-    fs::remove_file(folder.join("manifest.json")).unwrap();
-    fs::remove_file(folder.join("etcd")).unwrap();
+    fs::remove_file(directory.join("manifest.json")).unwrap();
+    fs::remove_file(directory.join("etcd")).unwrap();
     assert_eq!(refused(), "KHA1206");
 }

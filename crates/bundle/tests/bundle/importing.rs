@@ -12,7 +12,7 @@ fn store(dir: &Path) -> Store {
     Store::new(dir.join("store"))
 }
 
-/// What lies in the store, staging folders too.
+/// What lies in the store, staging directories too.
 fn left(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir.join("store")).map_or(Vec::new(), |all| {
         all.flatten().map(|entry| entry.path()).collect()
@@ -53,7 +53,7 @@ fn whole() -> (String, Vec<u8>) {
 }
 
 #[test]
-fn one_at_a_time_brings_a_bundle_into_a_folder() {
+fn one_at_a_time_brings_a_bundle_into_a_directory() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(dir.path());
     let first = store.reserve().unwrap();
@@ -279,9 +279,9 @@ fn what_a_killed_import_left_does_not_disturb_the_next_one() {
     let made = bundle(dir.path());
     let own = format!(".v1.30.1.{}.partial", &made.digest[..16]);
     for leftover in [own.as_str(), ".v1.30.1.0123456789abcdef.partial"] {
-        let folder = dir.path().join("store").join(leftover);
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("etcd"), "half").unwrap();
+        let directory = dir.path().join("store").join(leftover);
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join("etcd"), "half").unwrap();
     }
     let imported = store(dir.path()).import(&made.path, None, None).unwrap();
     assert_eq!(left(dir.path()), [imported.path]);
@@ -302,15 +302,15 @@ fn what_an_agent_takes_in_with_a_narrow_umask_can_be_run_by_the_components_users
         let found = fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(found, 0o755, "{}", path.display());
     }
-    // Every folder on the way there, and none that was there before.
+    // Every directory on the way there, and none that was there before.
     let common = dir.path().join("common");
     fs::create_dir(&common).unwrap();
     fs::set_permissions(&common, fs::Permissions::from_mode(0o1777)).unwrap();
     store(&common.join("opt/khactl"))
         .import(&made.path, None, None)
         .unwrap();
-    for (folder, expected) in [("", 0o1777), ("opt", 0o755), ("opt/khactl", 0o755)] {
-        let found = fs::metadata(common.join(folder)).unwrap();
-        assert_eq!(found.permissions().mode() & 0o7777, expected, "{folder}");
+    for (directory, expected) in [("", 0o1777), ("opt", 0o755), ("opt/khactl", 0o755)] {
+        let found = fs::metadata(common.join(directory)).unwrap();
+        assert_eq!(found.permissions().mode() & 0o7777, expected, "{directory}");
     }
 }

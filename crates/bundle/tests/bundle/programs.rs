@@ -101,15 +101,15 @@ pub(crate) fn order(source: Source, out: PathBuf) -> Order {
     }
 }
 
-/// A bundle of this host's processor, made from a folder.
+/// A bundle of this host's processor, made from a directory.
 pub(crate) fn bundle(dir: &Path) -> Made {
-    let folder = dir.join("programs");
-    std::fs::create_dir_all(&folder).unwrap();
+    let directory = dir.join("programs");
+    std::fs::create_dir_all(&directory).unwrap();
     for name in KUBERNETES.into_iter().chain(ETCD) {
-        std::fs::write(folder.join(name), program(name, host_arch())).unwrap();
+        std::fs::write(directory.join(name), program(name, host_arch())).unwrap();
     }
     create(
-        &order(Source::Folder(folder), dir.join("bundle.tar.gz")),
+        &order(Source::Directory(directory), dir.join("bundle.tar.gz")),
         &mut |_| {},
     )
     .unwrap()

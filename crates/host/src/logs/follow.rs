@@ -26,7 +26,7 @@ pub fn follow(dir: &Path, component: &str) -> Result<Follow, HostError> {
     let path = super::path(dir, component);
     let watch = || -> io::Result<AsyncFd<OwnedFd>> {
         let fd = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
-        // The folder rather than the file, which may not be there yet.
+        // The directory rather than the file, which may not be there yet.
         let flags = inotify::WatchFlags::MODIFY | inotify::WatchFlags::CREATE;
         inotify::add_watch(&fd, dir, flags)?;
         khactl_sys::readable::readable(fd)
@@ -69,7 +69,7 @@ impl Follow {
         Ok(chunk)
     }
 
-    /// Waits until something in the folder has changed, and forgets what it was: reading the file
+    /// Waits until something in the directory has changed, and forgets what it was: reading the file
     /// tells.
     async fn changed(&self) -> io::Result<()> {
         let mut ready = self.changes.readable().await?;

@@ -28,11 +28,11 @@ mod tests {
     fn the_hierarchy_is_found_alone_and_beside_the_old_ones() {
         for place in ["sys/fs/cgroup", "sys/fs/cgroup/unified"] {
             let machine = tempfile::tempdir().unwrap();
-            let folder = machine.path().join(place);
-            fs::create_dir_all(&folder).unwrap();
+            let directory = machine.path().join(place);
+            fs::create_dir_all(&directory).unwrap();
             // The old hierarchies' root has no such file.
             assert_eq!(facts(machine.path()), CgroupFacts::default());
-            fs::write(folder.join("cgroup.controllers"), "cpu io\n").unwrap();
+            fs::write(directory.join("cgroup.controllers"), "cpu io\n").unwrap();
             let expected = CgroupFacts {
                 unified: Some(format!("/{place}")),
                 writable: true,

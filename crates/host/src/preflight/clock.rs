@@ -17,7 +17,7 @@ const SERVICES: [(&str, &str); 6] = [
 
 /// Where chrony is configured: Debian's places and others'.
 const CHRONY_FILES: [&str; 2] = ["etc/chrony/chrony.conf", "etc/chrony.conf"];
-const CHRONY_FOLDERS: [&str; 2] = ["etc/chrony/conf.d", "etc/chrony.d"];
+const CHRONY_DIRECTORIES: [&str; 2] = ["etc/chrony/conf.d", "etc/chrony.d"];
 
 pub(super) fn facts(machine: &Path, running: &BTreeSet<String>) -> ClockFacts {
     let services = SERVICES
@@ -41,9 +41,9 @@ pub(super) fn facts(machine: &Path, running: &BTreeSet<String>) -> ClockFacts {
 /// The last that is said counts.
 fn chrony_slew_ppm(machine: &Path) -> Option<u32> {
     let files = CHRONY_FILES.iter().map(|file| machine.join(file));
-    let more = CHRONY_FOLDERS
+    let more = CHRONY_DIRECTORIES
         .iter()
-        .flat_map(|folder| super::files_of(&machine.join(folder)));
+        .flat_map(|directory| super::files_of(&machine.join(directory)));
     let all: Vec<PathBuf> = files.chain(more).collect();
     all.iter()
         .flat_map(|file| {

@@ -22,19 +22,19 @@ const WRITES_MIN: usize = 20;
 /// statfs(2), TMPFS_MAGIC.
 const TMPFS: i64 = 0x0102_1994;
 
-/// Writes into a file of its own in that folder, or the nearest one above that there is, some 200 times; it takes two
+/// Writes into a file of its own in that directory, or the nearest one above that there is, some 200 times; it takes two
 /// seconds at the most on a disk that takes a write within 100 ms. The file has no name while it is written, so that a crash leaves none.
-pub async fn disk_sync(folder: &Path) -> Result<SyncFacts, HostError> {
-    let folder = folder.to_owned();
-    offload(move || measure(&folder)).await
+pub async fn disk_sync(directory: &Path) -> Result<SyncFacts, HostError> {
+    let directory = directory.to_owned();
+    offload(move || measure(&directory)).await
 }
 
-fn measure(folder: &Path) -> Result<SyncFacts, HostError> {
-    let folder = folder
+fn measure(directory: &Path) -> Result<SyncFacts, HostError> {
+    let directory = directory
         .ancestors()
-        .find(|folder| folder.is_dir())
+        .find(|directory| directory.is_dir())
         .unwrap_or(Path::new("/"));
-    let path = folder.join(format!(".khactl-sync-{}", std::process::id()));
+    let path = directory.join(format!(".khactl-sync-{}", std::process::id()));
     // Of a khad of the same number that was killed between the next two calls.
     let _ = fs::remove_file(&path);
     let mut file = fs::OpenOptions::new()
@@ -58,10 +58,10 @@ fn measure(folder: &Path) -> Result<SyncFacts, HostError> {
         file.sync_data().map_err(HostError::write(&path))?;
         times.push(clock::monotonic().saturating_sub(before));
     }
-    Ok(facts(folder, volatile, times))
+    Ok(facts(directory, volatile, times))
 }
 
-fn facts(folder: &Path, volatile: bool, mut times: Vec<Duration>) -> SyncFacts {
+fn facts(directory: &Path, volatile: bool, mut times: Vec<Duration>) -> SyncFacts {
     times.sort_unstable();
     let of_hundred = |part: usize| {
         let rank = (times.len() * part).div_ceil(100);
@@ -69,7 +69,7 @@ fn facts(folder: &Path, volatile: bool, mut times: Vec<Duration>) -> SyncFacts {
         u64::try_from(time.unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
     };
     SyncFacts {
-        folder: folder.display().to_string(),
+        directory: directory.display().to_string(),
         volatile,
         writes: u32::try_from(times.len()).unwrap_or(u32::MAX),
         p50_us: of_hundred(50),
@@ -86,7 +86,7 @@ mod tests {
     async fn writes_are_measured_and_leave_nothing_behind() {
         let data = tempfile::tempdir().unwrap();
         let found = disk_sync(&data.path().join("not/yet")).await.unwrap();
-        assert_eq!(found.folder, data.path().display().to_string());
+        assert_eq!(found.directory, data.path().display().to_string());
         assert!(found.writes >= 20, "{found:?}");
         assert!(found.p50_us <= found.p99_us && found.p99_us <= found.max_us);
         assert_eq!(fs::read_dir(data.path()).unwrap().count(), 0);

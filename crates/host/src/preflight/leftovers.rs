@@ -1,5 +1,5 @@
 //! What kubeadm, k3s, rke2, keepalived and haproxy have left on a machine: by files where they put them, by processes, and
-//! by what systemd starts. It asks no systemd: what it would start is in folders.
+//! by what systemd starts. It asks no systemd: what it would start is in directories.
 
 use khactl_model::preflight::{Leftovers, OtherProgram, Presence};
 use std::collections::{BTreeMap, BTreeSet};
@@ -121,11 +121,11 @@ fn can_start(machine: &Path, program: OtherProgram) -> bool {
 fn enabled_units(machine: &Path) -> BTreeSet<String> {
     super::files_of(&machine.join(UNITS))
         .iter()
-        .filter(|folder| {
-            let ending = folder.extension().and_then(|ending| ending.to_str());
+        .filter(|directory| {
+            let ending = directory.extension().and_then(|ending| ending.to_str());
             matches!(ending, Some("wants" | "requires"))
         })
-        .flat_map(|folder| super::files_of(folder))
+        .flat_map(|directory| super::files_of(directory))
         .filter_map(|unit| Some(unit.file_name()?.to_str()?.to_owned()))
         .collect()
 }
@@ -143,10 +143,10 @@ mod tests {
     }
 
     fn enable(machine: &Path, unit: &str) {
-        let folder = machine.join(UNITS).join("multi-user.target.wants");
-        fs::create_dir_all(&folder).unwrap();
+        let directory = machine.join(UNITS).join("multi-user.target.wants");
+        fs::create_dir_all(&directory).unwrap();
         // As on a machine whose unit's file lies elsewhere: the link alone counts.
-        symlink(format!("/lib/systemd/system/{unit}"), folder.join(unit)).unwrap();
+        symlink(format!("/lib/systemd/system/{unit}"), directory.join(unit)).unwrap();
     }
 
     fn set(names: &[&str]) -> BTreeSet<String> {

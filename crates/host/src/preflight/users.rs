@@ -11,8 +11,8 @@ use crate::users::{COMPONENT_USERS, find};
 /// What makes accounts.
 const USERADD: &str = "useradd";
 
-/// `folders` are those in which khad finds programs, as the variable `PATH` has them.
-pub(super) fn facts(machine: &Path, folders: &OsStr) -> UserFacts {
+/// `directories` are those in which khad finds programs, as the variable `PATH` has them.
+pub(super) fn facts(machine: &Path, directories: &OsStr) -> UserFacts {
     let accounts = super::text_of(&machine.join("etc/passwd"));
     let id = |name: &str| find(&accounts, name).map(|user| user.uid);
     UserFacts {
@@ -20,13 +20,13 @@ pub(super) fn facts(machine: &Path, folders: &OsStr) -> UserFacts {
             .into_iter()
             .map(|name| (name.to_owned(), id(name)))
             .collect(),
-        hindrance: hindrance(machine, folders),
+        hindrance: hindrance(machine, directories),
     }
 }
 
-fn hindrance(machine: &Path, folders: &OsStr) -> Option<String> {
-    let found = env::split_paths(folders).any(|folder| {
-        let below = folder.strip_prefix("/").unwrap_or(&folder);
+fn hindrance(machine: &Path, directories: &OsStr) -> Option<String> {
+    let found = env::split_paths(directories).any(|directory| {
+        let below = directory.strip_prefix("/").unwrap_or(&directory);
         machine.join(below).join(USERADD).is_file()
     });
     if !found {
@@ -49,8 +49,8 @@ mod tests {
         assert!(look().hindrance.unwrap().contains("`useradd`"));
         assert!(look().ids.values().all(Option::is_none));
 
-        for folder in ["etc", "usr/sbin"] {
-            fs::create_dir_all(machine.path().join(folder)).unwrap();
+        for directory in ["etc", "usr/sbin"] {
+            fs::create_dir_all(machine.path().join(directory)).unwrap();
         }
         fs::write(machine.path().join("usr/sbin/useradd"), "").unwrap();
         let accounts = "root:x:0:0:root:/root:/bin/bash\nkhactl-etcd:x:998:997::/nonexistent:/x\n";

@@ -144,8 +144,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_program_that_hangs_is_killed_with_what_it_started() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("pid");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("pid");
         let probe = shell(&format!("sleep 600 & echo $! > {}; wait", path.display()));
         let answer = probe.run(Duration::from_millis(500)).await;
         let Readiness::NotReady { reason } = answer else {

@@ -12,7 +12,7 @@ use khactl_model::component::ComponentName;
 /// Where the unified hierarchy is mounted, below the machine's root: alone, or beside the old ones.
 const ROOTS: [&str; 2] = ["sys/fs/cgroup", "sys/fs/cgroup/unified"];
 
-/// The folder of all of them.
+/// The directory of all of them.
 const PARENT: &str = "khactl";
 
 /// Of all components together, beside the slices at the host's root: each of those has 100, and `kubepods` at least 39 for each
@@ -69,9 +69,9 @@ pub(crate) fn prefer_session(pid: u32, component: ComponentName, stage: Stage) {
 /// Gives the component's cgroup, if it has one, what it has the right to at that stage.
 pub(crate) fn prefer(name: &str, component: ComponentName, stage: Stage) {
     if let Some(parent) = root().map(|root| root.join(PARENT)) {
-        let folder = parent.join(name);
-        if folder.exists() {
-            weigh(&parent, &folder, Weights::of(component, stage));
+        let directory = parent.join(name);
+        if directory.exists() {
+            weigh(&parent, &directory, Weights::of(component, stage));
         }
     }
 }
@@ -93,18 +93,18 @@ pub(crate) fn prepare(name: &str, component: ComponentName) -> Option<OwnedFd> {
 
 fn prepare_below(root: &Path, name: &str, weights: Weights) -> Option<OwnedFd> {
     let parent = root.join(PARENT);
-    let folder = parent.join(name);
-    fs::create_dir_all(&folder).ok()?;
-    weigh(&parent, &folder, weights);
+    let directory = parent.join(name);
+    fs::create_dir_all(&directory).ok()?;
+    weigh(&parent, &directory, weights);
     let procs = OpenOptions::new()
         .write(true)
-        .open(folder.join("cgroup.procs"))
+        .open(directory.join("cgroup.procs"))
         .ok()?;
     Some(procs.into())
 }
 
 /// Best effort: a controller that the host keeps for the old hierarchies, or for itself, weighs nothing here.
-fn weigh(parent: &Path, folder: &Path, weights: Weights) {
+fn weigh(parent: &Path, directory: &Path, weights: Weights) {
     let given = fs::read_to_string(parent.join("cgroup.controllers")).unwrap_or_default();
     for (controller, together, own) in [
         ("cpu", TOGETHER.cpu, weights.cpu),
@@ -117,9 +117,9 @@ fn weigh(parent: &Path, folder: &Path, weights: Weights) {
         let on = format!("+{controller}");
         let weighed = fs::write(parent.join(&file), together.to_string())
             .and_then(|()| fs::write(parent.join("cgroup.subtree_control"), on))
-            .and_then(|()| fs::write(folder.join(&file), own.to_string()));
+            .and_then(|()| fs::write(directory.join(&file), own.to_string()));
         if let Err(error) = weighed {
-            tracing::debug!(folder = %folder.display(), controller, %error, "cannot set the cgroup weight");
+            tracing::debug!(directory = %directory.display(), controller, %error, "cannot set the cgroup weight");
         }
     }
 }
@@ -143,7 +143,7 @@ pub(crate) fn forget(name: &str) {
     }
 }
 
-/// Removes the folder of all of them, unless another supervisor on this machine has one there.
+/// Removes the directory of all of them, unless another supervisor on this machine has one there.
 pub(crate) fn forget_parent() {
     if let Some(root) = root() {
         // Refused while there is one.
@@ -155,7 +155,7 @@ fn root() -> Option<PathBuf> {
     unified(Path::new("/"))
 }
 
-/// The unified hierarchy of the machine whose root is that folder.
+/// The unified hierarchy of the machine whose root is that directory.
 pub(crate) fn unified(machine: &Path) -> Option<PathBuf> {
     // `cgroup.procs` alone is in the old hierarchies too.
     ROOTS
@@ -171,9 +171,9 @@ mod tests {
     /// What the kernel would have made, with these controllers for the children of `khactl`.
     fn pretended(controllers: &str) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
-        let folder = root.path().join("khactl/etcd-1");
-        fs::create_dir_all(&folder).unwrap();
-        fs::write(folder.join("cgroup.procs"), "").unwrap();
+        let directory = root.path().join("khactl/etcd-1");
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join("cgroup.procs"), "").unwrap();
         fs::write(root.path().join("khactl/cgroup.controllers"), controllers).unwrap();
         root
     }

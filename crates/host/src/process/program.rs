@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn a_program_is_known_by_its_file_and_not_by_its_name() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let own = std::env::current_exe().unwrap();
         let pid = std::process::id();
         let runs = ProgramFile::started(pid, &own).unwrap();
@@ -59,7 +59,7 @@ mod tests {
         assert_eq!(ProgramFile::name(pid), own.canonicalize().unwrap());
 
         // Another name of the same file, and another file.
-        let (same, copy) = (folder.path().join("same"), folder.path().join("copy"));
+        let (same, copy) = (directory.path().join("same"), directory.path().join("copy"));
         std::os::unix::fs::symlink(&own, &same).unwrap();
         fs::copy("/bin/sh", &copy).unwrap();
         assert_eq!(ProgramFile::started(pid, &same), Some(runs));

@@ -293,19 +293,19 @@ mod tests {
 
     #[test]
     fn record_survives_the_disk_and_garbage_is_taken_for_none() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         assert_eq!(
-            Record::load(folder.path(), ComponentName::Etcd).unwrap(),
+            Record::load(directory.path(), ComponentName::Etcd).unwrap(),
             None
         );
-        record().store(folder.path()).unwrap();
+        record().store(directory.path()).unwrap();
         assert_eq!(
-            Record::load(folder.path(), ComponentName::Etcd).unwrap(),
+            Record::load(directory.path(), ComponentName::Etcd).unwrap(),
             Some(record())
         );
-        std::fs::write(folder.path().join("etcd.json"), "{").unwrap();
+        std::fs::write(directory.path().join("etcd.json"), "{").unwrap();
         assert_eq!(
-            Record::load(folder.path(), ComponentName::Etcd).unwrap(),
+            Record::load(directory.path(), ComponentName::Etcd).unwrap(),
             None
         );
     }

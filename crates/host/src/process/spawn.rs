@@ -51,7 +51,7 @@ const ID_BYTES_MAX: u64 = 64;
 /// Where records and logs are, and whose children are whose.
 #[derive(Debug, Clone)]
 pub(crate) struct Workshop {
-    /// Folder of the records.
+    /// Directory of the records.
     pub(crate) records: PathBuf,
     /// Id of this set of records.
     pub(crate) supervisor: String,
@@ -226,7 +226,7 @@ impl Workshop {
             )
         };
         let log_path = logs::path(&self.log_dir, &component);
-        // The folder may have been removed to free space.
+        // The directory may have been removed to free space.
         let opened = files::ensure_dir_now(&self.log_dir, Attributes::mode(0o755))
             .and_then(|()| logs::open(&log_path, user.map_or(0, |user| user.gid)));
         let log = match opened {

@@ -14,14 +14,14 @@ struct SmallDisk(tempfile::TempDir);
 impl SmallDisk {
     /// `size` as mount(8) wants it.
     fn mount(size: &str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={size}"), "khactl-test"])
-            .arg(folder.path())
+            .arg(directory.path())
             .status()
             .unwrap();
         assert!(status.success(), "mounting a tmpfs");
-        Self(folder)
+        Self(directory)
     }
 
     fn path(&self) -> &Path {

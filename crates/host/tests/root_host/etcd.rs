@@ -22,7 +22,7 @@ use rcgen::{
 const CALL: Duration = Duration::from_secs(10);
 const PATIENCE: Duration = Duration::from_mins(2);
 
-fn bundle_folder() -> PathBuf {
+fn bundle_directory() -> PathBuf {
     if let Some(bundle) = std::env::var_os("KHACTL_BUNDLE") {
         return PathBuf::from(bundle);
     }
@@ -108,9 +108,9 @@ impl Member {
         format!("https://127.0.0.1:{}", self.client)
     }
 
-    fn start(&mut self, program: &Path, folder: &Path, initial: &str, state: &str) {
-        let log = fs::File::create(folder.join(format!("{}.log", self.name))).unwrap();
-        let pki = |file: &str| folder.join(file).display().to_string();
+    fn start(&mut self, program: &Path, directory: &Path, initial: &str, state: &str) {
+        let log = fs::File::create(directory.join(format!("{}.log", self.name))).unwrap();
+        let pki = |file: &str| directory.join(file).display().to_string();
         let child = Command::new(program)
             .args([
                 "--name",
@@ -121,7 +121,7 @@ impl Member {
                 state,
             ])
             .arg("--data-dir")
-            .arg(folder.join(&self.name))
+            .arg(directory.join(&self.name))
             .args([
                 "--listen-peer-urls",
                 &self.peer_url(),
@@ -203,11 +203,11 @@ fn client(members: &[&Member], tls: &Arc<rustls::ClientConfig>) -> EtcdClient {
 
 #[tokio::test]
 async fn members_join_as_learners_are_promoted_and_removed() {
-    let bundle = Bundle::open(bundle_folder(), &DigestCache::default())
+    let bundle = Bundle::open(bundle_directory(), &DigestCache::default())
         .await
         .expect("the test set: run `make kube`");
     let program = bundle.verify("etcd").await.unwrap().path;
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
     let (certificate, key) = authority.leaf();
     for (file, text) in [
@@ -215,7 +215,7 @@ async fn members_join_as_learners_are_promoted_and_removed() {
         ("leaf.pem", &certificate),
         ("leaf.key", &key),
     ] {
-        fs::write(folder.path().join(file), text).unwrap();
+        fs::write(directory.path().join(file), text).unwrap();
     }
     let material = TlsMaterial {
         ca_pem: authority.pem.clone().into_bytes(),
@@ -225,7 +225,7 @@ async fn members_join_as_learners_are_promoted_and_removed() {
 
     let mut a = Member::new("a");
     let mut initial = format!("a={}", a.peer_url());
-    a.start(&program, folder.path(), &initial, "new");
+    a.start(&program, directory.path(), &initial, "new");
     let (revision, _) = retry(async || client(&[&a], &tls).linearizable_read().await).await;
     assert!(revision >= 1);
     let health = Probe::http(
@@ -261,7 +261,7 @@ async fn members_join_as_learners_are_promoted_and_removed() {
         let early = leader.member_promote(added.id).await.unwrap_err();
         assert!(early.is_retryable(), "not started yet: {early}");
         initial = format!("{initial},{joining}={url}");
-        member.start(&program, folder.path(), &initial, "existing");
+        member.start(&program, directory.path(), &initial, "existing");
         retry(async || leader.member_promote(added.id).await).await;
         // The answer to a second promotion may say for a moment that the first is still to come.
         let (twice, _) = retry(async || match leader.member_promote(added.id).await {

@@ -33,8 +33,8 @@ fn files_max(limits: &str) -> [u64; 2] {
     [(); 2].map(|()| numbers.next().unwrap())
 }
 
-async fn processes_in(folder: &Path) -> Processes {
-    let processes = Processes::open(&folder.join("state"), &folder.join("log"))
+async fn processes_in(directory: &Path) -> Processes {
+    let processes = Processes::open(&directory.join("state"), &directory.join("log"))
         .await
         .unwrap();
     processes.adopt_all("c").await.unwrap();
@@ -58,8 +58,8 @@ async fn component_yields_until_it_serves() {
         Path::new("/proc/self/autogroup").exists(),
         "this kernel has no autogroups: scripts/test skips this test here"
     );
-    let folder = tempfile::tempdir().unwrap();
-    let processes = processes_in(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = processes_in(directory.path()).await;
     processes.ensure(sleeping(APISERVER)).await.unwrap();
     let pid = processes.facts()[&APISERVER].pid;
     let niceness = || {
@@ -94,8 +94,8 @@ async fn component_has_a_share_of_the_processors_by_its_cgroup() {
     );
     // As systemd does once a unit asks for a share, which khad.service does.
     fs::write(root.join("cgroup.subtree_control"), "+cpu").unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let processes = processes_in(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = processes_in(directory.path()).await;
     processes.ensure(sleeping(APISERVER)).await.unwrap();
     let pid = processes.facts()[&APISERVER].pid;
     let group = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap();
@@ -113,8 +113,8 @@ async fn component_has_a_share_of_the_processors_by_its_cgroup() {
 #[tokio::test]
 async fn component_has_no_capability_left_and_gets_none_back() {
     let account = users::ensure(ETCD.user().unwrap()).await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let processes = processes_in(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = processes_in(directory.path()).await;
     processes.ensure(sleeping(ETCD)).await.unwrap();
     let pid = processes.facts()[&ETCD].pid;
     // Its end is waited for below: until then the number is its own.
@@ -141,8 +141,8 @@ async fn khavip_stays_root_and_keeps_no_capability_that_it_does_not_need() {
     /// Of capabilities(7): KILL, NET_BIND_SERVICE, NET_ADMIN, NET_RAW, IPC_LOCK, SYS_PTRACE, SYS_ADMIN, SYS_NICE,
     /// SYS_RESOURCE, BPF.
     const NEEDED: [u32; 10] = [5, 10, 12, 13, 14, 19, 21, 23, 24, 39];
-    let folder = tempfile::tempdir().unwrap();
-    let processes = processes_in(folder.path()).await;
+    let directory = tempfile::tempdir().unwrap();
+    let processes = processes_in(directory.path()).await;
     processes.ensure(sleeping(KHAVIP)).await.unwrap();
     let pid = processes.facts()[&KHAVIP].pid;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();

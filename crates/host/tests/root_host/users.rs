@@ -60,10 +60,13 @@ fn may_exceed_limits() -> bool {
 #[tokio::test]
 async fn component_runs_as_its_user_alone_and_its_log_is_its_groups_to_read() {
     let user = users::ensure("khactl-etcd").await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let processes = Processes::open(&folder.path().join("state"), &folder.path().join("log"))
-        .await
-        .unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let processes = Processes::open(
+        &directory.path().join("state"),
+        &directory.path().join("log"),
+    )
+    .await
+    .unwrap();
     processes.adopt_all("c").await.unwrap();
     let script = "id -u; id -G; echo $$; cat /proc/self/cgroup; echo end; exec sleep 600";
     processes
@@ -77,8 +80,8 @@ async fn component_runs_as_its_user_alone_and_its_log_is_its_groups_to_read() {
         })
         .await
         .unwrap();
-    let path = folder.path().join("log/etcd.log");
-    let mut follow = khactl_host::logs::follow(&folder.path().join("log"), "etcd").unwrap();
+    let path = directory.path().join("log/etcd.log");
+    let mut follow = khactl_host::logs::follow(&directory.path().join("log"), "etcd").unwrap();
     let written = async {
         while !fs::read_to_string(&path).unwrap().contains("end\n") {
             follow.next().await.unwrap();
@@ -116,10 +119,10 @@ async fn component_runs_as_its_user_alone_and_its_log_is_its_groups_to_read() {
 }
 
 #[tokio::test]
-async fn file_belongs_to_its_user_and_a_wrong_owner_of_a_folder_is_mended() {
+async fn file_belongs_to_its_user_and_a_wrong_owner_of_a_directory_is_mended() {
     let user = users::ensure("khactl-apiserver").await.unwrap();
-    let folder = tempfile::tempdir().unwrap();
-    let pki = folder.path().join("pki");
+    let directory = tempfile::tempdir().unwrap();
+    let pki = directory.path().join("pki");
     files::ensure_dir(&pki, Attributes::mode(0o755))
         .await
         .unwrap();

@@ -158,15 +158,15 @@ async fn offline(socket: &Path, args: &ResetArgs) -> Result<Cleaned, Failure> {
     })
 }
 
-/// What khad is told. Where its run folder is stands in its configuration, as for a khad that runs; whoever names another
-/// socket means another folder.
+/// What khad is told. Where its run directory is stands in its configuration, as for a khad that runs; whoever names another
+/// socket means another directory.
 fn arguments(socket: &Path, args: &ResetArgs) -> Vec<OsString> {
     let mut arguments = Vec::new();
     if socket != Path::new(SOCKET)
-        && let Some(folder) = socket.parent()
+        && let Some(directory) = socket.parent()
     {
         arguments.push(OsString::from("--run-dir"));
-        arguments.push(folder.into());
+        arguments.push(directory.into());
     }
     arguments.push(OsString::from("reset"));
     for (asked, option) in [(args.force, "--force"), (args.logs, "--logs")] {

@@ -75,8 +75,8 @@ fn frame_reaches(lab: &Lab, from: &str, to: &str) -> bool {
     unclaimed() != before
 }
 
-fn names_in(folder: &str, prefix: &str) -> BTreeSet<String> {
-    let Ok(entries) = fs::read_dir(folder) else {
+fn names_in(directory: &str, prefix: &str) -> BTreeSet<String> {
+    let Ok(entries) = fs::read_dir(directory) else {
         return BTreeSet::new();
     };
     entries
@@ -90,7 +90,7 @@ fn names_in(folder: &str, prefix: &str) -> BTreeSet<String> {
 fn traces(name: &str) -> Vec<String> {
     let mut found: Vec<String> = Vec::new();
     let prefix = format!("kh-{name}-");
-    for (folder, prefix) in [
+    for (directory, prefix) in [
         ("/run/netns", prefix.as_str()),
         ("/sys/fs/cgroup/unified", prefix.as_str()),
         ("/sys/fs/cgroup", prefix.as_str()),
@@ -98,9 +98,9 @@ fn traces(name: &str) -> Vec<String> {
         ("/var/lib/khactl-lab", name),
     ] {
         found.extend(
-            names_in(folder, prefix)
+            names_in(directory, prefix)
                 .into_iter()
-                .map(|entry| format!("{folder}/{entry}")),
+                .map(|entry| format!("{directory}/{entry}")),
         );
     }
     let mounts = fs::read_to_string("/proc/mounts").unwrap();
@@ -158,7 +158,7 @@ fn a_cut_one_way_leaves_the_other_way_open_and_heals() {
 }
 
 #[test]
-fn a_killed_host_loses_orphans_run_folder_and_addresses_but_not_its_disk() {
+fn a_killed_host_loses_orphans_run_directory_and_addresses_but_not_its_disk() {
     let lab = lab("kill", 2);
     let host = lab.host("cp1").unwrap();
     // An orphan in a session of its own, as the components of a dead agent are.
@@ -351,7 +351,7 @@ fn a_kept_lab_is_worked_on_by_another_value_and_survives_both() {
 
 #[test]
 fn the_bundle_is_executable_for_an_unprivileged_user_at_its_fixed_path() {
-    // As under /root: a folder that only root may pass.
+    // As under /root: a directory that only root may pass.
     let closed = tempdir("closed");
     let bundle = closed.join("v9.9.9");
     fs::create_dir(&bundle).unwrap();
@@ -375,7 +375,7 @@ fn the_bundle_is_executable_for_an_unprivileged_user_at_its_fixed_path() {
     fs::remove_dir_all(closed).unwrap();
 }
 
-/// A folder with mode 0700 of this test.
+/// A directory with mode 0700 of this test.
 fn tempdir(name: &str) -> PathBuf {
     let path = PathBuf::from(format!("/tmp/khactl-lab-{name}-{}", std::process::id()));
     fs::create_dir_all(&path).unwrap();
@@ -458,7 +458,7 @@ fn a_host_has_nothing_open_of_who_booted_it() {
     fs::remove_dir_all(mark.parent().unwrap()).unwrap();
 }
 
-/// A folder with a program named `khad` that is this script.
+/// A directory with a program named `khad` that is this script.
 fn programs_with_agent(name: &str, script: &str) -> PathBuf {
     let programs = tempdir(name);
     let agent = programs.join("khad");

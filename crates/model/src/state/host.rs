@@ -74,7 +74,7 @@ pub struct EtcdMember {
     pub member_id: u64,
     /// `name=url,…` for the first start.
     pub initial_cluster: String,
-    /// Its data folder has been in service: from now on an empty one is a loss.
+    /// Its data directory has been in service: from now on an empty one is a loss.
     pub started: bool,
     /// It is to go on as the only member, whoever else its data names.
     #[serde(default)]

@@ -109,7 +109,7 @@ fn record(host: &Host, hosts: &[&Host], members: &[EtcdMemberFact]) -> Option<(C
         } else {
             String::new()
         },
-        // Who was promoted held the whole store: its data folder was in service.
+        // Who was promoted held the whole store: its data directory was in service.
         started: recorded.started || promoted,
     });
     Some((

@@ -45,12 +45,12 @@ pub(super) struct Leaves {
 
 /// Which leaves a host needs.
 pub(super) fn places(spec: &ValidSpec, paths: &Paths, serves_api: bool) -> Vec<LeafPlace> {
-    let place = |leaf, folder: &str, file: &str, owner| {
-        let folder = paths.pki(folder);
+    let place = |leaf, directory: &str, file: &str, owner| {
+        let directory = paths.pki(directory);
         LeafPlace {
             leaf,
-            cert: format!("{folder}/{file}.crt"),
-            key: format!("{folder}/{file}.key"),
+            cert: format!("{directory}/{file}.crt"),
+            key: format!("{directory}/{file}.key"),
             owner,
         }
     };

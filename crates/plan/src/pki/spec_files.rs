@@ -5,7 +5,7 @@ use khactl_model::spec::ValidSpec;
 use khactl_model::state::{Host, Role};
 
 use super::stands;
-use super::wanted::{PRIVATE_FOLDER, SECRET};
+use super::wanted::{PRIVATE_DIRECTORY, SECRET};
 use crate::cx::{Cx, Paths};
 use crate::effect::{Content, Effect};
 use crate::spec_files::directory;
@@ -29,10 +29,10 @@ pub(super) fn writes(cx: &Cx<'_>) -> Vec<Effect> {
     let mut effects = Vec::new();
     for component in components(cx.host) {
         let (directory, owner) = (directory(&cx.paths.data, component), component.user());
-        if has_files(cx.spec, component) && !stands(cx, &directory, PRIVATE_FOLDER, owner) {
-            effects.push(Effect::EnsureFolder {
+        if has_files(cx.spec, component) && !stands(cx, &directory, PRIVATE_DIRECTORY, owner) {
+            effects.push(Effect::EnsureDirectory {
                 path: directory.clone(),
-                mode: PRIVATE_FOLDER,
+                mode: PRIVATE_DIRECTORY,
                 owner,
             });
         }

@@ -1,5 +1,5 @@
-//! Which folders, files and leaves a host needs, by what runs on it. Everything of a component
-//! lies in a folder that its user alone can read.
+//! Which directories, files and leaves a host needs, by what runs on it. Everything of a component
+//! lies in a directory that its user alone can read.
 
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{Mode, ValidSpec};
@@ -11,17 +11,17 @@ use crate::audit;
 use crate::cx::Paths;
 use crate::effect::Content;
 
-/// Users pass through it to their own folders; only root lists it.
+/// Users pass through it to their own directories; only root lists it.
 const PASSAGE: u32 = 0o711;
-pub(super) const PRIVATE_FOLDER: u32 = 0o700;
+pub(super) const PRIVATE_DIRECTORY: u32 = 0o700;
 pub(super) const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
 /// Which paths and leaves a host's facts must tell of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watched {
-    /// Folders; in the facts a folder's digest is empty.
-    pub folders: Vec<String>,
+    /// Directories; in the facts a directory's digest is empty.
+    pub directories: Vec<String>,
     /// Files, those of the leaves included.
     pub files: Vec<String>,
     /// Directories, each with every file in it.
@@ -49,10 +49,10 @@ pub fn watched(spec: &ValidSpec, state: &ClusterState, host: &Host, paths: &Path
     let sealed = |pair: &Pair| (pair.private.path.clone(), pair.private.content.clone());
     Watched {
         sealed: wanted.pairs.iter().map(sealed).collect(),
-        folders: wanted
-            .folders
+        directories: wanted
+            .directories
             .iter()
-            .map(|folder| folder.path.clone())
+            .map(|directory| directory.path.clone())
             .collect(),
         files: files
             .chain(leaves.flat_map(|leaf| [leaf.cert.clone(), leaf.key.clone()]))
@@ -76,8 +76,8 @@ pub(crate) fn trusted_cas(state: &ClusterState, paths: &Paths, name: ComponentNa
         }
 }
 
-/// A folder as it should be.
-pub(super) struct Folder {
+/// A directory as it should be.
+pub(super) struct Directory {
     pub(super) path: String,
     pub(super) mode: u32,
     pub(super) owner: Option<&'static str>,
@@ -101,7 +101,7 @@ pub(super) struct Pair {
 #[derive(Default)]
 pub(super) struct Wanted {
     /// Outer ones first; empty when this host has no use for any of it.
-    pub(super) folders: Vec<Folder>,
+    pub(super) directories: Vec<Directory>,
     pub(super) leaves: Vec<LeafPlace>,
     pub(super) pairs: Vec<Pair>,
     pub(super) texts: Vec<File>,
@@ -116,15 +116,15 @@ impl Wanted {
             return wanted;
         }
         let serves_api = host.role == Role::ControlPlane;
-        wanted.folder(format!("{}/pki", paths.data), PASSAGE, None);
-        wanted.folder(paths.pki("khad"), PRIVATE_FOLDER, None);
+        wanted.directory(format!("{}/pki", paths.data), PASSAGE, None);
+        wanted.directory(paths.pki("khad"), PRIVATE_DIRECTORY, None);
         wanted.authority(state, "etcd", paths.pki("khad") + "/etcd-ca.crt", None);
-        wanted.folder(
+        wanted.directory(
             paths.etcd_data(),
-            PRIVATE_FOLDER,
+            PRIVATE_DIRECTORY,
             ComponentName::Etcd.user(),
         );
-        wanted.component_folder(paths, ComponentName::Etcd);
+        wanted.component_directory(paths, ComponentName::Etcd);
         wanted.authority(
             state,
             "etcd",
@@ -153,7 +153,7 @@ impl Wanted {
             }
             if spec.security.audit || audit_log.is_some_and(|path| is_in_audit_directory(path)) {
                 let owner = ComponentName::KubeApiserver.user();
-                wanted.folder(AUDIT_DIRECTORY.to_owned(), PRIVATE_FOLDER, owner);
+                wanted.directory(AUDIT_DIRECTORY.to_owned(), PRIVATE_DIRECTORY, owner);
             }
             wanted.of_controller_manager(spec, state, paths);
             wanted.of_scheduler(spec, state, paths);
@@ -166,7 +166,7 @@ impl Wanted {
     fn of_apiserver(&mut self, state: &ClusterState, paths: &Paths) {
         let name = ComponentName::KubeApiserver;
         let pki = paths.pki(name.as_str());
-        self.component_folder(paths, name);
+        self.component_directory(paths, name);
         for (authority, file) in [
             ("kubernetes", "kubernetes-ca.crt"),
             ("etcd", "etcd-ca.crt"),
@@ -180,7 +180,7 @@ impl Wanted {
     fn of_controller_manager(&mut self, spec: &ValidSpec, state: &ClusterState, paths: &Paths) {
         let name = ComponentName::KubeControllerManager;
         let pki = paths.pki(name.as_str());
-        self.component_folder(paths, name);
+        self.component_directory(paths, name);
         self.authority(
             state,
             "front-proxy",
@@ -220,7 +220,7 @@ impl Wanted {
     fn of_scheduler(&mut self, spec: &ValidSpec, state: &ClusterState, paths: &Paths) {
         let name = ComponentName::KubeScheduler;
         let pki = paths.pki(name.as_str());
-        self.component_folder(paths, name);
+        self.component_directory(paths, name);
         for (authority, file) in [
             ("kubernetes", "kubernetes-ca.crt"),
             ("front-proxy", "front-proxy-ca.crt"),
@@ -230,12 +230,12 @@ impl Wanted {
         self.kubeconfig(spec, state, paths, name, "scheduler");
     }
 
-    fn folder(&mut self, path: String, mode: u32, owner: Option<&'static str>) {
-        self.folders.push(Folder { path, mode, owner });
+    fn directory(&mut self, path: String, mode: u32, owner: Option<&'static str>) {
+        self.directories.push(Directory { path, mode, owner });
     }
 
-    fn component_folder(&mut self, paths: &Paths, name: ComponentName) {
-        self.folder(paths.pki(name.as_str()), PRIVATE_FOLDER, name.user());
+    fn component_directory(&mut self, paths: &Paths, name: ComponentName) {
+        self.directory(paths.pki(name.as_str()), PRIVATE_DIRECTORY, name.user());
     }
 
     fn authority(

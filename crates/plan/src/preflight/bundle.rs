@@ -57,7 +57,9 @@ pub fn judge(bundle: &BundleVersions) -> Vec<Finding> {
 }
 
 fn etcd(bundle: &BundleVersions) -> Option<Finding> {
-    let BundleVersions { folder, etcd, .. } = bundle;
+    let BundleVersions {
+        directory, etcd, ..
+    } = bundle;
     let version = numbers(etcd);
     if version.is_none_or(|(major, minor, _)| (major, minor) < ETCD_OLDEST) {
         return Some(Finding::new(
@@ -65,7 +67,7 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
             CHECK,
             ETCD_OLD,
             format!(
-                "the bundle {folder} contains etcd {etcd}, and joining hosts requires {}.{} or later",
+                "the bundle {directory} contains etcd {etcd}, and joining hosts requires {}.{} or later",
                 ETCD_OLDEST.0, ETCD_OLDEST.1
             ),
             "recreate the bundle with a newer etcd: `khactl bundle create`",
@@ -78,7 +80,7 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
             CHECK,
             ETCD_NEW,
             format!(
-                "the bundle {folder} contains etcd {etcd}, and this khactl supports etcd only up to {major}.{minor}"
+                "the bundle {directory} contains etcd {etcd}, and this khactl supports etcd only up to {major}.{minor}"
             ),
             "recreate the bundle with an older etcd: `khactl bundle create`",
         ));
@@ -92,7 +94,7 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
             CHECK,
             ETCD_BAD,
             format!(
-                "the bundle {folder} contains etcd {etcd}, whose members can become inconsistent when they are killed"
+                "the bundle {directory} contains etcd {etcd}, whose members can become inconsistent when they are killed"
             ),
             USE_NEWEST_PATCH,
         )
@@ -100,7 +102,9 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
 }
 
 fn outdated_patch(bundle: &BundleVersions) -> impl Iterator<Item = Finding> {
-    let BundleVersions { folder, etcd, .. } = bundle;
+    let BundleVersions {
+        directory, etcd, ..
+    } = bundle;
     let rules = [
         (
             ETCD_BUGS,
@@ -118,7 +122,7 @@ fn outdated_patch(bundle: &BundleVersions) -> impl Iterator<Item = Finding> {
         let fixes = |fix: &Release| (fix.0, fix.1) == (found.0, found.1) && found < *fix;
         let (major, minor, patch) = fixed.into_iter().find(fixes)?;
         let text = format!(
-            "the bundle {folder} contains etcd {etcd}, which {effect}; {major}.{minor}.{patch} fixes that"
+            "the bundle {directory} contains etcd {etcd}, which {effect}; {major}.{minor}.{patch} fixes that"
         );
         Some(Finding::new(Level::Warning, CHECK, code, text, USE_NEWEST_PATCH))
     })
@@ -142,7 +146,7 @@ fn mixed(bundle: &BundleVersions) -> Option<Finding> {
             MIXED,
             format!(
                 "the manifest of the bundle {} is inconsistent: {}",
-                bundle.folder,
+                bundle.directory,
                 wrong.join("; ")
             ),
             "recreate the bundle: `khactl bundle create`",
@@ -174,7 +178,7 @@ mod tests {
             ("etcd", etcd),
         ];
         BundleVersions {
-            folder: "/opt/bundle".to_owned(),
+            directory: "/opt/bundle".to_owned(),
             kubernetes: "v1.30.1".to_owned(),
             etcd: etcd.to_owned(),
             programs: programs

@@ -7,7 +7,7 @@ use super::{Finding, Level};
 const CHECK: &str = "fsync";
 /// Writes take long.
 const SLOW: &str = "KHA1125";
-/// The data folder lies in memory.
+/// The data directory lies in memory.
 const VOLATILE: &str = "KHA1126";
 
 /// What etcd's own guide asks of a disk: ninety-nine of a hundred syncs of its log within 10 ms.
@@ -18,7 +18,7 @@ pub fn judge(facts: &SyncFacts) -> Finding {
     let figures = format!(
         "{} synchronous writes to {}: median {}, 99th percentile {}, maximum {}",
         facts.writes,
-        facts.folder,
+        facts.directory,
         milliseconds(facts.p50_us),
         milliseconds(facts.p99_us),
         milliseconds(facts.max_us)
@@ -30,7 +30,7 @@ pub fn judge(facts: &SyncFacts) -> Finding {
             VOLATILE,
             format!(
                 "{} is in memory (tmpfs): this host loses its data on a reboot or power failure",
-                facts.folder
+                facts.directory
             ),
             "move --data-dir to a disk",
         );
@@ -63,7 +63,7 @@ mod tests {
 
     fn measured(p99_us: u64) -> SyncFacts {
         SyncFacts {
-            folder: "/var/lib/khactl".to_owned(),
+            directory: "/var/lib/khactl".to_owned(),
             volatile: false,
             writes: 200,
             p50_us: 850,
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_in_memory_is_quick_and_warned_of() {
+    fn a_directory_in_memory_is_quick_and_warned_of() {
         let found = judge(&SyncFacts {
             volatile: true,
             ..measured(3)

@@ -125,13 +125,13 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
 }
 
 fn etcd_data(left: &Leftovers) -> Option<Finding> {
-    let folder = left.etcd_data.as_ref()?;
+    let directory = left.etcd_data.as_ref()?;
     Some(Finding::new(
         Level::Info,
         CHECK,
         ETCD_DATA,
         format!(
-            "{folder} contains the data of another etcd, which khactl neither reads nor changes"
+            "{directory} contains the data of another etcd, which khactl neither reads nor changes"
         ),
         "remove it once that cluster is no longer needed",
     ))

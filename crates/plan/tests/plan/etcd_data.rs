@@ -1,4 +1,4 @@
-//! etcd's data folder: never begun anew once it was in service.
+//! etcd's data directory: never begun anew once it was in service.
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;

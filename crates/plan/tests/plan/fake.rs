@@ -656,7 +656,7 @@ impl FakeCluster {
         let sans = self.sans(name);
         let facts = self.facts.get_mut(name).unwrap();
         match effect {
-            Effect::EnsureFolder { path, mode, owner } => {
+            Effect::EnsureDirectory { path, mode, owner } => {
                 facts.files.insert(path.clone(), file("", *mode, *owner));
             }
             Effect::WriteFile {

@@ -56,7 +56,7 @@ fn a_leaf_from_the_future_is_replaced_unless_it_is_this_clock_that_is_behind() {
 }
 
 #[test]
-fn keys_are_0600_in_0700_folders_of_the_one_who_needs_them() {
+fn keys_are_0600_in_0700_directories_of_the_one_who_needs_them() {
     let mut cluster = FakeCluster::new(spec("v1.20.2"));
     cluster.settle(20, |_| 1);
     let files = &cluster.facts["cp1"].files;
@@ -67,8 +67,12 @@ fn keys_are_0600_in_0700_folders_of_the_one_who_needs_them() {
     assert!(keys.len() > 10);
     for (path, key) in keys {
         assert_eq!(key.mode, 0o600, "{path}");
-        let folder = &files[path.rsplit_once('/').unwrap().0];
-        assert_eq!((folder.mode, &folder.owner), (0o700, &key.owner), "{path}");
+        let directory = &files[path.rsplit_once('/').unwrap().0];
+        assert_eq!(
+            (directory.mode, &directory.owner),
+            (0o700, &key.owner),
+            "{path}"
+        );
     }
     assert_eq!(
         files["/var/lib/khactl/pki/kube-scheduler/kubeconfig"].mode,
@@ -77,21 +81,21 @@ fn keys_are_0600_in_0700_folders_of_the_one_who_needs_them() {
 }
 
 #[test]
-fn folders_come_before_what_lies_in_them() {
+fn directories_come_before_what_lies_in_them() {
     let cluster = FakeCluster::new(spec("v1.20.2"));
-    let mut folders = Vec::new();
+    let mut directories = Vec::new();
     for effect in cluster.plan("cp1").effects {
         let path = match effect {
-            Effect::EnsureFolder { path, .. } => {
-                folders.push(path);
+            Effect::EnsureDirectory { path, .. } => {
+                directories.push(path);
                 continue;
             }
             Effect::WriteFile { path, .. } => path,
             Effect::IssueCertificate { cert, .. } => cert,
             _ => continue,
         };
-        let folder = path.rsplit_once('/').unwrap().0;
-        assert!(folders.iter().any(|known| known == folder), "{path}");
+        let directory = path.rsplit_once('/').unwrap().0;
+        assert!(directories.iter().any(|known| known == directory), "{path}");
     }
 }
 
@@ -106,7 +110,7 @@ fn all_that_is_planned_is_watched() {
     );
     for effect in cluster.plan("cp1").effects {
         match effect {
-            Effect::EnsureFolder { path, .. } => assert!(watched.folders.contains(&path)),
+            Effect::EnsureDirectory { path, .. } => assert!(watched.directories.contains(&path)),
             Effect::WriteFile { path, .. } => assert!(watched.files.contains(&path)),
             Effect::IssueCertificate {
                 leaf, cert, key, ..

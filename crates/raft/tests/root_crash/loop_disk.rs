@@ -13,7 +13,7 @@ const PREFIX: &str = "khactl-disk-";
 /// A mounted ext4 and the file under it.
 #[derive(Debug)]
 pub(crate) struct LoopDisk {
-    folder: PathBuf,
+    directory: PathBuf,
     device: String,
 }
 
@@ -37,19 +37,19 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("temporary paths are UTF-8")
 }
 
-fn image(folder: &Path) -> PathBuf {
-    folder.join("image")
+fn image(directory: &Path) -> PathBuf {
+    directory.join("image")
 }
 
-fn mount_point(folder: &Path) -> PathBuf {
-    folder.join("mnt")
+fn mount_point(directory: &Path) -> PathBuf {
+    directory.join("mnt")
 }
 
 impl LoopDisk {
     /// A fresh file system of `mib` MiB; sparse.
     pub(crate) fn create(name: &str, mib: u64) -> Self {
-        let folder = Self::folder(name);
-        let image = image(&folder);
+        let directory = Self::directory(name);
+        let image = image(&directory);
         File::create(&image)
             .and_then(|file| file.set_len(mib * 1024 * 1024))
             .expect("a sparse image");
@@ -66,22 +66,22 @@ impl LoopDisk {
             ],
         )
         .expect("mkfs.ext4");
-        Self::mount(folder)
+        Self::mount(directory)
     }
 
     /// A copy of this disk as a power cut at this moment would leave it: what lies in the
     /// backing file, without what the file system only has in memory. It is mounted, which
     /// replays its journal.
     pub(crate) fn after_power_cut(&self, name: &str) -> Self {
-        let folder = Self::folder(name);
+        let directory = Self::directory(name);
         // The kernel may write in the background while the file is copied; such a copy is of
         // no moment that ever was. Nothing else writes here, so that a few tries suffice.
         for _ in 0..50 {
             let before = self.sectors_written();
-            let (from, to) = (image(&self.folder), image(&folder));
+            let (from, to) = (image(&self.directory), image(&directory));
             run("cp", &["--sparse=always", text(&from), text(&to)]).expect("copying the image");
             if self.sectors_written() == before {
-                return Self::mount(folder);
+                return Self::mount(directory);
             }
         }
         panic!("{} is written to without end", self.device);
@@ -89,21 +89,21 @@ impl LoopDisk {
 
     /// Where it is mounted.
     pub(crate) fn path(&self) -> PathBuf {
-        mount_point(&self.folder)
+        mount_point(&self.directory)
     }
 
-    fn folder(name: &str) -> PathBuf {
+    fn directory(name: &str) -> PathBuf {
         sweep();
         let name = format!("{PREFIX}{}-{name}", std::process::id());
-        let folder = std::env::temp_dir().join(name);
-        fs::create_dir_all(mount_point(&folder)).expect("a folder for the disk");
-        folder
+        let directory = std::env::temp_dir().join(name);
+        fs::create_dir_all(mount_point(&directory)).expect("a directory for the disk");
+        directory
     }
 
-    fn mount(folder: PathBuf) -> Self {
-        let image = image(&folder);
+    fn mount(directory: PathBuf) -> Self {
+        let image = image(&directory);
         let device = run("losetup", &["--find", "--show", text(&image)]).expect("losetup");
-        let disk = Self { folder, device };
+        let disk = Self { directory, device };
         // The journal is committed by fsync alone, as far as a setting can bring that about.
         run(
             "mount",
@@ -132,13 +132,13 @@ impl LoopDisk {
 
 impl Drop for LoopDisk {
     fn drop(&mut self) {
-        release(&self.folder, &self.device);
+        release(&self.directory, &self.device);
     }
 }
 
 /// Unmounts, detaches, deletes; says what it could not do.
-fn release(folder: &Path, device: &str) {
-    let mount = mount_point(folder);
+fn release(directory: &Path, device: &str) {
+    let mount = mount_point(directory);
     // A process that was just killed may hold it for another moment.
     for _ in 0..100 {
         if !mounted(&mount) || run("umount", &[text(&mount)]).is_ok() {
@@ -151,8 +151,8 @@ fn release(folder: &Path, device: &str) {
     }
     if mounted(&mount) {
         eprintln!("{} is still mounted", mount.display());
-    } else if let Err(error) = fs::remove_dir_all(folder) {
-        eprintln!("{} stays: {error}", folder.display());
+    } else if let Err(error) = fs::remove_dir_all(directory) {
+        eprintln!("{} stays: {error}", directory.display());
     }
 }
 
@@ -183,15 +183,15 @@ fn sweep() {
         if Path::new("/proc").join(owner).exists() {
             continue;
         }
-        let folder = entry.path();
-        let image = image(&folder);
+        let directory = entry.path();
+        let image = image(&directory);
         let device = devices
             .lines()
             .find(|line| line.contains(text(&image)))
             .and_then(|line| line.split_whitespace().next());
         match device {
-            Some(device) => release(&folder, device),
-            None => drop(fs::remove_dir_all(&folder)),
+            Some(device) => release(&directory, device),
+            None => drop(fs::remove_dir_all(&directory)),
         }
     }
 }

@@ -11,7 +11,7 @@
 //! ports that would leave 470 connections a second. With `tcp_tw_reuse` 1 such a port is taken again where the timestamps of TCP keep
 //! the old connection's packets apart; the kernel's default does that on loopback alone.
 //!
-//! What a setting was before is kept in the run folder, which lives as long as the setting: until the host is started anew.
+//! What a setting was before is kept in the run directory, which lives as long as the setting: until the host is started anew.
 
 use std::fs;
 use std::io;
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use crate::error::VipError;
 
-/// A folder for each interface, and one for all.
+/// A directory for each interface, and one for all.
 const INTERFACES: &str = "/proc/sys/net/ipv4/conf";
 
 /// From there.
@@ -34,7 +34,7 @@ pub struct HostSettings {
 }
 
 impl HostSettings {
-    /// Remembers in the run folder what it changes.
+    /// Remembers in the run directory what it changes.
     pub fn new(run_dir: &Path) -> Self {
         Self {
             interfaces: INTERFACES.into(),
@@ -134,20 +134,23 @@ mod tests {
     use super::*;
 
     struct Machine {
-        folder: tempfile::TempDir,
+        directory: tempfile::TempDir,
         settings: HostSettings,
     }
 
     impl Machine {
         fn with(values: &[(&str, &str)]) -> Self {
-            let folder = tempfile::tempdir().expect("folder");
+            let directory = tempfile::tempdir().expect("directory");
             let settings = HostSettings {
-                interfaces: folder.path().to_owned(),
-                ..HostSettings::new(folder.path())
+                interfaces: directory.path().to_owned(),
+                ..HostSettings::new(directory.path())
             };
-            let machine = Self { folder, settings };
+            let machine = Self {
+                directory,
+                settings,
+            };
             for (name, value) in values {
-                let path = machine.folder.path().join(name);
+                let path = machine.directory.path().join(name);
                 fs::create_dir_all(path.parent().expect("an interface")).expect("made");
                 fs::write(path, format!("{value}\n")).expect("written");
             }
@@ -155,7 +158,7 @@ mod tests {
         }
 
         fn value(&self, name: &str) -> String {
-            let text = fs::read_to_string(self.folder.path().join(name)).expect("a setting");
+            let text = fs::read_to_string(self.directory.path().join(name)).expect("a setting");
             text.trim().to_owned()
         }
     }
@@ -179,8 +182,8 @@ mod tests {
     fn ports_are_used_again_on_every_interface_and_not_on_loopback_alone() {
         let machine = Machine::with(&[("conf/all/arp_ignore", "0"), ("tcp_tw_reuse", "2")]);
         let settings = HostSettings {
-            interfaces: machine.folder.path().join("conf"),
-            ..HostSettings::new(machine.folder.path())
+            interfaces: machine.directory.path().join("conf"),
+            ..HostSettings::new(machine.directory.path())
         };
         settings.reuse_ports().expect("set");
         assert_eq!(machine.value("tcp_tw_reuse"), "1");
@@ -193,7 +196,7 @@ mod tests {
         let machine = Machine::with(&[("all/arp_ignore", "2"), ("eth0/arp_announce", "0")]);
         machine.settings.quiet_others("eth0").expect("raised");
         assert_eq!(machine.value("all/arp_ignore"), "2");
-        let changed = machine.folder.path().join("eth0/arp_announce");
+        let changed = machine.directory.path().join("eth0/arp_announce");
         fs::write(changed, "1\n").expect("changed by somebody");
         machine.settings.restore().expect("restored");
         assert_eq!(machine.value("eth0/arp_announce"), "1");

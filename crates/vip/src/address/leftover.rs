@@ -15,7 +15,7 @@ pub struct Leftover {
 }
 
 impl Leftover {
-    /// In the run folder.
+    /// In the run directory.
     pub fn new(run_dir: &Path) -> Self {
         Self {
             path: run_dir.join("vip.addresses"),

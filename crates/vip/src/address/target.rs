@@ -58,7 +58,7 @@ impl Target {
         let all = Path::new("/proc/sys/net/ipv6");
         let setting = all.join("conf").join(&self.interface);
         let setting = fs::read_to_string(setting.join("disable_ipv6"));
-        // Where the kernel was started without IPv6 there is no such folder; an interface that is gone has no setting.
+        // Where the kernel was started without IPv6 there is no such directory; an interface that is gone has no setting.
         self.address.is_ipv6() && setting.map_or(!all.exists(), |off| off.trim() != "0")
     }
 }

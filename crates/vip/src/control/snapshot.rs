@@ -170,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_folder_that_is_not_in_memory_is_a_problem() {
+    fn a_run_directory_that_is_not_in_memory_is_a_problem() {
         assert_eq!(on_disk(Path::new("/dev/shm")), None);
         let problem = on_disk(Path::new("/proc")).expect("no tmpfs");
         assert!(problem.starts_with("/proc is not on tmpfs"), "{problem}");

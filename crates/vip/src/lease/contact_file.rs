@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn the_last_contact_is_found_by_the_next_process_and_never_falls() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("lease.contact");
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let path = directory.path().join("lease.contact");
         let (mut file, found) = ContactFile::open(&path, BINDING).expect("opens");
         assert_eq!(found, 0);
         for time in [5 * STEP, 5 * STEP + 1, 3 * STEP] {
@@ -119,8 +119,8 @@ mod tests {
 
     #[test]
     fn half_a_file_and_one_of_another_boot_tell_of_no_contact() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("lease.contact");
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let path = directory.path().join("lease.contact");
         let (mut file, _) = ContactFile::open(&path, BINDING).expect("opens");
         file.note(5 * STEP);
         let whole = std::fs::read(&path).expect("readable");

@@ -97,8 +97,8 @@ mod tests {
 
     #[test]
     fn a_record_is_found_again_by_the_next_process_and_by_no_two_at_once() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("lease.record");
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let path = directory.path().join("lease.record");
         let (mut file, found) = RecordFile::open(&path, BINDING, 7).expect("opens");
         assert_eq!(found, None);
         for fence in 1..=3 {
@@ -131,8 +131,8 @@ mod tests {
 
     #[test]
     fn a_file_cut_short_or_of_another_boot_holds_no_record() {
-        let folder = tempfile::tempdir().expect("temporary folder");
-        let path = folder.path().join("lease.record");
+        let directory = tempfile::tempdir().expect("temporary directory");
+        let path = directory.path().join("lease.record");
         let (mut file, _) = RecordFile::open(&path, BINDING, 7).expect("opens");
         file.write(&Record {
             fence: 1,

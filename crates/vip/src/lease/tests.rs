@@ -88,7 +88,7 @@ impl VipPort for Port {
 
 /// Three hosts at 127.0.0.1 to .3 on one port of this test's own.
 struct Cluster {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     port: u16,
     lease_ms: u32,
     ports: Vec<Port>,
@@ -102,12 +102,12 @@ impl Cluster {
 
     /// The records say that the silence is over, so that no test waits for it.
     fn with_lease(count: u8, lease_ms: u32) -> Self {
-        let folder = tempfile::tempdir().expect("temporary folder");
+        let directory = tempfile::tempdir().expect("temporary directory");
         let free = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let port = free.local_addr().expect("bound").port();
         drop(free);
         let mut cluster = Self {
-            folder,
+            directory,
             port,
             lease_ms,
             ports: Vec::new(),
@@ -142,7 +142,7 @@ impl Cluster {
     }
 
     fn record(&self, host: u8) -> PathBuf {
-        self.folder.path().join(format!("lease-{host}.record"))
+        self.directory.path().join(format!("lease-{host}.record"))
     }
 
     fn config(&self, host: u8) -> LeaseConfig {
@@ -395,9 +395,9 @@ fn a_host_without_a_record_is_silent_and_two_of_three_go_on() {
     assert!(alone.ready && alone.past_silence);
     drop(cluster);
 
-    let folder = tempfile::tempdir().expect("temporary folder");
+    let directory = tempfile::tempdir().expect("temporary directory");
     let other = Cluster {
-        folder,
+        directory,
         port: 0,
         lease_ms: 250,
         ports: vec![Port::default()],
@@ -459,7 +459,7 @@ fn a_thread_that_panics_is_known_to_have_ended() {
     let cluster = Cluster::start(1);
     let config = LeaseConfig {
         bind: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0),
-        record: cluster.folder.path().join("broken.record"),
+        record: cluster.directory.path().join("broken.record"),
         ..cluster.config(1)
     };
     let handle = spawn(config, Box::new(Broken)).expect("starts");
@@ -471,7 +471,7 @@ fn a_thread_that_has_nothing_to_do_tells_anew_when_it_is_asked_again() {
     let cluster = Cluster::start(1);
     let config = LeaseConfig {
         bind: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0),
-        record: cluster.folder.path().join("idle.record"),
+        record: cluster.directory.path().join("idle.record"),
         ..cluster.config(1)
     };
     // Nobody feeds it.
@@ -542,7 +542,7 @@ fn a_dead_process_lease_is_released_for_it_and_taken_at_once() {
     drop(cluster.handles[place].take());
     until("the thread's end", || !cluster.ports[place].told().address);
     let config = LeaseConfig {
-        record: cluster.folder.path().join("dead.record"),
+        record: cluster.directory.path().join("dead.record"),
         ..cluster.config(first)
     };
     std::fs::write(&config.record, kept).expect("writable");

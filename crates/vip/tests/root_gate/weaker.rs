@@ -151,8 +151,8 @@ fn others_rules_that_hold_a_renewal_up_open_for_no_longer() {
     let segment = Segment::with_vips("held");
     let (_watch, mut gate) = segment.stand_weaker("eth0");
     // As kube-proxy has them for thousands of services.
-    let folder = tempfile::tempdir().expect("folder");
-    let rules = folder.path().join("rules");
+    let directory = tempfile::tempdir().expect("directory");
+    let rules = directory.path().join("rules");
     let addresses: Vec<String> = (0..60_000_u32)
         .map(|number| Ipv4Addr::from((10 << 24) + number).to_string())
         .collect();

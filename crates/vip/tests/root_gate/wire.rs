@@ -27,7 +27,7 @@ impl Segment {
 
     /// Lets the host answer ARP for a VIP at this interface alone.
     fn quiet_others(&self, interface: &'static str) {
-        let run_dir = tempfile::tempdir().expect("a run folder");
+        let run_dir = tempfile::tempdir().expect("a run directory");
         self.within("h", move || {
             let settings = HostSettings::new(run_dir.path());
             settings.quiet_others(interface).expect("set");

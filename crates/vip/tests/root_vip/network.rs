@@ -81,7 +81,7 @@ impl Network {
                 id,
                 namespace: network.namespace(&id.to_string()),
                 // In memory, wherever /run is.
-                run_dir: tempfile::tempdir_in("/dev/shm").expect("run folder"),
+                run_dir: tempfile::tempdir_in("/dev/shm").expect("run directory"),
                 khavip: None,
             });
         }

@@ -49,7 +49,7 @@ impl Contender {
 #[derive(Debug)]
 pub(crate) struct Proxy {
     child: Child,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Proxy {
@@ -57,20 +57,21 @@ impl Proxy {
     pub(crate) fn start(contender: Contender) -> anyhow::Result<Self> {
         // In memory, as both want it. Each has a session of its own, as a service has: some kernels share the processors out
         // by session.
-        let folder =
+        let directory =
             tempfile::tempdir_in("/dev/shm").context("cannot create the balancer's directory")?;
         let mut command = match contender {
-            Contender::Khavip => khavip(folder.path())?,
-            Contender::Haproxy => haproxy(folder.path())?,
+            Contender::Khavip => khavip(directory.path())?,
+            Contender::Haproxy => haproxy(directory.path())?,
         };
-        let log = fs::File::create(folder.path().join("log")).context("no log for a balancer")?;
+        let log =
+            fs::File::create(directory.path().join("log")).context("no log for a balancer")?;
         let child = command
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("no log for a balancer")?)
             .stderr(log)
             .spawn()
             .with_context(|| format!("cannot run {}", contender.name()))?;
-        let proxy = Self { child, folder };
+        let proxy = Self { child, directory };
         if contender == Contender::Khavip {
             feed(&proxy.socket(), contender.port())?;
         }
@@ -91,7 +92,7 @@ impl Proxy {
     }
 
     fn socket(&self) -> PathBuf {
-        self.folder.path().join("khavip.sock")
+        self.directory.path().join("khavip.sock")
     }
 }
 
@@ -104,7 +105,7 @@ impl Drop for Proxy {
 }
 
 /// It lies in KHACTL_PROGRAMS, or where cargo put this program.
-fn khavip(folder: &Path) -> anyhow::Result<Command> {
+fn khavip(directory: &Path) -> anyhow::Result<Command> {
     let program = match std::env::var_os("KHACTL_PROGRAMS") {
         Some(programs) => PathBuf::from(programs).join("khavip"),
         None => std::env::current_exe()
@@ -121,13 +122,13 @@ fn khavip(folder: &Path) -> anyhow::Result<Command> {
     command
         .arg(program)
         .args(["run", "--run-dir"])
-        .arg(folder)
+        .arg(directory)
         .arg("--socket")
-        .arg(folder.join("khavip.sock"));
+        .arg(directory.join("khavip.sock"));
     Ok(command)
 }
 
-fn haproxy(folder: &Path) -> anyhow::Result<Command> {
+fn haproxy(directory: &Path) -> anyhow::Result<Command> {
     let mut text = format!(
         "global\n  maxconn 9900\ndefaults\n  mode tcp\n  timeout connect 5s\n  timeout client 1h\n  \
          timeout server 1h\nfrontend api\n  bind 127.0.0.1:{}\n  default_backend servers\n\
@@ -138,7 +139,7 @@ fn haproxy(folder: &Path) -> anyhow::Result<Command> {
         // Writing into a string does not fail.
         let _ = writeln!(text, "  server s{port} 127.0.0.1:{port} check");
     }
-    let file = folder.join("haproxy.cfg");
+    let file = directory.join("haproxy.cfg");
     fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
     let mut command = Command::new("setsid");
     command.arg("haproxy").arg("-db").arg("-f").arg(file);

@@ -90,9 +90,9 @@ fn main() -> anyhow::Result<()> {
         fs::write(file, report.json()?)
             .with_context(|| format!("cannot write {}", file.display()))?;
     }
-    if let Some(folder) = &arguments.into {
+    if let Some(directory) = &arguments.into {
         let shown = format!("{}\n\n```\n{report}\n```\n", report.machine);
-        put_into(&folder.join("balancer.md"), "figures", &shown)?;
+        put_into(&directory.join("balancer.md"), "figures", &shown)?;
     }
     Ok(())
 }

@@ -7,12 +7,12 @@ use anyhow::Context;
 
 /// Processor time of all its threads, in nanoseconds by the scheduler: ticks are too coarse for a few seconds.
 pub(crate) fn spent(pid: u32) -> anyhow::Result<Duration> {
-    let folder = format!("/proc/{pid}/task");
-    let threads = fs::read_dir(&folder).with_context(|| format!("cannot read {folder}"))?;
+    let directory = format!("/proc/{pid}/task");
+    let threads = fs::read_dir(&directory).with_context(|| format!("cannot read {directory}"))?;
     let mut total = Duration::ZERO;
     for thread in threads {
         let path = thread
-            .with_context(|| format!("cannot read {folder}"))?
+            .with_context(|| format!("cannot read {directory}"))?
             .path()
             .join("schedstat");
         let text =

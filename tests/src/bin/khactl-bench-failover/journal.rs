@@ -29,9 +29,9 @@ impl Journal {
     /// everything is forgotten first.
     pub(crate) fn open(path: &Path, programs: Option<String>, fresh: bool) -> anyhow::Result<Self> {
         let shown = path.display();
-        if let Some(folder) = path.parent() {
-            fs::create_dir_all(folder)
-                .with_context(|| format!("cannot make {}", folder.display()))?;
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory)
+                .with_context(|| format!("cannot make {}", directory.display()))?;
         }
         if fresh
             && let Err(error) = fs::remove_file(path)
@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn what_was_measured_is_there_again_and_a_broken_line_is_not() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("new/trials.jsonl");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("new/trials.jsonl");
         open(&path, Some("one")).add(trial(3)).unwrap();
         fs::write(
             &path,
@@ -145,8 +145,8 @@ mod tests {
 
     #[test]
     fn another_build_begins_anew_and_without_one_the_last_is_shown() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("trials.jsonl");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("trials.jsonl");
         open(&path, Some("old")).add(trial(1)).unwrap();
         assert!(open(&path, Some("new")).keys().is_empty());
         open(&path, Some("new")).add(trial(2)).unwrap();

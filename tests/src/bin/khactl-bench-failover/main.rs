@@ -137,8 +137,8 @@ fn bench(arguments: &Arguments) -> anyhow::Result<()> {
         machine,
         rows: Row::all(journal.trials()),
     };
-    if let Some(folder) = &arguments.into {
-        publish(&report, folder)?;
+    if let Some(directory) = &arguments.into {
+        publish(&report, directory)?;
     }
     println!("\n{report}");
     whole.context("not everything was measured")
@@ -158,7 +158,7 @@ fn load(minutes: u64, chosen: &[Contender], into: Option<&Path>) -> anyhow::Resu
     }
     match into {
         None => Ok(()),
-        Some(folder) => put_into(&folder.join(DOCUMENT), "load", &lines),
+        Some(directory) => put_into(&directory.join(DOCUMENT), "load", &lines),
     }
 }
 
@@ -208,9 +208,9 @@ fn measure(wanted: &Wanted, minutes: Option<u64>, journal: &mut Journal) -> anyh
     Ok(())
 }
 
-fn publish(report: &Report, folder: &Path) -> anyhow::Result<()> {
+fn publish(report: &Report, directory: &Path) -> anyhow::Result<()> {
     let write = |name: &str, text: &str| {
-        let path = folder.join(name);
+        let path = directory.join(name);
         fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
     };
     write("failover.json", &report.json()?)?;
@@ -223,7 +223,7 @@ fn publish(report: &Report, folder: &Path) -> anyhow::Result<()> {
         "{}; Kubernetes {kubernetes}, etcd {etcd}\n\n```\n{report}```\n",
         report.machine
     );
-    put_into(&folder.join(DOCUMENT), "figures", &shown)
+    put_into(&directory.join(DOCUMENT), "figures", &shown)
 }
 
 fn default_journal() -> PathBuf {

@@ -10,11 +10,11 @@ const PROGRAMS: [&str; 3] = ["khad", "khavip", "khactl"];
 /// Of each program's SHA-256, in hexadecimal: enough to tell one build from another.
 const DIGITS: usize = 12;
 
-/// A digest of khactl's programs in this folder.
-pub(crate) fn digest(folder: &Path) -> anyhow::Result<String> {
+/// A digest of khactl's programs in this directory.
+pub(crate) fn digest(directory: &Path) -> anyhow::Result<String> {
     let output = Command::new("sha256sum")
         .args(PROGRAMS)
-        .current_dir(folder)
+        .current_dir(directory)
         .output()
         .context("cannot run sha256sum")?;
     ensure!(
@@ -38,21 +38,21 @@ mod tests {
 
     #[test]
     fn a_build_differs_from_another_if_any_program_does() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let write = |program: &str, text: &str| {
-            fs::write(folder.path().join(program), text).unwrap();
+            fs::write(directory.path().join(program), text).unwrap();
         };
         for program in PROGRAMS {
             write(program, "one");
         }
-        let one = digest(folder.path()).unwrap();
+        let one = digest(directory.path()).unwrap();
         for program in PROGRAMS {
             write(program, "another");
-            assert_ne!(digest(folder.path()).unwrap(), one, "{program}");
+            assert_ne!(digest(directory.path()).unwrap(), one, "{program}");
             write(program, "one");
-            assert_eq!(digest(folder.path()).unwrap(), one, "{program}");
+            assert_eq!(digest(directory.path()).unwrap(), one, "{program}");
         }
-        fs::remove_file(folder.path().join("khad")).unwrap();
-        assert!(digest(folder.path()).is_err());
+        fs::remove_file(directory.path().join("khad")).unwrap();
+        assert!(digest(directory.path()).is_err());
     }
 }

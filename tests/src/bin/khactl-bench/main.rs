@@ -148,13 +148,13 @@ fn main() -> anyhow::Result<()> {
             .with_context(|| format!("cannot write the figures to {}", file.display()))?;
     }
     whole.context("not everything was measured")?;
-    if let Some(folder) = &arguments.into {
+    if let Some(directory) = &arguments.into {
         let (kubernetes, etcd) = bundle_versions();
         let shown = format!(
             "{}; Kubernetes {kubernetes}, etcd {etcd}\n\n```\n{report}\n```\n",
             report.machine
         );
-        put_into(&folder.join("bootstrap.md"), "figures", &shown)?;
+        put_into(&directory.join("bootstrap.md"), "figures", &shown)?;
     }
     Ok(())
 }

@@ -144,8 +144,8 @@ mod tests {
 
     #[test]
     fn words_are_found_in_a_log_that_appears_later() {
-        let folder = tempfile::tempdir().unwrap();
-        let log = folder.path().join("x.log");
+        let directory = tempfile::tempdir().unwrap();
+        let log = directory.path().join("x.log");
         assert!(!says(&log, LEADS));
         std::fs::write(
             &log,

@@ -32,7 +32,7 @@ impl Recipe {
             commands.insert(component, command_line(pids[0])?);
         }
         // Only root may enter it.
-        let pki = tempfile::tempdir().context("no temporary folder for certificates")?;
+        let pki = tempfile::tempdir().context("no temporary directory for certificates")?;
         copy(&cluster.host(host).data_dir().join("pki"), pki.path())?;
         Ok(Self { commands, pki })
     }
@@ -109,7 +109,7 @@ fn command_line(pid: u32) -> anyhow::Result<Vec<String>> {
     Ok(command)
 }
 
-/// What is in one folder into another, with owners and modes.
+/// What is in one directory into another, with owners and modes.
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     let status = Command::new("cp")
         .arg("-a")

@@ -147,8 +147,8 @@ mod tests {
 
     #[test]
     fn khactls_tasks_are_tasks_of_the_role() {
-        let folder = khactl_tests::repository().join("ansible/roles/khactl/tasks");
-        let texts: Vec<_> = fs::read_dir(folder)
+        let directory = khactl_tests::repository().join("ansible/roles/khactl/tasks");
+        let texts: Vec<_> = fs::read_dir(directory)
             .unwrap()
             .map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap())
             .collect();

@@ -74,7 +74,7 @@ fn with_ansible_it_works_word_for_word() {
     hosts.admin_types(&clone, &prepared.script).ok();
     let inventory = clone.join("inventory.yml");
     let example = fs::read_to_string(&inventory).expect("the inventory");
-    // The hosts are those of the example; the reader says where his files are. `make kube` has left him a folder.
+    // The hosts are those of the example; the reader says where his files are. `make kube` has left him a directory.
     let said = example
         .replace(
             "/srv/khactl/v1.34.3.tar.gz",
@@ -96,7 +96,7 @@ fn with_ansible_it_works_word_for_word() {
 #[track_caller]
 fn a_clone(hosts: &Hosts) -> PathBuf {
     let clone = hosts.scratch().join("clone");
-    fs::create_dir(&clone).expect("a folder");
+    fs::create_dir(&clone).expect("a directory");
     let copied = Command::new("cp")
         .arg("-r")
         .arg(repository().join("ansible"))

@@ -17,7 +17,7 @@ const OWN: &str = "dataDir: /var/lib/khactl";
 const STAY: [&str; 3] = ["etcd", "kube-apiserver", "kube-scheduler"];
 /// It replaces these.
 const REPLACED: [&str; 2] = ["khad", "khavip"];
-/// The configuration's folder, the mark by which an agent knows its processes, and what any tool that makes a user leaves of
+/// The configuration's directory, the mark by which an agent knows its processes, and what any tool that makes a user leaves of
 /// the files before.
 const STAYS: [&str; 8] = [
     "/etc/khactl",
@@ -94,7 +94,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     hosts.playbook("reset", &inventory, &really).ok();
     run(&hosts, &next, "0.2.0", "--remove");
     let mut left = Traces::of(&hosts, HOST).differences(&bare);
-    // Folders are shared with others, or hold what stays.
+    // Directories are shared with others, or hold what stays.
     left.retain(|line| !line.starts_with("+ d ") && !STAYS.iter().any(|path| line.contains(path)));
     assert!(left.is_empty(), "left, or gone: {left:#?}");
 }
@@ -124,9 +124,9 @@ fn await_another(hosts: &Hosts, program: &str, before: &str) {
 #[track_caller]
 fn run(hosts: &Hosts, tarball: &Path, version: &str, option: &str) {
     hosts.bring(HOST, tarball, "khactl.tar.gz");
-    let folder = format!("khactl-{version}");
+    let directory = format!("khactl-{version}");
     let script = format!(
-        "tar -xzf khactl.tar.gz && chown -R nobody {folder} && {folder}/install.sh {option}"
+        "tar -xzf khactl.tar.gz && chown -R nobody {directory} && {directory}/install.sh {option}"
     );
     hosts.sh(HOST, &script).ok();
 }

@@ -21,8 +21,8 @@ use crate::backup::private_process::{PrivateProcess, binary};
 use crate::backup::rebuild::{ETCD, EtcdTools};
 use crate::backup::work::{self, WorkDir};
 use crate::backup::{blocking, io_refused};
+use crate::error::{AgentError, chain};
 use crate::pki::issue;
-use crate::refused::{Refused, chain};
 use crate::time;
 
 const START_TIMEOUT: Duration = Duration::from_mins(5);
@@ -57,7 +57,7 @@ impl ControlPlane {
         spec: &ValidSpec,
         digests: &DigestCache,
         encryption: &[u8],
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, AgentError> {
         let pki = |error| issue::pki_refused(DOING, &error);
         let ca = Authority::generate(
             AuthorityName::Kubernetes,
@@ -66,7 +66,7 @@ impl ControlPlane {
             issue::serial()?,
         )
         .map_err(pki)?;
-        let issue = |kind| -> Result<_, Refused> {
+        let issue = |kind| -> Result<_, AgentError> {
             let key = LeafKey::generate("drill").map_err(pki)?;
             let request = key.request("drill").map_err(pki)?;
             let host = ("localhost", Ipv4Addr::LOCALHOST.into());
@@ -117,7 +117,7 @@ impl ControlPlane {
     }
 
     /// Starts both, and gives the numbers of namespaces and of Secrets that the API server can read. Dropping the future stops them.
-    pub(super) async fn count(self) -> Result<(usize, usize), Refused> {
+    pub(super) async fn count(self) -> Result<(usize, usize), AgentError> {
         let (_waiting, abandoned) = oneshot::channel::<()>();
         let isolated = move || {
             raise_loopback()?;
@@ -136,7 +136,7 @@ impl ControlPlane {
             .map_err(|error| failed(&format!("khad cannot create a network namespace: {error}")))?
     }
 
-    async fn start_and_count(&self) -> Result<(usize, usize), Refused> {
+    async fn start_and_count(&self) -> Result<(usize, usize), AgentError> {
         let _etcd = self
             .tools
             .start(&self.work, ETCD, self.size, &format!(",{ETCD_URL}"), &[])
@@ -189,7 +189,7 @@ fn arguments(spec: &ValidSpec) -> Vec<String> {
     arguments
 }
 
-async fn count(api: &Api, resource: &str) -> Result<usize, Refused> {
+async fn count(api: &Api, resource: &str) -> Result<usize, AgentError> {
     let (mut count, mut next) = (0, String::new());
     loop {
         let page = api
@@ -212,6 +212,6 @@ async fn count(api: &Api, resource: &str) -> Result<usize, Refused> {
     }
 }
 
-fn failed(wrong: &str) -> Refused {
-    Refused::new("KHA2530", DOING, wrong, "")
+fn failed(wrong: &str) -> AgentError {
+    AgentError::new("KHA2530", DOING, wrong, "")
 }

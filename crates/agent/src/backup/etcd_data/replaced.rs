@@ -15,8 +15,8 @@ use crate::backup::rebuild::{Data, EtcdTools};
 use crate::backup::work::WorkDir;
 use crate::backup::{contents, managed_spec};
 use crate::config::Config;
+use crate::error::{AgentError, host_refused};
 use crate::pki::issue;
-use crate::refused::{Refused, host_refused};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 
@@ -91,9 +91,9 @@ pub(crate) async fn open(
     node: &Node,
     spec: &ValidSpec,
     directory: &Path,
-) -> Result<Replaced, Refused> {
+) -> Result<Replaced, AgentError> {
     let empty = || {
-        Refused::new(
+        AgentError::new(
             "KHA2570",
             "read replaced etcd data",
             format!("{} holds no Kubernetes data", directory.display()),
@@ -136,7 +136,7 @@ async fn read_note(
 }
 
 /// The configuration that the API servers run with, including the read keys of the last restore.
-fn current_encryption(node: &Node, spec: &ValidSpec) -> Result<Zeroizing<Vec<u8>>, Refused> {
+fn current_encryption(node: &Node, spec: &ValidSpec) -> Result<Zeroizing<Vec<u8>>, AgentError> {
     let named = spec.control_plane.api_server.extra_args.get(FLAG);
     let operator = contents::read_encryption(DOING, named.map(String::as_str))?;
     contents::effective_encryption(&node.state(), &node.sealing(), &operator)

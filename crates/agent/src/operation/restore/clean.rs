@@ -23,12 +23,12 @@ use crate::backup::ancestors;
 use crate::backup::contents::{self, ArgumentFile, Contents};
 use crate::backup::source::Verified;
 use crate::backup::targets::credentials_name;
+use crate::error::AgentError;
 use crate::operation::progress::Progress;
 use crate::operation::rerun::{self, Params};
 use crate::operation::seed::{Prepared, Seed};
 use crate::operation::{init, recover};
 use crate::preflight::{self, argument_files};
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -45,7 +45,7 @@ pub(super) async fn run(
     rehearsal: bool,
     one: MutexGuard<'_, ()>,
     progress: &Progress<'_>,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     let asked = params(request, rehearsal).await;
     if let Some(node) = agent.node() {
         rerun::refuse_different(&node, DOING, &asked)?;
@@ -133,7 +133,7 @@ async fn create(
     rehearsal: bool,
     mut params: Params,
     progress: &Progress<'_>,
-) -> Result<Arc<Node>, Refused> {
+) -> Result<Arc<Node>, AgentError> {
     let verified = verify(agent, None, request, progress).await?;
     if request.signer.is_empty() {
         let text = format!(
@@ -248,7 +248,7 @@ fn live_encryption(
     backup: &Contents,
     spec: &ValidSpec,
     files: &[ArgumentFile],
-) -> Result<Zeroizing<Vec<u8>>, Refused> {
+) -> Result<Zeroizing<Vec<u8>>, AgentError> {
     if let Some(managed) = contents::managed_encryption(&backup.state, &backup.sealing)? {
         contents::refuse_second_encryption(DOING, spec)?;
         return Ok(managed);
@@ -276,7 +276,7 @@ fn files_in(backup: &Contents) -> preflight::spec_files::Backup<'_> {
 fn spec_of<'a>(
     request: &'a v1::RestoreRequest,
     state: &ClusterState,
-) -> Result<(ValidSpec, &'a str), Refused> {
+) -> Result<(ValidSpec, &'a str), AgentError> {
     let (parsed, file) = if request.spec_yaml.is_empty() {
         (
             match state
@@ -296,7 +296,7 @@ fn spec_of<'a>(
     };
     let spec = parsed.map_err(|problems| preflight::spec_refused(&problems, file, DOING))?;
     if spec.control_plane.mode != Mode::Managed {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2532",
             DOING,
             "the spec is in external mode",
@@ -307,7 +307,11 @@ fn spec_of<'a>(
 }
 
 /// Refuses the restore if a former host still answers. A partitioned one cannot be detected.
-async fn refuse_living(state: &ClusterState, own: IpAddr, rehearsal: bool) -> Result<(), Refused> {
+async fn refuse_living(
+    state: &ClusterState,
+    own: IpAddr,
+    rehearsal: bool,
+) -> Result<(), AgentError> {
     let others = state.hosts.values().filter(|host| host.address != own);
     let answers = join_all(others.map(|host| recover::answers(host, true))).await;
     let living: Vec<String> = answers.into_iter().flatten().collect();
@@ -321,7 +325,7 @@ async fn refuse_living(state: &ClusterState, own: IpAddr, rehearsal: bool) -> Re
         "restore on one of them instead, or power them off and keep their disks until you have verified the restored cluster. To \
          test the backup, use `--rehearsal` on a host that is isolated from them; nothing was changed"
     };
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2522",
         DOING,
         format!(
@@ -338,7 +342,7 @@ fn seed(
     live: &[u8],
     cluster_id: &str,
     params: Params,
-) -> Result<Seed, Refused> {
+) -> Result<Seed, AgentError> {
     let (state, now_ms) = (&contents.state, time::wall_ms());
     let earlier = state.backups.origin.as_ref();
     let mut former_hosts = earlier

@@ -20,13 +20,13 @@ use tokio::sync::MutexGuard;
 use super::{DOING, VERIFY, point, unconfirmed};
 use crate::backup::etcd_data::{self, replaced};
 use crate::backup::{contents, create, managed_spec};
+use crate::error::AgentError;
 use crate::operation::follow::Follower;
 use crate::operation::progress::Progress;
 use crate::operation::rerun::{self, Params};
 use crate::operation::seed::Prepared;
 use crate::operation::{LOG_TIMEOUT, applied};
 use crate::pki::issue;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::features;
 use crate::state::node::Node;
@@ -46,10 +46,10 @@ pub(super) async fn run(
     request: &v1::RestoreRequest,
     one: MutexGuard<'_, ()>,
     progress: &Progress<'_>,
-) -> Result<(), Refused> {
+) -> Result<(), AgentError> {
     if !request.spec_yaml.is_empty() {
         let advice = "omit `--file`, and change the spec with `khactl config apply`";
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2527",
             DOING,
             "a restore on a running cluster keeps its spec",
@@ -103,9 +103,11 @@ async fn asked_for(request: &v1::RestoreRequest) -> Params {
     params
 }
 
-fn admit(node: &Node, params: &Params) -> Result<Admission, Refused> {
+fn admit(node: &Node, params: &Params) -> Result<Admission, AgentError> {
     match restore::admit(&node.state(), params, time::wall_ms()) {
-        Admission::Refuse { cause, advice } => Err(Refused::new("KHA2352", DOING, cause, advice)),
+        Admission::Refuse { cause, advice } => {
+            Err(AgentError::new("KHA2352", DOING, cause, advice))
+        }
         admitted => Ok(admitted),
     }
 }
@@ -118,7 +120,7 @@ async fn begin(
     request: &v1::RestoreRequest,
     mut params: Params,
     progress: &Progress<'_>,
-) -> Result<u64, Refused> {
+) -> Result<u64, AgentError> {
     let host_name = &node.member.host_name;
     let command = |params| Command::BeginOperation {
         kind: OperationKind::Restore,
@@ -190,13 +192,13 @@ async fn begin(
 }
 
 /// Refuses if another host has no room for a database of that size. Gives the hosts that cannot be checked.
-async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, Refused> {
+async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, AgentError> {
     let status = cluster_status::of_cluster(node).await;
     let check = restore::check_disks(&status, &node.member.host_name, bytes);
     if check.short.is_empty() {
         return Ok(check.unknown);
     }
-    Err(Refused::new(
+    Err(AgentError::new(
         "KHA2511",
         DOING,
         check.short.join("\n"),
@@ -206,7 +208,7 @@ async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, Refu
 
 /// Stores the restored data's encryption keys for the commit, or that the cluster has them all. They replace the read keys of an
 /// earlier restore, which stay with the data that is set aside.
-fn read_keys(node: &Node, spec: &ValidSpec, restored: &[u8]) -> Result<Command, Refused> {
+fn read_keys(node: &Node, spec: &ValidSpec, restored: &[u8]) -> Result<Command, AgentError> {
     let named = spec
         .control_plane
         .api_server

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use super::DOING;
 use crate::backup::{create, work};
+use crate::error::{AgentError, chain};
 use crate::pki::api_client::{api, api_at};
 use crate::preflight::{self, flags};
-use crate::refused::{Refused, chain};
 use crate::state::agent::Agent;
 use crate::state::features;
 use crate::state::node::Node;
@@ -26,23 +26,23 @@ use crate::time;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn unusable(wrong: impl std::fmt::Display) -> Refused {
+fn unusable(wrong: impl std::fmt::Display) -> AgentError {
     let advice = "import the bundle on this host with `khactl bundle import`, and specify the directory that it prints";
-    Refused::new("KHA2700", DOING, wrong, advice)
+    AgentError::new("KHA2700", DOING, wrong, advice)
 }
 
 /// The active spec, and the requested bundle's directory in its normal form.
 pub(super) async fn prepare(
     node: &Node,
     request: &v1::UpgradeRequest,
-) -> Result<(ValidSpec, String), Refused> {
+) -> Result<(ValidSpec, String), AgentError> {
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
     let state = node.state();
     let spec = state
         .readable_spec()
         .filter(|_| state.runs_etcd())
         .ok_or_else(|| {
-            Refused::new(
+            AgentError::new(
                 "KHA2700",
                 DOING,
                 "the cluster is in external mode",
@@ -77,7 +77,7 @@ pub(crate) async fn plan(
     agent: &Agent,
     node: &Node,
     request: &v1::UpgradeRequest,
-) -> Result<UpgradePlan, Refused> {
+) -> Result<UpgradePlan, AgentError> {
     let (spec, directory) = prepare(node, request).await?;
     let present = spec.control_plane.bundle.clone().unwrap_or_default();
     let (to, manifest) = open(agent, &directory).await?;
@@ -139,7 +139,7 @@ pub(crate) async fn plan(
     Ok(plan)
 }
 
-async fn open(agent: &Agent, directory: &str) -> Result<(Release, Manifest), Refused> {
+async fn open(agent: &Agent, directory: &str) -> Result<(Release, Manifest), AgentError> {
     let bundle = Bundle::open(directory, &agent.digests)
         .await
         .map_err(|error| unusable(chain(&error)))?;
@@ -254,7 +254,7 @@ async fn other_hosts(
                         .to_owned()
                 }
                 Ok(answer) => answer.into_inner().fault,
-                Err(status) => Refused::of_call(DOING, &status).wrong,
+                Err(status) => AgentError::of_call(DOING, &status).wrong,
             };
             (!fault.is_empty()).then(|| format!("host {}: {fault}", host.name))
         });

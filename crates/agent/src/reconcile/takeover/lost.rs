@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::watched_lease::WatchedLease;
-use crate::refused::chain;
+use crate::error::chain;
 use crate::state::agent::Agent;
 use crate::state::current_spec::{CurrentSpec, still_run_with};
 use crate::state::node::Node;

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::machine;
 use super::watched_lease::WatchedLease;
-use crate::refused::chain;
+use crate::error::chain;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::node::Node;

@@ -6,7 +6,7 @@ use khactl_model::component::ComponentName;
 use khactl_plan::takeover::Sightings;
 
 use super::client;
-use crate::refused::chain;
+use crate::error::chain;
 use crate::state::node::Node;
 use crate::time;
 

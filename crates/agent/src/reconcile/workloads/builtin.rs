@@ -8,9 +8,9 @@ use khactl_model::status::Problem;
 use std::time::Duration;
 
 use super::{actor, changed, checks, revisions};
+use crate::error::AgentError;
 use crate::pki::api_client::api;
 use crate::pki::issue;
-use crate::refused::Refused;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::manifests;
 use crate::state::node::Node;
@@ -89,7 +89,7 @@ pub(crate) async fn store(
     name: &str,
     spec: &ClusterSpec,
     nodes: usize,
-) -> Result<Option<Problem>, Refused> {
+) -> Result<Option<Problem>, AgentError> {
     let state = node.state();
     let ca_pem = &state
         .trusted_pem(Key::Kubernetes)
@@ -103,7 +103,9 @@ pub(crate) async fn store(
         },
         &state.manifests,
     )
-    .map_err(|error| Refused::new("KHA2401", "render an add-on", error, "correct spec.addons"))?;
+    .map_err(|error| {
+        AgentError::new("KHA2401", "render an add-on", error, "correct spec.addons")
+    })?;
     manifests::store(
         node,
         actor,

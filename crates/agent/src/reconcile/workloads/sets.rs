@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{actor, changed, revisions};
+use crate::error::AgentError;
 use crate::pki::api_client::api;
-use crate::refused::Refused;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::manifests;
 use crate::state::node::Node;
@@ -88,7 +88,7 @@ async fn pass(
     reconciler: &mut Reconciler,
     take_over: bool,
     check_drift: bool,
-) -> Result<bool, Refused> {
+) -> Result<bool, AgentError> {
     let set = &state.manifests.sets[name];
     if !set.retired.is_empty() {
         // Only a leader that still has its quorum deletes anything.

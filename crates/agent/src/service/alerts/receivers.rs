@@ -9,7 +9,7 @@ use reqwest::{Certificate, Client};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-use crate::refused::chain;
+use crate::error::chain;
 use crate::state::node::Node;
 use crate::time;
 

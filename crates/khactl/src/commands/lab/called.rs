@@ -19,7 +19,7 @@ pub(super) fn called() -> String {
 
 fn called_as(this: &Path, path: &OsStr) -> String {
     let found = std::env::split_paths(path)
-        .map(|folder| folder.join(NAME))
+        .map(|directory| directory.join(NAME))
         .find(|found| is_program(found));
     let is_this = found.is_some_and(|found| match (found.canonicalize(), this.canonicalize()) {
         (Ok(found), Ok(this)) => found == this,
@@ -50,9 +50,9 @@ fn quoted(word: &str) -> String {
 mod tests {
     use super::*;
 
-    fn program(folder: &Path, mode: u32) -> std::path::PathBuf {
-        fs::create_dir_all(folder).unwrap();
-        let path = folder.join(NAME);
+    fn program(directory: &Path, mode: u32) -> std::path::PathBuf {
+        fs::create_dir_all(directory).unwrap();
+        let path = directory.join(NAME);
         fs::write(&path, "").unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         path
@@ -61,14 +61,15 @@ mod tests {
     #[test]
     fn this_program_is_called_by_its_name_only_where_the_name_finds_it() {
         let dir = tempfile::tempdir().unwrap();
-        let folder = |name: &str| dir.path().join(name);
-        let this = program(&folder("this"), 0o755);
-        program(&folder("other"), 0o755);
-        program(&folder("data"), 0o644);
-        fs::create_dir(folder("linked")).unwrap();
-        std::os::unix::fs::symlink(&this, folder("linked").join(NAME)).unwrap();
-        let called_with = |folders: &[&str]| {
-            let path = std::env::join_paths(folders.iter().map(|name| folder(name))).unwrap();
+        let directory = |name: &str| dir.path().join(name);
+        let this = program(&directory("this"), 0o755);
+        program(&directory("other"), 0o755);
+        program(&directory("data"), 0o644);
+        fs::create_dir(directory("linked")).unwrap();
+        std::os::unix::fs::symlink(&this, directory("linked").join(NAME)).unwrap();
+        let called_with = |directories: &[&str]| {
+            let path =
+                std::env::join_paths(directories.iter().map(|name| directory(name))).unwrap();
             called_as(&this, &path)
         };
         let full = this.to_str().unwrap();

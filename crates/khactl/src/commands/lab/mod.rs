@@ -67,7 +67,7 @@ fn up(args: &LabUpArgs, output: Output) -> Result<(), Failure> {
 
 /// Namespaces need root; said before anything is touched.
 fn require_root() -> Result<(), Failure> {
-    // The owner of a process's folder is its effective user.
+    // The owner of a process's directory is its effective user.
     let root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);
     if root {
         return Ok(());

@@ -9,8 +9,8 @@ use super::super::{DOING, VERIFY, described, require_compatible, verify};
 use crate::backup::Note;
 use crate::backup::etcd_data::replaced;
 use crate::backup::rebuild::Data;
+use crate::error::AgentError;
 use crate::operation::progress::Progress;
-use crate::refused::Refused;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -31,10 +31,10 @@ pub(super) async fn load(
     spec: &ValidSpec,
     request: &v1::RestoreRequest,
     progress: &Progress<'_>,
-) -> Result<Input, Refused> {
+) -> Result<Input, AgentError> {
     if let Some(directory) = replaced::find(&agent.config, &request.source) {
         if request.point.is_some() {
-            return Err(Refused::new(
+            return Err(AgentError::new(
                 "KHA2508",
                 DOING,
                 "replaced data can be restored only to the time at which it was replaced",
@@ -58,13 +58,13 @@ async fn load_replaced(
     spec: &ValidSpec,
     directory: &Path,
     progress: &Progress<'_>,
-) -> Result<Input, Refused> {
+) -> Result<Input, AgentError> {
     let open = Box::pin(replaced::open(agent, node, spec, directory));
     let found = progress.during(VERIFY, &Note::default(), open).await?;
     if let Some((theirs, ours)) = found.kubernetes.zip(spec.control_plane.kubernetes_version)
         && !(theirs.minor..=theirs.minor + 1).contains(&ours.minor)
     {
-        return Err(Refused::new(
+        return Err(AgentError::new(
             "KHA2523",
             DOING,
             format!("the data is from Kubernetes {theirs}, and {ours} may not be able to read it"),

@@ -9,7 +9,7 @@ use crate::net;
 
 /// A refusal on its way to whoever asked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused {
+pub struct AgentError {
     /// How gRPC classes it.
     pub kind: Code,
     /// `KHA…`
@@ -22,7 +22,7 @@ pub struct Refused {
     pub advice: String,
 }
 
-impl Refused {
+impl AgentError {
     /// Something about this host or cluster does not allow it.
     pub fn new(
         code: &str,
@@ -74,7 +74,7 @@ impl Refused {
     }
 }
 
-impl fmt::Display for Refused {
+impl fmt::Display for AgentError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
@@ -84,10 +84,10 @@ impl fmt::Display for Refused {
     }
 }
 
-impl std::error::Error for Refused {}
+impl std::error::Error for AgentError {}
 
-impl From<Refused> for Status {
-    fn from(refused: Refused) -> Self {
+impl From<AgentError> for Status {
+    fn from(refused: AgentError) -> Self {
         net::status(
             refused.kind,
             &v1::Refusal {
@@ -113,8 +113,8 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Something of the host crate's that failed.
-pub(crate) fn host_refused(doing: &str, error: &khactl_host::HostError) -> Refused {
-    Refused::new(
+pub(crate) fn host_refused(doing: &str, error: &khactl_host::HostError) -> AgentError {
+    AgentError::new(
         "KHA3061",
         doing,
         chain(error),
@@ -123,7 +123,7 @@ pub(crate) fn host_refused(doing: &str, error: &khactl_host::HostError) -> Refus
 }
 
 /// A refusal as a problem of a host.
-pub(crate) fn problem(host: &str, refused: &Refused) -> Problem {
+pub(crate) fn problem(host: &str, refused: &AgentError) -> Problem {
     Problem {
         code: refused.code.clone(),
         host: host.to_owned(),

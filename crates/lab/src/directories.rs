@@ -1,4 +1,4 @@
-//! A host's disk on the machine: the folders that outlive its power cuts.
+//! A host's disk on the machine: the directories that outlive its power cuts.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{LabError, Result};
 
-/// The folders under `/var/lib/khactl-lab/<lab>/<host>`.
+/// The directories under `/var/lib/khactl-lab/<lab>/<host>`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Folders {
+pub(crate) struct Directories {
     root: PathBuf,
 }
 
-impl Folders {
+impl Directories {
     pub(crate) fn new(root: &Path) -> Self {
         Self {
             root: root.to_owned(),
@@ -37,17 +37,17 @@ impl Folders {
     /// Makes what is missing; a disk that is there stays as it is.
     pub(crate) fn create(&self) -> Result<()> {
         // The machine's secrets may lie below: nobody else may pass.
-        folder(&self.root, 0o700)?;
-        folder(&self.data(), 0o711)?;
-        folder(&self.log(), 0o755)?;
-        folder(&self.etc(), 0o755)?;
+        directory(&self.root, 0o700)?;
+        directory(&self.data(), 0o711)?;
+        directory(&self.log(), 0o755)?;
+        directory(&self.etc(), 0o755)?;
         // The host's changes to `/etc`; the boot fills it.
-        folder(&self.root.join("system-etc"), 0o755)
+        directory(&self.root.join("system-etc"), 0o755)
     }
 }
 
-/// Makes one folder with its parents, if it is not there.
-pub(crate) fn folder(path: &Path, mode: u32) -> Result<()> {
+/// Makes one directory with its parents, if it is not there.
+pub(crate) fn directory(path: &Path, mode: u32) -> Result<()> {
     fs::DirBuilder::new()
         .recursive(true)
         .mode(mode)
@@ -55,7 +55,7 @@ pub(crate) fn folder(path: &Path, mode: u32) -> Result<()> {
         .map_err(LabError::file("make", path))
 }
 
-/// Removes a folder with all in it, if it is there.
+/// Removes a directory with all in it, if it is there.
 pub(crate) fn remove(path: &Path) -> Result<()> {
     match khactl_sys::tree::remove(path) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
