@@ -129,7 +129,7 @@ pub enum Error {
     /// A target's directory is not on the file system that it should be on.
     #[error("{cause}")]
     NotMounted {
-        /// The path, and what shows it.
+        /// The path, and the evidence that it is not mounted.
         cause: String,
     },
     /// A backup does not fit into a target.
@@ -143,7 +143,7 @@ pub enum Error {
     Stalled {
         /// Its path or URL.
         what: String,
-        /// How long it was given.
+        /// The timeout that was exceeded.
         limit: Duration,
     },
     /// A recipient, identity file or credentials file is malformed.

@@ -9,8 +9,8 @@ pub(crate) const FULL_DIRECTORY: &str = "full";
 pub(crate) const SEGMENT_DIRECTORY: &str = "segments";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%S%.3fZ";
 
-/// Why a full backup was taken. The last two digits of its time in milliseconds say so, because every released version must be
-/// able to list and prune it, and those accept no other name.
+/// Why a full backup was taken. It is encoded in the last two digits of the millisecond timestamp, because every released version must
+/// be able to list and prune the backup, and they accept no other name format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FullKind {
     /// An upgrade is about to begin, or the keys or the Kubernetes version changed.

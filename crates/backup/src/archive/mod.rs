@@ -35,7 +35,6 @@ const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 pub struct Description {
     /// khactl's ID of the cluster.
     pub cluster_id: String,
-    /// The cluster's name.
     pub cluster_name: String,
     /// The host that took the backup.
     pub host: String,

@@ -1,4 +1,4 @@
-//! How the timelines in a target relate to each other, judged by the times and revisions in their objects' names.
+//! Infers how a target's timelines relate to each other from the times and revisions in their object names.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Tells a cluster's backups from those of a copy that writes to the same target, such as a forgotten rehearsal.
+//! Distinguishes a cluster's backups from those of a copy that writes to the same target, such as a forgotten rehearsal.
 //!
 //! A history is a branch and its ancestors, each up to the fork. A running cluster records its own ancestors. Anything else is
 //! inferred from names, and a branch whose parent is in doubt has none.
@@ -16,7 +16,6 @@ use crate::{Error, Result};
 /// A timeline that a cluster has had. A list of them is oldest first, and ends with the current one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ancestor {
-    /// The timeline.
     pub timeline: u64,
     /// One of its revisions, which finds its branch when the timeline itself has no objects.
     pub revision: i64,
@@ -75,8 +74,8 @@ impl Catalog {
         self.within(&branches, &members)
     }
 
-    /// Leaves out what a cluster inherited at its restore on a clean host, if another cluster may need that too. `is_recent` says
-    /// that an original without continuous backup may not have written since.
+    /// Excludes the backups inherited at a restore on a clean host, if another cluster may need them too. `is_recent` means that an
+    /// original without continuous backup may not have written since the restore.
     #[must_use]
     pub fn without_shared(
         self,

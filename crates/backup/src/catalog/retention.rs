@@ -11,7 +11,7 @@ use crate::{FullKind, FullName, SegmentName};
 
 const HOUR_MS: i64 = 3_600_000;
 const DAY_MS: i64 = 24 * HOUR_MS;
-/// Times [`Retention::count`], for each counted backup. By default that is enough for an upgrade and a rotation of all keys.
+/// Each counted backup keeps this many milestones per [`Retention::count`]. The default covers an upgrade and a rotation of all keys.
 const MILESTONES_PER_COUNT: usize = 3;
 
 /// How many scheduled and requested backups to keep. A backup is kept if any rule keeps it.
@@ -32,7 +32,7 @@ pub struct Retention {
     pub monthly: u32,
 }
 
-/// A full backup, and its place among the others.
+/// A full backup, and its position in its series.
 struct Link<'a> {
     full: FullName,
     series: &'a [u64],

@@ -1,4 +1,4 @@
-//! What a segment says about the cluster at its end. With it, a restore does not depend on the next full backup.
+//! The cluster state recorded at the end of a segment, so that a restore does not depend on the next full backup.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -30,7 +30,6 @@ pub struct Change {
     /// The etcd revision that made the change.
     #[prost(int64, tag = "1")]
     pub revision: i64,
-    /// The key.
     #[prost(bytes = "vec", tag = "2")]
     pub key: Vec<u8>,
     /// The new value; empty for a delete.
@@ -95,7 +94,7 @@ pub struct Segment {
     /// No mark's revision exceeds `last`.
     #[prost(message, repeated, tag = "8")]
     pub marks: Vec<Mark>,
-    /// The cluster at its end.
+    /// The cluster's keys and tokens at the end of the segment.
     #[prost(message, optional, tag = "9")]
     pub context: Option<Context>,
     /// [`Signer::endorse`] of its signer by each former one, so that it can follow a full backup that one of them signed.

@@ -110,9 +110,9 @@ impl Directory {
         })
     }
 
-    fn require_room(&self, needed: u64) -> Result<()> {
+    fn require_space(&self, needed: u64) -> Result<()> {
         let safeguards = self.safeguards.as_ref();
-        safeguards.map_or(Ok(()), |found| found.require_room(&self.root, needed))
+        safeguards.map_or(Ok(()), |found| found.require_space(&self.root, needed))
     }
 
     fn temporary(
@@ -136,7 +136,7 @@ impl Directory {
         let unwritable = failed("write", object);
         let directory = object.parent().expect("an object has a directory");
         let mut out = self.temporary(directory, &unwritable)?;
-        self.require_room(size)?;
+        self.require_space(size)?;
         create_directory(directory).map_err(&unwritable)?;
         let (mut written, mut synced) = (0, 0);
         while written <= size
@@ -149,7 +149,7 @@ impl Directory {
                 out.file.sync_data().map_err(&unwritable)?;
                 synced = written;
                 // etcd and other targets may be writing to the same disk.
-                self.require_room(size.saturating_sub(written))?;
+                self.require_space(size.saturating_sub(written))?;
             }
         }
         if written != size {
@@ -296,7 +296,7 @@ impl Target for Directory {
         self.run(move |this, _| {
             let unwritable = failed("write to", &this.root);
             let mut out = this.temporary(&directory, &unwritable)?;
-            this.require_room(needed)?;
+            this.require_space(needed)?;
             let written = out.file.write_all(b"probe");
             written
                 .and_then(|()| out.file.sync_data())
@@ -377,7 +377,7 @@ impl Temporary {
         let path = temporaries.join(hex::encode(random) + TEMPORARY_SUFFIX);
         let file = files::create_private(&path)?;
         let this = Self { path, file };
-        // Where locks are unsupported, `is_stale` goes by age.
+        // Where locks are unsupported, `is_stale` falls back to the file's age.
         let _ = this.file.lock();
         let now = this.file.metadata()?.modified()?;
         for entry in fs::read_dir(&temporaries)?.flatten() {

@@ -1,4 +1,4 @@
-//! The places that store backups.
+//! Backup targets: the storage backends for archives and segments.
 
 mod directory;
 mod s3;

@@ -1,4 +1,4 @@
-//! Ends the calls of a remote target that has stopped answering, long before their own retries would.
+//! Cancels calls to an unresponsive remote target, long before their own retries would time out.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,9 +14,8 @@ use crate::{Error, Result};
 /// transfer continues for as long as the target responds.
 #[derive(Debug)]
 pub struct Supervised {
-    /// The target.
     pub inner: Arc<dyn Target>,
-    /// Its name in messages.
+    /// The target's name in messages.
     pub location: String,
     /// The cluster to probe for.
     pub cluster_id: String,

@@ -107,8 +107,8 @@ fn base(catalog: &Catalog, point: Point) -> String {
     format!("{:016x}", catalog.choose(point).unwrap().full.timeline)
 }
 
-/// Production, and a rehearsal that ran beside it and has ended.
-fn rehearsed() -> (Site, Cluster, Cluster) {
+/// A production cluster, and a concurrent rehearsal that has since stopped.
+fn site_with_rehearsal() -> (Site, Cluster, Cluster) {
     let (mut site, mut production) = Site::new();
     site.run(&mut [&mut production]);
     let mut rehearsal = site.restore(&production);
@@ -120,7 +120,7 @@ fn rehearsed() -> (Site, Cluster, Cluster) {
 
 #[test]
 fn a_cluster_restores_and_prunes_only_its_own_history() {
-    let (mut site, mut production, rehearsal) = rehearsed();
+    let (mut site, mut production, rehearsal) = site_with_rehearsal();
     let (theirs, during) = (site.target.foreign(&production), site.now_ms - 90_000);
     for _ in 0..3 {
         let own = site.target.own(&production);
@@ -141,7 +141,7 @@ fn a_cluster_restores_and_prunes_only_its_own_history() {
 
 #[test]
 fn a_copy_keeps_its_ancestor_up_to_the_fork_and_never_prunes_one_that_continued() {
-    let (mut site, production, mut copy) = rehearsed();
+    let (mut site, production, mut copy) = site_with_rehearsal();
     let before = site.target.own(&production);
     site.run(&mut [&mut copy]);
     site.full(&copy, Counted);
@@ -187,7 +187,7 @@ fn a_copy_prunes_what_it_inherited_only_once_no_other_cluster_can_need_it() {
 
 #[test]
 fn a_clean_host_must_choose_between_histories_that_overlap() {
-    let (mut site, production, mut rehearsal) = rehearsed();
+    let (mut site, production, mut rehearsal) = site_with_rehearsal();
     let refusal = message(site.target.history(None));
     assert!(
         refusal.contains(&id(&production)) && refusal.contains(&id(&rehearsal)),
@@ -223,7 +223,7 @@ fn restores_one_after_another_are_one_history() {
 
 #[test]
 fn a_record_that_may_lack_the_newest_timeline_does_not_choose_an_older_one() {
-    let (mut site, production, _) = rehearsed();
+    let (mut site, production, _) = site_with_rehearsal();
     site.target.refuse_successor(&production).unwrap();
     let mut restored = site.restore(&production);
     site.run(&mut [&mut restored]);

@@ -144,7 +144,7 @@ async fn conda_a_bucket_with_object_lock_is_written_and_pruned() {
 }
 
 #[tokio::test]
-async fn conda_supervision_ends_a_hung_upload_and_not_a_slow_one() {
+async fn conda_supervision_cancels_a_hung_upload_and_not_a_slow_one() {
     let (minio, bytes) = (Minio::start(false), noise(3 * MIB));
     let upload = async |fault| {
         let (_relay, inner) = relayed(&minio, fault, ALWAYS, 600_000).await;

@@ -1,4 +1,4 @@
-//! Directory targets that hang, are not mounted or lack room.
+//! Directory targets that hang, are not mounted or are full.
 
 use std::fs;
 use std::path::Path;
@@ -111,8 +111,8 @@ async fn a_backup_leaves_the_reserve_on_etcds_file_system() {
     target.probe(CLUSTER).await.unwrap();
     let space = rustix::fs::statvfs(host.path()).unwrap();
     let size = space.f_bavail * space.f_frsize - 64 * MIB;
-    let refused = target.put_chunks(&path(), size, mpsc::channel(1).1).await;
-    assert!(message(refused).contains("512 MiB that are kept for etcd"));
+    let result = target.put_chunks(&path(), size, mpsc::channel(1).1).await;
+    assert!(message(result).contains("512 MiB that are kept for etcd"));
 
     // A sparse file stands for a backup of that size.
     let newest = fs::File::create(host.path().join("mnt/prod").join(path()));

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::{Error, Result};
 
 /// For etcd's write-ahead log and the agent's own files.
-const RESERVE_LEAST: u64 = 512 << 20;
-/// How much the free space of one file system may differ between two consecutive looks.
+const RESERVE_MIN: u64 = 512 << 20;
+/// How much the free space of one file system may differ between two consecutive `statvfs` calls.
 const FREE_TOLERANCE: u64 = 16 << 20;
 
 /// What a running cluster requires of a directory target.
@@ -42,9 +42,9 @@ impl Reserve {
     /// defragmentation or a restore makes. The cap keeps a large quota on a small disk from stopping all backups, but always
     /// leaves room to take the next one, which every other target needs too.
     pub fn bytes(&self, total_bytes: u64) -> u64 {
-        let wanted = self.quota_bytes.saturating_add(RESERVE_LEAST);
+        let wanted = self.quota_bytes.saturating_add(RESERVE_MIN);
         let database = std::fs::metadata(self.etcd_directory.join("member/snap/db"));
-        let least = RESERVE_LEAST + database.map_or(0, |found| found.len());
+        let least = RESERVE_MIN + database.map_or(0, |found| found.len());
         wanted.min(total_bytes / 4).max(least)
     }
 }
@@ -78,8 +78,8 @@ impl Safeguards {
     }
 
     /// Fails unless `needed` more bytes fit into `directory`.
-    pub(super) fn require_room(&self, directory: &Path, needed: u64) -> Result<()> {
-        // Some file systems report no size. A write then finds out.
+    pub(super) fn require_space(&self, directory: &Path, needed: u64) -> Result<()> {
+        // Some file systems report no size. On those, only a failed write shows that they are full.
         let Some(space) = Space::of(directory).ok().filter(|space| space.total > 0) else {
             return Ok(());
         };

@@ -19,7 +19,7 @@ const THREADS_MAX: usize = 16;
 /// How often progress is sampled within the stall limit.
 const SAMPLES: u32 = 120;
 
-/// By root, because a blocked thread outlives the target that started it.
+/// Global and keyed by root directory, because a blocked thread outlives the target that started it.
 static ALL: Mutex<BTreeMap<PathBuf, Arc<Threads>>> = Mutex::new(BTreeMap::new());
 
 /// The threads that work in one directory.
@@ -27,7 +27,7 @@ static ALL: Mutex<BTreeMap<PathBuf, Arc<Threads>>> = Mutex::new(BTreeMap::new())
 pub(super) struct Threads {
     root: PathBuf,
     permits: Arc<Semaphore>,
-    /// The calls that stalled. An entry is dead once its thread has ended.
+    /// The calls that stalled. An entry expires when its thread exits.
     stalled: Mutex<Vec<Weak<AtomicU64>>>,
 }
 
@@ -84,11 +84,11 @@ impl Threads {
         started.map_err(|cause| Error::io("cannot start a thread", cause))?;
         let (mut seen, mut idle) = (0, 0);
         while idle < SAMPLES {
-            let ended = timeout(limit / SAMPLES, &mut result).await;
+            let outcome = timeout(limit / SAMPLES, &mut result).await;
             let now = count.load(Ordering::Relaxed);
             report(now);
-            if let Ok(ended) = ended {
-                return ended.expect("the thread of a backup target panicked");
+            if let Ok(outcome) = outcome {
+                return outcome.expect("the thread of a backup target panicked");
             }
             idle = if now == seen { idle + 1 } else { 0 };
             seen = now;

@@ -105,7 +105,7 @@ impl S3 {
         progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<()> {
         let failed = |error| self.failed("read", key.as_ref(), &error);
-        let refused =
+        let read_failed =
             |cause| Error::target(format!("cannot read {}", self.url(key.as_ref())), cause);
         let unwritable = |cause| Error::io(format!("cannot store the download of {key}"), cause);
         let mut options = GetOptions::default();
@@ -115,7 +115,7 @@ impl S3 {
             let response = response.map_err(failed)?;
             let (size, start) = (response.meta.size, received);
             if size > limit {
-                return Err(refused(TOO_LARGE));
+                return Err(read_failed(TOO_LARGE));
             }
             options.if_match.clone_from(&response.meta.e_tag);
             let mut body = response.into_stream();
@@ -124,12 +124,12 @@ impl S3 {
                     Ok(Some(bytes)) => {
                         received += bytes.len() as u64;
                         if received > size {
-                            return Err(refused("the server sent more than the object's size"));
+                            return Err(read_failed("the server sent more than the object's size"));
                         }
                         out.write_all(&bytes).await.map_err(unwritable)?;
                         progress(received);
                     }
-                    Ok(None) => break refused("the server sent less than the object's size"),
+                    Ok(None) => break read_failed("the server sent less than the object's size"),
                     Err(error) => break failed(error),
                 }
             };
