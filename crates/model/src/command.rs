@@ -1,4 +1,4 @@
-//! The commands that change the replicated state: what a log entry holds once it is read.
+//! The commands that change the replicated state, as decoded from Raft log entries.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -7,15 +7,14 @@ use std::net::IpAddr;
 use crate::component::ComponentName;
 use crate::state::{BackupRecord, DrillRecord, EtcdStage, Origin, Release, Role};
 
-/// A command with who asked and when.
+/// A command with its requester and timestamp.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Who asked: `root@cp1`, `host:cp2`.
+    /// The requester, such as `root@cp1` or `host:cp2`.
     pub actor: String,
-    /// The proposer's wall clock in milliseconds since the Unix epoch. The state machine
-    /// takes its time from here, so that every host applies the same.
+    /// The proposer's wall clock in milliseconds since the Unix epoch. The state machine uses this time, so that every host gets the
+    /// same result.
     pub at_ms: i64,
-    /// What to do.
     pub command: Command,
 }
 
@@ -31,105 +30,83 @@ pub enum Command {
     /// A new join token.
     AddToken(AddToken),
     /// Revokes a join token.
-    DropToken {
-        /// The token's id.
-        id: String,
-    },
-    /// How far a host's etcd member is.
+    DropToken { id: String },
+    /// Sets the membership stage of a host's etcd member.
     SetEtcdStage(SetEtcdStage),
     /// The next lease membership.
     SetLease {
-        /// The present epoch plus one.
+        /// The current epoch plus one.
         epoch: u64,
         /// Host ids.
         members: Vec<u64>,
     },
     /// Opens an operation in the journal.
     StartOperation {
-        /// What it does.
         kind: OperationKind,
-        /// The host it is about.
+        /// The host that the operation concerns.
         host_name: String,
     },
     /// A step of an operation in the journal.
     RecordStep {
-        /// The operation's id.
         operation: u64,
         /// The step's stable name.
         step: String,
-        /// How far it is.
         state: StepState,
-        /// A detail for people, or why it failed.
+        /// A human-readable detail, or the reason for a failure.
         text: String,
     },
     /// The next revision of the spec.
     SetSpec {
-        /// The revision that it was judged against and follows.
+        /// The revision that the spec was validated against.
         based_on: u64,
         /// The spec as validated.
         yaml: String,
     },
-    /// The next revision of the spec, which changes arguments of components: each host takes them in its turn.
+    /// The next revision of the spec, with changed component arguments. They are rolled out one host at a time.
     ChangeArguments {
-        /// The revision that it was judged against and follows.
+        /// The revision that the spec was validated against.
         based_on: u64,
         /// The spec as validated.
         yaml: String,
-        /// Why it takes the last change of arguments back; empty: it does not.
+        /// The reason for rolling back the last change of arguments; empty if this is not a rollback.
         why: String,
     },
     /// Like [`Self::ChangeArguments`], with the sealed content of `spec.files`.
     ChangeFiles(ChangeFiles),
     /// A host has a new address.
-    MoveHost {
-        /// The host's id.
-        host_id: u64,
-        /// The new address.
-        address: IpAddr,
-    },
-    /// It is a host's turn to take other arguments: no balancer sends its apiserver anything new until that is over.
+    MoveHost { host_id: u64, address: IpAddr },
+    /// Begins a host's turn in a rollout. Until the turn is over, no balancer sends new connections to the host's API server.
     DrainHost {
-        /// The host's id.
         host_id: u64,
-        /// The revision of the spec that has them.
+        /// The spec revision that is being rolled out.
         revision: u64,
     },
-    /// A host takes other arguments, or its turn with them ends.
+    /// Switches a host to the new arguments, or completes its turn in the rollout.
     StepArguments {
-        /// The host's id.
         host_id: u64,
-        /// The revision of the spec that has them.
+        /// The spec revision that is being rolled out.
         revision: u64,
-        /// It runs with them: the next host may take them. Else it is to take them now.
+        /// If true, the host runs with the new arguments and the next host may begin. If false, the host must switch to them now.
         keep: bool,
     },
-    /// From now on a host is on its way out, as an operation in the journal. Gives the operation's id.
+    /// Starts an operation that removes a host. Returns the operation's id.
     StartRemoval {
-        /// The host.
         host_name: String,
-        /// Also if fewer faults are borne afterwards; the leader judges that before it proposes.
+        /// Allows a removal that reduces fault tolerance. The leader checks this before it proposes the entry.
         forced: bool,
-        /// The host itself asked for it: the journal calls that leaving.
+        /// The host requested its own removal, which the journal records as `leave`.
         leaves: bool,
     },
-    /// A removal that is not past its point of no return is given up: the host stays.
-    AbortRemoval {
-        /// Its operation.
-        operation: u64,
-    },
+    /// Aborts a removal that is not past its point of no return. The host remains a member.
+    AbortRemoval { operation: u64 },
     /// Stores a sealed secret, or deletes it if nothing is sealed.
     SetSecret(SealedSecret),
     /// A full backup has reached a target.
     RecordBackup(BackupRecord),
-    /// A drill has ended.
+    /// A drill has finished.
     RecordDrill(DrillRecord),
     /// Changes which data the hosts' etcd members use, for a restore on a running cluster.
-    StepRestore {
-        /// The restore's id.
-        operation: u64,
-        /// What to do.
-        step: RestoreStep,
-    },
+    StepRestore { operation: u64, step: RestoreStep },
     /// The cluster that is about to be created is restored from a backup.
     RecordOrigin {
         /// The earlier cluster.
@@ -137,58 +114,48 @@ pub enum Command {
         /// Its join tokens that are still usable.
         tokens: Vec<AddToken>,
     },
-    /// A host goes on alone: all others were lost for good. Gives the operation's id.
+    /// Reduces the cluster to one host after the permanent loss of all others. Returns the operation's id.
     Recover(Recover),
-    /// A host that has left everything else loses its record.
-    FinishRemoval {
-        /// The host's id.
-        host_id: u64,
-    },
-    /// Raises the cluster's feature level; a level that is not higher changes nothing. Gives the cluster's level.
+    /// Deletes a host's record as the last step of its removal.
+    FinishRemoval { host_id: u64 },
+    /// Raises the cluster's feature level; a level that is not higher changes nothing. Returns the cluster's level.
     RaiseFeatureLevel {
-        /// The new level.
         level: u32,
         /// The hosts that support it. Refused if the cluster has any other host.
         host_ids: Vec<u64>,
     },
-    /// Opens an operation with parameters, unless another of its kind is running. Gives its id.
+    /// Opens an operation with parameters, unless another of its kind is running. Returns its id.
     BeginOperation {
-        /// What it does.
         kind: OperationKind,
         /// The host that it is limited to; empty: all hosts.
         host_name: String,
-        /// What its kind needs to know.
+        /// Parameters specific to the kind.
         params: BTreeMap<String, String>,
     },
-    /// Moves an operation that goes from host to host on to its next step.
+    /// Advances a rolling operation to its next step.
     AdvanceOperation(Advance),
     /// Pauses or resumes an operation.
     PauseOperation {
-        /// Its id.
         operation: u64,
-        /// False: it resumes.
+        /// False resumes the operation.
         paused: bool,
     },
     /// The leader pauses an operation that cannot continue without an operator, and ends its host's turn.
     HaltOperation {
-        /// Its id.
         operation: u64,
         /// The step that begins with the pause; empty: none does.
         step: String,
-        /// What the operator has to know.
+        /// The explanation for the operator.
         why: String,
     },
-    /// A step of an upgrade. Gives the operation's id.
+    /// A step of an upgrade. Returns the operation's id.
     Upgrade(UpgradeCommand),
-    /// A step of a rotation. Gives the operation's id.
+    /// A step of a rotation. Returns the operation's id.
     Keys(KeyCommand),
     /// Grants a key remote access.
     AddUser(crate::state::User),
-    /// Ends a user's access.
-    RevokeUser {
-        /// The user.
-        name: String,
-    },
+    /// Revokes a user's access.
+    RevokeUser { name: String },
 }
 
 /// See [`Command::Upgrade`].
@@ -196,7 +163,7 @@ pub enum Command {
 pub enum UpgradeCommand {
     /// Begins an upgrade, or resumes the same one.
     Begin {
-        /// What the spec names.
+        /// The release in the current spec.
         from: Release,
         /// The target.
         to: Release,
@@ -227,7 +194,7 @@ pub enum KeyCommand {
         /// Each under the name of the key that it replaces.
         next: Vec<SealedSecret>,
     },
-    /// Opens an operation for keys whose rotation has lost its own.
+    /// Opens a new operation for an unfinished rotation that no longer has one.
     Resume,
     /// The new keys become active.
     Switch {
@@ -260,7 +227,7 @@ pub enum KeyCommand {
 pub enum RestoreStep {
     /// The hosts set their data aside, and one starts etcd with the restored data.
     Switch,
-    /// The restored data is served from now on. There is no way back.
+    /// The restored data is served from now on. This cannot be undone.
     Commit,
     /// The hosts return to the data that they had before the switch.
     RollBack,
@@ -276,7 +243,6 @@ impl RestoreStep {
         }
     }
 
-    /// The step of that name.
     pub fn parse(name: &str) -> Option<Self> {
         let all = [Self::Switch, Self::Commit, Self::RollBack];
         all.into_iter().find(|step| step.as_str() == name)
@@ -286,11 +252,10 @@ impl RestoreStep {
 /// See [`Command::AdvanceOperation`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Advance {
-    /// The operation's id.
     pub operation: u64,
     /// The number of steps in its journal when the leader planned this. Refused if it has another number by now.
     pub from: u64,
-    /// The step that begins; empty: the present one only ends.
+    /// The step that begins; if empty, the current step finishes without a successor.
     pub step: String,
     /// The host whose turn it is from now on.
     pub cursor: Option<u64>,
@@ -310,13 +275,11 @@ pub struct CreateCluster {
     pub name: String,
     /// The spec as validated, revision 1.
     pub spec_yaml: String,
-    /// The first host's name.
     pub host_name: String,
-    /// The first host's address.
     pub address: IpAddr,
     /// SHA-256 of the first agent's public key, in hexadecimal.
     pub key_pin: String,
-    /// Authorities with sealed keys.
+    /// CAs with sealed keys.
     pub authorities: Vec<SealedAuthority>,
     /// Other secrets, sealed.
     pub secrets: Vec<SealedSecret>,
@@ -338,20 +301,18 @@ pub struct ChangeFiles {
 /// See [`Command::Recover`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recover {
-    /// The host that goes on.
+    /// The surviving host.
     pub host_id: u64,
     /// The lease's new key, which no other host has.
     pub lease_key: SealedSecret,
 }
 
-/// An authority's certificate and its private key, encrypted with the cluster's sealing key.
+/// A CA's certificate and its private key, encrypted with the cluster's sealing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedAuthority {
     /// `khactl-ca`, `kubernetes`, `front-proxy`, `etcd`.
     pub name: String,
-    /// Its certificate.
     pub certificate_pem: String,
-    /// Its key, sealed.
     pub sealed_key: Vec<u8>,
 }
 
@@ -360,7 +321,6 @@ pub struct SealedAuthority {
 pub struct SealedSecret {
     /// `service-account`, `lease-key`.
     pub name: String,
-    /// The secret, sealed.
     pub sealed: Vec<u8>,
     /// The public half of a key pair; empty for a plain secret.
     pub public_pem: String,
@@ -371,9 +331,7 @@ pub struct SealedSecret {
 pub struct AdmitHost {
     /// The token that admits it.
     pub token_id: String,
-    /// Its name.
     pub host_name: String,
-    /// Its own address.
     pub address: IpAddr,
     /// SHA-256 of its agent's public key, in hexadecimal: the same key with the same token
     /// is a resumption.
@@ -387,7 +345,7 @@ pub struct AddToken {
     pub id: String,
     /// Hash of the secret; the secret itself is stored nowhere.
     pub secret_hash: Vec<u8>,
-    /// What the host becomes.
+    /// The role of the joining host.
     pub role: Role,
     /// The only host that may use it; `None`: any.
     pub host_name: Option<String>,
@@ -400,36 +358,34 @@ pub struct AddToken {
 /// See [`Command::SetEtcdStage`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetEtcdStage {
-    /// The host.
     pub host_name: String,
-    /// Its member's stage.
     pub stage: EtcdStage,
     /// etcd's id of the member; 0 while it is not known.
     pub member_id: u64,
     /// `name=url,…` for the member's first start; kept when empty.
     pub initial_cluster: String,
-    /// Its data directory has been in service: from now on an empty one is a loss.
+    /// The member has run with its data directory, so an empty directory now means data loss.
     pub started: bool,
 }
 
-/// The step of an init after which the cluster is there: hosts may join it, and the agent goes on without the command.
+/// The init step after which the cluster exists: hosts may join, and the agent completes the init without the CLI.
 pub const INIT_ON_RECORD: &str = "record";
 
 /// What an operation does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OperationKind {
-    /// Makes the first host.
+    /// Bootstraps the first host.
     Init,
     /// Adds a host.
     Join,
-    /// Takes a host out.
+    /// Removes a host.
     Remove,
-    /// The same, asked for by the host itself.
+    /// Removes a host at its own request.
     Leave,
-    /// Lets one host go on alone.
+    /// Reduces the cluster to one surviving host.
     Recover,
-    /// Gives components other arguments, host by host.
+    /// Changes component arguments, host by host.
     Rollout,
     /// Restarts a component, host by host.
     Restart,
@@ -446,7 +402,6 @@ pub enum OperationKind {
 }
 
 impl OperationKind {
-    /// Every kind.
     pub const ALL: [Self; 12] = [
         Self::Init,
         Self::Join,
@@ -480,23 +435,22 @@ impl OperationKind {
         }
     }
 
-    /// The kind of that name.
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|k| k.as_str() == name)
     }
 }
 
-/// How far a step of an operation is.
+/// The progress of an operation's step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StepState {
-    /// Begun; after a crash it is begun again.
+    /// In progress; repeated after a crash.
     Started,
     /// Complete.
     Finished,
-    /// Complete, and with it the whole operation.
+    /// Complete, and the last step of the operation.
     Done,
-    /// Given up; the text says why.
+    /// Failed or aborted; the step's text has the reason.
     Failed,
 }
 
@@ -511,7 +465,6 @@ impl StepState {
         }
     }
 
-    /// The state of that name.
     pub fn parse(name: &str) -> Option<Self> {
         [Self::Started, Self::Finished, Self::Done, Self::Failed]
             .into_iter()

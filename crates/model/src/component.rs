@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// A supervised process, in the order in which people name them.
+/// A supervised process. The variants are in display order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ComponentName {
@@ -11,16 +11,12 @@ pub enum ComponentName {
     Khavip,
     /// The etcd member of this host.
     Etcd,
-    /// kube-apiserver.
     KubeApiserver,
-    /// kube-controller-manager.
     KubeControllerManager,
-    /// kube-scheduler.
     KubeScheduler,
 }
 
 impl ComponentName {
-    /// Every component.
     pub const ALL: [Self; 5] = [
         Self::Khavip,
         Self::Etcd,
@@ -29,7 +25,7 @@ impl ComponentName {
         Self::KubeScheduler,
     ];
 
-    /// The program's name in the bundle, the log's and the process record's.
+    /// The name of the binary in the bundle, of its log and of its process record.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Khavip => "khavip",
@@ -40,7 +36,6 @@ impl ComponentName {
         }
     }
 
-    /// The component of that name.
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|c| c.as_str() == name)
     }

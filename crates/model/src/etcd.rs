@@ -1,4 +1,4 @@
-//! What a host's etcd member says of itself.
+//! The status of a host's etcd member.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +11,6 @@ pub const CORRUPT: &str = "CORRUPT";
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EtcdHealth {
-    /// etcd's version.
     pub version: String,
     /// The member is etcd's leader.
     pub is_leader: bool,
@@ -25,7 +24,6 @@ pub struct EtcdHealth {
     pub db_bytes: u64,
     /// The part of it that a defragmentation keeps.
     pub used_bytes: u64,
-    /// The quota.
     pub quota_bytes: u64,
     /// The free space of the file system.
     pub free_bytes: u64,
@@ -70,7 +68,7 @@ impl EtcdAlarm {
     }
 }
 
-/// How a member's turn in a defragmentation ended.
+/// The result of defragmenting one member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Defragmented {
     /// The operation's id.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// A host has acquired the VIP. The duration is the time since its predecessor was last heard.
+/// A host has acquired the VIP. The duration is the time since the last message from the previous holder.
 pub const VIP_ACQUIRED: &str = "vip-acquired";
 /// A host no longer holds the VIP.
 pub const VIP_RELEASED: &str = "vip-released";
@@ -12,7 +12,7 @@ pub const LEADER_ELECTED: &str = "leader-elected";
 pub const AGENT_STARTED: &str = "agent-started";
 /// A component has exited unexpectedly.
 pub const COMPONENT_EXITED: &str = "component-exited";
-/// A component serves again. The duration is how long it did not.
+/// A component is ready again. The duration is its downtime.
 pub const COMPONENT_READY: &str = "component-ready";
 /// A problem of `khactl status` has lasted long enough for an alert.
 pub const PROBLEM: &str = "problem";
@@ -29,7 +29,6 @@ pub const DENIED: &str = "denied";
 /// Audit: a change of the cluster state.
 pub const WRITE: &str = "write";
 
-/// Something that happened.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Event {
@@ -43,7 +42,7 @@ pub struct Event {
     pub message: String,
     /// Why, if known.
     pub cause: String,
-    /// Who asked for it, if anybody did.
+    /// The requester, if any.
     pub actor: String,
     /// How long it took or lasted.
     pub duration_ms: Option<u64>,

@@ -1,5 +1,4 @@
-//! What a host knows of itself, and what it reports to the leader. Facts are observed, never
-//! decided; plans are made from them.
+//! The observed state of a host, and its report to the leader. Facts contain no decisions; they are the input of planning.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,22 +6,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::component::ComponentName;
 use crate::etcd::{Defragmented, EtcdHealth};
 
-/// Everything a plan may know of its own host. Times are milliseconds of CLOCK_BOOTTIME.
+/// The local state that a host's plan is computed from. Times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
     /// Files below khactl's directories, by path.
     pub files: BTreeMap<String, FileFact>,
-    /// Leaves with their keys present on this host, by `khactl_pki::LeafKind` name.
+    /// The certificates that this host has with their keys, by `khactl_pki::LeafKind` name.
     pub leaves: BTreeMap<String, LeafFact>,
-    /// Processes that were ever started and not forgotten.
+    /// The processes that have a record, whether running or exited.
     pub processes: BTreeMap<ComponentName, ProcessFact>,
-    /// The last lines of the log of each component that ended soon after its start, oldest first.
+    /// The last log lines of each component that exited soon after its start, oldest first.
     #[serde(default)]
     pub last_lines: BTreeMap<ComponentName, Vec<String>>,
-    /// Who had the port that such a component complained of, for people.
+    /// A description of the process that held the port that such a component could not bind.
     #[serde(default)]
     pub strangers: BTreeMap<ComponentName, String>,
-    /// What the probes of each component that is probed have come to.
+    /// The probe results of each probed component.
     pub probes: BTreeMap<ComponentName, ProbeFact>,
     /// etcd's data directory holds a member.
     pub etcd_data: bool,
@@ -38,7 +37,7 @@ pub struct Facts {
     /// The directories with data that a restore or a recovery has replaced.
     #[serde(default)]
     pub etcd_replaced: Vec<String>,
-    /// The line of etcd's last run that blames its data, if that run ended soon after its start.
+    /// The log line in which etcd reported damaged data, if its last run exited soon after the start.
     #[serde(default)]
     pub etcd_damage: Option<String>,
     /// etcd's data is marked as older than what the member has acknowledged.
@@ -50,7 +49,7 @@ pub struct Facts {
     /// The last defragmentation in which this host has done its part.
     #[serde(default)]
     pub defragmented: Option<Defragmented>,
-    /// etcd's members as this host's own member tells; `None`: it did not answer.
+    /// The member list from this host's etcd member; `None`: it did not answer.
     pub etcd_members: Option<Vec<EtcdMemberFact>>,
     /// khavip's own status; `None`: it did not answer.
     pub vip: Option<VipFact>,
@@ -59,7 +58,7 @@ pub struct Facts {
     pub health_ca: Option<HealthCaFact>,
     /// A linearizable read of the cluster state has succeeded since this boot (docs/lease.md, A8).
     pub confirmed: bool,
-    /// Hosts whose API server fails its own readiness probe, or that go down, as the leader told lately.
+    /// Hosts whose API server fails its own readiness probe, or that are shutting down, according to a recent message from the leader.
     #[serde(default)]
     pub unready: BTreeSet<u64>,
     /// The running khavip has another version than khad, and another binary has been installed since it started.
@@ -76,12 +75,12 @@ pub struct RecoveryFact {
     pub not_bumped: Option<String>,
 }
 
-/// The authorities in `balancer.health.caFile` as this host has them.
+/// The CAs in this host's `balancer.health.caFile`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HealthCaFact {
-    /// The certificates as they were when the file was last good; empty if it never was since the agent started.
+    /// The last valid content of the file; empty if it has not been valid since the agent started.
     pub pem: String,
-    /// Why the file is of no use now; empty if it is good.
+    /// Why the file is unusable now; empty if it is valid.
     pub wrong: String,
 }
 
@@ -96,7 +95,7 @@ pub struct FileFact {
     pub owner: String,
 }
 
-/// A leaf as it is on the disk.
+/// A certificate on the disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeafFact {
     /// Seconds since the Unix epoch.
@@ -112,71 +111,64 @@ pub struct LeafFact {
 /// A supervised process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessFact {
-    /// Its id; meaningless once it has ended.
+    /// Meaningless once the process has exited.
     pub pid: u32,
-    /// Whether it lives.
     pub running: bool,
-    /// Digest of everything it was started with; empty: that is not known, or not what it runs.
+    /// Digest of everything that the process was started with; empty if that is unknown or does not match the running process.
     pub digest: String,
-    /// When it was started.
     pub started_at_ms: u64,
-    /// Clock ticks between boot and its start, as the kernel tells; with the id they name the process.
+    /// The start time in kernel clock ticks since boot. Together with the PID, it identifies the process.
     #[serde(default)]
     pub start_ticks: u64,
-    /// How it ended.
     pub exit: Option<ExitFact>,
-    /// How it, or the one before it, last ended.
+    /// The latest exit of this process or of its predecessor.
     #[serde(default)]
     pub last_exit: Option<ExitFact>,
-    /// Consecutive ends within [`STABLE_MS`] of the start; a stable run sets it to 0.
+    /// Consecutive exits within [`STABLE_MS`] of the start; a stable run resets it to 0.
     pub quick_exits: u32,
-    /// All ends of this component that nobody had asked for.
     #[serde(default)]
     pub mishaps: MishapsFact,
 }
 
-/// Ends of a component that nobody had asked for, since its host's boot, however long it had run before each.
+/// The unexpected exits of a component since the host booted, regardless of how long each process had run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MishapsFact {
-    /// How many.
     pub ends: u32,
-    /// How the last one was: `exit code 1`, `signal 9`, or in words.
+    /// The last exit: `exit code 1`, `signal 9`, or a description.
     pub last: String,
 }
 
-/// A run of that length makes the next end the first one again.
+/// A run of this length resets the count of quick exits.
 pub const STABLE_MS: u64 = 60_000;
 
-/// How a process ended that khavip killed, as no majority of the lease's members answered its host.
+/// The exit reason of a process that khavip killed because its host lost contact with a majority of the lease's members.
 pub const FENCED: &str = "signal 9 by khavip: this host was cut off";
 
-/// How a process ended.
+/// How a process exited.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitFact {
-    /// When.
     pub at_ms: u64,
     /// `exit code 1`, `signal 9`, `unknown (adopted)`, [`FENCED`], or why it could not be started.
     pub how: String,
 }
 
-/// What the probes of a component have come to.
+/// The combined result of a component's probes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeFact {
-    /// Whether it serves.
     pub ready: bool,
-    /// Why not.
+    /// Why the component is not ready.
     pub detail: String,
-    /// Why it passes for hung, or for never coming up; `None`: it does not.
+    /// Why the component is considered hung or unable to start; `None` if it is neither.
     #[serde(default)]
     pub hung: Option<String>,
-    /// Since when it does, in milliseconds of CLOCK_BOOTTIME; of no meaning while it does not.
+    /// When `hung` was set, in milliseconds of CLOCK_BOOTTIME; meaningless while it is `None`.
     #[serde(default)]
     pub hung_since_ms: u64,
-    /// It has served, or has run for long enough to, and its readiness probe has failed since as often in a row as its
-    /// threshold says. Unlike what is not ready, this is never a process that is not known yet.
+    /// The readiness probe has reached its failure threshold after the component was ready, or had enough time to become ready. Unlike
+    /// `!ready`, this excludes a process whose state is not known yet.
     #[serde(default)]
     pub failing: bool,
-    /// Why its liveness probe fails, which has never passed and is not acted on: what serves is alive.
+    /// The error of a liveness probe that has never passed. It causes no restart, because a component that serves is alive.
     #[serde(default)]
     pub doubted: Option<String>,
 }
@@ -188,19 +180,18 @@ pub struct EtcdMemberFact {
     pub id: u64,
     /// Its name; empty until it has been started.
     pub name: String,
-    /// Where it meets the others.
     pub peer_urls: Vec<String>,
-    /// Without a vote.
+    /// The member does not vote.
     pub learner: bool,
 }
 
-/// What khavip says of itself.
+/// The status that khavip reports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipFact {
     /// khavip's version.
     #[serde(default)]
     pub version: String,
-    /// Digest of the feed it works with; empty before the first.
+    /// Digest of the pushed configuration that khavip uses; empty before the first push.
     pub fed: String,
     /// The host that it believes to hold the VIP.
     pub holder: Option<u64>,
@@ -210,7 +201,7 @@ pub struct VipFact {
     pub epoch: u64,
     /// The fence it has recorded (docs/lease.md, A9).
     pub fence: u64,
-    /// Ready and past its silence (docs/lease.md, A8, M3).
+    /// Ready, and past the silent period after its start (docs/lease.md, A8, M3).
     pub ready: bool,
     /// Its backends: host name and whether it is healthy.
     pub backends: Vec<(String, bool)>,
@@ -221,25 +212,23 @@ pub struct VipFact {
     pub realtime: bool,
     /// Its memory is locked.
     pub locked: bool,
-    /// What hinders it.
     pub problems: Vec<VipProblem>,
-    /// It can serve: it may become the holder.
+    /// The host can serve, and is therefore eligible to hold the VIP.
     #[serde(default)]
     pub fit: bool,
-    /// Why it does not hold the VIP, for people; empty while it does.
+    /// Why this host does not hold the VIP, as text; empty while it does.
     #[serde(default)]
     pub reason: String,
-    /// What of the kernel enforces the lease.
+    /// The kernel mechanism that enforces the lease.
     #[serde(default)]
     pub gate: GateFact,
-    /// What it measures all the time.
     #[serde(default)]
     pub measured: VipMeasured,
-    /// Processes of its host that it has confirmed to kill within the fence's time when no majority of the lease's members
-    /// answers it (docs/fence.md).
+    /// The local processes that khavip has confirmed it will kill within the fence timeout if it loses contact with a majority of the
+    /// lease's members (docs/fence.md).
     #[serde(default)]
     pub fenced_components: Vec<FencedComponent>,
-    /// When it last killed one for that, in milliseconds of CLOCK_BOOTTIME; 0: never since it was started.
+    /// When khavip last fenced a process, in milliseconds of CLOCK_BOOTTIME; 0: never since it was started.
     #[serde(default)]
     pub fenced_at_ms: u64,
     /// When it last acquired the VIP, in milliseconds of CLOCK_BOOTTIME; 0: never since it was started.
@@ -247,87 +236,79 @@ pub struct VipFact {
     pub acquired_at_ms: u64,
 }
 
-/// What hinders khavip.
+/// A problem that khavip reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipProblem {
     /// `KHA…`
     pub code: String,
-    /// For people.
     pub text: String,
 }
 
-/// A process that does not outlive its host's contact with a majority.
+/// A process that is killed when its host loses contact with a majority.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FencedComponent {
-    /// Which component.
     pub name: ComponentName,
-    /// Its process' id.
     pub pid: u32,
-    /// Clock ticks between boot and its start; with the id they name the process.
+    /// The start time in kernel clock ticks since boot. Together with the PID, it identifies the process.
     pub start_ticks: u64,
-    /// The holder of the component's Lease that was seen while this process ran: it is this process, or one of the same
-    /// machine that ended before it. `None`: no such holder was seen.
+    /// The holder of the component's Lease that was observed while this process ran: either this process or an earlier one on the same
+    /// machine. `None`: no such holder was observed.
     #[serde(default)]
     pub identity: Option<String>,
 }
 
-/// What of the kernel holds back the VIP's packets while a host has no right to them.
+/// The kernel mechanism that blocks the VIP's packets while the host does not hold the lease.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GateFact {
-    /// `bpf`, `nft` or `none`; empty while khavip has not told.
+    /// `bpf`, `nft` or `none`; empty until khavip has reported it.
     pub kind: String,
-    /// Why it is not `bpf`, for people.
+    /// Why `bpf` is not used.
     pub reason: String,
 }
 
-/// What khavip measures and counts all the time: how short a lease the host bears, and who speaks to it that should not.
+/// khavip's continuous measurements. They show the shortest lease that the host supports, and any unauthorized lease traffic.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipMeasured {
-    /// How much later than asked for the lease thread woke up: ninety-nine of a hundred times at the most, in
-    /// microseconds.
+    /// The 99th percentile of the lease thread's wake-up delay, in microseconds.
     pub lateness_us_p99: u32,
-    /// The same, the worst.
+    /// The maximum of that delay.
     pub lateness_us_max: u32,
     /// The other members.
     pub peers: Vec<VipPeerFact>,
-    /// Datagrams that were none of this cluster's lease, or not authentic, since khavip was started.
+    /// Datagrams since khavip started that did not belong to this cluster's lease or failed authentication.
     #[serde(default)]
     pub refused: u64,
-    /// Authentic ones that had arrived before, since then.
+    /// Duplicates of authentic datagrams since khavip started.
     #[serde(default)]
     pub replayed: u64,
 }
 
-/// Another member of the lease, as khavip hears it.
+/// khavip's measurements of another member of the lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipPeerFact {
-    /// The host.
     pub host_id: u64,
-    /// From a question to its answer, half of them at the most, in microseconds; 0 while there was none.
+    /// The median round-trip time in microseconds; 0 without samples.
     pub rtt_us_p50: u32,
-    /// The same, the worst.
+    /// The maximum round-trip time.
     pub rtt_us_max: u32,
-    /// Since it was heard last, in milliseconds; the greatest number if it never was.
+    /// Milliseconds since the peer's last datagram; `u32::MAX` if none has arrived.
     pub silent_ms: u32,
 }
 
-/// What a host tells the leader, about once a second and at every change.
+/// The report that a host sends to the leader, about once a second and at every change.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostReport {
-    /// The host.
     pub host_id: u64,
     /// khad's version.
     pub version: String,
-    /// What the machine calls itself: identities of components begin with it.
+    /// The machine's hostname, which is the prefix of its components' leader election identities.
     #[serde(default)]
     pub machine: String,
-    /// Its components.
     pub components: Vec<ComponentReport>,
-    /// Its khavip.
     pub vip: Option<VipFact>,
     /// What is wrong on the host apart from its components.
     pub problems: Vec<crate::status::Problem>,
-    /// What is worth knowing about the host and is no fault.
+    /// Notes about the host that are not faults.
     #[serde(default)]
     pub advisories: Vec<crate::status::Problem>,
     /// [`Facts::etcd_generation`]
@@ -342,21 +323,21 @@ pub struct HostReport {
     /// On the host that takes the backups: up to when changes have reached a target, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub shipped_until_ms: Option<i64>,
-    /// Its leaves and when they end, in seconds since the Unix epoch.
+    /// The expiry time of each certificate, in seconds since the Unix epoch.
     pub certificates: BTreeMap<String, i64>,
     /// The revision of the spec whose arguments its components are to run with; 0: the newest.
     #[serde(default)]
     pub arguments: u64,
-    /// Its API server fails its own readiness probe ([`ProbeFact::failing`]), or the host goes down.
+    /// Its API server fails its own readiness probe ([`ProbeFact::failing`]), or the host is shutting down.
     #[serde(default)]
     pub unready: bool,
-    /// Its disk is too full for the consensus store: it hears the leader and takes no change.
+    /// The disk is too full for the Raft store: the host receives heartbeats but accepts no entries.
     #[serde(default)]
     pub full: bool,
     /// The highest feature level that its agent supports.
     #[serde(default)]
     pub feature_level: u32,
-    /// The restarts that it had been told of when it made this report: [`crate::state::Host::restarts`].
+    /// The restart requests that the host had received when it made this report: [`crate::state::Host::restarts`].
     #[serde(default)]
     pub restarts: BTreeMap<ComponentName, u64>,
     /// The components that still run with earlier arguments or keys, and restart in the host's next turn. Empty from older agents.
@@ -385,67 +366,59 @@ pub struct HostReport {
     pub etcd_differs: bool,
 }
 
-/// How a component of a host is.
+/// The status of one component on a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComponentReport {
-    /// Which one.
     pub name: ComponentName,
-    /// How it is.
     pub state: ComponentState,
     /// Why it is not ready.
     pub detail: String,
-    /// Its process.
     pub pid: Option<u32>,
-    /// Consecutive quick ends.
+    /// Consecutive exits soon after the start.
     pub quick_exits: u32,
     /// How long its process has run, in milliseconds; 0 while none does.
     #[serde(default)]
     pub ran_ms: u64,
-    /// How it last ended, if that was soon after its start.
+    /// The last exit, if it happened soon after the start.
     #[serde(default)]
     pub crash: Option<CrashFact>,
-    /// All its ends that nobody had asked for.
     #[serde(default)]
     pub mishaps: MishapsFact,
 }
 
-/// How a component last ended, while that is of interest.
+/// A recent crash of a component.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CrashFact {
-    /// `exit code 1`, `signal 9`, or in words.
+    /// `exit code 1`, `signal 9`, or a description.
     pub how: String,
-    /// Consecutive ends soon after the start.
+    /// Consecutive exits soon after the start.
     pub ends: u32,
-    /// It ends again and again: a crash loop.
+    /// The component is in a crash loop.
     pub looping: bool,
-    /// Why, as far as it can be told.
+    /// The cause, if it could be determined.
     pub cause: Option<CauseFact>,
     /// The last twenty lines of its log, oldest first.
     pub last_lines: Vec<String>,
 }
 
-/// Why a process probably ended.
+/// The probable cause of an exit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CauseFact {
     /// `KHA…`
     pub code: String,
-    /// For people.
     pub text: String,
-    /// What to do.
     pub advice: String,
 }
 
-/// How a component is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ComponentState {
-    /// It serves.
     Ready,
-    /// It runs and does not serve yet, or no longer.
+    /// Running, but not ready yet or no longer ready.
     Starting,
-    /// What it needs is not there yet.
+    /// Waiting for a prerequisite.
     Waiting,
-    /// It ended and is started again after a while.
+    /// Exited, and will be restarted after a delay.
     BackOff,
     /// This host does not run it.
     Absent,

@@ -1,32 +1,32 @@
-//! The Lease with which kube-controller-manager or kube-scheduler says who of them leads.
+//! The Lease that kube-controller-manager or kube-scheduler uses for leader election.
 
 use crate::component::ComponentName;
 
-/// Where these Leases are.
+/// The namespace of these Leases.
 pub const NAMESPACE: &str = "kube-system";
 
-/// The components that elect a leader by a Lease, which has their own name.
+/// The components that use leader election. Each Lease is named after its component.
 pub const ELECTING: [ComponentName; 2] = [
     ComponentName::KubeControllerManager,
     ComponentName::KubeScheduler,
 ];
 
-/// What a Lease said when it was read. Its times are of other hosts' wall clocks: they are compared for being the same,
-/// and never with any clock.
+/// The content of a Lease when it was read. Its timestamps come from other hosts' wall clocks, so they are compared only for equality,
+/// never with a clock.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaderLease {
     /// Changes with every write.
     pub resource_version: String,
-    /// Who leads, as HOSTNAME_UUID; empty: nobody.
+    /// The leader, as HOSTNAME_UUID; empty if there is none.
     pub holder: String,
     /// When the holder last renewed it, as written.
     pub renewed: String,
-    /// The API server elects (coordinated leader election): it has a strategy.
+    /// The Lease has a strategy, so the API server picks the leader (coordinated leader election).
     pub coordinated: bool,
 }
 
 impl LeaderLease {
-    /// The machine's name in the holder's identity; `None`: nobody leads, or the identity is of another form.
+    /// The hostname in the holder's identity; `None` if there is no holder or the identity has another format.
     pub fn holder_host(&self) -> Option<&str> {
         let (host, rest) = self.holder.rsplit_once('_')?;
         (!host.is_empty() && !rest.is_empty()).then_some(host)

@@ -1,5 +1,5 @@
-//! The nouns of khactl: the declared cluster, its replicated state, what hosts report, and
-//! the timing they share. No async, no IO, no clock: time is an argument.
+//! The data model of khactl: the cluster spec, the replicated state, host reports and shared timing. No async, no IO, no clock: time is
+//! an argument.
 
 pub mod carried_keys;
 pub mod command;
@@ -17,5 +17,5 @@ pub mod state;
 pub mod status;
 pub mod upgrade_plan;
 
-/// Where agents listen (TCP) and leases are kept (UDP).
+/// The port of the agents' API (TCP) and of the lease protocol (UDP).
 pub const AGENT_PORT: u16 = 9443;

@@ -28,7 +28,6 @@ pub struct ObjectRef {
     pub kind: String,
     /// As in the manifest. Empty means `default` for a namespaced kind.
     pub namespace: String,
-    /// Its name.
     pub name: String,
 }
 
@@ -73,7 +72,6 @@ impl fmt::Display for ObjectRef {
 pub struct Payload(Arc<str>);
 
 impl Payload {
-    /// The text.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -168,10 +166,9 @@ pub enum ManifestCommand {
         upload: String,
         /// Counts from 0.
         index: u32,
-        /// The chunk.
         chunk: Payload,
     },
-    /// Makes an upload the content of a set. Gives the set's revision.
+    /// Makes an upload the content of a set. Returns the set's revision.
     Activate(Activate),
     /// Drops retired objects that are gone or released, and a deleted set with its last one.
     Forget {
@@ -179,7 +176,6 @@ pub enum ManifestCommand {
         name: String,
         /// The revision that was pruned. Nothing is dropped if the set has changed since.
         revision: u64,
-        /// The objects.
         objects: Vec<ObjectRef>,
     },
 }
@@ -205,13 +201,13 @@ pub struct Activate {
     pub based_on: u64,
 }
 
-/// What became of an object.
+/// The result of applying or pruning an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ObjectState {
     /// It is as the set declares it.
     Applied,
-    /// It has not been tried, or the error may pass by itself.
+    /// Not tried yet, or failed with an error that may be transient.
     Pending,
     /// The API server rejects it. It is still retried.
     Failed,
@@ -248,10 +244,8 @@ impl ObjectState {
 /// An object in `khactl manifests list`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ObjectStatus {
-    /// Which one.
     #[serde(flatten)]
     pub object: ObjectRef,
-    /// What became of it.
     pub state: ObjectState,
     /// Why; empty if there is nothing to explain.
     pub detail: String,
@@ -260,9 +254,7 @@ pub struct ObjectStatus {
 /// A set in `khactl manifests list`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetStatus {
-    /// Its name.
     pub name: String,
-    /// Its revision.
     pub revision: u64,
     /// `applied`, `pending`, `failed`, `deleting` or `deleted`.
     pub state: String,

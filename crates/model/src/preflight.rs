@@ -1,22 +1,21 @@
-//! What a host shows of itself before it runs a control plane, and what hosts show of the paths between them. Facts
-//! are observed by `khactl_host` and judged by `khactl_plan`; nothing here says whether they are good.
+//! The input of preflight checks: facts about a host, and about the network paths between hosts. `khactl_host` collects them and
+//! `khactl_plan` evaluates them.
 
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// The cgroups that components could have.
+/// The cgroup support available to components.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CgroupFacts {
     /// Where the unified hierarchy is mounted; `None`: it is not.
     pub unified: Option<String>,
-    /// Directories can be made there.
+    /// Directories can be created in the hierarchy.
     pub writable: bool,
     /// The controllers that the unified hierarchy has.
     pub controllers: BTreeSet<String>,
 }
 
-/// A place to which memory is moved when it runs short.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SwapArea {
     /// The device or file.
@@ -25,75 +24,70 @@ pub struct SwapArea {
     pub kib: u64,
 }
 
-/// Who keeps this host's clock right, and how well.
+/// The state of time synchronization on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClockFacts {
-    /// The programs that do so and run, such as `chronyd`.
+    /// The running time services, such as `chronyd`.
     pub services: BTreeSet<String>,
-    /// What the kernel says; `None`: it was not permitted to ask.
+    /// The kernel's clock status; `None` without permission to query it.
     pub kernel: Option<KernelClock>,
-    /// The most by which chrony may slew the clock as it is configured, in millionths; `None`: chrony is not configured.
+    /// chrony's configured maximum slew rate, in parts per million; `None`: chrony is not configured.
     pub chrony_slew_ppm: Option<u32>,
 }
 
 /// The kernel's own view of its clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KernelClock {
-    /// Somebody keeps telling it the time.
+    /// A time service keeps the clock synchronized.
     pub synchronized: bool,
-    /// The greatest error that it believes in, in microseconds.
+    /// The estimated maximum error, in microseconds.
     pub error_us: u64,
-    /// By how much it runs quicker than its hardware now, in millionths.
+    /// How much faster than its hardware the clock runs now, in parts per million.
     pub rate_ppm: i64,
 }
 
-/// How long writes take until the disk has them.
+/// The latency of synced writes, in microseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SyncFacts {
-    /// The directory in which it was tried.
+    /// The directory that was measured.
     pub directory: String,
-    /// It lies in memory: nothing in it is there after a power cut.
+    /// The file system is in memory, so its content does not survive a power cut.
     pub volatile: bool,
     /// How many writes were measured.
     pub writes: u32,
-    /// Half of them took as long at the most, in microseconds.
     pub p50_us: u64,
-    /// Ninety-nine of a hundred, in microseconds.
     pub p99_us: u64,
-    /// The slowest, in microseconds.
     pub max_us: u64,
 }
 
-/// What the resolver says of a name.
+/// The result of resolving a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NameFacts {
-    /// The name.
     pub name: String,
-    /// It is this host's own.
+    /// The name is this host's own.
     pub own: bool,
-    /// What came.
     pub answer: NameAnswer,
 }
 
 /// An answer of the resolver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NameAnswer {
-    /// These addresses; one at the least.
+    /// At least one address.
     Addresses(BTreeSet<IpAddr>),
-    /// None, and why, for people.
+    /// No address, with the reason.
     Nothing(String),
-    /// Nothing within that many milliseconds.
+    /// Timed out after this many milliseconds.
     Late(u64),
 }
 
-/// What other programs of the same kind have left on a host.
+/// Leftovers of other control plane tools on a host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Leftovers {
-    /// The pods that a kubelet would run from files, by file name without its ending.
+    /// Static Pod manifests, by file name without the extension.
     pub static_pods: BTreeSet<String>,
     /// An etcd member's data where kubeadm puts it.
     pub etcd_data: Option<String>,
-    /// Other programs that make a control plane, or stand before one.
+    /// Other software that runs a control plane or sits in front of one.
     pub programs: BTreeMap<OtherProgram, Presence>,
     /// A kubelet runs without `--node-ip`: it chooses among the host's addresses by itself.
     pub kubelet_chooses_address: bool,
@@ -101,14 +95,14 @@ pub struct Leftovers {
     pub addresses: BTreeMap<String, BTreeSet<IpAddr>>,
 }
 
-/// A program that does what khactl does, or runs what does.
+/// Software whose function overlaps with khactl's, or that runs such software.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OtherProgram {
     /// Runs static pods: kubeadm's control plane, or kube-vip.
     Kubelet,
-    /// A control plane in one program.
+    /// A control plane in one binary.
     K3s,
-    /// The same.
+    /// A control plane in one binary.
     Rke2,
     /// Holds floating addresses.
     Keepalived,
@@ -117,7 +111,6 @@ pub enum OtherProgram {
 }
 
 impl OtherProgram {
-    /// All of them.
     pub const ALL: [Self; 5] = [
         Self::Kubelet,
         Self::K3s,
@@ -126,7 +119,6 @@ impl OtherProgram {
         Self::Haproxy,
     ];
 
-    /// Its name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Kubelet => "kubelet",
@@ -149,12 +141,12 @@ impl OtherProgram {
     }
 }
 
-/// How much a program is there.
+/// Whether a service is running or enabled.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Presence {
-    /// It runs now, in this host's network.
+    /// Running in this host's network namespace.
     pub running: bool,
-    /// It starts with the host.
+    /// Starts at boot.
     pub enabled: bool,
 }
 
@@ -163,61 +155,57 @@ pub struct Presence {
 pub struct UserFacts {
     /// Each account's user id, by its name; `None`: there is no such account.
     pub ids: BTreeMap<String, Option<u32>>,
-    /// What keeps khad from making one, for people; `None`: nothing does.
+    /// What prevents khad from creating an account, if anything.
     pub hindrance: Option<String>,
 }
 
-/// What a bundle says that it holds.
+/// The versions that a bundle declares.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BundleVersions {
-    /// Its directory.
     pub directory: String,
-    /// Of Kubernetes.
     pub kubernetes: String,
-    /// Of etcd.
     pub etcd: String,
-    /// Each program's own.
+    /// The version of each binary.
     pub programs: BTreeMap<String, String>,
 }
 
-/// How one host reaches another; it travels from the host that tried to the one that was asked.
+/// The result of probing one host from another. The probing host sends it to the host that handles the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PathFacts {
-    /// The host that tried.
+    /// The probing host.
     pub from: String,
-    /// The host that was tried: its name, or its address before there is a cluster.
+    /// The probed host: its name, or its address before there is a cluster.
     pub to: String,
-    /// Its address.
     pub address: IpAddr,
     /// The TCP ports that were tried.
     pub ports: BTreeMap<u16, PortAnswer>,
-    /// Packets as large as the interface takes them, that nobody on the way may cut.
+    /// The result for packets of the interface's MTU that must not be fragmented.
     pub full_size: FullSize,
-    /// The slowest of some small packets, there and back, in microseconds; `None`: none came back, or none was tried.
+    /// The longest round trip of several small packets, in microseconds; `None`: none was sent or answered.
     #[serde(default)]
     pub round_trip_us: Option<u32>,
-    /// What became of a datagram to the port of the lease; `None`: none was sent.
+    /// The result of sending a datagram to the lease port; `None`: none was sent.
     #[serde(default)]
     pub datagram: Option<PortAnswer>,
-    /// How long the lease's datagrams from there have not come, in milliseconds; `None`: none are to come.
+    /// Milliseconds since the last lease datagram from the probed host; `None`: none are expected.
     pub lease_silent_ms: Option<u32>,
 }
 
-/// What became of a connection that was tried.
+/// The result of a connection attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PortAnswer {
-    /// Somebody took it.
+    /// The connection was accepted.
     Open,
-    /// The host said that nobody listens.
+    /// The host refused it: no process listens on the port.
     Refused,
-    /// Nothing came.
+    /// The attempt timed out.
     Silent,
-    /// The network, or this host's own rules, said that there is no way; for people.
+    /// The network or a local rule reported the host as unreachable, with this message.
     NoWay(String),
 }
 
-/// What became of full-size packets.
+/// The result of probing with MTU-sized packets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum FullSize {
@@ -226,20 +214,20 @@ pub enum FullSize {
         /// Bytes.
         mtu: u32,
     },
-    /// Somebody on the way said that only smaller ones pass: senders learn it.
+    /// A router reported a smaller MTU, so path MTU discovery works.
     Smaller {
         /// Bytes that were tried.
         mtu: u32,
         /// Bytes that pass.
         passes: u32,
     },
-    /// Small ones are answered, and these vanish.
+    /// Small packets are answered, but full-size ones are dropped silently.
     Lost {
         /// Bytes.
         mtu: u32,
     },
     /// Not even small ones are answered.
     Silent,
-    /// It could not be tried; for people.
+    /// The probe could not run, for this reason.
     Untried(String),
 }

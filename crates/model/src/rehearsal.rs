@@ -19,7 +19,7 @@ pub fn is_rehearsal(state: &ClusterState) -> bool {
     state.secrets.contains_key(MARKER)
 }
 
-/// What the status says of a rehearsal copy.
+/// The advisory that the status shows for a rehearsal copy.
 pub fn advisory() -> Problem {
     Problem {
         code: REHEARSAL.to_owned(),

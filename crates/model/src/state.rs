@@ -58,7 +58,7 @@ pub struct ClusterState {
     /// The newest hosts that were removed, by their ids, at most [`REMOVED_MAX`].
     #[serde(default)]
     pub removed: BTreeMap<u64, RemovedHost>,
-    /// Authorities by name.
+    /// CAs by name.
     pub authorities: BTreeMap<String, SealedAuthority>,
     /// Other sealed secrets by name.
     pub secrets: BTreeMap<String, SealedSecret>,
@@ -67,7 +67,7 @@ pub struct ClusterState {
     /// The sets of Kubernetes objects that the leader keeps applied.
     #[serde(default, skip_serializing_if = "Manifests::is_unused")]
     pub manifests: Manifests,
-    /// Who takes part in the VIP's lease.
+    /// The members of the VIP's lease.
     pub lease: LeaseMembership,
     /// Which arguments the hosts' components run with.
     #[serde(default)]
@@ -81,7 +81,7 @@ pub struct ClusterState {
     /// Rotations of keys and renewals of certificates.
     #[serde(default, skip_serializing_if = "Keys::is_empty")]
     pub keys: Keys,
-    /// Who has remote access, by name.
+    /// The users with remote access, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub users: BTreeMap<String, User>,
     /// The journal, by operation id.
@@ -97,7 +97,7 @@ pub struct ClusterState {
     pub feature_level: u32,
 }
 
-/// Which cluster this is.
+/// The cluster's identity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     /// 32 hexadecimal digits.
@@ -121,7 +121,7 @@ pub struct SpecRevision {
     pub at_ms: i64,
 }
 
-/// Who takes part in the VIP's lease (docs/lease.md, M1–M3).
+/// The members of the VIP's lease (docs/lease.md, M1–M3).
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseMembership {
     /// Counts the changes; 0 before the first.
@@ -130,21 +130,20 @@ pub struct LeaseMembership {
     pub members: Vec<u64>,
 }
 
-/// Who did what, when, and how it ended.
+/// One entry of the audit trail.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntry {
     /// When, in milliseconds since the Unix epoch.
     pub at_ms: i64,
-    /// Who.
     pub actor: String,
-    /// What, without secrets.
+    /// A description without secrets.
     pub action: String,
     /// `ok` or the refusal's code.
     pub outcome: String,
 }
 
 impl ClusterState {
-    /// The spec in force; `None` before the cluster is made.
+    /// The active spec; `None` before the cluster is created.
     pub fn spec_yaml(&self) -> Option<&str> {
         self.specs.last().map(|s| s.yaml.as_str())
     }
@@ -176,18 +175,17 @@ impl ClusterState {
             .collect()
     }
 
-    /// Whether khactl runs the cluster's etcd and control plane: the cluster was made with an authority for
-    /// etcd. In external mode it was not, and hosts have no members.
+    /// Whether khactl runs etcd and the control plane, which is the case if the cluster was created with an etcd CA. In external mode
+    /// there is no such CA, and hosts have no etcd members.
     pub fn runs_etcd(&self) -> bool {
         self.authorities.contains_key("etcd")
     }
 
-    /// The host with that id.
     pub fn host_by_id(&self, id: u64) -> Option<&Host> {
         self.hosts.values().find(|h| h.id == id)
     }
 
-    /// The host on the machine of that name, if it has the name that it gets by default.
+    /// Finds a host by its machine's hostname, provided that the host has its default name.
     pub fn host_on(&self, machine: &str) -> Option<&Host> {
         self.hosts.get(&Host::name_on(machine))
     }

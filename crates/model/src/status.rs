@@ -8,9 +8,8 @@ use crate::facts::{ComponentState, CrashFact, MishapsFact};
 /// The cluster as the leader sees it, or as one host sees it while there is no leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterStatus {
-    /// The cluster's name; empty on an agent that is no member.
+    /// The cluster's name; empty on an agent that is not a member.
     pub cluster: String,
-    /// Its id.
     pub cluster_id: String,
     /// The spec's revision.
     pub revision: u64,
@@ -21,9 +20,7 @@ pub struct ClusterStatus {
     /// `HOST:PORT` of `spec.endpoint`; absent if the spec has none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub endpoint: String,
-    /// The VIP.
     pub vip: VipStatus,
-    /// Every host.
     pub hosts: Vec<HostStatus>,
     /// Every component of every host.
     pub components: Vec<ComponentStatus>,
@@ -46,7 +43,7 @@ pub struct ClusterStatus {
     /// The cluster's feature level.
     #[serde(default)]
     pub feature_level: u32,
-    /// What is worth doing and is no fault.
+    /// Recommendations that are not faults.
     #[serde(default)]
     pub advisories: Vec<Problem>,
     /// The spec's Kubernetes version, which nodes may run; absent in external mode.
@@ -79,7 +76,7 @@ pub struct EtcdTiming {
 /// An upgrade that is neither finalized nor rolled back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpgradeStatus {
-    /// What the spec names.
+    /// The release in the current spec.
     pub from: crate::state::Release,
     /// The target.
     pub to: crate::state::Release,
@@ -96,7 +93,7 @@ pub struct KeyStatus {
     pub name: String,
     /// `active`; during a rotation also `next` or `previous`.
     pub state: String,
-    /// Tells two keys of one name apart; empty if it has no public part.
+    /// Distinguishes two keys of one name; empty if the key has no public part.
     pub id: String,
     /// When a CA's certificate expires, in seconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -132,21 +129,19 @@ pub struct VipStatus {
     pub holder: Option<String>,
     /// The lease's epoch.
     pub epoch: u64,
-    /// How the holder is enforced, in words.
+    /// A description of how the lease is enforced.
     pub fencing: String,
     /// The lease time in milliseconds; 0 while the spec is not known.
     #[serde(default)]
     pub lease_ms: u32,
-    /// The quickest profile that all hosts bear, by what their khavips measure; empty while that is not known, or if
-    /// they bear none.
+    /// The fastest lease profile that all hosts support according to khavip's measurements; empty if that is unknown or they support
+    /// none.
     #[serde(default)]
     pub bears: String,
 }
 
-/// A host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostStatus {
-    /// Its name.
     pub name: String,
     /// Its own address.
     pub address: String,
@@ -160,15 +155,16 @@ pub struct HostStatus {
     pub etcd: String,
     /// Takes part in the VIP's lease.
     pub lease: bool,
-    /// Why it does not hold the VIP, in words; `holds` if it does, empty if it does not tell.
+    /// Why the host does not hold the VIP; `holds` if it does, empty if it does not report.
     #[serde(default)]
     pub vip: String,
     /// khad's version, where it reported.
     pub version: String,
-    /// Datagrams that its khavip refused since it was started: they were none of this cluster's lease, or not authentic.
+    /// Datagrams that its khavip has rejected since it started, because they did not belong to this cluster's lease or failed
+    /// authentication.
     #[serde(default)]
     pub lease_refused: u64,
-    /// Authentic ones that had arrived there before, since then.
+    /// Duplicates of authentic datagrams in the same period.
     #[serde(default)]
     pub lease_replayed: u64,
     /// The highest feature level that its agent supports; `None` while it does not report.
@@ -182,20 +178,15 @@ pub struct HostStatus {
 /// A component of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ComponentStatus {
-    /// The host.
     pub host: String,
-    /// The component.
     pub name: String,
-    /// How it is.
     pub state: ComponentState,
     /// Why it is not ready.
     pub detail: String,
-    /// Its process.
     pub pid: Option<u32>,
-    /// How it last ended, if that was soon after its start.
+    /// The last exit, if it happened soon after the start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crash: Option<CrashFact>,
-    /// All its ends that nobody had asked for.
     #[serde(default)]
     pub mishaps: MishapsFact,
 }
@@ -203,7 +194,6 @@ pub struct ComponentStatus {
 /// An etcd member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdStatus {
-    /// The host.
     pub host: String,
     /// etcd's id, in hexadecimal.
     pub member_id: String,
@@ -214,12 +204,9 @@ pub struct EtcdStatus {
     pub health: Option<crate::etcd::EtcdHealth>,
 }
 
-/// A certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificateStatus {
-    /// The host.
     pub host: String,
-    /// Which leaf.
     pub name: String,
     /// Seconds since the Unix epoch.
     pub not_after_s: i64,
@@ -228,7 +215,6 @@ pub struct CertificateStatus {
 /// An operation of the journal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationStatus {
-    /// Its id.
     pub id: u64,
     /// `init`, `join`, `remove`, `leave`, `recover`, `rollout`, `restart`, `restore`, `repair`, `defrag`, `upgrade` or `rotate`.
     pub kind: String,
@@ -240,10 +226,10 @@ pub struct OperationStatus {
     pub step: String,
     /// Milliseconds since the Unix epoch.
     pub started_at_ms: i64,
-    /// It is running, and the leader takes no step of it.
+    /// The leader does not advance a paused operation.
     #[serde(default)]
     pub paused: bool,
-    /// What it waits for, as far as the leader can tell.
+    /// What the operation waits for, as far as the leader knows.
     #[serde(default)]
     pub waiting: String,
 }
@@ -251,14 +237,11 @@ pub struct OperationStatus {
 /// An operation of the journal with all its steps.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JournalEntry {
-    /// Its id.
     pub id: u64,
-    /// What it does, for which host, by whom, and how far it is.
     #[serde(flatten)]
     pub operation: crate::state::Operation,
 }
 
-/// Something wrong.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     /// `KHA…`

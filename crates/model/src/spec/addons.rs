@@ -82,7 +82,7 @@ pub struct KubeletSpec {
 }
 
 impl AddonsSpec {
-    /// Whether the spec says nothing about add-ons.
+    /// Whether the spec configures no add-ons.
     pub fn is_unset(&self) -> bool {
         *self == Self::default()
     }

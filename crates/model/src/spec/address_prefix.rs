@@ -13,7 +13,7 @@ pub struct AddressPrefix {
     prefix: u8,
 }
 
-/// The text or the numbers are no address with a prefix.
+/// The input is not a valid address with a prefix length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not an address with a prefix length of 0 to 32 (IPv4) or 0 to 128 (IPv6)")]
 pub struct NotAnAddressPrefix;
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_knows_its_ends_and_its_members() {
+    fn network_bounds_and_membership() {
         let vip = of("10.77.0.100/24");
         assert_eq!(vip.network().to_string(), "10.77.0.0");
         assert_eq!(vip.last().to_string(), "10.77.0.255");
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_with_a_prefix_is_refused() {
+    fn malformed_prefixes_are_rejected() {
         for text in [
             "",
             "/",

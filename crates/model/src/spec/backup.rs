@@ -87,9 +87,7 @@ impl Default for RetentionSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum TargetSpec {
-    /// A directory.
     Directory(DirectorySpec),
-    /// A bucket.
     S3(S3Spec),
 }
 
@@ -163,7 +161,7 @@ impl TargetSpec {
         let spec = active.and_then(|revision| ClusterSpec::parse_in_force(&revision.yaml).ok());
         let backup = spec.as_ref().and_then(|spec| spec.backup.as_ref());
         let mut targets = backup.iter().flat_map(|backup| backup.targets.values());
-        self.is_share() && targets.any(|other| other.is_share() && same_place(self, other))
+        self.is_share() && targets.any(|other| other.is_share() && same_location(self, other))
     }
 }
 
@@ -239,19 +237,19 @@ fn targets(r: &mut Reader, backup: &Fields<'_>) -> BTreeMap<String, TargetSpec> 
     for (name, fields) in r.named_sections(backup, "targets", &known) {
         let path = backup.path(&format!("targets.{name}"));
         if !scalars::is_dns_label(&name) {
-            let cure = "Use lower-case letters, digits and dashes, for example offsite.";
+            let advice = "Use lower-case letters, digits and dashes, for example offsite.";
             r.problem(
                 &path,
                 Code::Malformed,
                 "this is not a valid target name",
-                cure,
+                advice,
             );
             continue;
         }
         let Some(found) = target(r, &path, &fields) else {
             continue;
         };
-        if let Some((other, _)) = read.iter().find(|(_, other)| same_place(other, &found)) {
+        if let Some((other, _)) = read.iter().find(|(_, other)| same_location(other, &found)) {
             let message = format!("it has the same location as target {other}");
             r.problem(&path, Code::Duplicate, message, "Keep one of the two.");
         }
@@ -260,7 +258,7 @@ fn targets(r: &mut Reader, backup: &Fields<'_>) -> BTreeMap<String, TargetSpec> 
     read
 }
 
-fn same_place(one: &TargetSpec, other: &TargetSpec) -> bool {
+fn same_location(one: &TargetSpec, other: &TargetSpec) -> bool {
     let endpoint = |target: &TargetSpec| match target {
         TargetSpec::S3(spec) => spec.endpoint.clone(),
         TargetSpec::Directory(_) => None,
@@ -272,21 +270,21 @@ fn target(r: &mut Reader, path: &str, fields: &Fields<'_>) -> Option<TargetSpec>
     let is_s3 = S3_FIELDS.iter().any(|name| fields.has(name));
     if is_s3 == (fields.has("directory") || fields.has("allHosts")) {
         if !r.is_broken(path) {
-            let cure = "Write either directory: PATH or url: s3://BUCKET/PREFIX, with the fields of that kind.";
+            let advice = "Write either directory: PATH or url: s3://BUCKET/PREFIX, with the fields of that kind.";
             r.problem(
                 path,
                 Code::Malformed,
                 "a target is either a directory or a bucket",
-                cure,
+                advice,
             );
         }
         return None;
     }
     if !is_s3 {
-        let cure = "Write an absolute path, for example /var/backups/khactl.";
+        let advice = "Write an absolute path, for example /var/backups/khactl.";
         return Some(TargetSpec::Directory(DirectorySpec {
             all_hosts: r.value(fields, "allHosts", false, scalars::flag),
-            directory: r.required(fields, "directory", cure, scalars::absolute_path)?,
+            directory: r.required(fields, "directory", advice, scalars::absolute_path)?,
         }));
     }
     Some(TargetSpec::S3(S3Spec {
@@ -299,22 +297,28 @@ fn target(r: &mut Reader, path: &str, fields: &Fields<'_>) -> Option<TargetSpec>
     }))
 }
 
-fn checked(scalar: Scalar<'_>, valid: bool, message: &str, cure: &str) -> Result<String, Refusal> {
+fn checked(
+    scalar: Scalar<'_>,
+    valid: bool,
+    message: &str,
+    advice: &str,
+) -> Result<String, Refusal> {
     if valid {
         Ok(scalar.text.to_owned())
     } else {
-        Err(Refusal::malformed(message, cure))
+        Err(Refusal::malformed(message, advice))
     }
 }
 
 fn recipient(scalar: Scalar<'_>) -> Result<String, Refusal> {
-    let cure = "Write the X25519 public key that `age-keygen -y FILE` prints; it begins with age1.";
+    let advice =
+        "Write the X25519 public key that `age-keygen -y FILE` prints; it begins with age1.";
     if scalar.text.starts_with("AGE-SECRET-KEY-") {
-        return Err(Refusal::secret("is a private key", cure));
+        return Err(Refusal::secret("is a private key", advice));
     }
     let decoded = bech32::decode(scalar.text);
     let valid = decoded.is_ok_and(|(prefix, key)| prefix.as_str() == "age" && key.len() == 32);
-    checked(scalar, valid, "is not an age public key", cure)
+    checked(scalar, valid, "is not an age public key", advice)
 }
 
 fn schedule(scalar: Scalar<'_>) -> Result<Schedule, Refusal> {
@@ -327,38 +331,39 @@ fn schedule(scalar: Scalar<'_>) -> Result<Schedule, Refusal> {
 }
 
 fn bucket_url(scalar: Scalar<'_>) -> Result<String, Refusal> {
-    let cure = "Write s3://BUCKET/PREFIX; the service's address belongs in endpoint, and credentials in `khactl backup credentials set`.";
+    let advice = "Write s3://BUCKET/PREFIX; the service's address belongs in endpoint, and credentials in `khactl backup credentials set`.";
     if scalar.text.contains('@') {
-        return Err(Refusal::secret("contains credentials", cure));
+        return Err(Refusal::secret("contains credentials", advice));
     }
     let valid = scalar.text.strip_prefix("s3://").is_some_and(|rest| {
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-=".contains(c);
         let mut parts = rest.trim_end_matches('/').split('/');
         parts.all(|part| !matches!(part, "" | "." | "..") && part.chars().all(plain))
     });
-    checked(scalar, valid, "is not the URL of a bucket", cure)
+    checked(scalar, valid, "is not the URL of a bucket", advice)
 }
 
 fn endpoint(scalar: Scalar<'_>) -> Result<String, Refusal> {
-    let cure = "Write https://HOST[:PORT]; credentials belong in `khactl backup credentials set`.";
+    let advice =
+        "Write https://HOST[:PORT]; credentials belong in `khactl backup credentials set`.";
     if scalar.text.contains('@') {
-        return Err(Refusal::secret("contains credentials", cure));
+        return Err(Refusal::secret("contains credentials", advice));
     }
     let host = ["https://", "http://"]
         .iter()
         .find_map(|scheme| scalar.text.strip_prefix(scheme));
     let valid =
         host.is_some_and(|host| !host.is_empty() && host.bytes().all(|b| b.is_ascii_graphic()));
-    checked(scalar, valid, "is not the URL of a service", cure)
+    checked(scalar, valid, "is not the URL of a service", advice)
 }
 
 fn certificate(scalar: Scalar<'_>) -> Result<String, Refusal> {
-    let cure = "Paste the CA certificate's PEM text, as a block that begins with |.";
+    let advice = "Paste the CA certificate's PEM text, as a block that begins with |.";
     if scalar.text.contains("PRIVATE KEY") {
-        return Err(Refusal::secret("contains a private key", cure));
+        return Err(Refusal::secret("contains a private key", advice));
     }
     let valid = scalar.text.contains("-----BEGIN CERTIFICATE-----");
-    checked(scalar, valid, "is not a PEM certificate", cure)
+    checked(scalar, valid, "is not a PEM certificate", advice)
 }
 
 #[cfg(test)]
@@ -387,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_refused_at_their_place_and_secrets_are_not_repeated() {
+    fn errors_have_their_path_and_do_not_show_secrets() {
         let good = "recipients: [KEY1], targets: {a: {directory: /a}}";
         for (from, to, path, code) in [
             ("KEY1", "", "recipients", Code::Missing),

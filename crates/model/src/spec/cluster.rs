@@ -17,7 +17,7 @@ use crate::component::ComponentName;
 pub const API_VERSION: &str = "khactl.io/v1alpha1";
 /// The only `kind` there is.
 pub const KIND: &str = "Cluster";
-/// The port of the API server and of the balancer unless the spec says otherwise.
+/// The default port of the API server and of the balancer.
 pub const API_PORT: u16 = 6443;
 
 /// A cluster as its operator declared it, defaults filled in.
@@ -27,7 +27,7 @@ pub struct ClusterSpec {
     pub name: String,
     /// The floating address.
     pub vip: VipSpec,
-    /// What stands in front of the API servers.
+    /// The load balancer in front of the API servers.
     pub balancer: BalancerSpec,
     /// The agents' consensus.
     pub raft: RaftSpec,
@@ -319,7 +319,7 @@ impl ControlPlaneSpec {
         }
     }
 
-    /// How a component is asked.
+    /// A component's configured probes, or its defaults.
     pub fn probes(&self, component: ComponentName) -> Probes {
         let own = match component {
             ComponentName::Khavip => None,
@@ -331,7 +331,7 @@ impl ControlPlaneSpec {
         own.unwrap_or_else(|| Probes::of(component))
     }
 
-    /// How those of a component find their leader, where it has one.
+    /// A component's leader election settings; meaningful only if it elects a leader.
     pub fn leader_election(&self, component: ComponentName) -> LeaderElection {
         let own = match component {
             ComponentName::KubeControllerManager => self.controller_manager.leader_election,
@@ -443,9 +443,9 @@ pub struct NetworkSpec {
 }
 
 impl NetworkSpec {
-    /// The address of the `kubernetes` service: the first of the services' network.
+    /// The address of the `kubernetes` Service: the first in the service network.
     pub fn first_service_address(&self) -> IpAddr {
-        // A services' network of one address is refused; even then its own address would do no harm here.
+        // Validation rejects a service network of one address, and the fallback would be harmless.
         let range = self.service_cidr.primary;
         range.nth(1).unwrap_or_else(|| range.network())
     }
@@ -454,7 +454,6 @@ impl NetworkSpec {
 /// A released version of Kubernetes, as `v1.20.2`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KubernetesVersion {
-    /// 1
     pub major: u16,
     /// The release line.
     pub minor: u16,
@@ -522,7 +521,7 @@ impl Default for HealthSpec {
 impl Default for RaftSpec {
     fn default() -> Self {
         Self {
-            // Every heartbeat costs each host five turns of Raft: at 100 ms they were most of what an idle agent did.
+            // Each heartbeat costs every host five iterations of the Raft loop. At 100 ms, that was most of an idle agent's work.
             heartbeat_ms: 250,
             election_timeout_ms: [500, 1000],
         }

@@ -82,7 +82,7 @@ pub(super) fn read(scalar: Scalar<'_>) -> Result<Endpoint, Refusal> {
             Some((host, port)) => (host, Some(port.parse().unwrap_or(0))),
             None => (text.as_str(), None),
         };
-        // A mistyped address would pass for a name.
+        // A mistyped address would otherwise be accepted as a name.
         let numeric = host
             .bytes()
             .all(|byte| byte.is_ascii_digit() || byte == b'.');

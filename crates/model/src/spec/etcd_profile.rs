@@ -34,7 +34,7 @@ impl EtcdProfile {
         }
     }
 
-    /// The least silence after which a follower starts an election.
+    /// The minimum election timeout.
     pub const fn election_ms(self) -> u32 {
         10 * self.heartbeat_ms()
     }

@@ -175,8 +175,8 @@ fn mapped_flags(
             }
             Ok(_) if r.is_broken(&written) => {}
             Ok(_) => {
-                let cure = "Write one value for each occurrence of the flag, or remove it.";
-                r.problem(&written, Code::Malformed, "the list is empty", cure);
+                let advice = "Write one value for each occurrence of the flag, or remove it.";
+                r.problem(&written, Code::Malformed, "the list is empty", advice);
             }
         }
     }
@@ -185,7 +185,7 @@ fn mapped_flags(
 
 /// Reads kubeadm's list, in which a repeated name is a repeated flag.
 fn listed_flags(r: &mut Reader, items: &[Node], path: &str) -> BTreeMap<String, Vec<String>> {
-    const CURE: &str = "Write each entry as {name: FLAG, value: VALUE}.";
+    const ADVICE: &str = "Write each entry as {name: FLAG, value: VALUE}.";
     let known: &[&str] = &["name", "value"];
     let mut read: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
@@ -196,13 +196,13 @@ fn listed_flags(r: &mut Reader, items: &[Node], path: &str) -> BTreeMap<String, 
                 &item_path,
                 Code::Malformed,
                 "expected a mapping with name and value",
-                CURE,
+                ADVICE,
             );
             continue;
         }
         let entry = r.entries(Some(item), item_path, Some(known));
-        let name = r.required(&entry, "name", CURE, scalars::argument_name);
-        let value = r.required(&entry, "value", CURE, scalars::text);
+        let name = r.required(&entry, "name", ADVICE, scalars::argument_name);
+        let value = r.required(&entry, "value", ADVICE, scalars::text);
         if let (Some(name), Some(value)) = (name, value) {
             r.positions.record(&format!("{path}.{name}"), item.position);
             read.entry(name).or_default().push(value);
@@ -221,7 +221,7 @@ pub(super) fn environment(
         let name = scalar.text;
         let valid = name.starts_with(|c: char| !c.is_ascii_digit())
             && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-        let (message, cure) = if !valid {
+        let (message, advice) = if !valid {
             (
                 "is not the name of an environment variable",
                 "Use letters, digits and underscores, for example HTTPS_PROXY.",
@@ -239,7 +239,7 @@ pub(super) fn environment(
         } else {
             return Ok(name.to_owned());
         };
-        Err(Refusal::malformed(message, cure))
+        Err(Refusal::malformed(message, advice))
     };
     r.map(section, "extraEnv", name, scalars::text)
 }

@@ -1,4 +1,4 @@
-//! Reads single fields out of a tree, notes every mistake with its place and goes on.
+//! Reads single fields from a YAML tree. Records each error with its position and continues.
 
 use std::collections::BTreeMap;
 
@@ -10,32 +10,32 @@ use super::vip_address::KnownNetworks;
 /// A message that begins like this has its own subject, and is shown without the value.
 const UNQUOTED: &str = "the value ";
 
-/// Why a text is not what a field holds: the end of the sentence `X …`, and what to try.
+/// Why a value is invalid for a field: the rest of the sentence `X …`, and a suggested fix.
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub(crate) message: String,
-    pub(crate) cure: String,
+    pub(crate) advice: String,
     pub(crate) code: Code,
 }
 
 impl Refusal {
-    pub(crate) fn malformed(message: impl Into<String>, cure: impl Into<String>) -> Self {
+    pub(crate) fn malformed(message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             message: message.into(),
-            cure: cure.into(),
+            advice: advice.into(),
             code: Code::Malformed,
         }
     }
 
     /// For a value that the message must not repeat.
-    pub(crate) fn secret(message: &str, cure: &str) -> Self {
-        Self::malformed(format!("{UNQUOTED}{message}"), cure)
+    pub(crate) fn secret(message: &str, advice: &str) -> Self {
+        Self::malformed(format!("{UNQUOTED}{message}"), advice)
     }
 
-    pub(crate) fn out_of_range(message: impl Into<String>, cure: impl Into<String>) -> Self {
+    pub(crate) fn out_of_range(message: impl Into<String>, advice: impl Into<String>) -> Self {
         Self {
             code: Code::OutOfRange,
-            ..Self::malformed(message, cure)
+            ..Self::malformed(message, advice)
         }
     }
 }
@@ -90,12 +90,12 @@ fn join(path: &str, name: &str) -> String {
     }
 }
 
-/// Collects what is wrong while fields are read.
+/// Collects errors while fields are read.
 #[derive(Default)]
 pub(crate) struct Reader {
     pub(crate) problems: Vec<Problem>,
     pub(crate) positions: Positions,
-    /// The tree ends at a syntax error: absent fields may stand behind it.
+    /// The tree stops at a syntax error, so fields that seem absent may follow it.
     pub(crate) truncated: bool,
     pub(crate) networks: KnownNetworks,
 }
@@ -106,18 +106,18 @@ impl Reader {
         path: &str,
         code: Code,
         message: impl Into<String>,
-        cure: impl Into<String>,
+        advice: impl Into<String>,
     ) {
         self.problems.push(Problem {
             position: self.positions.find(path),
             path: path.to_owned(),
             message: message.into(),
             code,
-            cure: cure.into(),
+            cure: advice.into(),
         });
     }
 
-    /// Has something at this path, inside it or around it been found wrong already?
+    /// Whether an error was already recorded at this path, a descendant or an ancestor.
     pub(crate) fn is_broken(&self, path: &str) -> bool {
         let inside = |inner: &str, outer: &str| {
             !outer.is_empty()
@@ -198,8 +198,8 @@ impl Reader {
             let path = fields.path(text);
             if known.is_some_and(|known| !known.contains(&text.as_str())) {
                 self.positions.record(&path, key.position);
-                let cure = unknown_field_cure(text, known.unwrap_or_default());
-                self.problem(&path, Code::UnknownField, "unknown field", cure);
+                let advice = unknown_field_advice(text, known.unwrap_or_default());
+                self.problem(&path, Code::UnknownField, "unknown field", advice);
                 continue;
             }
             if let Some(first) = fields.entries.get(text.as_str()) {
@@ -246,20 +246,20 @@ impl Reader {
         &mut self,
         fields: &Fields<'_>,
         name: &str,
-        cure: &str,
+        advice: &str,
         parse: impl FnOnce(Scalar<'_>) -> Result<T, Refusal>,
     ) -> Option<T> {
         if !fields.has(name) {
-            self.missing(&fields.path(name), cure);
+            self.missing(&fields.path(name), advice);
             return None;
         }
         self.optional(fields, name, parse)
     }
 
-    /// Notes that a field is missing, unless it may stand behind a syntax error.
-    pub(crate) fn missing(&mut self, path: &str, cure: &str) {
+    /// Records a missing field, unless it may follow a syntax error.
+    pub(crate) fn missing(&mut self, path: &str, advice: &str) {
         if !self.truncated {
-            self.problem(path, Code::Missing, "this field is required", cure);
+            self.problem(path, Code::Missing, "this field is required", advice);
         }
     }
 
@@ -373,7 +373,7 @@ impl Reader {
         } else {
             format!("{} {}", shorten(shown), refusal.message)
         };
-        self.problem(path, refusal.code, message, refusal.cure);
+        self.problem(path, refusal.code, message, refusal.advice);
     }
 }
 
@@ -385,7 +385,7 @@ fn shape(node: &Node) -> &'static str {
     }
 }
 
-/// A value may be a whole pasted file; a message shows its first characters, and no control character of it.
+/// Truncates a value for a message and escapes control characters. The value may be a whole pasted file.
 fn shorten(text: &str) -> String {
     const SHOWN_CHARS_MAX: usize = 80;
     let mut shown: String = text
@@ -407,7 +407,7 @@ fn printable(character: char) -> Vec<char> {
     }
 }
 
-fn unknown_field_cure(name: &str, known: &[&str]) -> String {
+fn unknown_field_advice(name: &str, known: &[&str]) -> String {
     let near = known
         .iter()
         .map(|candidate| (distance(name, candidate), candidate))
@@ -419,7 +419,7 @@ fn unknown_field_cure(name: &str, known: &[&str]) -> String {
     }
 }
 
-/// Edits between two names, letter case aside; long names are cut, for the names of fields are short.
+/// The case-insensitive edit distance. Long input is truncated, because field names are short.
 fn distance(a: &str, b: &str) -> usize {
     let a: Vec<char> = a.chars().take(64).map(|c| c.to_ascii_lowercase()).collect();
     let b: Vec<char> = b.chars().take(64).map(|c| c.to_ascii_lowercase()).collect();
@@ -444,14 +444,14 @@ mod tests {
     fn a_near_name_is_proposed_and_a_far_one_is_not() {
         let known = ["addresses", "interface", "leaseMs"];
         assert_eq!(
-            unknown_field_cure("adresses", &known),
+            unknown_field_advice("adresses", &known),
             "Did you mean addresses?"
         );
         assert_eq!(
-            unknown_field_cure("leasems", &known),
+            unknown_field_advice("leasems", &known),
             "Did you mean leaseMs?"
         );
-        assert!(unknown_field_cure("gateway", &known).starts_with("Valid fields are"));
+        assert!(unknown_field_advice("gateway", &known).starts_with("Valid fields are"));
     }
 
     #[test]

@@ -70,8 +70,8 @@ pub(super) fn read(r: &mut Reader, spec: &Fields<'_>) -> BTreeMap<String, FileSp
     let sections = r.named_sections(spec, "files", &["content", "sha256", "components"]);
     if sections.len() > FILES_MAX {
         let message = format!("there are {} files", sections.len());
-        let cure = format!("Keep at most {FILES_MAX}.");
-        r.problem(&spec.path("files"), Code::OutOfRange, message, cure);
+        let advice = format!("Keep at most {FILES_MAX}.");
+        r.problem(&spec.path("files"), Code::OutOfRange, message, advice);
     }
     let mut files = BTreeMap::new();
     for (name, section) in sections {

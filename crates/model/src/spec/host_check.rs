@@ -1,4 +1,4 @@
-//! The spec against one host: what can be known only there. Pure: the facts are given.
+//! Validates the spec against one host. Pure: the host's facts are an argument.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,7 +6,7 @@ use super::cluster::Mode;
 use super::problem::{Code, Problem};
 use super::{AddressPrefix, Interface, ValidSpec};
 
-/// What the check must know of a host.
+/// The facts about a host that the validation needs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostFactsForSpec {
     /// Every interface, loopback too.
@@ -20,15 +20,14 @@ pub struct HostFactsForSpec {
 /// One interface of a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InterfaceFacts {
-    /// Its name.
     pub name: String,
-    /// Its addresses with their prefixes, less those that khactl itself put there.
+    /// Its addresses with their prefixes, except those that khactl added.
     pub addresses: Vec<AddressPrefix>,
     /// Is it administratively up?
     pub up: bool,
 }
 
-/// Everything about the spec that this host cannot carry; empty if it can.
+/// Returns every conflict between the spec and this host.
 pub fn check_on_host(spec: &ValidSpec, host: &HostFactsForSpec) -> Vec<Problem> {
     let mut check = Check {
         spec,
@@ -47,7 +46,7 @@ pub fn check_on_host(spec: &ValidSpec, host: &HostFactsForSpec) -> Vec<Problem> 
     check.problems
 }
 
-/// Is `address` a neighbour in this network? The host's own address alone is no network.
+/// Whether `address` is on-link in this network. A single-address prefix does not count as a network.
 pub(super) fn holds(network: AddressPrefix, address: IpAddr) -> bool {
     network.host_bits() > 0 && !network.address().is_loopback() && network.contains(address)
 }
@@ -59,13 +58,13 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
-    fn problem(&mut self, path: &str, code: Code, message: String, cure: &str) {
+    fn problem(&mut self, path: &str, code: Code, message: String, advice: &str) {
         self.problems.push(Problem {
             position: self.spec.positions.find(path),
             path: path.to_owned(),
             message,
             code,
-            cure: cure.to_owned(),
+            cure: advice.to_owned(),
         });
     }
 
@@ -134,9 +133,9 @@ impl Check<'_> {
             .or_else(|| (self.host.own_address == Some(vip.address())).then(|| "it".to_owned()))
         {
             let message = format!("{vip} is already an address of this host (on {owner})");
-            let cure = "Use a free address in the network, or remove this one from the interface if it is a \
+            let advice = "Use a free address in the network, or remove this one from the interface if it is a \
                 leftover.";
-            self.problem(path, Code::VipIsHostAddress, message, cure);
+            self.problem(path, Code::VipIsHostAddress, message, advice);
             return;
         }
         let candidates: Vec<_> = self
@@ -149,7 +148,7 @@ impl Check<'_> {
             })
             .collect();
         if candidates.is_empty() && self.named().is_some() {
-            return; // the interface is missing, and that is said
+            return; // The missing interface is already reported.
         }
         let networks: Vec<AddressPrefix> = candidates
             .iter()
@@ -205,8 +204,8 @@ impl Check<'_> {
             if cidr.contains(own) {
                 let message =
                     format!("the {whose} network {cidr} contains this host's address {own}");
-                let cure = "Use a network that contains no host or client address.";
-                self.problem(path, Code::HostInsideClusterNetwork, message, cure);
+                let advice = "Use a network that contains no host or client address.";
+                self.problem(path, Code::HostInsideClusterNetwork, message, advice);
             }
         }
     }
@@ -234,12 +233,12 @@ impl Check<'_> {
                 let message = format!(
                     "port {port} is in use: a process listens on {listener}, that is, on all addresses"
                 );
-                let cure = if managed {
+                let advice = if managed {
                     "Stop it, bind it to the host's own address, or use another port."
                 } else {
                     "If that is the API server, as kubeadm sets it up, give the balancer a port of its own, for example 8443."
                 };
-                self.problem(path, Code::PortTaken, message, cure);
+                self.problem(path, Code::PortTaken, message, advice);
             }
         }
     }

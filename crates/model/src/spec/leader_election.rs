@@ -1,4 +1,4 @@
-//! `leaderElection` of kube-controller-manager and kube-scheduler: Kubernetes' names, and its rules between the times.
+//! `leaderElection` of kube-controller-manager and kube-scheduler, with Kubernetes' field names and timing constraints.
 
 use serde::{Serialize, Serializer};
 
@@ -36,8 +36,8 @@ pub struct LeaderElection {
 }
 
 impl Default for LeaderElection {
-    /// Kubernetes' own but for the last: a Lease that is free is taken within 1.1 s instead of 4.4 s. It costs the leader
-    /// two writes in a second instead of one in two.
+    /// Kubernetes' defaults, except for the retry period: a released Lease is acquired within 1.1 s instead of 4.4 s. In return, the
+    /// leader writes twice a second instead of once every two seconds.
     fn default() -> Self {
         Self {
             lease_duration_ms: 15_000,
@@ -47,7 +47,7 @@ impl Default for LeaderElection {
     }
 }
 
-/// A time as Kubernetes writes it: `15s`, `500ms`.
+/// Formats a duration as Kubernetes does: `15s`, `500ms`.
 pub fn duration_text(ms: u32) -> String {
     if ms.is_multiple_of(1_000) {
         format!("{}s", ms / 1_000)
@@ -70,7 +70,7 @@ pub(crate) fn leader_election(r: &mut Reader, parent: &Fields<'_>) -> Option<Lea
     let section = r.section(parent, "leaderElection", &names);
     let default = LeaderElection::default();
     let read = LeaderElection {
-        // The Lease holds whole seconds, one at the least.
+        // A Lease stores whole seconds, so the minimum is 1 s.
         lease_duration_ms: r.value(
             &section,
             "leaseDuration",
@@ -85,12 +85,12 @@ pub(crate) fn leader_election(r: &mut Reader, parent: &Fields<'_>) -> Option<Lea
         ),
         retry_period_ms: r.value(&section, "retryPeriod", default.retry_period_ms, time(100)),
     };
-    order(r, &section, &read);
+    check_timing(r, &section, &read);
     (read != default).then_some(read)
 }
 
-/// What the components check themselves before they start.
-fn order(r: &mut Reader, section: &Fields<'_>, read: &LeaderElection) {
+/// Checks the timing constraints that the components enforce at startup.
+fn check_timing(r: &mut Reader, section: &Fields<'_>, read: &LeaderElection) {
     let [lease, deadline, retry] = ARGUMENTS.map(|(name, _)| section.path(name));
     let (lease_ms, deadline_ms) = (read.lease_duration_ms, read.renew_deadline_ms);
     if lease_ms <= deadline_ms && !r.is_broken(&lease) && !r.is_broken(&deadline) {
@@ -106,7 +106,7 @@ fn order(r: &mut Reader, section: &Fields<'_>, read: &LeaderElection) {
             "Write a shorter renewDeadline, or a longer leaseDuration.",
         );
     }
-    // 1.2 is the jitter of the tries.
+    // 1.2 is the jitter factor of the retries.
     let jittered_ms = u64::from(read.retry_period_ms) * 12 / 10;
     if u64::from(deadline_ms) <= jittered_ms && !r.is_broken(&deadline) && !r.is_broken(&retry) {
         r.problem(
@@ -122,7 +122,7 @@ fn order(r: &mut Reader, section: &Fields<'_>, read: &LeaderElection) {
     }
 }
 
-/// What the arguments of such a component cannot be.
+/// Rejects `extraArgs` that disable leader election or conflict with `leaderElection`.
 pub(crate) fn check_arguments(
     r: &mut Reader,
     component: &Fields<'_>,
@@ -161,20 +161,20 @@ fn time(low_ms: u32) -> impl Fn(Scalar<'_>) -> Result<u32, Refusal> {
             duration_text(low_ms),
             duration_text(HIGH_MS)
         );
-        let cure = format!("Write {range}, for example 15s or 500ms.");
+        let advice = format!("Write {range}, for example 15s or 500ms.");
         let (digits, unit_ms) = match scalar.text.strip_suffix("ms") {
             Some(digits) => (digits, 1),
             None => (scalar.text.strip_suffix('s').unwrap_or(""), 1_000),
         };
         if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(Refusal::malformed("is not a duration with a unit", cure));
+            return Err(Refusal::malformed("is not a duration with a unit", advice));
         }
         digits
             .parse::<u32>()
             .ok()
             .and_then(|number| number.checked_mul(unit_ms))
             .filter(|ms| (low_ms..=HIGH_MS).contains(ms))
-            .ok_or_else(|| Refusal::out_of_range(format!("is not {range}"), cure))
+            .ok_or_else(|| Refusal::out_of_range(format!("is not {range}"), advice))
     }
 }
 
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_component_would_refuse_itself_is_refused_with_its_place() {
+    fn settings_that_a_component_would_reject_are_reported_with_their_path() {
         for (text, path, code) in [
             (
                 "leaderElection: {leaseDuration: 10s}",

@@ -1,4 +1,4 @@
-//! What clients may take of the balancer.
+//! The balancer's limits on client connections.
 
 use serde::Serialize;
 

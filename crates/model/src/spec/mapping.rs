@@ -1,4 +1,4 @@
-//! Reads a mapping whose fields belong to another program, as JSON.
+//! Reads a mapping that configures another component, as JSON.
 
 use serde_json::{Map, Number, Value as Json};
 

@@ -1,13 +1,13 @@
-//! The declared cluster: `cluster.yaml` as a type that only validation can make.
+//! The cluster spec: `cluster.yaml` as a type that only validation can construct.
 //!
 //! ```text
-//! text ──tree──▶ nodes with places ──reading──▶ ClusterSpec ──validation──▶ ValidSpec
+//! text ──tree──▶ positioned nodes ───reading──▶ ClusterSpec ──validation──▶ ValidSpec
 //!                        └──────── problems, all of them, with line and column ────────▶ SpecProblems
 //! ```
 //!
 //! The doc comments on serialized fields are the descriptions in the JSON schema and in docs/reference/spec.md.
 //!
-//! Never touches a file, a clock or the network; what only a host can know is `check_on_host`.
+//! Uses no file, clock or network. The checks that need facts about a host are in `check_on_host`.
 
 mod addons;
 mod address_prefix;

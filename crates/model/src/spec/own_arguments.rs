@@ -1,5 +1,4 @@
-//! Arguments that are khactl's to give: with others the component would come up, and be lost at the next start, at a
-//! join or at a restore.
+//! Arguments that khactl manages. If one were overridden, the component would start, but break at a later restart, join or restore.
 
 use std::collections::BTreeMap;
 
@@ -7,8 +6,8 @@ use super::fields::{Fields, Reader};
 use super::problem::Code;
 use crate::component::ComponentName;
 
-/// By component, with what khactl needs them for.
-const OWN: [(ComponentName, &[&str], &str, &str); 5] = [
+/// The component, its managed arguments, the reason, and the advice.
+const MANAGED: [(ComponentName, &[&str], &str, &str); 5] = [
     (
         ComponentName::Etcd,
         &["data-dir", "wal-dir"],
@@ -51,25 +50,25 @@ const OWN: [(ComponentName, &[&str], &str, &str); 5] = [
     ),
 ];
 
-/// Refuses those of one component, each at its own place.
+/// Reports each managed argument in a component's `extraArgs`, at its own position.
 pub(crate) fn refuse(
     r: &mut Reader,
     section: &Fields<'_>,
     component: ComponentName,
     arguments: &BTreeMap<String, String>,
 ) {
-    // The two that elect have the same servers.
+    // kube-scheduler has the same serving flags as kube-controller-manager.
     let like = match component {
         ComponentName::KubeScheduler => ComponentName::KubeControllerManager,
         other => other,
     };
-    for (_, names, why, cure) in OWN.iter().filter(|(of, ..)| *of == like) {
+    for (_, names, why, advice) in MANAGED.iter().filter(|(of, ..)| *of == like) {
         for name in names.iter().filter(|name| arguments.contains_key(**name)) {
             r.problem(
                 &section.path(&format!("extraArgs.{name}")),
                 Code::Exclusive,
                 format!("{name} is managed by khactl: {why}"),
-                *cure,
+                *advice,
             );
         }
     }
@@ -80,7 +79,7 @@ mod tests {
     use crate::spec::ClusterSpec;
 
     #[test]
-    fn what_khactl_gives_itself_is_refused_at_its_place() {
+    fn managed_arguments_are_rejected_at_their_path() {
         for (component, argument, refused) in [
             ("etcd", "data-dir", true),
             ("etcd", "wal-dir", true),
@@ -106,7 +105,7 @@ mod tests {
             assert_eq!(found, if refused { vec![path] } else { vec![] }, "{text}");
             assert!(
                 ClusterSpec::parse_in_force(&text).is_ok(),
-                "an upgrade blinds nobody"
+                "a stored spec stays readable after an upgrade"
             );
         }
     }

@@ -1,10 +1,10 @@
-//! Where something stands in the operator's file.
+//! Line and column positions in the spec file.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-/// A place in a text, counted from 1 as editors do.
+/// A position in a text, counted from 1 as editors do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Position {
     /// Line, from 1.
@@ -14,11 +14,11 @@ pub struct Position {
 }
 
 impl Position {
-    /// The first character of the file: the place of what is missing altogether.
+    /// The first character of the file. Used for a missing field that has no parent in the file.
     pub const START: Self = Self { line: 1, column: 1 };
 }
 
-/// The place of every value that was written down, by field path.
+/// The position of every value in the file, by field path.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Positions {
     by_path: BTreeMap<String, Position>,
@@ -46,7 +46,7 @@ impl Positions {
             .unwrap_or_else(|| format!("{list}[{index}]"))
     }
 
-    /// The place of a field, or of the closest parent that was written down.
+    /// The position of a field, or of its closest ancestor in the file.
     pub(crate) fn find(&self, path: &str) -> Position {
         let mut rest = path;
         loop {

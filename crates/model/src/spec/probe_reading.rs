@@ -1,4 +1,4 @@
-//! `probes` of a component: its fields, and what they cannot be together.
+//! Reads and validates the `probes` of a component.
 
 use super::fields::{Fields, Reader};
 use super::probes::{Exec, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
@@ -45,7 +45,7 @@ pub(crate) fn probes(
             check(r, &section.path(name), name, probe, component);
         }
     }
-    order(r, &section, &probes);
+    check_timing(r, &section, &probes);
     (probes != default).then_some(probes)
 }
 
@@ -140,7 +140,7 @@ fn action(
             let path = exec.path("command");
             if !command
                 .first()
-                .is_some_and(|program| program.starts_with('/'))
+                .is_some_and(|binary| binary.starts_with('/'))
                 && !r.is_broken(&path)
             {
                 r.problem(
@@ -156,7 +156,7 @@ fn action(
     }
 }
 
-/// What one probe cannot be.
+/// Validates a single probe.
 fn check(r: &mut Reader, path: &str, name: &str, probe: &ProbeSpec, component: ComponentName) {
     let threshold = format!("{path}.successThreshold");
     if name != "readiness" && probe.success_threshold != 1 && !r.is_broken(&threshold) {
@@ -190,8 +190,8 @@ fn check(r: &mut Reader, path: &str, name: &str, probe: &ProbeSpec, component: C
     }
 }
 
-/// Who is taken for dead must have been out of service before.
-fn order(r: &mut Reader, section: &Fields<'_>, probes: &Probes) {
+/// Readiness must fail no later than liveness, so that a component is out of service before it is restarted.
+fn check_timing(r: &mut Reader, section: &Fields<'_>, probes: &Probes) {
     let (Some(liveness), Some(readiness)) = (&probes.liveness, &probes.readiness) else {
         return;
     };
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_written_is_as_the_component_has_it() {
+    fn omitted_fields_keep_the_defaults_of_the_component() {
         let spec = valid("apiServer: {probes: {liveness: {periodMs: 700}}}");
         let probes = spec.control_plane.probes(KubeApiserver);
         let default = Probes::of(KubeApiserver);
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused_with_their_place() {
+    fn contradictions_are_reported_with_their_path() {
         for (text, path, code) in [
             (
                 "etcd: {probes: {liveness: {httpGet: {path: /health}, tcpSocket: {port: 2381}}}}",

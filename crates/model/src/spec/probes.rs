@@ -1,17 +1,16 @@
-//! How a component is asked: has it come up, is it alive, does it serve. The names and their meaning are those of
-//! Kubernetes; times are in milliseconds, as everywhere in the spec. What follows from the answers is decided by
-//! `khactl_plan`, never here.
+//! Startup, liveness and readiness probes, with the same meaning as in Kubernetes. Times are in milliseconds, as everywhere in the
+//! spec. `khactl_plan` decides how to act on the results.
 
 use serde::{Serialize, Serializer};
 
 use super::HealthScheme;
 use crate::component::ComponentName;
 
-/// Period and timeout of the question whether a component serves. Each costs it a TLS handshake, and balancers have
-/// checks of their own.
+/// Period and timeout of a readiness probe. Each probe costs the component a TLS handshake, and the balancers run their own checks.
 const READINESS_MS: [u32; 2] = [2_000, 1_000];
-/// The same where the status alone waits for the answer: until the first good one it is asked ten times a second all the same.
-const SEEN_MS: [u32; 2] = [5_000, 1_000];
+/// The same for components whose readiness only the status depends on. Until its first success, the probe still runs ten times a
+/// second.
+const STATUS_READINESS_MS: [u32; 2] = [5_000, 1_000];
 
 /// The three probes of a component. `None` is a disabled probe.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -56,7 +55,7 @@ pub struct ProbeSpec {
     pub failure_threshold: u16,
 }
 
-/// What is asked.
+/// The check that a probe performs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ProbeAction {
@@ -64,7 +63,7 @@ pub enum ProbeAction {
     HttpGet(HttpGet),
     /// A connection that must be accepted.
     TcpSocket(TcpSocket),
-    /// A program that must exit with 0; it runs as the component's user.
+    /// A command that must exit with 0; it runs as the component's user.
     Exec(Exec),
 }
 
@@ -108,35 +107,40 @@ pub struct Exec {
 }
 
 impl ProbeSpec {
-    /// From a fault to the moment at which it counts, in milliseconds, beside the first period.
+    /// The time from a fault until the probe counts as failed, in milliseconds, excluding the first period.
     pub fn patience_ms(&self) -> u64 {
         u64::from(self.failure_threshold) * u64::from(self.period_ms.max(self.timeout_ms))
     }
 }
 
 impl Probes {
-    /// Nothing is asked.
+    /// All probes disabled.
     pub const NONE: Self = Self {
         startup: None,
         liveness: None,
         readiness: None,
     };
 
-    /// What is in force where the spec says nothing.
+    /// The default probes of a component.
     ///
-    /// Liveness asks only for what a restart can mend: that an apiserver lacks its etcd, or an etcd its quorum, is no
-    /// reason to end it. An apiserver that hangs is found within ten seconds, so that it is restarted within fifteen;
-    /// the others have longer, since nobody waits for their answers.
+    /// Liveness checks only what a restart can fix: an API server without etcd, or etcd without quorum, is not restarted. A hung API
+    /// server is detected within 10 s, so that it is restarted within 15 s. The other components get longer, because no client waits
+    /// for them.
     pub fn of(component: ComponentName) -> Self {
         match component {
-            // khad's loop for it asks it how it is all the time.
+            // khad already polls khavip's status continuously.
             ComponentName::Khavip => Self::NONE,
             ComponentName::Etcd => Self {
-                // /health fails while there is no leader; /metrics answers as long as the process does. A member
-                // that reads a large log comes up late. Under NOSPACE a member still serves reads and deletions.
+                // /health fails while there is no leader; /metrics answers as long as the process is responsive. A member that replays
+                // a large log starts slowly. Under NOSPACE a member still serves reads and deletions.
                 startup: Some(get(component, "/metrics", [1_000, 1_000], 600)),
                 liveness: Some(get(component, "/metrics", [5_000, 3_000], 3)),
-                readiness: Some(get(component, "/health?exclude=NOSPACE", SEEN_MS, 2)),
+                readiness: Some(get(
+                    component,
+                    "/health?exclude=NOSPACE",
+                    STATUS_READINESS_MS,
+                    2,
+                )),
             },
             ComponentName::KubeApiserver => Self {
                 startup: Some(get(component, "/livez?exclude=etcd", [1_000, 1_000], 300)),
@@ -146,15 +150,15 @@ impl Probes {
             ComponentName::KubeControllerManager | ComponentName::KubeScheduler => Self {
                 startup: Some(get(component, "/healthz", [1_000, 1_000], 300)),
                 liveness: Some(get(component, "/healthz", [5_000, 3_000], 3)),
-                readiness: Some(get(component, "/healthz", SEEN_MS, 2)),
+                readiness: Some(get(component, "/healthz", STATUS_READINESS_MS, 2)),
             },
         }
     }
 
-    /// Whether readiness asks for all that liveness asks for, and waits no longer: who passes it is alive.
+    /// Whether passing readiness implies liveness: the readiness probe checks at least as much, and its timeout is no longer.
     pub fn readiness_proves_life(&self) -> bool {
-        /// What readiness asks for, and what that has in it.
-        const MORE: [(&str, &str); 2] =
+        /// Pairs of a readiness path and the liveness path that it implies.
+        const IMPLIES: [(&str, &str); 2] =
             [("/health", "/metrics"), ("/readyz", "/livez?exclude=etcd")];
         let (Some(liveness), Some(readiness)) = (&self.liveness, &self.readiness) else {
             return false;
@@ -163,14 +167,14 @@ impl Probes {
             (ProbeAction::HttpGet(serves), ProbeAction::HttpGet(lives)) => {
                 let paths = (serves.path.as_str(), lives.path.as_str());
                 (serves.scheme, serves.port) == (lives.scheme, lives.port)
-                    && (paths.0 == paths.1 || MORE.contains(&paths))
+                    && (paths.0 == paths.1 || IMPLIES.contains(&paths))
             }
             (serves, lives) => serves == lives,
         };
         same && readiness.timeout_ms <= liveness.timeout_ms
     }
 
-    /// How a component speaks at its own port.
+    /// The scheme that a component serves on its own port.
     pub(crate) fn scheme_of(component: ComponentName) -> HealthScheme {
         match component {
             ComponentName::Etcd => HealthScheme::Http,
@@ -199,7 +203,7 @@ fn get(
     }
 }
 
-/// A question that is not asked is written as `{enabled: false}`: left out, its default would be in force.
+/// Writes a disabled probe as `{enabled: false}`, because an omitted probe gets the default.
 #[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
 fn written<S: Serializer>(probe: &Option<ProbeSpec>, serializer: S) -> Result<S::Ok, S::Error> {
     #[derive(Serialize)]

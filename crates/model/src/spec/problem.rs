@@ -1,4 +1,4 @@
-//! What is wrong with a spec, in words that an operator can act on.
+//! Validation errors of a spec, with advice for the operator.
 
 use std::fmt;
 
@@ -10,33 +10,33 @@ use super::Position;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(into = "String")]
 pub enum Code {
-    /// KHA1001: the file is not YAML, or uses a part of YAML that a spec has no use for.
+    /// KHA1001: the file is not YAML, or uses an unsupported YAML feature.
     Syntax,
     /// KHA1002: a field that does not exist.
     UnknownField,
     /// KHA1003: a value that cannot be read as what the field holds.
     Malformed,
-    /// KHA1004: a field that must be there and is not.
+    /// KHA1004: a required field is missing.
     Missing,
-    /// KHA1005: the same thing twice.
+    /// KHA1005: a duplicate field or value.
     Duplicate,
     /// KHA1006: a document of another kind or version.
     WrongKind,
     /// KHA1007: a number outside its range.
     OutOfRange,
-    /// KHA1008: an address that cannot float.
+    /// KHA1008: an address that cannot be a VIP.
     UnusableVip,
     /// KHA1009: two VIPs of one family.
     TwoVipsPerFamily,
-    /// KHA1010: pods' and services' networks that overlap, or that do not go together.
+    /// KHA1010: the pod and service networks overlap or are incompatible.
     NetworkConflict,
-    /// KHA1011: a port that something else has.
+    /// KHA1011: a reserved port.
     PortConflict,
     /// KHA1012: fields that exclude each other.
     Exclusive,
     /// KHA1013: times in the wrong order.
     TimingOrder,
-    /// KHA1014: a field that the mode has no place for.
+    /// KHA1014: a field that is not allowed in this mode.
     ModeConflict,
     /// KHA1015: the network of a VIP overlaps the pods' or the services' network.
     VipInsideClusterNetwork,
@@ -86,7 +86,7 @@ impl Code {
         Self::HostFamilyMismatch,
     ];
 
-    /// The number behind `KHA`.
+    /// The number after `KHA`.
     pub const fn number(self) -> u16 {
         match self {
             Self::Syntax => 1001,
@@ -128,7 +128,7 @@ impl From<Code> for String {
     }
 }
 
-/// One thing that is wrong: where, what, and what to try.
+/// One validation error.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Problem {
     /// Where in the file.
@@ -161,12 +161,11 @@ impl fmt::Display for Problem {
     }
 }
 
-/// Everything that is wrong with a file, in the order of its lines; never empty.
+/// All validation errors of a file, ordered by position; never empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct SpecProblems {
     /// The file's name, as the operator gave it.
     pub file: String,
-    /// The problems.
     pub problems: Vec<Problem>,
 }
 
@@ -180,7 +179,7 @@ impl SpecProblems {
         }
     }
 
-    /// The same problems under the name that the file really has.
+    /// Sets the file name that the messages show.
     #[must_use]
     pub fn in_file(mut self, file: impl Into<String>) -> Self {
         self.file = file.into();

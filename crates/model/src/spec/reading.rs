@@ -1,4 +1,4 @@
-//! From a tree to a `ClusterSpec`: which fields there are, where, and what is in force where one is absent.
+//! Reads a `ClusterSpec` from a YAML tree. Defines the fields and their defaults.
 
 use super::cluster::{
     API_VERSION, ApiServerSpec, BalancerSpec, ClusterSpec, ComponentSpec, ControlPlaneSpec,
@@ -20,7 +20,7 @@ use crate::leader_lease;
 /// The default of `network.clusterDomain`.
 pub(super) const CLUSTER_DOMAIN: &str = "cluster.local";
 
-/// What could be read; as long as `reader` has problems, fields that could not be read stand at their defaults.
+/// The result of reading. If `reader` has problems, the unreadable fields have their defaults.
 pub(crate) struct Reading {
     pub(crate) spec: ClusterSpec,
     pub(crate) reader: Reader,
@@ -40,10 +40,10 @@ pub(crate) fn read(text: &str, networks: KnownNetworks) -> Reading {
 
 fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
     let top = r.root(root, &["apiVersion", "kind", "metadata", "spec"]);
-    let kind_cure =
+    let kind_advice =
         format!("Begin the file with \"apiVersion: {API_VERSION}\" and \"kind: {KIND}\".");
-    r.required(&top, "apiVersion", &kind_cure, constant(API_VERSION));
-    r.required(&top, "kind", &kind_cure, constant(KIND));
+    r.required(&top, "apiVersion", &kind_advice, constant(API_VERSION));
+    r.required(&top, "kind", &kind_advice, constant(KIND));
     let metadata = r.section(&top, "metadata", &["name"]);
     let name = r.required(
         &metadata,
@@ -115,7 +115,7 @@ fn cluster(r: &mut Reader, root: Option<&Node>) -> ClusterSpec {
     read
 }
 
-/// A field that says what kind of document this is.
+/// Parses a field with one allowed value, such as `kind`.
 fn constant(only: &'static str) -> impl Fn(Scalar<'_>) -> Result<(), Refusal> {
     move |scalar| {
         if scalar.text == only {
@@ -123,7 +123,7 @@ fn constant(only: &'static str) -> impl Fn(Scalar<'_>) -> Result<(), Refusal> {
         }
         Err(Refusal {
             message: format!("is not {only}"),
-            cure: format!("Write {only}, or use a khactl version that supports this document."),
+            advice: format!("Write {only}, or use a khactl version that supports this document."),
             code: Code::WrongKind,
         })
     }
@@ -147,17 +147,17 @@ fn vip(r: &mut Reader, spec: &Fields<'_>) -> VipSpec {
         );
     }
     let profile = r.optional(&vip, "profile", scalars::profile);
-    // docs/lease.md bounds T from below by what a busy host can keep, from above by T_MAX.
+    // See docs/lease.md: the minimum T is what a busy host can sustain, and the maximum is T_MAX.
     let lease_ms = r.optional(
         &vip,
         "leaseMs",
         scalars::number("a lease duration in milliseconds", 40_u32..=2000),
     );
-    let said = vip.has("profile") || vip.has("leaseMs");
+    let is_set = vip.has("profile") || vip.has("leaseMs");
     VipSpec {
         addresses,
         interface: r.value(&vip, "interface", Interface::Auto, scalars::interface),
-        profile: profile.or((!said).then_some(Profile::default())),
+        profile: profile.or((!is_set).then_some(Profile::default())),
         lease_ms,
         preference: r
             .list(&vip, "preference", scalars::host_name)
@@ -456,7 +456,7 @@ fn network(r: &mut Reader, spec: &Fields<'_>) -> NetworkSpec {
     }
 }
 
-/// The pods' and the services' networks that kubeadm and flannel made customary.
+/// The customary pod and service networks of kubeadm and flannel.
 pub(super) fn default_networks() -> [AddressPrefix; 2] {
     [([10, 244, 0, 0], 16), ([10, 96, 0, 0], 12)].map(|(address, prefix)| {
         AddressPrefix::new(address.into(), prefix).expect("a prefix shorter than 32")

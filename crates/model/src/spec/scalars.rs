@@ -1,5 +1,4 @@
-//! What a single value may be: numbers with their ranges, names, paths, addresses. Each refusal says what to
-//! write instead.
+//! Parsers for single values: numbers in a range, names, paths and addresses. Each error suggests what to write instead.
 
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
@@ -12,7 +11,7 @@ use super::fields::{Refusal, Scalar};
 const LABEL_BYTES_MAX: usize = 63;
 /// Longest DNS name.
 const NAME_BYTES_MAX: usize = 253;
-/// Longest name of an interface: IFNAMSIZ less the closing zero.
+/// Longest interface name: IFNAMSIZ minus the terminating NUL.
 const INTERFACE_BYTES_MAX: usize = 15;
 
 pub(crate) fn text(scalar: Scalar<'_>) -> Result<String, Refusal> {
@@ -46,14 +45,14 @@ where
 {
     let (low, high): (u64, u64) = ((*range.start()).into(), (*range.end()).into());
     move |scalar| {
-        let cure = format!("Write {what} from {low} to {high}.");
+        let advice = format!("Write {what} from {low} to {high}.");
         let digits = !scalar.text.is_empty() && scalar.text.bytes().all(|b| b.is_ascii_digit());
         let negative = scalar
             .text
             .strip_prefix('-')
             .is_some_and(|rest| rest.parse::<u64>().is_ok());
         if !digits && !negative {
-            return Err(Refusal::malformed("is not a whole number", cure));
+            return Err(Refusal::malformed("is not a whole number", advice));
         }
         scalar
             .text
@@ -62,7 +61,7 @@ where
             .filter(|value| (low..=high).contains(value))
             .and_then(|value| T::try_from(value).ok())
             .ok_or_else(|| {
-                Refusal::out_of_range(format!("is not {what} from {low} to {high}"), cure)
+                Refusal::out_of_range(format!("is not {what} from {low} to {high}"), advice)
             })
     }
 }
@@ -71,7 +70,7 @@ pub(crate) fn port(scalar: Scalar<'_>) -> Result<u16, Refusal> {
     number("a port", 1..=u16::MAX)(scalar)
 }
 
-/// Lower-case letters, digits and dashes, none of them at an end (RFC 1123).
+/// Lower-case letters, digits and dashes, without a leading or trailing dash (RFC 1123).
 pub(crate) fn is_dns_label(text: &str) -> bool {
     !text.is_empty()
         && text.len() <= LABEL_BYTES_MAX
@@ -185,7 +184,7 @@ pub(crate) fn absolute_path_or_empty(scalar: Scalar<'_>) -> Result<String, Refus
     absolute_path(scalar)
 }
 
-/// The path of an HTTP request, as it goes on the wire.
+/// The path of an HTTP request, exactly as it is sent.
 pub(crate) fn request_path(scalar: Scalar<'_>) -> Result<String, Refusal> {
     if scalar.text.starts_with('/')
         && scalar
@@ -386,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_absolute_and_stay_where_they_say() {
+    fn paths_are_absolute_and_have_no_parent_components() {
         assert!(absolute_path(plain("/opt/khactl/bundles/v1.20.2")).is_ok());
         for text in ["", "opt", "/opt/../etc", "/a\nb"] {
             assert!(absolute_path(plain(text)).is_err(), "{text}");

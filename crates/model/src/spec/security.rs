@@ -1,4 +1,4 @@
-//! `spec.security`: hardening that an existing spec lacks, because it would change what that spec means.
+//! `spec.security`: hardening that is opt-in, because a new default would change the meaning of existing specs.
 
 use serde::Serialize;
 
@@ -67,7 +67,7 @@ impl SecuritySpec {
         *self == Self::default()
     }
 
-    /// Whether a component has other arguments with `other`.
+    /// Whether a change to `other` changes the component's arguments.
     pub fn restarts(self, other: Self, component: ComponentName) -> bool {
         let own = match component {
             ComponentName::Khavip | ComponentName::Etcd => return false,

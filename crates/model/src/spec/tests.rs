@@ -1,4 +1,4 @@
-//! The spec as its operator meets it: whole files in, messages out.
+//! Tests that parse whole spec files and check the resulting messages.
 
 use std::net::SocketAddr;
 
@@ -165,7 +165,7 @@ extra: 1
 }
 
 #[test]
-fn a_file_with_nothing_in_it_is_told_what_it_lacks() {
+fn an_empty_file_reports_the_required_fields() {
     insta::assert_snapshot!(refused(""));
 }
 
@@ -238,7 +238,7 @@ fn networks_that_overlap_are_shown_with_both_values() {
 }
 
 #[test]
-fn addresses_that_cannot_float_are_refused() {
+fn unusable_vip_addresses_are_rejected() {
     for address in [
         "127.0.0.5/8",
         "224.0.0.9/24",
@@ -354,13 +354,13 @@ fn on_host(text: &str, host: &HostFactsForSpec) -> Vec<u16> {
 }
 
 #[test]
-fn a_host_that_can_carry_the_spec_has_no_problem() {
+fn a_compatible_host_has_no_problem() {
     assert_eq!(on_host(SMALLEST, &host()), [0; 0]);
     assert_eq!(on_host(EXTERNAL, &host()), [0; 0]);
 }
 
 #[test]
-fn a_host_says_what_it_cannot_carry() {
+fn conflicts_with_the_host_are_reported() {
     let vip = |text: &str| SMALLEST.replace("10.77.0.100/24", text);
     assert_eq!(on_host(&vip("10.77.0.11/24"), &host()), [1020]);
     assert_eq!(on_host(&vip("10.78.0.100/24"), &host()), [1021]);
@@ -393,7 +393,7 @@ fn a_host_says_what_it_cannot_carry() {
 }
 
 #[test]
-fn what_a_host_cannot_carry_is_told_with_its_place_in_the_file() {
+fn host_conflicts_have_their_position_in_the_file() {
     let text = SMALLEST.replace(
         "10.77.0.100/24]",
         "10.77.0.11/24, 'fd78::100/64']\n    interface: eth0",

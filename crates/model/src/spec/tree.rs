@@ -1,4 +1,4 @@
-//! A YAML text as a tree that knows where each of its nodes stands.
+//! A YAML tree that records the position of each node.
 //!
 //! A spec is read from this tree and not by one deserialisation pass, because that pass would stop at the first
 //! mistake. Anchors, aliases, tags and merge keys are refused: a spec has no use for them, and without them the
@@ -9,13 +9,12 @@ use granit_parser::{Event, Parser, ScalarStyle, Span};
 use super::Position;
 use super::problem::{Code, Problem};
 
-/// A spec is a page of text; what is larger is another file given by mistake.
+/// A spec is small, so a larger file was probably passed by mistake.
 const TEXT_BYTES_MAX: usize = 256 * 1024;
 
-/// The spec's own deepest field is at 5.
+/// The deepest field of the spec itself is at depth 5.
 const DEPTH_MAX: usize = 16;
 
-/// A node and its place.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) position: Position,
@@ -24,7 +23,7 @@ pub(crate) struct Node {
 
 #[derive(Debug)]
 pub(crate) enum Value {
-    /// `plain` tells `6443` from `"6443"`.
+    /// `plain` distinguishes `6443` from `"6443"`.
     Scalar {
         text: String,
         plain: bool,
@@ -40,16 +39,16 @@ impl Node {
     }
 }
 
-/// What could be read of a text.
+/// The part of a text that could be parsed.
 #[derive(Debug)]
 pub(crate) struct Tree {
     pub(crate) root: Option<Node>,
-    /// The text ends for us at a syntax error: what is not in the tree may stand behind it.
+    /// Parsing stopped at a syntax error, so fields that are missing from the tree may follow it.
     pub(crate) truncated: bool,
     pub(crate) problems: Vec<Problem>,
 }
 
-/// A collection whose end has not come yet.
+/// A collection that is still being parsed.
 enum Open {
     List(Position, Vec<Node>),
     Map(Position, Vec<(Node, Node)>, Option<Node>),
@@ -65,7 +64,7 @@ struct Builder {
 }
 
 impl Tree {
-    /// Reads all that can be read.
+    /// Parses as much as possible.
     pub(crate) fn read(text: &str) -> Self {
         let mut builder = Builder::default();
         let mut truncated = false;
@@ -120,7 +119,7 @@ fn is_empty_value(event: &Event<'_>) -> bool {
 }
 
 impl Builder {
-    /// Takes one event; false if nothing behind it can be read.
+    /// Handles one parser event. Returns false if parsing must stop.
     fn take(&mut self, event: Event<'_>, position: Position) -> bool {
         if self.open.is_empty() && is_empty_value(&event) {
             // An empty document, such as the one after a trailing `---`.
@@ -225,7 +224,7 @@ impl Builder {
         }
     }
 
-    /// Puts a whole node where it belongs.
+    /// Attaches a complete node to its parent, or makes it the root.
     fn close(&mut self, node: Node) {
         match self.open.last_mut() {
             None => self.root = Some(node),
@@ -237,13 +236,13 @@ impl Builder {
         }
     }
 
-    fn refuse(&mut self, position: Position, message: String, cure: &str) {
+    fn refuse(&mut self, position: Position, message: String, advice: &str) {
         self.problems.push(Problem {
             position,
             path: String::new(),
             message,
             code: Code::Syntax,
-            cure: cure.to_owned(),
+            cure: advice.to_owned(),
         });
     }
 
@@ -264,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_before_a_syntax_error_is_still_read() {
+    fn text_before_a_syntax_error_is_still_read() {
         let tree = Tree::read("a: 1\nb: [2\nc: }\n");
         assert!(tree.truncated);
         assert_eq!(tree.problems.len(), 1);
@@ -272,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn aliases_tags_and_deep_nests_are_refused_with_their_place() {
+    fn aliases_tags_and_deep_nesting_are_reported_with_their_position() {
         let tree = Tree::read("a: &x 1\nb: *x\nc: !!str 2\n");
         let lines: Vec<_> = tree
             .problems

@@ -15,8 +15,8 @@ use super::problem::{Code, SpecProblems};
 use super::vip_address::KnownNetworks;
 use super::{AddonsSpec, Endpoint, FileSpec, reading, validation};
 
-/// A cluster's spec without a mistake that can be seen in the file alone. Made by [`ClusterSpec::parse`], and by
-/// [`ClusterSpec::parse_in_force`] of what was one.
+/// A spec that passes all checks that need only the file. Created by [`ClusterSpec::parse`], or by [`ClusterSpec::parse_in_force`] from
+/// a spec that was validated earlier.
 #[derive(Debug, Clone)]
 pub struct ValidSpec {
     spec: ClusterSpec,
@@ -39,8 +39,8 @@ impl ClusterSpec {
         without_problems(read)
     }
 
-    /// Reads what stands in the cluster's log. It was valid to the agent that put it there: what was forbidden since then is no reason to
-    /// have no spec at all, and is told when the next one is made of it.
+    /// Parses a spec from the cluster's log, which the proposing agent has validated. Rules added since then must not leave the cluster
+    /// without a spec, so they are enforced only at the next change.
     pub fn parse_in_force(text: &str) -> Result<ValidSpec, SpecProblems> {
         let mut read = reading::read(text, KnownNetworks::default());
         let problems = &mut read.reader.problems;
@@ -115,7 +115,7 @@ impl Deref for ValidSpec {
     }
 }
 
-/// Where the fields stood in the file is no part of the spec.
+/// Positions in the file are not compared.
 impl PartialEq for ValidSpec {
     fn eq(&self, other: &Self) -> bool {
         self.spec == other.spec

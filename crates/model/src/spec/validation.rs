@@ -1,5 +1,4 @@
-//! Fields against each other: what each can be alone has been read, what they cannot be together is found here.
-//! Never looks at the host: that is `host_check`.
+//! Cross-field validation. Single fields are checked while they are read, and checks against a host are in `host_check`.
 
 use std::net::IpAddr;
 
@@ -8,7 +7,7 @@ use super::fields::Reader;
 use super::problem::Code;
 use super::{AddressPrefix, Interface};
 
-/// Ports that the agent, etcd and the components of a host have for themselves.
+/// Ports reserved for the agent, etcd and the other components.
 const RESERVED_PORTS: [(u16, &str); 8] = [
     (2379, "etcd client traffic"),
     (2380, "etcd peer traffic"),
@@ -37,10 +36,10 @@ pub(crate) fn validate(spec: &ClusterSpec, r: &mut Reader) {
     super::security::validate(spec, r);
 }
 
-/// Notes a problem unless one of the paths it is about has one already.
-fn problem(r: &mut Reader, paths: [&str; 2], code: Code, message: String, cure: String) {
+/// Records a problem unless one of the paths involved already has one.
+fn problem(r: &mut Reader, paths: [&str; 2], code: Code, message: String, advice: String) {
     if paths.iter().all(|path| !r.is_broken(path)) {
-        r.problem(paths[0], code, message, cure);
+        r.problem(paths[0], code, message, advice);
     }
 }
 
@@ -48,19 +47,19 @@ fn vip(spec: &ClusterSpec, r: &mut Reader) {
     const LIST: &str = "spec.vip.addresses";
     let optional = spec.endpoint.is_some() || r.is_broken("spec.endpoint");
     if spec.vip.addresses.is_empty() && !optional && !r.truncated {
-        let cure = "Write the virtual IP address, for example [10.77.0.100/24].".to_owned();
+        let advice = "Write the virtual IP address, for example [10.77.0.100/24].".to_owned();
         problem(
             r,
             [LIST; 2],
             Code::Missing,
             "the list has no address".to_owned(),
-            cure,
+            advice,
         );
     }
     for (index, vip) in spec.vip.addresses.iter().enumerate() {
         let path = r.positions.item(LIST, index);
-        if let Some((message, cure)) = unusable(*vip, &spec.vip.interface) {
-            problem(r, [&path, &path], Code::UnusableVip, message, cure);
+        if let Some((message, advice)) = unusable(*vip, &spec.vip.interface) {
+            problem(r, [&path, &path], Code::UnusableVip, message, advice);
         }
         let earlier = spec.vip.addresses[..index]
             .iter()
@@ -110,31 +109,34 @@ pub fn unusable_vip_address(address: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// Why an address cannot float, if it cannot.
+/// Why an address cannot be a VIP, with advice; `None` if it can.
 fn unusable(vip: AddressPrefix, interface: &Interface) -> Option<(String, String)> {
     let address = vip.address();
     let other = "Use a free address in the hosts' network.".to_owned();
     if let Some(reason) = unusable_vip_address(address) {
         return Some((format!("{vip} {reason}"), other));
     }
-    // Shorter prefixes are slips of the pen: no link holds a sixteen-millionth of its hosts in one network.
+    // A shorter prefix must be a typo: no link has more than 16 million hosts.
     let shortest = if address.is_ipv4() { 8 } else { 16 };
     if vip.prefix() < shortest {
-        let cure = format!("Write the prefix length of the hosts' network, at least {shortest}.");
-        return Some((format!("{vip} has a prefix of {} bits", vip.prefix()), cure));
+        let advice = format!("Write the prefix length of the hosts' network, at least {shortest}.");
+        return Some((
+            format!("{vip} has a prefix of {} bits", vip.prefix()),
+            advice,
+        ));
     }
     if vip.host_bits() == 0 {
-        let cure =
+        let advice =
             "Write the prefix of the hosts' network, or name the interface in spec.vip.interface."
                 .to_owned();
         return (*interface == Interface::Auto).then(|| {
             (
                 format!("{vip} has no network from which to detect the interface"),
-                cure,
+                advice,
             )
         });
     }
-    // RFC 3021: in a network of two addresses neither is the network's own.
+    // RFC 3021: a network of two addresses has no network address.
     if vip.host_bits() > 1 && address == vip.network() {
         return Some((format!("{vip} is the address of the network itself"), other));
     }
@@ -186,7 +188,7 @@ fn ports(spec: &ClusterSpec, r: &mut Reader) {
 }
 
 fn health(spec: &ClusterSpec, r: &mut Reader) {
-    /// A backend that stays up longer than this after it fell is no longer taken out by its probes in time.
+    /// The longest acceptable time for health checks to detect a failed backend.
     const DETECTION_MS_MAX: u64 = 60_000;
     const CA_FILE: &str = "spec.balancer.health.caFile";
     let health = &spec.balancer.health;
@@ -229,7 +231,7 @@ fn health(spec: &ClusterSpec, r: &mut Reader) {
     }
 }
 
-/// What the balancer tells of its clients, and what they may take.
+/// Validates the PROXY protocol setting and the connection limits.
 fn clients(spec: &ClusterSpec, r: &mut Reader) {
     let balancer = &spec.balancer;
     if balancer.proxy_protocol && spec.control_plane.mode == Mode::Managed {
@@ -264,8 +266,8 @@ fn raft(spec: &ClusterSpec, r: &mut Reader) {
     const RANGE: &str = "spec.raft.electionTimeoutMs";
     let heartbeat = spec.raft.heartbeat_ms;
     let [min, max] = spec.raft.election_timeout_ms;
-    // A follower waits for the longest of these times, which is the leader's lease, and for one of them more: three
-    // heartbeats may be lost before it doubts its leader.
+    // A follower waits for the maximum election timeout, which is the leader lease, plus one more election timeout. Three heartbeats
+    // may therefore be lost before it starts an election.
     if u64::from(heartbeat) * 2 > u64::from(min) {
         problem(
             r,
@@ -289,7 +291,7 @@ fn raft(spec: &ClusterSpec, r: &mut Reader) {
     }
 }
 
-/// In external mode the cluster's networks are somebody else's, and these fields are refused.
+/// Only for managed mode. In external mode another tool owns the cluster networks, and these fields are rejected.
 fn networks(spec: &ClusterSpec, r: &mut Reader) {
     let (pods, services) = (spec.network.pod_cidr, spec.network.service_cidr);
     family(spec, pods.primary, Some(services.primary), r);
@@ -305,14 +307,14 @@ fn networks(spec: &ClusterSpec, r: &mut Reader) {
     if version.is_some_and(|version| version.minor < 21) {
         let message =
             format!("{second} is a second range, and dual-stack needs Kubernetes v1.21 or later");
-        let cure = "Keep one range, or use a newer bundle.".to_owned();
-        problem(r, [path; 2], Code::NetworkConflict, message, cure);
+        let advice = "Keep one range, or use a newer bundle.".to_owned();
+        problem(r, [path; 2], Code::NetworkConflict, message, advice);
     } else if pods.secondary.is_some() {
         family(spec, second, services.secondary, r);
     } else {
         let message = format!("{second} is of a family that the pod network {pods} lacks");
-        let cure = format!("Add a range of that family to {PODS}.");
-        problem(r, [SERVICES, PODS], Code::NetworkConflict, message, cure);
+        let advice = format!("Add a range of that family to {PODS}.");
+        problem(r, [SERVICES, PODS], Code::NetworkConflict, message, advice);
     }
 }
 
@@ -399,7 +401,7 @@ fn service_size(services: AddressPrefix, r: &mut Reader) {
     }
 }
 
-/// kube-controller-manager gives a node a /24 or a /64 of the pods' network, and at most 16 bits count the nodes.
+/// kube-controller-manager gives each node a /24 or a /64 of the pod network, and allows at most 16 bits for the node index.
 fn pod_size(pods: AddressPrefix, r: &mut Reader) {
     let node = if pods.address().is_ipv4() { 24 } else { 64 };
     if !(node - 16..=node).contains(&pods.prefix()) {

@@ -28,8 +28,8 @@ impl KnownNetworks {
 
     fn vip(&self, scalar: Scalar<'_>) -> Result<AddressPrefix, Refusal> {
         let refusal = |message: &str, example: &str| {
-            let cure = format!("Write it as ADDRESS/PREFIX, for example {example}.");
-            Refusal::malformed(message, cure)
+            let advice = format!("Write it as ADDRESS/PREFIX, for example {example}.");
+            Refusal::malformed(message, advice)
         };
         let malformed = |_| {
             let advice = "Write it as 10.77.0.100 or 10.77.0.100/24.";

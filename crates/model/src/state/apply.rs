@@ -11,18 +11,17 @@ use crate::command::{
     AddToken, AdmitHost, Command, CreateCluster, Entry, OperationKind, SetEtcdStage,
 };
 
-/// Audit entries kept in the state; older ones are in the logs of the hosts, which tell each one as
-/// they apply it.
+/// Audit entries kept in the state. Older ones remain in the hosts' logs, because each host logs an entry when it applies it.
 pub const AUDIT_MAX: usize = 500;
 /// Tokens that may exist at once; expired ones are dropped first.
 pub const TOKENS_MAX: usize = 200;
-/// Hosts of one cluster: seven voters are the most that quorums bear well, two more for
-/// replacing under way. The lease's fixed arrays have this size too.
+/// Hosts of one cluster: seven voters, the practical limit for a quorum, plus two for replacements in progress. The lease's fixed
+/// arrays have this size too.
 pub const HOSTS_MAX: usize = 9;
-/// Removed hosts kept, to refuse their certificates: those live a year, and nobody removes three
-/// hosts a day for so long.
+/// Removed hosts that are remembered in order to reject their certificates. A certificate is valid for a year, so this covers nearly
+/// three removals a day.
 pub const REMOVED_MAX: usize = 1_000;
-/// Revisions of the spec that are kept, to be looked at and gone back to.
+/// Spec revisions kept for inspection and rollback.
 const REVISIONS_MAX: u64 = 50;
 /// Operations kept in the journal.
 const OPERATIONS_MAX: usize = 200;
@@ -53,7 +52,7 @@ impl Refused {
 }
 
 impl AuditEntry {
-    /// What the audit trail says of an entry and its outcome; `None` for what is told elsewhere.
+    /// The audit entry for a log entry and its outcome; `None` if the command is not audited.
     pub fn of(entry: &Entry, outcome: &Result<u64, Refused>) -> Option<Self> {
         Some(Self {
             at_ms: entry.at_ms,
@@ -67,10 +66,10 @@ impl AuditEntry {
 }
 
 impl ClusterState {
-    /// Applies an entry. The number is the id that was given, or 0.
+    /// Applies an entry. Returns the id that it assigned, or 0.
     ///
     /// # Errors
-    /// The refusal; the state is then unchanged but for the audit trail.
+    /// Why the entry was rejected. Only the audit trail has changed in that case.
     pub fn apply(&mut self, entry: &Entry) -> Result<u64, Refused> {
         let outcome = self.execute(entry);
         if let Some(audit) = AuditEntry::of(entry, &outcome) {
@@ -174,7 +173,7 @@ impl ClusterState {
         }
     }
 
-    /// Its id. Two may begin the same at once, and one may ask twice: one that runs goes on.
+    /// Returns the operation's id. Concurrent or repeated requests get the operation that is already running.
     pub(super) fn start_operation(
         &mut self,
         entry: &Entry,
@@ -231,9 +230,8 @@ impl ClusterState {
             actor: entry.actor.clone(),
             at_ms: entry.at_ms,
         });
-        for authority in &create.authorities {
-            self.authorities
-                .insert(authority.name.clone(), authority.clone());
+        for ca in &create.authorities {
+            self.authorities.insert(ca.name.clone(), ca.clone());
         }
         for secret in &create.secrets {
             self.secrets.insert(secret.name.clone(), secret.clone());
@@ -279,8 +277,8 @@ impl ClusterState {
             ));
         };
         if let Some(host) = self.hosts.get(&admit.host_name) {
-            // The same key is a resumption, not a second use; with another token too, for the
-            // first one may have run out before the answer arrived.
+            // The same key resumes a join and does not use the token again. The token may differ, because the first one may have
+            // expired before the response arrived.
             let same = host.key_pin == admit.key_pin && host.address == admit.address;
             return if host.removal.is_some() {
                 Err(Refused::new(
@@ -334,7 +332,7 @@ impl ClusterState {
             .used_by
             .push((admit.host_name.clone(), admit.key_pin.clone()));
         let role = token.role;
-        // A host that was removed and is let in again with its old key is no stranger any more.
+        // A removed host that is admitted again with its old key must no longer be rejected.
         self.removed.retain(|_, host| host.key_pin != admit.key_pin);
         self.hosts.insert(
             admit.host_name.clone(),
@@ -410,8 +408,8 @@ impl ClusterState {
                 "`khactl status` lists the hosts",
             )
         })?;
-        // A host's own report may come after the leader's record of the next stage: who joins only
-        // goes on, who leaves only goes back.
+        // A host's own report may arrive after the leader has recorded the next stage. The stage therefore only increases for a joining
+        // host, and only decreases for a leaving one.
         host.etcd.stage = if host.removal.is_none() {
             host.etcd.stage.max(set.stage)
         } else {
@@ -419,7 +417,7 @@ impl ClusterState {
         };
         if set.member_id != 0 {
             host.etcd.member_id = set.member_id;
-            // Its id is told by etcd's own list, and for one that goes on alone only once that list has nobody else.
+            // The id comes from etcd's member list. After a recovery it is reported only once that list has no other member.
             host.etcd.alone = false;
         }
         if !set.initial_cluster.is_empty() {
@@ -444,7 +442,7 @@ impl ClusterState {
                 "no action is needed: another leader changed the lease first",
             ));
         }
-        // Who is leaving, or gone, does not enter.
+        // A host that is leaving or removed cannot join the lease.
         if let Some(host) = members.iter().find(|id| {
             let stays = self.host_by_id(**id).is_some_and(|h| h.removal.is_none());
             !stays && !self.lease.members.contains(id)
@@ -628,7 +626,7 @@ fn audit_text(command: &Command) -> Option<String> {
             format!("add user {} with role {}", user.name, user.role.as_str())
         }
         Command::RevokeUser { name } => format!("revoke user {name}"),
-        // The journal itself tells the steps. Backups are routine, and would push everything else out.
+        // Steps are already in the journal. Backups are routine, and would push everything else out.
         Command::RecordStep { .. }
         | Command::AdvanceOperation(_)
         | Command::RecordBackup(_)

@@ -1,4 +1,4 @@
-//! Which revision's arguments each host's components run with: another one goes through the cluster host by host.
+//! Tracks which spec revision's arguments each host's components run with. A new revision is rolled out one host at a time.
 //!
 //! ```text
 //!  hosts of the last one ──drain (one host at a time)──▶ in turn ──keep──▶ hosts of the newest ──all──▶ none recorded
@@ -6,8 +6,8 @@
 //!                                                        └─take┘ and again, if a newer revision is there
 //! ```
 //!
-//! Who is next, and whether it may keep them, is decided by the leader; that no two hosts are in turn is made true
-//! here, whoever leads.
+//! The leader decides which host is next and whether it keeps the new arguments. This module guarantees that only one host is updated
+//! at a time, even across leader changes.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -15,33 +15,33 @@ use std::collections::BTreeMap;
 use super::{ClusterState, DRAIN, RESTART, Refused};
 use crate::command::Entry;
 
-/// The arguments of components on their way through the cluster.
+/// The state of the rollout of component arguments.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arguments {
-    /// The newest revision of the spec that changed any; 0: none has.
+    /// The newest spec revision that changed arguments; 0: none has.
     pub revision: u64,
     /// By host id; a host that is not here runs with the newest.
     pub hosts: BTreeMap<u64, HostArguments>,
-    /// The newest change was taken back.
+    /// Set if the newest change was rolled back.
     pub rolled_back: Option<RolledBack>,
 }
 
-/// What one host's components run with.
+/// The arguments of one host's components.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostArguments {
-    /// The revision of the spec whose arguments they are.
+    /// The spec revision that they come from.
     pub revision: u64,
-    /// It is this host's turn: it ran with those of that revision before, and may still. Meanwhile its apiserver, which
-    /// is restarted by it, gets nothing new.
+    /// Set during this host's turn: the previous revision, which components may still be running with. The API server is drained
+    /// meanwhile, because the rollout restarts it.
     pub before: Option<u64>,
 }
 
-/// A change of arguments that did not work on the first host that took it.
+/// A change of arguments that failed on the first host that applied it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RolledBack {
-    /// The revision that had them.
+    /// The failed revision.
     pub revision: u64,
-    /// Where, and how it showed.
+    /// The host and the symptom.
     pub why: String,
 }
 
@@ -54,8 +54,8 @@ impl Arguments {
             .map(|(id, _)| *id)
     }
 
-    /// A host that joins while others are on their way has those that they were before, and takes its turn: what is
-    /// being tried on one host is tried on one.
+    /// A host that joins during a rollout starts with the old arguments and waits for its turn, so that untested arguments run on only
+    /// one host.
     pub(super) fn admit(&mut self, host_id: u64) {
         let proven = self.hosts.values().map(|host| {
             let before = host.before.unwrap_or(host.revision);
@@ -70,13 +70,13 @@ impl Arguments {
         }
     }
 
-    /// A host that is gone takes no turn. If the others have all taken theirs, nothing is on its way any more.
+    /// Drops a removed host from the rollout, which completes if all other hosts are updated.
     pub(super) fn forget(&mut self, host_id: u64) {
         self.hosts.remove(&host_id);
         self.conclude();
     }
 
-    /// Nothing is recorded of hosts that all run with the newest.
+    /// Clears the per-host records once all hosts run with the newest revision.
     fn conclude(&mut self) {
         let newest = self.revision;
         let mut hosts = self.hosts.values();
@@ -85,7 +85,7 @@ impl Arguments {
         }
     }
 
-    /// Those that a host runs with, or may go back to.
+    /// The revisions that a host runs with or may roll back to.
     pub fn revisions(&self) -> impl Iterator<Item = u64> {
         self.hosts
             .values()
@@ -107,7 +107,7 @@ impl ClusterState {
         yaml: &str,
         why: &str,
     ) -> Result<u64, Refused> {
-        let given_up = self.arguments.revision;
+        let abandoned = self.arguments.revision;
         let revision = self.set_spec(entry, based_on, yaml)?;
         let present = HostArguments {
             revision: based_on,
@@ -118,7 +118,7 @@ impl ClusterState {
         }
         self.arguments.revision = revision;
         self.arguments.rolled_back = (!why.is_empty()).then(|| RolledBack {
-            revision: given_up,
+            revision: abandoned,
             why: why.to_owned(),
         });
         self.open_rollout(entry);
@@ -161,7 +161,7 @@ impl ClusterState {
         Ok(host_id)
     }
 
-    /// A host's place, if it may be its turn with that revision.
+    /// Returns a host's record, if the host may be updated to that revision now.
     fn in_turn_with(&mut self, host_id: u64, revision: u64) -> Result<&mut HostArguments, Refused> {
         self.admit_rollout_step()?;
         let known = &self.hosts;
@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn another_revision_goes_through_the_cluster_host_by_host() {
+    fn a_new_revision_is_rolled_out_host_by_host() {
         let mut state = three();
         assert_eq!(seen(&state), [None; 3]);
         assert_eq!(apply(&mut state, change(1, "")), Ok(2));
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_is_removed_before_its_turn_holds_nothing_up_and_leaves_nothing_behind() {
+    fn removing_the_last_pending_host_completes_the_rollout() {
         let mut state = three();
         apply(&mut state, change(1, "")).unwrap();
         for id in [1, 2] {
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_drained_in_its_turn_and_takes_nothing_by_that() {
+    fn draining_a_host_does_not_change_its_arguments() {
         let mut state = three();
         assert_eq!(apply(&mut state, drain(1, 0)), Err("KHA2330"));
         apply(&mut state, change(1, "")).unwrap();
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_taken_is_not_kept_and_an_old_revision_is_not_taken() {
+    fn steps_out_of_order_or_for_an_old_revision_are_rejected() {
         let mut state = three();
         assert_eq!(apply(&mut state, step(1, 0, false)), Err("KHA2330"));
         apply(&mut state, change(1, "")).unwrap();
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_revision_is_taken_by_the_host_in_turn_first_and_it_goes_back_to_what_worked() {
+    fn a_rollback_starts_on_the_current_host_and_keeps_its_last_good_revision() {
         let mut state = three();
         apply(&mut state, change(1, "")).unwrap();
         apply(&mut state, step(1, 2, false)).unwrap();
@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_that_is_gone_holds_its_turn_no_longer() {
+    fn a_removed_host_loses_its_turn() {
         let mut state = three();
         apply(&mut state, change(1, "")).unwrap();
         apply(&mut state, step(1, 2, false)).unwrap();

@@ -46,22 +46,18 @@ pub struct BackupRecord {
     pub inputs: String,
 }
 
-/// A drill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrillRecord {
     /// Milliseconds since the Unix epoch.
     pub started_at_ms: i64,
     /// The host that ran it.
     pub host_name: String,
-    /// How it ended.
     pub result: DrillResult,
-    /// How long it took.
     pub duration_ms: u64,
     /// What it found, or why it failed or was skipped.
     pub text: String,
 }
 
-/// How a drill ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DrillResult {
@@ -83,7 +79,6 @@ impl DrillResult {
         }
     }
 
-    /// The result of that name.
     pub fn parse(name: &str) -> Option<Self> {
         let all = [Self::Passed, Self::Failed, Self::Skipped];
         all.into_iter().find(|result| result.as_str() == name)
@@ -93,7 +88,7 @@ impl DrillResult {
 /// The cluster that this one was restored from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
-    /// Milliseconds since the Unix epoch. Agent certificates carry it, which tells them from those of the earlier hosts.
+    /// Milliseconds since the Unix epoch. Agent certificates carry it, which distinguishes them from those of the earlier hosts.
     pub restored_at_ms: i64,
     /// The hosts that the backup knew, with their addresses.
     pub former_hosts: BTreeMap<String, IpAddr>,

@@ -1,4 +1,4 @@
-//! A host of the cluster and how far it has joined.
+//! A host of the cluster and its membership state.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use crate::component::ComponentName;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
-    /// Everything.
+    /// Runs all components.
     ControlPlane,
     /// An agent and an etcd member without apiserver: it only votes.
     Witness,
@@ -26,7 +26,6 @@ impl Role {
         }
     }
 
-    /// The role of that name.
     pub fn parse(name: &str) -> Option<Self> {
         [Self::ControlPlane, Self::Witness]
             .into_iter()
@@ -34,8 +33,8 @@ impl Role {
     }
 }
 
-/// How far a host's etcd member is. The order of joining: Raft learner and voter, etcd
-/// learner and voter, lease member.
+/// The membership stage of a host's etcd member. A joining host becomes, in order: Raft learner and voter, etcd learner and voter,
+/// lease member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EtcdStage {
@@ -57,7 +56,6 @@ impl EtcdStage {
         }
     }
 
-    /// The stage of that name.
     pub fn parse(name: &str) -> Option<Self> {
         [Self::Absent, Self::Learner, Self::Voter]
             .into_iter()
@@ -68,15 +66,14 @@ impl EtcdStage {
 /// A host's etcd member, as recorded.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EtcdMember {
-    /// How far it is.
     pub stage: EtcdStage,
     /// etcd's id; 0 while it is not known.
     pub member_id: u64,
     /// `name=url,…` for the first start.
     pub initial_cluster: String,
-    /// Its data directory has been in service: from now on an empty one is a loss.
+    /// The member has run with its data directory, so an empty directory now means data loss.
     pub started: bool,
-    /// It is to go on as the only member, whoever else its data names.
+    /// After a recovery: the member must restart as the only one, regardless of the members in its data.
     #[serde(default)]
     pub alone: bool,
     /// Which data directory it uses. When this changes, the host sets its data aside and takes that of the new generation.
@@ -111,19 +108,16 @@ fn is_zero(number: &u64) -> bool {
 pub struct Host {
     /// Never used twice; also its Raft node id and its lease host id.
     pub id: u64,
-    /// Its name.
     pub name: String,
     /// Its own address, never a VIP.
     pub address: IpAddr,
-    /// What it does.
     pub role: Role,
     /// SHA-256 of its agent's public key, in hexadecimal.
     pub key_pin: String,
-    /// Its etcd member.
     pub etcd: EtcdMember,
     /// Milliseconds since the Unix epoch.
     pub admitted_at_ms: i64,
-    /// It is being removed; `None`: it is to stay.
+    /// Set while the host is being removed.
     #[serde(default)]
     pub removal: Option<Removal>,
     /// For each component, the last request to restart it: see [`Host::restarted_by`].
@@ -132,15 +126,13 @@ pub struct Host {
 }
 
 impl Host {
-    /// What the host on a machine of that name is called by default: the same without the domain, which some machines have in
-    /// theirs, and in lower case.
+    /// The default host name for a machine: its hostname in lower case, without any domain.
     pub fn name_on(machine: &str) -> String {
         let first = machine.split('.').next().unwrap_or_default();
         first.to_ascii_lowercase()
     }
 
-    /// The id of the last operation that told this host to restart a component. An operation may do that more than once, so the
-    /// upper half of a request tells its step.
+    /// The id of the last operation that requested a restart of the component on this host.
     pub fn restarted_by(&self, component: ComponentName) -> Option<u64> {
         Some(self.restarts.get(&component)? & u64::from(u32::MAX))
     }
@@ -162,12 +154,10 @@ impl Host {
         std::net::SocketAddr::new(self.address, crate::AGENT_PORT)
     }
 
-    /// Where its etcd member meets the others.
     pub fn etcd_peer_url(&self) -> String {
         format!("https://{}", std::net::SocketAddr::new(self.address, 2380))
     }
 
-    /// Where its etcd member serves clients.
     pub fn etcd_client_url(&self) -> String {
         format!("https://{}", std::net::SocketAddr::new(self.address, 2379))
     }

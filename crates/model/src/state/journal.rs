@@ -53,14 +53,14 @@ impl ClusterState {
                 .is_some_and(|(_, known)| known.restarts().any(stops_serving))
     }
 
-    /// Whether it is a host's turn to restart that component, and the host has been told to.
+    /// Whether a host's turn has reached the step that restarts that component.
     pub fn is_restarting(&self, host_id: u64, component: ComponentName) -> bool {
         self.turn_of(host_id).is_some_and(|(_, known)| {
-            let told = known
+            let requested = known
                 .steps
                 .last()
                 .is_some_and(|step| step.name.starts_with(RESTART));
-            told && known.restarts().any(|restarted| restarted == component)
+            requested && known.restarts().any(|restarted| restarted == component)
         })
     }
 
@@ -80,7 +80,7 @@ impl ClusterState {
         })
     }
 
-    /// The oldest operation that may leave a full journal.
+    /// The oldest operation that may be evicted from a full journal.
     pub(super) fn evictable(&self) -> Option<u64> {
         let mut oldest_first = self.operations.iter();
         let found = oldest_first
@@ -88,7 +88,7 @@ impl ClusterState {
         found.map(|(id, _)| *id)
     }
 
-    /// One operation of a kind runs at a time; asking for the same one again gives its id.
+    /// Only one operation of a kind runs at a time. Repeating the same request returns its id.
     pub(super) fn begin_operation(
         &mut self,
         entry: &Entry,

@@ -52,7 +52,6 @@ pub enum Key {
 }
 
 impl Key {
-    /// Every key.
     pub const ALL: [Self; 8] = [
         Self::Sealing,
         Self::Agents,
@@ -78,12 +77,10 @@ impl Key {
         }
     }
 
-    /// The key of that name.
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|key| key.name() == name)
     }
 
-    /// Whether it is a CA.
     pub fn is_ca(self) -> bool {
         matches!(
             self,
@@ -105,7 +102,7 @@ pub struct Keys {
     pub revision: u64,
     /// Certificates that were issued up to this time are renewed. Milliseconds since the Unix epoch.
     pub renew_before_ms: i64,
-    /// Who has had the active sealing key: the ids from this one on, and the listed ones. `None`: every host ever.
+    /// The hosts that have had the active sealing key: all ids from this one on, and the listed ones. `None`: every host ever.
     pub sealing_known_to: Option<(u64, Vec<u64>)>,
     /// The same for the sealing key that is not active yet.
     pub next_sealing_known_to: Option<(u64, Vec<u64>)>,
@@ -158,7 +155,7 @@ impl ClusterState {
         self.secrets.get(&key.slots()[1])
     }
 
-    /// Whichever of those two there is.
+    /// The next or the previous key, whichever exists.
     pub fn second_key(&self, key: Key) -> Option<&SealedSecret> {
         self.next_key(key).or_else(|| self.previous_key(key))
     }
@@ -204,7 +201,7 @@ impl ClusterState {
         names.map(String::as_str).collect()
     }
 
-    /// Gives the operation's id.
+    /// Returns the operation's id.
     pub(super) fn change_keys(
         &mut self,
         entry: &Entry,

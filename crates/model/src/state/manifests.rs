@@ -30,7 +30,7 @@ impl ClusterState {
             } => manifests.stage(upload, *index, chunk, at_ms),
             ManifestCommand::Activate(activate) => {
                 let outcome = manifests.activate(activate);
-                // Also after a refusal: nobody activates the same upload again.
+                // Also after a rejection, because an upload is never activated again.
                 manifests.uploads.remove(&activate.upload);
                 outcome
             }
@@ -63,7 +63,7 @@ impl Manifests {
         let upload = self.uploads.entry(id.to_owned()).or_default();
         upload.at_ms = at_ms;
         upload.chunks.push(chunk.clone());
-        // The oldest uploads give way, so that abandoned ones never block a new one.
+        // Evict the oldest uploads, so that abandoned ones never block a new one.
         while self.uploads.len() > UPLOADS_MAX || self.staged_bytes() > TOTAL_BYTES_MAX {
             let others = self.uploads.iter().filter(|(other, _)| *other != id);
             let oldest = others.min_by_key(|(_, upload)| upload.at_ms);
@@ -108,7 +108,7 @@ impl Manifests {
             .cloned()
             .collect();
         if !activate.objects.is_empty() {
-            self.check_room(name, bytes, activate.objects.len() + retired.len())?;
+            self.check_capacity(name, bytes, activate.objects.len() + retired.len())?;
             self.check_claims(name, &activate.objects)?;
         }
         let parts = staged.iter().chain([&activate.last_chunk]);
@@ -125,7 +125,7 @@ impl Manifests {
         Ok(self.forget(name, self.revision, &[]))
     }
 
-    fn check_room(&self, name: &str, bytes: usize, references: usize) -> Result<(), Refused> {
+    fn check_capacity(&self, name: &str, bytes: usize, references: usize) -> Result<(), Refused> {
         check_set_size(bytes)?;
         // khactl's own sets are small, and must fit whatever users have stored.
         if name.starts_with(RESERVED_PREFIX) {

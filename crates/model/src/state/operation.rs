@@ -9,9 +9,8 @@ use crate::component::ComponentName;
 /// A journaled multi-step change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// What it does.
     pub kind: OperationKind,
-    /// The host it is about; empty: all hosts.
+    /// The host that the operation concerns; empty: all hosts.
     pub host_name: String,
     /// Who began it.
     pub actor: String,
@@ -19,15 +18,14 @@ pub struct Operation {
     pub started_at_ms: i64,
     /// Its steps in the order in which they began.
     pub steps: Vec<Step>,
-    /// How it stands.
     pub state: OperationState,
-    /// What its kind needs to know.
+    /// Parameters specific to the kind.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub params: BTreeMap<String, String>,
     /// While it runs: the id of the host whose turn it is.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<u64>,
-    /// While it runs: the leader takes no step of it.
+    /// The leader does not advance a paused operation.
     #[serde(default)]
     pub paused: bool,
     /// While the leader has paused it: why, and what the operator has to do.
@@ -43,9 +41,8 @@ pub struct Operation {
 pub struct Step {
     /// Its stable name.
     pub name: String,
-    /// How far it is.
     pub state: StepState,
-    /// A detail for people.
+    /// A human-readable detail.
     pub text: String,
     /// When it began, in milliseconds since the Unix epoch.
     pub started_at_ms: i64,
@@ -53,15 +50,13 @@ pub struct Step {
     pub changed_at_ms: i64,
 }
 
-/// How an operation stands.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OperationState {
     /// In progress, or paused.
     Running,
-    /// Complete.
     Done,
-    /// Given up.
+    /// Failed or aborted.
     Failed,
 }
 
@@ -90,7 +85,7 @@ impl Operation {
             .chain(self.components.iter().copied())
     }
 
-    /// Whether it is in a turn that a pause lets end, so that no host stays drained.
+    /// Whether the current host's turn is completed despite a pause, so that no host stays drained.
     pub fn finishes_turn(&self) -> bool {
         matches!(self.kind, OperationKind::Upgrade | OperationKind::Rotate) && self.cursor.is_some()
     }
@@ -100,7 +95,7 @@ impl Operation {
         self.note.clear();
     }
 
-    /// Ends an operation that takes turns, as done or with the reason for its failure.
+    /// Marks a rolling operation as done, or as failed with a reason.
     pub(super) fn end(&mut self, failure: Option<&str>, at_ms: i64) {
         self.cursor = None;
         self.next_step("", "", at_ms);
@@ -146,7 +141,7 @@ impl Operation {
                 changed_at_ms: at_ms,
             }),
         }
-        // What is complete or given up stays so, whatever an earlier step's record comes late with.
+        // A late record of an earlier step must not reopen a finished or failed operation.
         if self.state != OperationState::Running {
             return;
         }

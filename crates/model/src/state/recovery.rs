@@ -1,12 +1,12 @@
-//! One host goes on alone after a majority was lost for good (docs/lease.md, M4).
+//! Reduces the cluster to one host after the permanent loss of a majority (docs/lease.md, M4).
 
 use super::removal::ABORTED;
 use super::{ClusterState, EtcdStage, LeaseMembership, OperationState, Refused};
 use crate::command::{Entry, OperationKind, Recover, StepState};
 
 impl ClusterState {
-    /// All other hosts are removed in this entry, as if somebody had removed each, and the lease has one member and a key that
-    /// they do not know. Gives the operation's id.
+    /// Removes all other hosts in one entry, and leaves the lease with one member and a key that they do not have. Returns the
+    /// operation's id.
     pub(super) fn recover(&mut self, entry: &Entry, recover: &Recover) -> Result<u64, Refused> {
         let Some(host) = self.host_by_id(recover.host_id) else {
             return Err(Refused::new(

@@ -1,25 +1,25 @@
-//! Hosts that leave for good, and those that have left: who is removed never comes back by itself.
+//! Host removal, and the record of removed hosts. A removed host never rejoins automatically.
 
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Host, OperationState, REMOVED_MAX, Refused};
 use crate::command::{Entry, OperationKind, StepState};
 
-/// The step of a removal from which on it can only go on: etcd forgets the member's data, and Raft its vote.
+/// The step after which a removal cannot be aborted: the host loses its etcd member's data and its Raft vote.
 pub const IRREVOCABLE: &str = "irrevocable";
-/// The last step of an operation that was given up.
+/// The last step of an aborted operation.
 pub const ABORTED: &str = "aborted";
 
-/// A removal under way, in the host's own record. From here on the host takes part in nothing new.
+/// A removal in progress, stored in the host's record. The host gets no new memberships or duties.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removal {
     /// Its operation in the journal.
     pub operation: u64,
-    /// Whoever asked for it knows that fewer faults are borne afterwards.
+    /// The requester has accepted that the removal reduces fault tolerance.
     pub forced: bool,
 }
 
-/// A host that was removed. Its certificate is valid still: by this record the others refuse it.
+/// A removed host. Its certificate is still valid, so the other hosts need this record to reject it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedHost {
     /// Its name; another host may have it by now.
@@ -31,7 +31,7 @@ pub struct RemovedHost {
 }
 
 impl ClusterState {
-    /// The hosts that are to stay, in the order of their names.
+    /// The hosts that are not being removed, ordered by name.
     pub fn staying(&self) -> impl Iterator<Item = &Host> {
         self.hosts.values().filter(|host| host.removal.is_none())
     }
@@ -56,7 +56,7 @@ impl ClusterState {
             )
         })?;
         if let Some(removal) = &host.removal {
-            // Asked for again: a removal under way goes on.
+            // A repeated request gets the removal in progress.
             return Ok(removal.operation);
         }
         if self.staying().all(|other| other.name == host_name) {
@@ -78,15 +78,14 @@ impl ClusterState {
         Ok(operation)
     }
 
-    /// Whether the removal of that host may still be given up. One that the journal has forgotten may not.
+    /// Whether the removal can still be aborted. It cannot once its operation has been evicted from the journal.
     pub fn is_revocable(&self, removal: &Removal) -> bool {
         self.operations
             .get(&removal.operation)
             .is_some_and(|operation| !operation.finished(IRREVOCABLE))
     }
 
-    /// Steps of a removal are journaled by the very entries that take them: whoever dies in between, the journal
-    /// tells how far it came.
+    /// Each step of a removal is journaled by the entry that performs it, so the journal is accurate after any crash.
     pub(super) fn journal_removal_of(&mut self, host_id: u64, step: &str, at_ms: i64) {
         let removal = self.host_by_id(host_id).and_then(|h| h.removal.clone());
         if let Some(removal) = removal {
@@ -94,7 +93,7 @@ impl ClusterState {
         }
     }
 
-    /// A host has no record any more but that of its key, by which the others refuse it.
+    /// Deletes a host's record, and remembers its key so that the other hosts reject it.
     pub(super) fn forget_host(&mut self, name: &str, at_ms: i64) {
         let Some(host) = self.hosts.remove(name) else {
             return;
@@ -136,7 +135,7 @@ impl ClusterState {
         let name = &operation.host_name;
         let what = format!("{} of {name}", operation.kind.as_str());
         match operation.state {
-            // Asked for again after an answer that was lost.
+            // A retry after a lost response.
             OperationState::Failed if operation.step_began(ABORTED) => return Ok(id),
             OperationState::Done | OperationState::Failed => {
                 return refused("KHA2088", format!("the {what} is no longer running"));

@@ -1,4 +1,4 @@
-//! What the journal says about repairs and defragmentations.
+//! Repairs and defragmentations in the journal.
 
 use super::{ClusterState, EtcdMember, Operation, OperationState, Role};
 use crate::command::OperationKind;
@@ -72,7 +72,7 @@ impl ClusterState {
         Some(*id)
     }
 
-    /// The defragmentation that has told this host to do its part.
+    /// The defragmentation whose current step is to defragment this host's member.
     pub fn defragments(&self, host_id: u64) -> Option<(u64, &Operation)> {
         self.running(OperationKind::Defrag).filter(|(_, defrag)| {
             let step = defrag.steps.last();

@@ -52,7 +52,7 @@ fn admit(token_id: &str, number: u8, key_pin: &str) -> Command {
     })
 }
 
-/// `cp1`, … with ids from 1 on; the lease has the first alone.
+/// `cp1`, … with ids from 1 on. Only the first is a lease member.
 fn cluster_of(hosts: u8) -> ClusterState {
     let mut state = cluster();
     state.apply(&entry(0, token("joins0", 16, None))).unwrap();
@@ -97,14 +97,14 @@ fn a_token_admits_as_many_hosts_as_it_may_and_no_more() {
 }
 
 #[test]
-fn the_same_token_with_the_same_key_is_a_resumption_also_after_its_end() {
+fn the_same_token_and_key_resume_a_join_after_the_token_expires() {
     let mut state = cluster();
     state.apply(&entry(1, token("aaaaaa", 1, None))).unwrap();
     let first = state.apply(&entry(2, admit("aaaaaa", 2, "pin2")));
     let again = state.apply(&entry(5_000, admit("aaaaaa", 2, "pin2")));
     assert_eq!(first, again);
     assert_eq!(state.tokens["aaaaaa"].uses_left, 0);
-    // Another key under the same name is somebody else.
+    // A different key under the same name is a different host.
     assert_eq!(
         refused(&mut state, 6, admit("aaaaaa", 2, "other")),
         "KHA2014"
@@ -159,8 +159,8 @@ fn a_second_cluster_is_refused() {
 }
 
 #[test]
-fn the_first_host_has_an_etcd_member_if_the_cluster_has_an_authority_for_it() {
-    let founded = |authority: &str| {
+fn the_first_host_has_an_etcd_member_if_the_cluster_has_an_etcd_ca() {
+    let bootstrap = |ca: &str| {
         let mut state = ClusterState::default();
         state
             .apply(&entry(
@@ -173,7 +173,7 @@ fn the_first_host_has_an_etcd_member_if_the_cluster_has_an_authority_for_it() {
                     address: "10.77.0.11".parse().unwrap(),
                     key_pin: "pin1".into(),
                     authorities: vec![SealedAuthority {
-                        name: authority.into(),
+                        name: ca.into(),
                         certificate_pem: String::new(),
                         sealed_key: Vec::new(),
                     }],
@@ -183,10 +183,10 @@ fn the_first_host_has_an_etcd_member_if_the_cluster_has_an_authority_for_it() {
             .unwrap();
         state
     };
-    let managed = founded("etcd");
+    let managed = bootstrap("etcd");
     assert!(managed.runs_etcd());
     assert_eq!(managed.hosts["cp1"].etcd.stage, EtcdStage::Voter);
-    let external = founded("khactl-ca");
+    let external = bootstrap("khactl-ca");
     assert!(!external.runs_etcd());
     assert_eq!(external.hosts["cp1"].etcd.stage, EtcdStage::Absent);
     assert_eq!(external.lease.members, [1]);
@@ -210,7 +210,7 @@ fn the_lease_changes_by_one_member_and_one_epoch() {
 }
 
 #[test]
-fn a_late_report_of_a_host_does_not_take_its_etcd_vote_back() {
+fn a_late_report_does_not_demote_an_etcd_voter() {
     let mut state = cluster();
     let report = |stage, started| {
         Command::SetEtcdStage(SetEtcdStage {
@@ -269,7 +269,7 @@ fn tokens_and_audit_are_bounded() {
             .unwrap();
     }
     assert_eq!(refused(&mut state, 1, token("more00", 1, None)), "KHA2017");
-    // Expired ones make room.
+    // Expired tokens are evicted.
     let late = Command::AddToken(AddToken {
         id: "late00".into(),
         secret_hash: vec![1],
@@ -315,12 +315,12 @@ fn a_removed_host_is_remembered_by_its_key_and_its_id_is_not_used_again() {
     let id = state.apply(&entry(5, remove(3))).unwrap();
     assert_eq!(state.apply(&entry(6, finish.clone())), Ok(3));
     assert_eq!(state.operations[&id].state, OperationState::Done);
-    // The same again, by a leader that got no answer.
+    // A retry by a leader that got no response.
     assert_eq!(state.apply(&entry(7, finish)), Ok(3));
     assert!(!state.hosts.contains_key("cp3"));
     assert_eq!(state.removed_by_key("pin3").unwrap().name, "cp3");
     assert_eq!(state.removed_by_key("pin2"), None);
-    // A step's record that comes late opens nothing again.
+    // A late step record does not reopen the operation.
     let late = Command::RecordStep {
         operation: id,
         step: "record".into(),
@@ -335,7 +335,7 @@ fn a_removed_host_is_remembered_by_its_key_and_its_id_is_not_used_again() {
 }
 
 #[test]
-fn a_host_that_is_leaving_only_goes_back_and_keeps_its_record_while_it_is_in_the_lease() {
+fn a_leaving_host_is_never_promoted_and_keeps_its_record_while_it_is_in_the_lease() {
     let mut state = cluster_of(2);
     let lease = |epoch, members: &[u64]| Command::SetLease {
         epoch,
@@ -364,13 +364,13 @@ fn a_host_that_is_leaving_only_goes_back_and_keeps_its_record_while_it_is_in_the
     };
     state.hosts.get_mut("cp2").unwrap().etcd.stage = EtcdStage::Voter;
     state.apply(&entry(9, recorded(EtcdStage::Absent))).unwrap();
-    // The host's own report, from before.
+    // A stale report from the host.
     state.apply(&entry(9, recorded(EtcdStage::Voter))).unwrap();
     assert_eq!(state.hosts["cp2"].etcd.stage, EtcdStage::Absent);
 }
 
 #[test]
-fn of_two_changes_of_the_spec_at_once_the_second_is_refused_and_old_revisions_go() {
+fn a_concurrent_spec_change_is_rejected_and_old_revisions_are_pruned() {
     let mut state = cluster();
     let change = |based_on: u64, yaml: &str| Command::SetSpec {
         based_on,
@@ -428,7 +428,7 @@ fn a_removal_is_journaled_by_what_it_does_and_aborted_only_before_its_point_of_n
         state: StepState::Finished,
         text: String::new(),
     };
-    // A leader that had not heard of the abort yet takes nothing back.
+    // A step from a leader that has not seen the abort yet does not undo it.
     let late = Command::RecordStep {
         operation: id,
         step: crate::state::IRREVOCABLE.into(),
@@ -465,7 +465,7 @@ fn a_removal_is_journaled_by_what_it_does_and_aborted_only_before_its_point_of_n
 }
 
 #[test]
-fn a_host_that_goes_on_alone_has_a_lease_of_its_own_and_all_others_are_removed() {
+fn recovery_resets_the_lease_and_removes_all_other_hosts() {
     let mut state = cluster_of(3);
     let lease = |epoch, members: &[u64]| Command::SetLease {
         epoch,

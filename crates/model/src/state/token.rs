@@ -11,7 +11,7 @@ pub struct Token {
     pub id: String,
     /// Hash of the secret.
     pub secret_hash: Vec<u8>,
-    /// What the host becomes.
+    /// The role of the joining host.
     pub role: Role,
     /// The only host that may use it.
     pub host_name: Option<String>,
@@ -28,11 +28,9 @@ pub struct Token {
 /// Why a token does not admit a host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenFault {
-    /// Its time is over.
     Expired,
-    /// Somebody revoked it.
     Revoked,
-    /// It has admitted all the hosts it may.
+    /// No uses are left.
     Used,
     /// It is bound to another host name.
     OtherHost,
@@ -42,7 +40,7 @@ impl Token {
     /// Whether it admits that host at that time.
     ///
     /// # Errors
-    /// The first reason against it.
+    /// The first check that fails.
     pub fn check(&self, host_name: &str, now_ms: i64) -> Result<(), TokenFault> {
         if self.revoked {
             Err(TokenFault::Revoked)

@@ -60,7 +60,7 @@ pub enum Stage {
 /// An upgrade that is neither finalized nor rolled back.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upgrade {
-    /// What the spec names.
+    /// The release in the current spec.
     pub from: Release,
     /// The target with which it began; see [`ClusterState::upgrade_target`].
     pub to: Release,
@@ -165,8 +165,9 @@ impl ClusterState {
         self.replacement().is_some()
     }
 
-    /// The values of [`REPLACEMENT`]. They are in the journal because no log entry changes an upgrade's target, so `apply` must
-    /// not depend on them. An irreversible upgrade raises a minor version, which tells its operations from those of earlier ones.
+    /// The values of [`REPLACEMENT`]. They are in the journal because no log entry changes an upgrade's target, so `apply` must not
+    /// depend on them. An irreversible upgrade raises a minor version, which distinguishes its operations from those of earlier
+    /// upgrades.
     fn replacement(&self) -> Option<[&String; 3]> {
         let upgrade = self.upgrades.current.as_ref();
         let to = &upgrade.filter(|_| !self.upgrade_is_reversible())?.to;
@@ -226,7 +227,7 @@ impl ClusterState {
         )
     }
 
-    /// Whether every component has been told to run what the upgrade is heading for.
+    /// Whether every component has been assigned its target stage.
     pub fn upgrade_has_reached_its_goal(&self) -> bool {
         self.upgrades.current.as_ref().is_some_and(|upgrade| {
             self.staying().all(|host| {
@@ -247,7 +248,7 @@ impl ClusterState {
         }
     }
 
-    /// A host's turn has come. An API server that only restarts with its etcd member keeps its stage.
+    /// Moves components to their target stage in a host's turn. An API server that only restarts with its etcd member keeps its stage.
     pub(super) fn upgrade_components(&mut self, host_id: u64, components: &[ComponentName]) {
         let Some(upgrade) = &mut self.upgrades.current else {
             return;
@@ -266,7 +267,7 @@ impl ClusterState {
         self.note_irreversible_step();
     }
 
-    /// Keeps the answer from changing when hosts come and go.
+    /// Records that the upgrade is irreversible, so that later joins and removals cannot make it appear reversible.
     pub(super) fn note_irreversible_step(&mut self) {
         let reversible = self.upgrade_is_reversible();
         if let Some(upgrade) = &mut self.upgrades.current {
@@ -274,7 +275,7 @@ impl ClusterState {
         }
     }
 
-    /// Gives the operation's id.
+    /// Returns the operation's id.
     pub(super) fn change_upgrade(
         &mut self,
         entry: &Entry,

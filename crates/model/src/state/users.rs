@@ -1,4 +1,4 @@
-//! Who may call the agents from another machine. A certificate alone grants nothing: its key must be listed here.
+//! The users that may call the agents remotely. A certificate alone grants nothing: its key must be listed here.
 
 use serde::{Deserialize, Serialize};
 
