@@ -29,23 +29,15 @@ pub enum EntryError {
     #[error(
         "reading a log entry: it has version {found}, and this khad reads up to {ENTRY_VERSION}; upgrade khad on this host"
     )]
-    Version {
-        /// The entry's version.
-        found: u32,
-    },
+    Version { found: u32 },
     /// No command that this agent knows.
     #[error(
         "reading a log entry: it contains a command that this khad does not know; upgrade khad on this host"
     )]
     Unknown,
-    /// A field does not hold what it should.
+    /// A field has an invalid value.
     #[error("reading a log entry: field {field} has the invalid value `{value}`")]
-    Field {
-        /// The field's name.
-        field: &'static str,
-        /// What it holds.
-        value: String,
-    },
+    Field { field: &'static str, value: String },
 }
 
 fn field<T>(field: &'static str, value: &str, parsed: Option<T>) -> Result<T, EntryError> {
@@ -451,7 +443,7 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
     })
 }
 
-/// Encodes what applying an entry gave.
+/// Encodes the result of applying an entry.
 pub fn encode_answer(outcome: &Result<u64, Refused>) -> Vec<u8> {
     let outcome = match outcome {
         Ok(number) => Outcome::Accepted(v1::Accepted { number: *number }),
@@ -467,10 +459,10 @@ pub fn encode_answer(outcome: &Result<u64, Refused>) -> Vec<u8> {
     .encode_to_vec()
 }
 
-/// Decodes what applying an entry gave.
+/// Decodes the result of applying an entry.
 ///
 /// # Errors
-/// Bytes that are no answer.
+/// The bytes are not a valid answer.
 pub fn decode_answer(bytes: &[u8]) -> Result<Result<u64, v1::Rejected>, EntryError> {
     match v1::Answer::decode(bytes)
         .map_err(EntryError::Malformed)?

@@ -1,6 +1,6 @@
 //! Generated wire and log formats, and their conversion into `khactl_model`.
 //!
-//! Never decides anything: a message that does not convert is refused with the field's name.
+//! Contains no policy. A message that cannot be converted is rejected with the name of the invalid field.
 
 pub mod entry;
 

@@ -1,5 +1,5 @@
-//! Log entries that nobody wrote: arbitrary bytes, and real ones that something damaged. They come from
-//! other hosts and from disks, so nothing in them may do harm.
+//! Property tests with arbitrary bytes and corrupted log entries. Entries come from other hosts and from disks, so any input must be
+//! handled safely.
 
 use std::net::IpAddr;
 
@@ -36,7 +36,7 @@ fn flag() -> impl Strategy<Value = bool> {
     any::<bool>()
 }
 
-/// Close to each other, so that tokens are valid; or anywhere.
+/// Mostly close together, so that tokens are valid; sometimes arbitrary.
 fn times() -> impl Strategy<Value = i64> {
     prop_oneof![3 => 0..1_000_i64, 1 => any::<i64>()]
 }
@@ -50,15 +50,14 @@ fn secret() -> impl Strategy<Value = SealedSecret> {
 }
 
 fn create_cluster() -> impl Strategy<Value = Command> {
-    let authority =
-        (any::<[String; 2]>(), bytes()).prop_map(|([name, certificate_pem], sealed_key)| {
-            SealedAuthority {
-                name,
-                certificate_pem,
-                sealed_key,
-            }
-        });
-    let authorities = prop::collection::vec(authority, 0..3);
+    let ca = (any::<[String; 2]>(), bytes()).prop_map(|([name, certificate_pem], sealed_key)| {
+        SealedAuthority {
+            name,
+            certificate_pem,
+            sealed_key,
+        }
+    });
+    let authorities = prop::collection::vec(ca, 0..3);
     let secrets = prop::collection::vec(secret(), 0..3);
     (
         any::<[String; 4]>(),
@@ -85,7 +84,7 @@ fn create_cluster() -> impl Strategy<Value = Command> {
 
 fn admission() -> impl Strategy<Value = Command> {
     let roles = prop::sample::select(vec![Role::ControlPlane, Role::Witness]);
-    // An empty name is no name.
+    // An empty name is decoded as `None`.
     let host = names().prop_map(|name| Some(name).filter(|name| !name.is_empty()));
     prop_oneof![
         (names(), bytes(), roles, host, times(), any::<u32>()).prop_map(
@@ -242,7 +241,7 @@ fn entries() -> impl Strategy<Value = Entry> {
     })
 }
 
-/// What a bad disk or network makes of bytes.
+/// Corruption by a faulty disk or network.
 #[derive(Debug, Clone)]
 enum Damage {
     Flip(usize, u8),
@@ -261,22 +260,22 @@ fn damage() -> impl Strategy<Value = Damage> {
 }
 
 fn damaged(mut bytes: Vec<u8>, damage: &Damage) -> Vec<u8> {
-    let places = bytes.len() + 1;
-    let place = |at: &usize| at % places;
+    let offsets = bytes.len() + 1;
+    let offset = |at: &usize| at % offsets;
     match damage {
         Damage::Flip(at, bit) => {
-            let at = place(at);
+            let at = offset(at);
             if let Some(byte) = bytes.get_mut(at) {
                 *byte ^= 1 << bit;
             }
         }
-        Damage::Cut(at) => bytes.truncate(place(at)),
+        Damage::Cut(at) => bytes.truncate(offset(at)),
         Damage::Insert(at, more) => {
-            let at = place(at);
+            let at = offset(at);
             bytes.splice(at..at, more.iter().copied());
         }
         Damage::Repeat(from, to) => {
-            let (from, to) = (place(from), place(to));
+            let (from, to) = (offset(from), offset(to));
             let part = bytes[from.min(to)..from.max(to)].to_vec();
             bytes.splice(from..from, part);
         }
@@ -284,8 +283,8 @@ fn damaged(mut bytes: Vec<u8>, damage: &Damage) -> Vec<u8> {
     bytes
 }
 
-/// What is accepted means the same when it is written and read again.
-fn is_refused_or_kept(bytes: &[u8]) -> Result<(), TestCaseError> {
+/// Bytes that decode must survive a round trip.
+fn is_rejected_or_round_trips(bytes: &[u8]) -> Result<(), TestCaseError> {
     if let Ok(entry) = decode(bytes) {
         prop_assert_eq!(decode(&encode(&entry)), Ok(entry));
     }
@@ -300,7 +299,7 @@ proptest! {
 
     #[test]
     fn arbitrary_bytes_are_refused_or_mean_an_entry(bytes in prop::collection::vec(any::<u8>(), 0..400)) {
-        is_refused_or_kept(&bytes)?;
+        is_rejected_or_round_trips(&bytes)?;
     }
 
     #[test]
@@ -309,7 +308,7 @@ proptest! {
         damages in prop::collection::vec(damage(), 1..4),
     ) {
         let bytes = damages.iter().fold(encode(&entry), damaged);
-        is_refused_or_kept(&bytes)?;
+        is_rejected_or_round_trips(&bytes)?;
     }
 
     #[test]
@@ -321,22 +320,22 @@ proptest! {
         let first = Entry { actor: "root@cp1".to_owned(), at_ms: 0, command: first };
         prop_assert_eq!(state.apply(&first), Ok(1));
         for entry in &log {
-            // Refused or not: every host has to be able to go on.
+            // The entry may be rejected, but must not cause a panic.
             let _ = state.apply(entry);
         }
         prop_assert!(state.audit.len() <= 1 + log.len());
     }
 
     #[test]
-    fn arbitrary_bytes_are_no_answer_or_one_that_can_be_told(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_are_rejected_or_decode_to_a_printable_answer(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(answer) = entry::decode_answer(&bytes) {
-            let told = format!("{answer:?}");
-            prop_assert!(!told.is_empty());
+            let shown = format!("{answer:?}");
+            prop_assert!(!shown.is_empty());
         }
     }
 
     #[test]
-    fn an_answer_survives_its_way(number: u64, wrong: String, advice: String, accepted: bool) {
+    fn an_answer_round_trips(number: u64, wrong: String, advice: String, accepted: bool) {
         let refused = Refused { code: "KHA2003", wrong, advice };
         let outcome = if accepted { Ok(number) } else { Err(refused) };
         let read = entry::decode_answer(&entry::encode_answer(&outcome)).unwrap();
