@@ -1,4 +1,4 @@
-//! The format of everything kept: one version byte, then a prost message.
+//! The format of stored records: one version byte, then a prost message.
 
 use prost::Message;
 
@@ -21,7 +21,7 @@ pub(crate) enum CodecError {
 }
 
 impl CodecError {
-    /// The error as a storage error for openraft, its causes spelled out.
+    /// Converts the error and its causes to a storage error for openraft.
     pub(crate) fn into_io(self, what: &str) -> std::io::Error {
         std::io::Error::new(
             std::io::ErrorKind::InvalidData,

@@ -1,4 +1,4 @@
-//! What a member of the group is started with.
+//! The settings and limits of a Raft member.
 
 use std::path::PathBuf;
 
@@ -7,28 +7,28 @@ use std::path::PathBuf;
 pub struct Config {
     /// This member's id, see [`crate::Peer::id`].
     pub node_id: u64,
-    /// Directory of the store, made 0700 if missing. Nothing else may live in it.
+    /// Directory of the store, created with mode 0700 if missing. It must contain nothing else.
     pub data_dir: PathBuf,
-    /// An earlier start has made the store. If it is gone this member does not start: it has promised votes and writes to
-    /// the others that it does not know any more.
+    /// An earlier start has created the store. If the store is missing now, the member refuses to start, because it has forgotten votes
+    /// and writes that the others rely on.
     pub has_store: bool,
     /// Time between a leader's heartbeats, milliseconds.
     pub heartbeat_ms: u64,
-    /// A follower campaigns this long after its leader's lease ran out, drawn anew each time
-    /// from `[min, max)`, milliseconds; `max` is also the length of the lease.
+    /// How long after the leader's lease expires a follower starts an election, in milliseconds. Chosen at random from `[min, max)`
+    /// each time; `max` is also the length of the lease.
     pub election_timeout_ms: (u64, u64),
     /// Name of the cluster; messages and stores of another one are refused.
     pub cluster: String,
-    /// A snapshot is taken, and the log before it shortened, after so many entries.
+    /// The number of entries after which a snapshot is taken and the log is compacted.
     pub snapshot_every: u64,
-    /// Nothing new is accepted while the file system has fewer free bytes than this: RocksDB
-    /// needs room to flush and to compact, and an agent that can write is easier to cure.
+    /// New entries are rejected while the file system has fewer free bytes than this. RocksDB needs space to flush and compact, and an
+    /// agent that can still write is easier to fix.
     pub reserve_bytes: u64,
 }
 
 impl Config {
-    /// Few enough to be applied again at start in well under a second, and enough that a
-    /// member that was away for a few minutes is served from the log.
+    /// Small enough to replay at startup in much less than a second, and large enough that a member that was down for a few minutes
+    /// catches up from the log.
     pub const SNAPSHOT_EVERY: u64 = 2_000;
     /// Two memtables, their flushed copies and a compaction of them, with room to spare.
     pub const RESERVE_BYTES: u64 = 16 * 1024 * 1024;
@@ -70,17 +70,17 @@ impl Config {
             enable_pre_vote: Some(true),
             // The links detect a rolled-back follower. One that they miss must not stop the leader.
             allow_log_reversion: Some(true),
-            // A restarted leader would go on without asking anyone.
+            // Otherwise a restarted leader would resume leading without an election.
             enable_leader_restore: Some(false),
-            // Elections are switched on when the silence after a start is over.
+            // Elections are enabled when the hold-off after startup expires.
             enable_elect: false,
-            // The least that openraft accepts: an isolated leader falls silent after its lease
-            // and looks for its quorum in phases of this length.
+            // The minimum that openraft accepts. An isolated leader stops sending after its lease expires, and probes for a quorum at
+            // this interval.
             quorum_loss_probe_interval: Some(max.saturating_mul(2)),
             snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(self.snapshot_every),
             max_in_snapshot_log_to_keep: self.snapshot_every / 4,
             replication_lag_threshold: self.snapshot_every.saturating_mul(2),
-            // A snapshot crosses as one call; a slow link must not cut it off.
+            // A snapshot is sent in one call, which must not time out on a slow link.
             install_snapshot_timeout: 60_000,
             max_payload_entries: MAX_ENTRIES_PER_APPEND,
             api_channel_size: Some(1024),
@@ -92,17 +92,17 @@ impl Config {
     }
 }
 
-/// Entries in one append at the most, along with the byte limit of the log reader.
+/// The maximum number of entries in one append. The log reader's byte limit applies too.
 pub(crate) const MAX_ENTRIES_PER_APPEND: u64 = 256;
-/// A proposal's length at the most, bytes: etcd draws its own line at 1.5 MiB.
+/// The maximum size of a proposal. For comparison, etcd's limit is 1.5 MiB.
 pub(crate) const MAX_COMMAND_BYTES: usize = 1024 * 1024;
 /// The log reader stops after so many bytes, so that an append stays well under the message
 /// limit: the last entry may exceed it by [`MAX_COMMAND_BYTES`].
 pub(crate) const MAX_APPEND_BYTES: usize = 2 * 1024 * 1024;
-/// Length of a message on the wire at the most, both ways. tonic's default of 4 MiB is less
-/// than what `MAX_APPEND_BYTES` and one command may reach with their framing.
+/// The maximum gRPC message size in both directions. `MAX_APPEND_BYTES` plus one command and framing can exceed tonic's default of 4
+/// MiB.
 pub(crate) const MAX_MESSAGE_BYTES: usize = 8 * 1024 * 1024;
 /// Data in one snapshot chunk, bytes.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
-/// A snapshot's length at the most, bytes: the cluster state is a few hundred KiB.
+/// The maximum size of a snapshot. The cluster state is typically a few hundred KiB.
 pub(crate) const MAX_SNAPSHOT_BYTES: u64 = 64 * 1024 * 1024;

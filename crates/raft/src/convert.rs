@@ -1,7 +1,6 @@
-//! Between openraft's types and the messages of `raft.proto`.
+//! Conversions between openraft's types and the messages of `raft.proto`.
 //!
-//! Everything that comes in is bounded and validated here: openraft itself panics on logs
-//! with holes and on memberships that name nobody.
+//! All input is bounded and validated here, because openraft panics on logs with gaps and on empty memberships.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +15,9 @@ use crate::types::{
     Command, Entry, LogId, Membership, Payload, SnapshotMeta, StoredMembership, Vote,
 };
 
-/// Members of a group at the most; three, five or seven are sensible.
+/// The maximum size of a group; three, five or seven members are typical.
 const MAX_MEMBERS: usize = 64;
-/// Length of an address at the most: a DNS name, a colon and a port.
+/// The maximum length of an address: a DNS name, a colon and a port.
 const MAX_ADDRESS_BYTES: usize = 261;
 
 pub(crate) fn log_id_to(id: &LogId) -> v1::RaftLogId {
@@ -94,7 +93,7 @@ fn membership_from(message: v1::RaftMembership) -> Result<Membership, CodecError
         .map(|voters| voters.ids.into_iter().collect())
         .collect();
     if configs.is_empty() && nodes.is_empty() {
-        // What a member that was never told of a group has.
+        // The membership of an uninitialized member.
         return Ok(Membership::default());
     }
     Membership::new(configs, nodes).map_err(|error| CodecError::Invalid(error.to_string()))

@@ -1,11 +1,11 @@
-//! What can go wrong, in the operator's words.
+//! The errors of this crate, with messages for operators.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::Peer;
 
-/// An action of consensus that failed.
+/// A failed Raft operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -21,27 +21,19 @@ pub enum Error {
          directory is owned by root", path.display()
     )]
     Open {
-        /// The store's directory.
         path: PathBuf,
         /// RocksDB's or the system's reason.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// The store that was there is not.
+    /// A store that existed before is missing.
     #[error("the Raft store {} is missing or empty", path.display())]
-    Lost {
-        /// The store's directory.
-        path: PathBuf,
-    },
+    Lost { path: PathBuf },
     /// A leader has found that the store lacks entries which this member had acknowledged.
     #[error("the Raft store {} was rolled back to an older copy", path.display())]
-    RolledBack {
-        /// The store's directory.
-        path: PathBuf,
-    },
-    /// The store belongs to somebody else.
+    RolledBack { path: PathBuf },
+    /// The store belongs to another member or cluster.
     #[error("the Raft store {} belongs to {found}, and this agent is {expected}", path.display())]
     Foreign {
-        /// The store's directory.
         path: PathBuf,
         /// Cluster and node that the store names.
         found: String,
@@ -54,17 +46,15 @@ pub enum Error {
         path.display()
     )]
     Newer {
-        /// The store's directory.
         path: PathBuf,
         /// Which record.
         what: String,
         /// The version found and the one known.
         reason: String,
     },
-    /// What is on disk cannot be right.
+    /// The stored data is corrupt.
     #[error("the Raft store {} is damaged: {what}: {reason}", path.display())]
     Damaged {
-        /// The store's directory.
         path: PathBuf,
         /// Which record.
         what: String,
@@ -74,7 +64,6 @@ pub enum Error {
     /// openraft did not start on what the store holds.
     #[error("cannot start Raft with the store {}", path.display())]
     Start {
-        /// The store's directory.
         path: PathBuf,
         /// openraft's reason.
         source: Box<dyn std::error::Error + Send + Sync>,
@@ -82,7 +71,7 @@ pub enum Error {
     /// Only the leader can do this.
     #[error("this host is not the Raft leader; {}", ask(leader.as_ref()))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<Peer>,
     },
     /// No majority answered in time.
@@ -90,23 +79,19 @@ pub enum Error {
         "a majority of the agents did not respond within {} ms; the change may still take effect later; check the other \
          hosts and the network between them", waited.as_millis()
     )]
-    NoQuorum {
-        /// How long was waited.
-        waited: Duration,
-    },
+    NoQuorum { waited: Duration },
     /// Leadership was lost between proposal and answer.
     #[error(
         "the leader changed while a change was in progress: it may or may not have taken effect; check the cluster state \
          before you retry"
     )]
     OutcomeUnknown,
-    /// Too little room to write safely.
+    /// Too little free space to write safely.
     #[error(
         "the disk of {} is full: {free} bytes are free, {need} are needed; nothing was changed; \
          free space, then try again", path.display()
     )]
     DiskFull {
-        /// The store's directory.
         path: PathBuf,
         /// Free bytes.
         free: u64,
@@ -116,12 +101,11 @@ pub enum Error {
     /// The free space could not be read.
     #[error("cannot read the free space of {}", path.display())]
     Headroom {
-        /// The store's directory.
         path: PathBuf,
         /// The system's reason.
         source: std::io::Error,
     },
-    /// A proposal is longer than the log takes.
+    /// A proposal exceeds the size limit of a log entry.
     #[error("a proposal of {size} bytes is too large: the limit is {limit}")]
     TooLarge {
         /// Its length, bytes.
@@ -129,7 +113,7 @@ pub enum Error {
         /// The limit, bytes.
         limit: usize,
     },
-    /// The machine would not understand the proposal.
+    /// The state machine cannot apply the proposal.
     #[error("the proposal was rejected: {reason}")]
     Refused {
         /// The machine's reason.
@@ -140,46 +124,34 @@ pub enum Error {
     ChangeInProgress,
     /// Members cannot be changed this way.
     #[error("the Raft membership was not changed: {reason}")]
-    Change {
-        /// Why not.
-        reason: String,
-    },
-    /// The id is no member.
+    Change { reason: String },
+    /// The id is not a member.
     #[error("host {id} is not a Raft member")]
-    UnknownMember {
-        /// The id asked for.
-        id: u64,
-    },
+    UnknownMember { id: u64 },
     /// A member has not copied the log yet.
     #[error(
         "host {id} has not caught up within {} ms: it lacks {behind} entries; check that it is running and reachable", waited.as_millis()
     )]
     Behind {
-        /// The member.
         id: u64,
         /// Entries it lacks.
         behind: u64,
-        /// How long was waited.
         waited: Duration,
     },
-    /// Leadership did not arrive where it was sent.
+    /// A leadership transfer timed out.
     #[error(
         "leadership was not transferred to host {id} within {} ms; a leader is elected automatically, see `khactl status`", waited.as_millis()
     )]
     Transfer {
         /// The intended leader.
         id: u64,
-        /// How long was waited.
         waited: Duration,
     },
-    /// The group was founded before, by or with others.
+    /// The group is already initialized with other members.
     #[error(
         "the Raft group already exists, with {members}; join it instead of bootstrapping a new one"
     )]
-    Founded {
-        /// Its members.
-        members: String,
-    },
+    AlreadyInitialized { members: String },
     /// Consensus has stopped on this host and starts again only with the agent.
     #[error(
         "Raft has stopped on this host: {reason}; no acknowledged change is lost; fix the cause and restart khad"
@@ -190,12 +162,7 @@ pub enum Error {
     },
     /// The store is still in use after shutdown.
     #[error("the Raft store {} did not close within {} ms", path.display(), waited.as_millis())]
-    Close {
-        /// The store's directory.
-        path: PathBuf,
-        /// How long was waited.
-        waited: Duration,
-    },
+    Close { path: PathBuf, waited: Duration },
 }
 
 impl Error {

@@ -1,8 +1,7 @@
 //! Free space on the store's disk.
 //!
-//! A store that meets a full disk in the middle of a write cannot go on without a restart
-//! (RocksDB and openraft both stop for good), so nothing new is accepted well before that:
-//! then the agent keeps running, says why, and goes on by itself once there is room.
+//! If the disk fills up during a write, RocksDB and openraft both stop until the agent restarts. New entries are therefore rejected
+//! long before that, so that the agent keeps running, reports the cause, and resumes once space is free.
 
 use std::path::{Path, PathBuf};
 
@@ -47,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_refused_when_the_reserve_would_be_touched() {
+    fn a_write_that_would_use_the_reserve_is_rejected() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         assert!(Headroom::new(dir.path(), 0).check(1).is_ok());
         let full = Headroom::new(dir.path(), u64::MAX).check(1);

@@ -1,10 +1,8 @@
-//! A leader's heartbeats. openraft looks at its clock twenty times a second, be there something to do or not, and that was the
-//! largest part of what an idle leader spent. All that its clock is for on a leader is the heartbeat: it rests there, and this sends it.
+//! Sends the leader's heartbeats.
 //!
-//! ```text
-//! follower: openraft's clock goes (elections) ──leads──▶ leader: it rests, a heartbeat is sent every so often
-//!                      ▲──────────────────leads no more, or this ends───────────────┘
-//! ```
+//! openraft ticks twenty times a second even when idle, which was most of an idle leader's CPU time. A leader needs the tick only for
+//! heartbeats, so this task disables the tick on the leader and triggers them itself. Elections need the tick, so it is enabled again
+//! when the member loses leadership or the task stops.
 
 use std::time::Duration;
 
@@ -16,15 +14,15 @@ use crate::types::Types;
 
 type Openraft = openraft::Raft<Types, StateMachine>;
 
-/// Sends them while this member leads; ends with consensus.
+/// Sends heartbeats while this member is the leader. Returns when Raft stops.
 pub(crate) async fn send(raft: Openraft, every: Duration) {
-    let clock = Clock(raft);
-    // News of role, vote and members alone.
-    let mut role = clock.0.server_metrics();
+    let guard = TickGuard(raft);
+    // These metrics change only with the role, the vote or the membership.
+    let mut role = guard.0.server_metrics();
     loop {
         let leads = role.borrow_watched().state == ServerState::Leader;
-        clock.0.runtime_config().tick(!leads);
-        if leads && clock.0.trigger().heartbeat().await.is_err() {
+        guard.0.runtime_config().tick(!leads);
+        if leads && guard.0.trigger().heartbeat().await.is_err() {
             return;
         }
         tokio::select! {
@@ -34,10 +32,10 @@ pub(crate) async fn send(raft: Openraft, every: Duration) {
     }
 }
 
-/// openraft's, which goes on when this is dropped.
-struct Clock(Openraft);
+/// Enables openraft's tick again when dropped.
+struct TickGuard(Openraft);
 
-impl Drop for Clock {
+impl Drop for TickGuard {
     fn drop(&mut self) {
         self.0.runtime_config().tick(true);
     }

@@ -1,12 +1,10 @@
-//! Consensus of the agents: openraft on RocksDB, over channels that the caller makes.
+//! Consensus between the agents: openraft on RocksDB, over gRPC channels that the caller provides.
 //!
-//! [`Raft`] replicates opaque commands into a [`Machine`]. Nobody else sees openraft or
-//! RocksDB: no type of theirs is in the public interface. This crate knows nothing of what
-//! the commands mean, makes no connection of its own and reads no certificate.
+//! [`Raft`] replicates opaque commands into a [`Machine`]. No openraft or RocksDB type is part of the public interface. This crate does
+//! not interpret commands, open connections or read certificates.
 //!
-//! What is kept on disk, all in one RocksDB under [`Config::data_dir`]: who owns the store,
-//! the vote, the log, the committed and the purged position, and the last snapshot. The
-//! machine itself lives in memory and is rebuilt at start from snapshot and log.
+//! One RocksDB under [`Config::data_dir`] holds the store's owner, the vote, the log, the committed and purged positions, and the last
+//! snapshot. The state machine is in memory, and is rebuilt from the snapshot and the log at startup.
 
 mod acknowledged;
 mod codec;
@@ -15,6 +13,7 @@ mod convert;
 mod error;
 mod headroom;
 mod heartbeats;
+mod holdoff;
 mod log_store;
 mod machine;
 mod membership;
@@ -24,7 +23,6 @@ mod quarantine;
 mod raft;
 mod recovery;
 mod service;
-mod silence;
 mod state_machine;
 mod status;
 mod store;

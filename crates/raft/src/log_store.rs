@@ -28,7 +28,7 @@ impl LogStore {
     }
 }
 
-/// Reads the log, on its own.
+/// A read-only handle to the log.
 #[derive(Debug, Clone)]
 pub(crate) struct LogReader {
     store: Arc<Store>,
@@ -112,8 +112,8 @@ impl RaftLogStorage<Types> for LogStore {
             Some(id) => batch.put(COMMITTED, codec::encode(&convert::log_id_to(&id))),
             None => batch.delete(COMMITTED),
         }
-        // Not worth an fsync: what it lacks after a crash the next leader tells again. It lies
-        // behind its entries in the write-ahead log, so it never points past them.
+        // No fsync is needed: after a crash, the next leader sends the commit index again. The record follows its entries in the
+        // write-ahead log, so it never points past them.
         self.writer.relaxed(batch).await
     }
 

@@ -1,10 +1,9 @@
 //! The replicated state, as this crate sees it: opaque, pure, in memory.
 
-/// A deterministic state machine fed with committed commands.
+/// A deterministic state machine that applies committed commands.
 ///
-/// It is pure: the same commands in the same order give the same state on every host. It
-/// reads no clock, does no IO and never panics; a command that makes no sense is answered,
-/// not failed.
+/// It is pure: the same commands in the same order give the same state on every host. It reads no clock, does no IO and never panics.
+/// An invalid command gets an ordinary answer.
 pub trait Machine: Send + Sync + 'static {
     /// Applies the command at log position `index` and returns the answer for its proposer.
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8>;
@@ -12,20 +11,18 @@ pub trait Machine: Send + Sync + 'static {
     /// The whole state, for [`Machine::restore`] on this or another host.
     fn snapshot(&self) -> Vec<u8>;
 
-    /// Replaces the whole state. On an error, which says what is wrong with the bytes, the
-    /// state is as before.
+    /// Replaces the whole state. An error describes what is wrong with the bytes, and leaves the state unchanged.
     fn restore(&mut self, bytes: &[u8]) -> Result<(), String>;
 
-    /// Whether this build can apply the command. Asked before a command is proposed, accepted
-    /// from a leader, or read from disk at start, so that an older agent refuses a newer
-    /// command instead of applying it wrongly. The error names the version it found.
+    /// Whether this build can apply the command. Called before a command is proposed, accepted from a leader, or read from disk at
+    /// startup, so that an older agent rejects a newer command instead of applying it wrongly. The error names the version that was
+    /// found.
     fn check_command(command: &[u8]) -> Result<(), String> {
         let _ = command;
         Ok(())
     }
 
-    /// Whether this build could restore these bytes. Asked before a snapshot that a leader
-    /// sends is accepted.
+    /// Whether this build can restore these bytes. Called before a snapshot from the leader is accepted.
     fn check_snapshot(bytes: &[u8]) -> Result<(), String> {
         let _ = bytes;
         Ok(())

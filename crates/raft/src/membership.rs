@@ -1,4 +1,4 @@
-//! Changes of the group: one at a time, by the leader, each safe to repeat.
+//! Membership changes. They run on the leader, one at a time, and are idempotent.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use openraft::{BasicNode, ChangeMembers};
 use crate::raft::{stopped, write_error};
 use crate::{Error, Peer, Raft, Status};
 
-/// Entries that a learner may lack when it gets its vote: what is written while it is asked.
+/// The number of entries that a learner may lack when it is promoted. Allows for concurrent writes.
 const LAG_MAX: u64 = 64;
 /// A learner gets this long to copy a snapshot and the log; then the caller tries again.
 const CATCH_UP_MAX: Duration = Duration::from_secs(30);
@@ -17,8 +17,8 @@ impl Raft {
     /// Adds a member without a vote; it starts copying the log. Does nothing if it is a member
     /// at that address already.
     pub async fn add_learner(&self, peer: &Peer) -> Result<(), Error> {
-        let _one = self.one_change()?;
-        let status = self.leading().await?;
+        let _guard = self.lock_membership()?;
+        let status = self.leader_status().await?;
         if status.member(peer.id) == Some(peer) {
             return Ok(());
         }
@@ -33,35 +33,37 @@ impl Raft {
         self.inner.acknowledged.forget(peer.id);
         let node = BasicNode::new(&peer.address);
         let added = self.inner.member.raft.add_learner(peer.id, node, false);
-        self.in_time(added).await?.map_err(write_error)?;
-        self.seen(|status| status.member(peer.id).is_some()).await?;
+        self.with_timeout(added).await?.map_err(write_error)?;
+        self.wait_until_visible(|status| status.member(peer.id).is_some())
+            .await?;
         tracing::info!(%peer, "added a learner to the Raft group");
         Ok(())
     }
 
-    /// Gives a learner its vote once it has caught up. Does nothing if it has one.
+    /// Promotes a learner once it has caught up. Does nothing if it is already a voter.
     pub async fn promote(&self, id: u64) -> Result<(), Error> {
-        let _one = self.one_change()?;
-        let status = self.leading().await?;
+        let _guard = self.lock_membership()?;
+        let status = self.leader_status().await?;
         if status.is_voter(id) && !status.changing {
             return Ok(());
         }
         if status.member(id).is_none() {
             return Err(Error::UnknownMember { id });
         }
-        self.caught_up(id, LAG_MAX, CATCH_UP_MAX).await?;
+        self.wait_until_caught_up(id, LAG_MAX, CATCH_UP_MAX).await?;
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
             .await?;
-        self.seen(|status| status.is_voter(id)).await?;
+        self.wait_until_visible(|status| status.is_voter(id))
+            .await?;
         tracing::info!(id, "promoted a Raft learner to voter");
         Ok(())
     }
 
-    /// Removes a member, voter or learner. Does nothing if it is none. A leader that removes
-    /// itself goes on for a moment and then hands over.
+    /// Removes a voter or learner. Does nothing if the id is not a member. A leader that removes itself keeps leading briefly, then
+    /// steps down.
     pub async fn remove(&self, id: u64) -> Result<(), Error> {
-        let _one = self.one_change()?;
-        let status = self.leading().await?;
+        let _guard = self.lock_membership()?;
+        let status = self.leader_status().await?;
         if status.member(id).is_none() && !status.changing {
             return Ok(());
         }
@@ -77,22 +79,23 @@ impl Raft {
             self.change(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false)
                 .await?;
         }
-        self.seen(|status| status.member(id).is_none()).await?;
+        self.wait_until_visible(|status| status.member(id).is_none())
+            .await?;
         tracing::info!(id, "removed a member from the Raft group");
         Ok(())
     }
 
-    /// Completes a change of voters that was left half way, by a leader that died or a call that ran out of time: it takes
-    /// two entries, and nobody writes the second by himself. Does nothing if there is none.
+    /// Completes a change of voters that a leader crash or a timeout interrupted. Such a change takes two entries, and openraft does
+    /// not write the second by itself. Does nothing if no change is pending.
     pub async fn complete_change(&self) -> Result<(), Error> {
-        let _one = self.one_change()?;
-        if !self.leading().await?.changing {
+        let _guard = self.lock_membership()?;
+        if !self.leader_status().await?.changing {
             return Ok(());
         }
-        // Who was taken out stays as a learner; its removal ends that.
+        // A voter that was being removed remains a learner until its removal is repeated.
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), true)
             .await?;
-        self.seen(|status| !status.changing).await?;
+        self.wait_until_visible(|status| !status.changing).await?;
         tracing::info!("completed an interrupted Raft membership change");
         Ok(())
     }
@@ -100,19 +103,19 @@ impl Raft {
     /// Hands leadership to a voter that has the whole log, and returns when it leads. Does
     /// nothing if it leads already.
     ///
-    /// This bypasses the lease: give up first whatever depends on leading.
+    /// This bypasses the leader lease, so first stop everything that depends on being the leader.
     pub async fn transfer_leader(&self, id: u64) -> Result<(), Error> {
         if self.leader().is_some_and(|leader| leader.id == id) {
             return Ok(());
         }
-        let _one = self.one_change()?;
-        let status = self.leading().await?;
+        let _guard = self.lock_membership()?;
+        let status = self.leader_status().await?;
         if !status.is_voter(id) {
             return Err(Error::UnknownMember { id });
         }
         let lease = Duration::from_millis(self.inner.member.config.lease_ms());
-        // To one that lags it would take elections, with nobody leading meanwhile.
-        self.caught_up(id, 0, lease).await?;
+        // A transfer to a lagging voter would cause elections, with no leader in the meantime.
+        self.wait_until_caught_up(id, 0, lease).await?;
         let raft = &self.inner.member.raft;
         raft.trigger()
             .transfer_leader(id)
@@ -127,15 +130,15 @@ impl Raft {
         }
     }
 
-    pub(crate) fn one_change(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Error> {
+    pub(crate) fn lock_membership(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, Error> {
         self.inner
             .changing
             .try_lock()
             .map_err(|_| Error::ChangeInProgress)
     }
 
-    /// The status of this member, which leads and has a majority behind it.
-    async fn leading(&self) -> Result<Status, Error> {
+    /// Returns the status after confirming that this member leads a quorum.
+    async fn leader_status(&self) -> Result<Status, Error> {
         let status = self.inner.status.borrow().clone();
         if let Some(reason) = status.stopped {
             return Err(Error::Stopped { reason });
@@ -146,7 +149,7 @@ impl Raft {
         Ok(self.inner.status.borrow().clone())
     }
 
-    async fn caught_up(&self, id: u64, lag: u64, waited: Duration) -> Result<(), Error> {
+    async fn wait_until_caught_up(&self, id: u64, lag: u64, waited: Duration) -> Result<(), Error> {
         let settled = |status: &Status| !status.is_leader || status.behind(id) <= lag;
         match self.wait(waited, settled).await? {
             Some(status) if status.is_leader => Ok(()),
@@ -160,9 +163,9 @@ impl Raft {
         }
     }
 
-    /// A change is committed a moment before the status shows it; whoever asks for the next one
-    /// is judged by the status. What does not show in time shows later: the change itself holds.
-    async fn seen(&self, shows: impl Fn(&Status) -> bool) -> Result<(), Error> {
+    /// Waits until the status shows a committed change, because the next request is validated against the status. A timeout is not an
+    /// error: the change is committed and appears later.
+    async fn wait_until_visible(&self, shows: impl Fn(&Status) -> bool) -> Result<(), Error> {
         let lease = Duration::from_millis(self.inner.member.config.lease_ms());
         self.wait(lease, |status| !status.is_leader || shows(status))
             .await
@@ -175,7 +178,7 @@ impl Raft {
         retain: bool,
     ) -> Result<(), Error> {
         let changed = self.inner.member.raft.change_membership(change, retain);
-        self.in_time(changed).await?.map_err(write_error)?;
+        self.with_timeout(changed).await?.map_err(write_error)?;
         Ok(())
     }
 }

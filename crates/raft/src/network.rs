@@ -75,7 +75,7 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Asked for at every call, because the peer may have moved to another address.
+    /// Created for every call, because the peer may have moved to another address.
     fn client(&self) -> RaftClient<Channel> {
         RaftClient::new(self.dial.channel(&self.peer))
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
@@ -90,8 +90,8 @@ impl Link {
         }
     }
 
-    /// Tells a follower that it was rolled back. To openraft it is unreachable until it has been evicted and added again.
-    async fn accuse(&self, vote: &Vote) -> RPCError<Types> {
+    /// Notifies a follower that it was rolled back. openraft sees it as unreachable until it has been evicted and added again.
+    async fn report_rollback(&self, vote: &Vote) -> RPCError<Types> {
         let message = v1::RaftAppendRequest {
             route: Some(self.route()),
             vote: Some(convert::vote_to(vote)),
@@ -99,7 +99,7 @@ impl Link {
             ..Default::default()
         };
         let (mut client, limit) = (self.client(), self.append_timeout);
-        let call = client.append_entries(timed(message, limit));
+        let call = client.append_entries(with_deadline(message, limit));
         // The next heartbeat repeats it.
         let _ = self.call(RPCTypes::AppendEntries, limit, call).await;
         RPCError::Unreachable(Unreachable::from_string("its store was rolled back"))
@@ -131,15 +131,14 @@ impl Link {
     }
 }
 
-/// A request that tells the other side when nobody waits for it any more.
-fn timed<T>(message: T, limit: Duration) -> Request<T> {
+/// A request that carries its deadline to the server.
+fn with_deadline<T>(message: T, limit: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(limit);
     request
 }
 
-/// What openraft makes of a failed call: after `Unreachable` it backs off, after a network
-/// error it tries again at once.
+/// Classifies a failed call. openraft backs off after `Unreachable`, and retries immediately after a network error.
 fn rpc_error(status: &Status) -> RPCError<Types> {
     let text = codec::chain(status);
     match status.code() {
@@ -185,12 +184,11 @@ impl RaftNetworkV2<Types> for Link {
         use v1::raft_append_response::Outcome;
         let before = self.acknowledged.of(self.peer.id, &rpc.vote);
         if before.rolled_back {
-            return Err(self.accuse(&rpc.vote).await);
+            return Err(self.report_rollback(&rpc.vote).await);
         }
         let previous = rpc.prev_log_id.as_ref().map(|id| id.index);
-        // openraft gives every append the time of one heartbeat. That fits a heartbeat; an
-        // append with entries waits for the follower's fsync, and cutting it off would only
-        // have it sent again.
+        // openraft's timeout for every append is one heartbeat interval. An append with entries needs longer because it waits for the
+        // follower's fsync, and a timeout would only cause a resend.
         let limit = if rpc.entries.is_empty() {
             option.hard_ttl()
         } else {
@@ -213,7 +211,7 @@ impl RaftNetworkV2<Types> for Link {
             .call(
                 RPCTypes::AppendEntries,
                 limit,
-                client.append_entries(timed(message, limit)),
+                client.append_entries(with_deadline(message, limit)),
             )
             .await?;
         match response
@@ -234,9 +232,9 @@ impl RaftNetworkV2<Types> for Link {
                     .update(self.peer.id, &rpc.vote, |follower| {
                         follower.rolled_back = true;
                     });
-                Err(self.accuse(&rpc.vote).await)
+                Err(self.report_rollback(&rpc.vote).await)
             }
-            // openraft answers a conflict with the entry before those it sent.
+            // openraft needs `prev_log_id` to handle a conflict.
             Outcome::Conflict(_) if rpc.prev_log_id.is_some() => {
                 Ok(AppendEntriesResponse::Conflict)
             }
@@ -258,7 +256,11 @@ impl RaftNetworkV2<Types> for Link {
         let message = vote_request(self.route(), &rpc);
         let mut client = self.client();
         let response = self
-            .call(RPCTypes::Vote, limit, client.vote(timed(message, limit)))
+            .call(
+                RPCTypes::Vote,
+                limit,
+                client.vote(with_deadline(message, limit)),
+            )
             .await?;
         vote_response(response)
     }
@@ -275,7 +277,7 @@ impl RaftNetworkV2<Types> for Link {
             .call(
                 RPCTypes::Vote,
                 limit,
-                client.pre_vote(timed(message, limit)),
+                client.pre_vote(with_deadline(message, limit)),
             )
             .await?;
         vote_response(response)
@@ -298,7 +300,7 @@ impl RaftNetworkV2<Types> for Link {
             .call(
                 RPCTypes::TransferLeader,
                 limit,
-                client.transfer_leader(timed(message, limit)),
+                client.transfer_leader(with_deadline(message, limit)),
             )
             .await?;
         if response.accepted {
@@ -326,7 +328,7 @@ impl RaftNetworkV2<Types> for Link {
             format: u32::from(codec::FORMAT),
         };
         let mut client = self.client();
-        let call = client.install_snapshot(timed(chunks(head, snapshot.snapshot), limit));
+        let call = client.install_snapshot(with_deadline(chunks(head, snapshot.snapshot), limit));
         let answered = tokio::select! {
             closed = cancel => return Err(StreamingError::Closed(closed)),
             answered = self.call(RPCTypes::InstallSnapshot, limit, call) => answered,
@@ -350,7 +352,7 @@ impl RaftNetworkV2<Types> for Link {
     }
 }
 
-/// The snapshot in pieces, sharing its memory; the first carries the head.
+/// Splits a snapshot into chunks without copying. The first chunk carries the head.
 fn chunks(
     head: v1::RaftSnapshotHead,
     data: Bytes,

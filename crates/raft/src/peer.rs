@@ -17,8 +17,8 @@ impl fmt::Display for Peer {
     }
 }
 
-/// Makes channels to peers. The caller owns TLS, and keeps one lazy channel per peer: this
-/// crate asks again for every kind of message and multiplexes them over what it gets.
+/// Provides channels to peers. The caller owns TLS and should cache one lazy channel per peer, because this crate requests the channel
+/// for every call and multiplexes over it.
 pub trait Dial: Send + Sync + 'static {
     /// A channel to the peer that connects when it is first used. Never blocks.
     fn channel(&self, peer: &Peer) -> tonic::transport::Channel;

@@ -53,7 +53,7 @@ pub fn set_aside(directory: &Path) -> Result<(), Error> {
         let entries = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name()));
         let mut names = entries.collect::<io::Result<Vec<_>>>()?;
         names.retain(|name| name != DAMAGED && name != DAMAGED_PARTIAL && name != REJOINING);
-        // Without this file the rest is no store, so it moves first.
+        // Without this file the directory is not a store, so it is moved first.
         names.sort_by_key(|name| name != CURRENT);
         for name in names {
             fs::rename(directory.join(&name), partial.join(&name))?;
@@ -81,8 +81,8 @@ pub(crate) fn mark(directory: &Path, name: &str) -> io::Result<()> {
 }
 
 impl Raft {
-    /// Whether this member started with a store that [`set_aside`] emptied, and has not caught up yet. Its machine then passes
-    /// through the whole history, which nobody may act on.
+    /// Whether this member started with a store that [`set_aside`] emptied, and has not caught up yet. Its state machine then replays
+    /// the whole history, and callers must not act on the intermediate states.
     pub fn is_rejoining(&self) -> bool {
         *self.inner.member.participation.borrow() == Participation::Rejoining
     }

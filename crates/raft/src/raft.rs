@@ -25,12 +25,12 @@ use crate::codec;
 use crate::config::MAX_COMMAND_BYTES;
 use crate::headroom::Headroom;
 use crate::heartbeats;
+use crate::holdoff::Holdoff;
 use crate::log_store::LogStore;
 use crate::network::Network;
 use crate::quarantine::{Participation, REJOINING};
 use crate::service::Member;
-use crate::silence::Silence;
-use crate::state_machine::{Driven, Replica, StateMachine};
+use crate::state_machine::{DynReplica, Replica, StateMachine};
 use crate::store::Store;
 use crate::types::{Command, Types};
 use crate::writer::Writer;
@@ -59,7 +59,7 @@ pub(crate) struct Inner {
     pub(crate) acknowledged: Acknowledged,
     /// One change of the group at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
-    /// The status forwarder and the end of the silence; they end with this value.
+    /// The status publisher and the election and heartbeat tasks. Dropping the set aborts them.
     tasks: std::sync::Mutex<JoinSet<()>>,
     /// Resolves when the store is closed; taken by the shutdown that waits for it.
     closed: std::sync::Mutex<Option<oneshot::Receiver<()>>>,
@@ -74,13 +74,13 @@ impl Raft {
         machine: &Arc<Replica<M>>,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, Error> {
-        Self::drive(config, machine.clone(), dial).await
+        Self::start_boxed(config, machine.clone(), dial).await
     }
 
-    /// In a box: what a future does is compiled by the crate that waits for it, which would be all of openraft for each of them.
-    fn drive(
+    /// Boxed, because an unboxed future is compiled in every crate that awaits it, and this one contains all of openraft.
+    fn start_boxed(
         config: Config,
-        machine: Arc<dyn Driven>,
+        machine: Arc<dyn DynReplica>,
         dial: Arc<dyn Dial>,
     ) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
@@ -92,13 +92,13 @@ impl Raft {
                 path: path.clone(),
                 source,
             };
-            let (opened, judge) = (config.clone(), machine.clone());
+            let (opened, validator) = (config.clone(), machine.clone());
             let (store, closed) =
-                tokio::task::spawn_blocking(move || Store::open(&opened, &*judge))
+                tokio::task::spawn_blocking(move || Store::open(&opened, &*validator))
                     .await
                     .map_err(|error| failed(error.into()))??;
             let store = Arc::new(store);
-            // A member without a stored vote has never promised anything to anybody.
+            // A member without a stored vote has never granted a leader lease.
             let never_voted = store
                 .read_vote()
                 .map_err(|error| failed(error.into_io("reading the vote").into()))?
@@ -121,14 +121,14 @@ impl Raft {
                     let members = &state.membership_state;
                     let now: Vec<u64> = members.effective().voter_ids().collect();
                     let before: Vec<u64> = members.committed().voter_ids().collect();
-                    // Both: while a change is under way the others may still lead under the old
-                    // membership. None before is a group that was just founded.
+                    // Check both memberships: during a change, another member may still lead under the old one. A newly initialized
+                    // group has no committed membership.
                     now == [me] && (before == [me] || before.is_empty())
                 })
                 .await
                 .map_err(|error| failed(error.into()))?;
             let lease = Duration::from_millis(config.lease_ms());
-            let silence = Silence::new(clock::boottime(), lease, sole_voter || never_voted);
+            let holdoff = Holdoff::new(clock::boottime(), lease, sole_voter || never_voted);
 
             let mut tasks = JoinSet::new();
             let participation = watch::Sender::new(if path.join(REJOINING).exists() {
@@ -136,7 +136,7 @@ impl Raft {
             } else {
                 Participation::Voting
             });
-            tasks.spawn(campaign(raft.clone(), silence, participation.subscribe()));
+            tasks.spawn(campaign(raft.clone(), holdoff, participation.subscribe()));
             let (publish, status) = watch::channel(Status::default());
             tasks.spawn(publish_status(raft.clone(), publish));
             tasks.spawn(heartbeats::send(
@@ -149,7 +149,7 @@ impl Raft {
                     member: Arc::new(Member {
                         raft,
                         config,
-                        silence,
+                        holdoff,
                         participation,
                         headroom,
                         machine,
@@ -164,14 +164,13 @@ impl Raft {
         })
     }
 
-    /// The gRPC service for other agents, to be added to the caller's router. The caller lets
-    /// only other agents in.
+    /// The gRPC service for other agents, to be added to the caller's router. The caller must restrict access to agents.
     pub fn service(&self) -> RaftServer<Service> {
         Service::server(self.inner.member.clone())
     }
 
-    /// Founds a group with this host as its only voter, and returns when it leads. Does
-    /// nothing if that was done before; fails if the group has other members.
+    /// Bootstraps a group with this host as its only voter, and returns once it is the leader. Idempotent, but fails if the group has
+    /// other members.
     pub async fn initialize(&self, me: &Peer) -> Result<(), Error> {
         let raft = &self.inner.member.raft;
         if !raft
@@ -180,10 +179,10 @@ impl Raft {
             .map_err(|error| stopped(&error))?
         {
             let node = openraft::BasicNode::new(&me.address);
-            let founded = raft
+            let initialized = raft
                 .initialize(std::collections::BTreeMap::from([(me.id, node)]))
                 .await;
-            match founded {
+            match initialized {
                 Ok(())
                 | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => {}
                 Err(error) => {
@@ -193,12 +192,12 @@ impl Raft {
                 }
             }
         }
-        let status = self.wait(self.patience(), |status| {
+        let status = self.wait(self.proposal_timeout(), |status| {
             status.is_leader || status.voters.len() > 1
         });
         match status.await? {
             Some(status) if status.voters == [me.clone()] => Ok(()),
-            Some(status) => Err(Error::Founded {
+            Some(status) => Err(Error::AlreadyInitialized {
                 members: status
                     .voters
                     .iter()
@@ -207,7 +206,7 @@ impl Raft {
                     .join(", "),
             }),
             None => Err(Error::NoQuorum {
-                waited: self.patience(),
+                waited: self.proposal_timeout(),
             }),
         }
     }
@@ -232,11 +231,11 @@ impl Raft {
             self.inner.member.headroom.check(command.len())?;
         }
         let written = self.inner.member.raft.client_write(Command(command));
-        let response = self.in_time(written).await?.map_err(write_error)?;
+        let response = self.with_timeout(written).await?.map_err(write_error)?;
         Ok(response.data.0)
     }
 
-    /// Whether this host's disk takes no proposal at present: none is taken anywhere while it leads.
+    /// Whether this host's disk is too full for a proposal. While such a host is the leader, the whole cluster accepts none.
     pub fn is_full(&self) -> bool {
         matches!(
             self.inner.member.headroom.check(0),
@@ -253,7 +252,7 @@ impl Raft {
             .member
             .raft
             .ensure_linearizable(ReadPolicy::ReadIndex);
-        match self.in_time(confirmed).await? {
+        match self.with_timeout(confirmed).await? {
             Ok(read) => Ok(read.index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
                 Err(not_leader(to))
@@ -278,12 +277,11 @@ impl Raft {
         self.inner.status.clone()
     }
 
-    /// This member's id.
     pub fn node_id(&self) -> u64 {
         self.inner.member.config.node_id
     }
 
-    /// Who leads, as far as this member knows.
+    /// The leader, as far as this member knows.
     pub fn leader(&self) -> Option<Peer> {
         self.inner.status.borrow().leader.clone()
     }
@@ -293,8 +291,8 @@ impl Raft {
         self.inner.status.borrow().is_leader
     }
 
-    /// On the leader: how long ago it sent what a majority has since acknowledged. A leader
-    /// cut off from its majority is not told so; this is how it knows. `None` elsewhere.
+    /// The time since the leader sent the last message that a quorum has acknowledged. A partitioned leader gets no notification, so
+    /// this is how it detects the partition. `None` on other members.
     pub fn last_quorum_acked(&self) -> Option<Duration> {
         let metrics = self.inner.member.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -303,17 +301,16 @@ impl Raft {
         }
         let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
         if voters == [metrics.id] {
-            // It is its own majority; openraft keeps no time for it.
+            // A sole voter is its own quorum, and openraft records no time for it.
             return Some(Duration::ZERO);
         }
         metrics.last_quorum_acked.map(|acked| acked.elapsed())
     }
 
-    /// Waits until consensus has stopped on this host, and says why. It does not start again
-    /// by itself: the agent must be restarted.
+    /// Waits until Raft has stopped on this host, and returns the reason. Only a restart of the agent starts it again.
     pub async fn stopped(&self) -> String {
         let mut status = self.inner.status.clone();
-        // Bound apart, for the borrow of the watch to end before the receiver is dropped.
+        // A separate binding, so that the borrow of the watch is released before the receiver is dropped.
         let found = status.wait_for(|status| status.stopped.is_some()).await;
         found
             .ok()
@@ -350,27 +347,26 @@ impl Raft {
         }
     }
 
-    /// How long a proposal waits for a majority: an election and what may go wrong in it, and
-    /// slow disks.
-    pub(crate) fn patience(&self) -> Duration {
+    /// How long a proposal waits for a quorum. Allows for an election with retries, and for slow disks.
+    pub(crate) fn proposal_timeout(&self) -> Duration {
         Duration::from_secs(5) + Duration::from_millis(self.inner.member.config.lease_ms() * 2)
     }
 
-    pub(crate) async fn in_time<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
-        let waited = self.patience();
+    pub(crate) async fn with_timeout<T>(&self, work: impl Future<Output = T>) -> Result<T, Error> {
+        let waited = self.proposal_timeout();
         tokio::time::timeout(waited, work)
             .await
             .map_err(|_| Error::NoQuorum { waited })
     }
 
-    /// Waits for a status that pleases; `None` if none came in time.
+    /// Waits for a status that satisfies the predicate; `None` after a timeout.
     pub(crate) async fn wait(
         &self,
         limit: Duration,
-        pleases: impl FnMut(&Status) -> bool,
+        predicate: impl FnMut(&Status) -> bool,
     ) -> Result<Option<Status>, Error> {
         let mut status = self.inner.status.clone();
-        match tokio::time::timeout(limit, status.wait_for(pleases)).await {
+        match tokio::time::timeout(limit, status.wait_for(predicate)).await {
             Ok(Ok(found)) => Ok(Some(found.clone())),
             Ok(Err(_)) => Err(Error::Stopped {
                 reason: "it was shut down".to_owned(),
@@ -380,14 +376,14 @@ impl Raft {
     }
 }
 
-/// Lets this member campaign once its silence is over, and while it votes.
+/// Enables elections once the hold-off after startup has expired, for as long as this member may vote.
 async fn campaign(
     raft: openraft::Raft<Types, StateMachine>,
-    silence: Silence,
+    holdoff: Holdoff,
     mut participation: watch::Receiver<Participation>,
 ) {
-    // The sleep's clock stops while the host is suspended, the silence's does not: look again.
-    while let Some(left) = silence.remaining(clock::boottime()) {
+    // The sleep's clock stops during suspend and the hold-off's clock does not, so check again after each sleep.
+    while let Some(left) = holdoff.remaining(clock::boottime()) {
         tokio::time::sleep(left).await;
     }
     loop {
@@ -437,7 +433,7 @@ pub(crate) fn write_error(error: RaftError<Types, ClientWriteError<Types>>) -> E
         RaftError::APIError(ClientWriteError::ForwardToLeader(to)) => not_leader(to),
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => Error::OutcomeUnknown,
         RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => match error {
-            // The second: a new leader has not committed anything of its own term yet.
+            // `UncommittedLeaderLog`: a new leader has not committed an entry of its own term yet.
             ChangeMembershipError::InProgress(_)
             | ChangeMembershipError::UncommittedLeaderLog(_) => Error::ChangeInProgress,
             ChangeMembershipError::LearnerNotFound(missing) => Error::UnknownMember {

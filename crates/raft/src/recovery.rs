@@ -1,7 +1,8 @@
-//! A majority that is gone for good: one survivor goes on alone.
+//! Recovery after the permanent loss of a quorum: one survivor becomes the only member.
 //!
-//! openraft changes members by majority only. So this member is told what a leader would tell it: two entries more, of which
-//! the first makes it the only voter, committed with all before them. From then on it is an ordinary group of one.
+//! openraft needs a quorum to change the membership. This module therefore simulates an append from a leader. It has two entries, the
+//! first of which makes this member the only voter, and commits them with all earlier ones. The result is an ordinary single-member
+//! group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +17,8 @@ use crate::types::{Command, Entry, Membership};
 use crate::{Error, Peer, Raft};
 
 impl Raft {
-    /// Term and index of the last entry in this member's log; zeros if there is none. Of several members the one with the greater
-    /// pair knows all that was ever acknowledged to a majority of them.
+    /// Term and index of the last entry in this member's log; zeros if there is none. Among several members, the one with the greatest
+    /// pair has every entry that a majority of them has acknowledged.
     pub async fn last_entry(&self) -> Result<(u64, u64), Error> {
         let raft = &self.inner.member.raft;
         let last = raft
@@ -27,15 +28,14 @@ impl Raft {
         Ok(last.map_or((0, 0), |last| (last.leader_id.term, last.index)))
     }
 
-    /// Makes this host the group's only member, and applies `command` in the same write. All that its log holds counts from then on,
-    /// committed or not: the majority that is gone may have acknowledged it. Returns when it leads. Does nothing if it is
-    /// alone already.
+    /// Makes this host the group's only member, and applies `command` in the same write. Its whole log becomes committed, because the
+    /// lost majority may have acknowledged any entry. Returns once it is the leader. Does nothing if it is already the only voter.
     ///
-    /// Consensus promises nothing any more if another member ever runs again as one: the caller has to see to that, and
-    /// `command` has to make it impossible.
+    /// Raft's guarantees are void if a former member ever runs as a member again. The caller must prevent that, and `command` must make
+    /// it impossible.
     pub async fn go_on_alone(&self, me: &Peer, command: Vec<u8>) -> Result<(), Error> {
-        // What holds it asks a majority that is gone, and gives up soon.
-        let _one = self.inner.changing.lock().await;
+        // A holder of this lock is waiting for the lost quorum, and times out soon.
+        let _guard = self.inner.changing.lock().await;
         let machine = &self.inner.member.machine;
         machine
             .check_command(&command)
@@ -57,7 +57,7 @@ impl Raft {
         let Some(other) = other else {
             return Ok(());
         };
-        // As if one of the others had been elected once more: nobody ever votes in that term.
+        // Pretend that another member won the next term. No real vote takes place in that term.
         let term = term + 1;
         let at = |index: u64| log_id_from(khactl_proto::v1::RaftLogId { term, index });
         let next = last.map_or(0, |last| last.index + 1);
@@ -68,7 +68,7 @@ impl Raft {
         .map_err(|error| Error::Change {
             reason: codec::chain(&error),
         })?;
-        let told = raft
+        let response = raft
             .append_entries(AppendEntriesRequest {
                 vote: vote_from(khactl_proto::v1::RaftBallot {
                     term,
@@ -92,17 +92,17 @@ impl Raft {
             .map_err(|error| Error::Change {
                 reason: codec::chain(&error),
             })?;
-        if !matches!(told, AppendEntriesResponse::Success) {
+        if !matches!(response, AppendEntriesResponse::Success) {
             return Err(Error::Change {
                 reason: "another host is the leader, or is becoming the leader".to_owned(),
             });
         }
         tracing::warn!(id, term, "recovering with this host as the only voter");
         let leads = |status: &crate::Status| status.is_leader && status.voters == [me.clone()];
-        match self.wait(self.patience(), leads).await? {
+        match self.wait(self.proposal_timeout(), leads).await? {
             Some(_) => Ok(()),
             None => Err(Error::NoQuorum {
-                waited: self.patience(),
+                waited: self.proposal_timeout(),
             }),
         }
     }

@@ -1,8 +1,7 @@
-//! The gRPC service that other agents' consensus talks to.
+//! The gRPC service for Raft traffic from other agents.
 //!
-//! It validates and bounds what comes in, keeps the silence after a start, and refuses
-//! entries while the disk is full. Who may call is the caller's business: it sees the
-//! certificates.
+//! It validates and bounds requests, enforces the election hold-off after startup, and rejects entries while the disk is full.
+//! Authorization is left to the caller, which has the client certificates.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,23 +18,23 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::codec::{self, CodecError};
 use crate::config::{MAX_ENTRIES_PER_APPEND, MAX_MESSAGE_BYTES, MAX_SNAPSHOT_BYTES};
 use crate::headroom::Headroom;
+use crate::holdoff::Holdoff;
 use crate::quarantine::{self, Participation, ROLLED_BACK};
-use crate::silence::Silence;
-use crate::state_machine::{Driven, StateMachine};
+use crate::state_machine::{DynReplica, StateMachine};
 use crate::types::{Entry, LogId, Snapshot, Types};
 use crate::{Config, convert};
 
-/// What the service needs of its member.
+/// The parts of a member that the service needs.
 pub(crate) struct Member {
     pub(crate) raft: openraft::Raft<Types, StateMachine>,
     pub(crate) config: Config,
-    pub(crate) silence: Silence,
+    pub(crate) holdoff: Holdoff,
     pub(crate) participation: tokio::sync::watch::Sender<Participation>,
     pub(crate) headroom: Headroom,
-    pub(crate) machine: Arc<dyn Driven>,
+    pub(crate) machine: Arc<dyn DynReplica>,
 }
 
-/// Answers other agents' consensus. Made by [`crate::Raft::service`].
+/// Serves Raft requests from other agents. Created by [`crate::Raft::service`].
 pub struct Service {
     member: Arc<Member>,
 }
@@ -55,7 +54,7 @@ impl Service {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// Refuses what was not meant for this member.
+    /// Rejects a request for another cluster or member, and any request during quarantine.
     fn admit(&self, route: Option<v1::RaftRoute>) -> Result<(), Status> {
         let route = route.ok_or_else(|| refuse(&CodecError::Missing("route")))?;
         let config = &self.member.config;
@@ -88,11 +87,11 @@ impl Service {
         }
     }
 
-    fn unless_silent(&self) -> Result<(), Status> {
+    fn check_may_vote(&self) -> Result<(), Status> {
         if *self.member.participation.borrow() != Participation::Voting {
             return Err(Status::unavailable("this agent is rebuilding its store"));
         }
-        match self.member.silence.remaining(khactl_sys::clock::boottime()) {
+        match self.member.holdoff.remaining(khactl_sys::clock::boottime()) {
             None => Ok(()),
             Some(left) => Err(Status::unavailable(format!(
                 "this agent has just started and does not take part in elections for another {} ms",
@@ -103,7 +102,7 @@ impl Service {
 
     fn vote_request(&self, request: v1::RaftVoteRequest) -> Result<VoteRequest<Types>, Status> {
         self.admit(request.route)?;
-        self.unless_silent()?;
+        self.check_may_vote()?;
         let vote = request
             .vote
             .ok_or_else(|| refuse(&CodecError::Missing("vote")))?;
@@ -174,7 +173,7 @@ impl Service {
         }
         let size =
             usize::try_from(head.size).map_err(|e| Status::invalid_argument(e.to_string()))?;
-        self.room(size)?;
+        self.check_headroom(size)?;
         let vote = head
             .vote
             .ok_or_else(|| refuse(&CodecError::Missing("vote")))?;
@@ -182,7 +181,7 @@ impl Service {
             .meta
             .ok_or_else(|| refuse(&CodecError::Missing("meta")))?;
         let meta = convert::meta_from(meta).map_err(|error| refuse(&error))?;
-        // Grows with what really arrives, not with what the head promises.
+        // Allocate as data arrives, instead of trusting the size in the head.
         let mut data = BytesMut::from(first.data);
         while let Some(chunk) = chunks.message().await? {
             data.extend_from_slice(&chunk.data);
@@ -210,7 +209,7 @@ impl Service {
         ))
     }
 
-    fn room(&self, bytes: usize) -> Result<(), Status> {
+    fn check_headroom(&self, bytes: usize) -> Result<(), Status> {
         self.member
             .headroom
             .check(bytes)
@@ -262,7 +261,7 @@ impl Served for Service {
         }
         let prev_log_id = request.prev_log_id.map(convert::log_id_from);
         if !request.entries.is_empty() {
-            self.room(request.entries.iter().map(Bytes::len).sum())?;
+            self.check_headroom(request.entries.iter().map(Bytes::len).sum())?;
         }
         let rpc = AppendEntriesRequest {
             vote: convert::vote_from(vote),
@@ -281,7 +280,7 @@ impl Served for Service {
             self.quarantine();
         }
         let outcome = match answer {
-            // The receiving side never answers with a part.
+            // A receiver never returns `PartialSuccess`.
             AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
                 Outcome::Success(Done {})
             }
@@ -323,7 +322,7 @@ impl Served for Service {
         let request = request.into_inner();
         self.admit(request.route)?;
         if request.to_node == self.member.config.node_id {
-            self.unless_silent()?;
+            self.check_may_vote()?;
         }
         let from = request
             .from_leader

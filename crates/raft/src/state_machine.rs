@@ -1,4 +1,4 @@
-//! openraft's state machine around a [`Machine`], whatever that is: openraft is compiled once, here, and not for each.
+//! Adapts any [`Machine`] to openraft's state machine. The type is erased, so that openraft is compiled only once, in this crate.
 //!
 //! The machine lives in memory under a short lock. Only snapshots are stored; at start
 //! openraft restores the last one and applies the committed log after it again.
@@ -19,7 +19,7 @@ use crate::types::{Answer, Entry, LogId, Snapshot, SnapshotMeta, StoredMembershi
 use crate::writer::Writer;
 use crate::{Machine, codec, convert};
 
-/// The machine and where it stands.
+/// The state machine with its last applied entry and membership.
 #[derive(Debug)]
 struct State<M> {
     machine: M,
@@ -48,15 +48,13 @@ impl<M: Machine> Replica<M> {
         }
     }
 
-    /// Looks at the machine as far as it is applied here, which may be behind: call
-    /// [`Raft::linearizable`](crate::Raft::linearizable) first where that matters. The machine waits meanwhile: copy
-    /// what is needed and return.
-    pub fn read<T>(&self, look: impl FnOnce(&M) -> T) -> T {
-        look(&self.reading().machine)
+    /// Reads the local state, which may be stale: call [`Raft::linearizable`](crate::Raft::linearizable) first where that matters. The
+    /// closure blocks the applying of entries, so it should only copy what it needs.
+    pub fn read<T>(&self, reader: impl FnOnce(&M) -> T) -> T {
+        reader(&self.reading().machine)
     }
 
-    // A panic under the lock would be a reader's: the machine itself never panics, so what
-    // the lock guards is whole.
+    // Poisoning can be ignored: the state machine never panics, and a reader's panic leaves the state intact.
     fn reading(&self) -> RwLockReadGuard<'_, State<M>> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -70,11 +68,11 @@ impl<M: Machine> Replica<M> {
     }
 }
 
-/// A [`Replica`] of any machine.
-pub(crate) trait Driven: Send + Sync + 'static {
+/// A type-erased [`Replica`].
+pub(crate) trait DynReplica: Send + Sync + 'static {
     /// The index applied last; 0 before the first.
     fn applied(&self) -> watch::Receiver<u64>;
-    /// Where it stands.
+    /// The last applied entry and the membership at that point.
     fn position(&self) -> (Option<LogId>, StoredMembership);
     fn apply(&self, entry: Entry) -> Vec<u8>;
     fn view(&self) -> Snapshot;
@@ -83,7 +81,7 @@ pub(crate) trait Driven: Send + Sync + 'static {
     fn check_snapshot(&self, bytes: &[u8]) -> Result<(), String>;
 }
 
-impl<M: Machine> Driven for Replica<M> {
+impl<M: Machine> DynReplica for Replica<M> {
     fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
@@ -143,9 +141,8 @@ impl<M: Machine> Driven for Replica<M> {
     }
 }
 
-/// What openraft drives.
 pub(crate) struct StateMachine {
-    replica: Arc<dyn Driven>,
+    replica: Arc<dyn DynReplica>,
     snapshots: Arc<Snapshots>,
 }
 
@@ -154,8 +151,8 @@ pub(crate) struct StateMachine {
 struct Snapshots {
     store: Arc<Store>,
     writer: Writer,
-    /// Held from the look at the stored snapshot until the new one is stored: one that is
-    /// built slowly must not replace a newer one that was installed meanwhile.
+    /// Held from reading the stored snapshot until the new one is written, so that a slowly built snapshot cannot replace a newer one
+    /// that was installed meanwhile.
     storing: Mutex<()>,
 }
 
@@ -166,7 +163,7 @@ impl Snapshots {
             .map_err(|e| e.into_io("reading the snapshot"))
     }
 
-    /// Stores the snapshot unless a newer one is there, and returns the one that is.
+    /// Stores the snapshot unless a newer one exists. Returns the stored one.
     async fn keep(&self, snapshot: Snapshot) -> io::Result<Snapshot> {
         let _storing = self.storing.lock().await;
         if let Some(stored) = self.stored()?
@@ -186,7 +183,7 @@ impl Snapshots {
 }
 
 impl StateMachine {
-    pub(crate) fn new(replica: Arc<dyn Driven>, store: Arc<Store>, writer: Writer) -> Self {
+    pub(crate) fn new(replica: Arc<dyn DynReplica>, store: Arc<Store>, writer: Writer) -> Self {
         let snapshots = Snapshots {
             store,
             writer,

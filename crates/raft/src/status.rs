@@ -12,8 +12,8 @@ use crate::{Peer, codec};
 pub struct Status {
     /// The current term. One leader per term at the most: it can serve as a fencing token.
     pub term: u64,
-    /// Who leads this term, as far as this member knows. A leader that lost its majority still
-    /// shows here: decide by [`crate::Raft::last_quorum_acked`].
+    /// The leader of this term, as far as this member knows. A leader that has lost its quorum still appears here, so base decisions on
+    /// [`crate::Raft::last_quorum_acked`].
     pub leader: Option<Peer>,
     /// Whether this member is that leader.
     pub is_leader: bool,

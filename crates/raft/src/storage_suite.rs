@@ -57,8 +57,8 @@ fn open(dir: &TempDir) -> Result<(LogStore, StateMachine), Error> {
     Ok((LogStore::new(store, writer), machine))
 }
 
-/// Declared first and so dropped last: waits until every store of this process is closed. A
-/// writer that closes RocksDB while the process ends meets locks that are gone already.
+/// Waits on drop until every store of this process is closed; declare it first. A writer that closes RocksDB during process exit would
+/// use locks that are already destroyed.
 struct AllClosed;
 
 impl Drop for AllClosed {
@@ -107,7 +107,7 @@ fn entry(term: u64, index: u64, command: &[u8]) -> Entry {
     }
 }
 
-/// Opens again what another handle is about to let go of.
+/// Opens the store, retrying until the previous handle has closed it.
 fn reopen(dir: &TempDir) -> Result<(LogStore, StateMachine), Error> {
     let deadline = khactl_sys::clock::monotonic() + std::time::Duration::from_secs(30);
     loop {
@@ -174,7 +174,7 @@ async fn a_read_stops_at_its_byte_limit_but_not_before_the_first_entry() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_store_with_a_newer_entry_refuses_to_open_and_says_why() {
+async fn a_store_with_a_newer_entry_fails_to_open_with_the_reason() {
     let _all_closed = AllClosed;
     let dir = tempfile::tempdir().expect("a temporary directory");
     let (mut log, machine) = open(&dir).expect("a fresh store");

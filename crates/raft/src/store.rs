@@ -1,7 +1,7 @@
-//! The RocksDB under consensus: its keys, its settings, its reads.
+//! The RocksDB that stores Raft's data: keys, options and reads.
 //!
-//! Writes go through [`crate::writer::Writer`] alone. One column family: each more costs a
-//! memtable, and a batch over one is atomic without further ado.
+//! All writes go through [`crate::writer::Writer`]. There is one column family, because each costs a memtable and a batch within one is
+//! always atomic.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 
 use crate::codec::{self, CodecError};
 use crate::quarantine::{REJOINING, ROLLED_BACK};
-use crate::state_machine::Driven;
+use crate::state_machine::DynReplica;
 use crate::types::{Entry, LogId, Snapshot, Vote};
 use crate::{Config, Error, convert};
 
@@ -26,10 +26,10 @@ pub(crate) const COMMITTED: &[u8] = b"m/committed";
 pub(crate) const PURGED: &[u8] = b"m/purged";
 pub(crate) const SNAPSHOT: &[u8] = b"m/snapshot";
 const LOG: u8 = b'l';
-/// The first key behind the log's.
+/// The first key after all log keys.
 pub(crate) const LOG_END: &[u8] = b"m";
 
-/// The file by which RocksDB finds all others: without it the directory is an empty store to it.
+/// RocksDB's root file. Without it, RocksDB treats the directory as an empty store.
 pub(crate) const CURRENT: &str = "CURRENT";
 /// A memtable's size. The whole log between two snapshots is smaller than two of them.
 const MEMTABLE_BYTES: usize = 1024 * 1024;
@@ -47,8 +47,7 @@ pub(crate) fn log_key(index: u64) -> [u8; 9] {
 pub(crate) struct Store {
     db: DB,
     path: PathBuf,
-    /// Its drop is the news that the store is closed: fields drop in order, so the database
-    /// has let go of its lock by then.
+    /// Dropping this signals that the store is closed. Fields drop in order, so the database has released its lock by then.
     _closed: oneshot::Sender<()>,
 }
 
@@ -73,7 +72,7 @@ fn options() -> Options {
     options.set_max_open_files(64);
     options.set_max_total_wal_size(8 * MEMTABLE_BYTES as u64);
     options.set_max_manifest_file_size(1024 * 1024);
-    // A missing or shortened write-ahead log must not pass for a shorter history.
+    // A missing or truncated write-ahead log must not be mistaken for a shorter history.
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(512 * 1024);
@@ -84,13 +83,13 @@ fn options() -> Options {
 }
 
 impl Store {
-    /// Opens or makes the store of `config`, and reads all of it once: an agent that meets a
-    /// record it cannot read must refuse to start, not stop in the middle of its work.
+    /// Opens or creates the store and reads all of it once, so that an unreadable record prevents startup instead of stopping a running
+    /// agent.
     ///
     /// The receiver resolves, to an error, once the store has been closed again.
     pub(crate) fn open(
         config: &Config,
-        machine: &dyn Driven,
+        machine: &dyn DynReplica,
     ) -> Result<(Self, oneshot::Receiver<()>), Error> {
         let path = config.data_dir.clone();
         if path.join(ROLLED_BACK).exists() {
@@ -101,7 +100,7 @@ impl Store {
             return Err(Error::Lost { path });
         }
         make_private(&path)?;
-        let db = DB::open(&options(), &path).map_err(|source| unopened(&path, source))?;
+        let db = DB::open(&options(), &path).map_err(|source| open_error(&path, source))?;
         let (closed, on_close) = oneshot::channel();
         let store = Self {
             db,
@@ -111,13 +110,13 @@ impl Store {
         if expected && store.raw(OWNER)?.is_none() {
             return Err(Error::Lost { path: store.path });
         }
-        store.own(config)?;
+        store.check_owner(config)?;
         store.verify(machine)?;
         Ok((store, on_close))
     }
 
-    /// Checks whose store this is; a fresh one is marked as `config`'s.
-    fn own(&self, config: &Config) -> Result<(), Error> {
+    /// Verifies that the store belongs to this member, or claims a new store.
+    fn check_owner(&self, config: &Config) -> Result<(), Error> {
         let me = v1::RaftOwner {
             cluster: config.cluster.clone(),
             node_id: config.node_id,
@@ -147,7 +146,7 @@ impl Store {
     }
 
     /// Reads every record once.
-    fn verify(&self, machine: &dyn Driven) -> Result<(), Error> {
+    fn verify(&self, machine: &dyn DynReplica) -> Result<(), Error> {
         self.read_vote()
             .map_err(|e| self.unreadable("the vote", &e))?;
         self.read_log_id(COMMITTED)
@@ -168,7 +167,7 @@ impl Store {
             .db
             .iterator(IteratorMode::From(&log_key(0), Direction::Forward))
         {
-            let (key, value) = item.map_err(|source| unopened(&self.path, source))?;
+            let (key, value) = item.map_err(|source| open_error(&self.path, source))?;
             let Some(index) = log_index(&key) else { break };
             let what = format!("log entry {index}");
             let entry = convert::entry_from_bytes(&Bytes::from(value.into_vec()))
@@ -210,7 +209,7 @@ impl Store {
         let value = self
             .db
             .get(key)
-            .map_err(|source| unopened(&self.path, source))?;
+            .map_err(|source| open_error(&self.path, source))?;
         Ok(value.map(Bytes::from))
     }
 
@@ -311,8 +310,8 @@ fn log_index(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(digits))
 }
 
-/// Tells damaged files from a fault of the host, such as a full disk.
-fn unopened(path: &Path, source: rocksdb::Error) -> Error {
+/// Distinguishes damaged files from a fault of the host, such as a full disk.
+fn open_error(path: &Path, source: rocksdb::Error) -> Error {
     let path = path.to_owned();
     let missing = source.as_ref().contains("No such file or directory");
     if missing || source.kind() == rocksdb::ErrorKind::Corruption {

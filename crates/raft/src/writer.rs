@@ -16,18 +16,17 @@ use tokio::sync::{mpsc, oneshot};
 use crate::store::Store;
 use crate::types::Types;
 
-/// Writes that one fsync serves at the most, so that the first does not wait for ever.
+/// The maximum number of writes per fsync, which bounds the latency of the first.
 const GROUP_MAX: usize = 256;
-/// Writes handed over and not yet taken, at the most.
+/// The maximum number of queued writes.
 const QUEUE_MAX: usize = 1024;
 
-/// Who hears of a completed fsync.
+/// The recipient of the fsync result.
 enum Confirm {
-    /// Nobody, and no fsync is needed: the write may be lost in a crash.
+    /// No fsync is needed: the write may be lost in a crash.
     Relaxed,
-    /// openraft, of log entries.
+    /// openraft's callback for log entries.
     Log(IOFlushed<Types>),
-    /// The caller.
     Caller(oneshot::Sender<io::Result<()>>),
 }
 
@@ -37,8 +36,7 @@ struct Write {
     confirm: Confirm,
 }
 
-/// Hands writes to the thread. The thread ends, and lets go of the store, when the last
-/// clone is dropped.
+/// Queues writes for the writer thread. When the last clone is dropped, the thread exits and releases the store.
 #[derive(Clone)]
 pub(crate) struct Writer {
     queue: mpsc::Sender<Write>,
@@ -66,54 +64,53 @@ impl Writer {
         Ok(Self { queue })
     }
 
-    /// Writes log entries: returns when they can be read; `flushed` hears when they are
-    /// durable.
+    /// Writes log entries and returns once they are readable. `flushed` is called once they are durable.
     pub(crate) async fn append(
         &self,
         batch: WriteBatch,
         flushed: IOFlushed<Types>,
     ) -> io::Result<()> {
         let (written, readable) = oneshot::channel();
-        self.hand_over(Write {
+        self.enqueue(Write {
             batch,
             written: Some(written),
             confirm: Confirm::Log(flushed),
         })
         .await?;
-        readable.await.map_err(|_| gone())?
+        readable.await.map_err(|_| writer_stopped())?
     }
 
     /// Writes and returns when it is durable.
     pub(crate) async fn durable(&self, batch: WriteBatch) -> io::Result<()> {
         let (confirm, confirmed) = oneshot::channel();
-        self.hand_over(Write {
+        self.enqueue(Write {
             batch,
             written: None,
             confirm: Confirm::Caller(confirm),
         })
         .await?;
-        confirmed.await.map_err(|_| gone())?
+        confirmed.await.map_err(|_| writer_stopped())?
     }
 
     /// Writes and returns when it can be read; a crash may undo it, but never keeps it and
     /// loses something written earlier.
     pub(crate) async fn relaxed(&self, batch: WriteBatch) -> io::Result<()> {
         let (written, readable) = oneshot::channel();
-        self.hand_over(Write {
+        self.enqueue(Write {
             batch,
             written: Some(written),
             confirm: Confirm::Relaxed,
         })
         .await?;
-        readable.await.map_err(|_| gone())?
+        readable.await.map_err(|_| writer_stopped())?
     }
 
-    async fn hand_over(&self, write: Write) -> io::Result<()> {
-        self.queue.send(write).await.map_err(|_| gone())
+    async fn enqueue(&self, write: Write) -> io::Result<()> {
+        self.queue.send(write).await.map_err(|_| writer_stopped())
     }
 }
 
-fn gone() -> io::Error {
+fn writer_stopped() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the store's writer has stopped")
 }
 
@@ -138,12 +135,12 @@ impl Thread {
         }
     }
 
-    /// Writes without fsync, and lets whoever waits for that go on.
+    /// Writes without fsync, and notifies a caller that waits only for the data to be readable.
     fn write(&mut self, write: Write, waiting: &mut Vec<Confirm>) {
         let outcome =
             self.attempt(|store| store.db().write_opt(write.batch, &WriteOptions::default()));
         if let Some(written) = write.written {
-            // The receiver is gone if its task was cancelled; the write stands.
+            // The receiver is gone if its task was cancelled. The write still applies.
             let _ = written.send(outcome);
         }
         if !matches!(write.confirm, Confirm::Relaxed) {
@@ -151,7 +148,7 @@ impl Thread {
         }
     }
 
-    /// Makes everything written so far durable, then says so.
+    /// Makes everything written so far durable, then notifies the waiters.
     fn sync(&mut self, waiting: Vec<Confirm>) {
         let _ = self.attempt(|store| store.db().flush_wal(true));
         for confirm in waiting {

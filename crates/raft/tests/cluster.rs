@@ -16,7 +16,7 @@ use node::{CLUSTER, LONG, Loopback, Node, config};
 use numbers::{HEAVY, HEAVY_BYTES, Numbers, add};
 use tonic::Code;
 
-/// Three voters; the first founded the group and leads.
+/// Three voters. The first has bootstrapped the group and is the leader.
 async fn three(dir: &Path) -> Vec<Node> {
     let mut nodes = Vec::new();
     for id in 1..=3 {
@@ -26,7 +26,7 @@ async fn three(dir: &Path) -> Vec<Node> {
         .raft
         .initialize(&nodes[0].peer.clone())
         .await
-        .expect("founded");
+        .expect("initialized");
     for id in [1, 2] {
         let peer = nodes[id].peer.clone();
         admit(&nodes[0], &peer).await;
@@ -40,7 +40,7 @@ async fn admit(leader: &Node, peer: &Peer) {
     leader.raft.promote(peer.id).await.expect("promoted");
 }
 
-/// Repeats what says that it can be repeated.
+/// Retries while a membership change is in progress.
 async fn again<T, F: Future<Output = Result<T, Error>>>(mut work: impl FnMut() -> F) -> T {
     let tried = tokio::time::timeout(LONG, async {
         loop {
@@ -63,12 +63,12 @@ async fn leader(nodes: &[Node]) -> &Node {
                     return node;
                 }
             }
-            // Somebody's status changes when somebody is elected.
+            // An election changes the status.
             let mut status = nodes[0].raft.status();
             let _ = tokio::time::timeout(Duration::from_millis(100), status.changed()).await;
         }
     });
-    found.await.expect("nobody was elected")
+    found.await.expect("no leader was elected")
 }
 
 /// Waits until the member has applied `index`.
@@ -159,7 +159,7 @@ async fn a_member_that_was_away_catches_up_by_snapshot() {
         seen.snapshot >= 400,
         "it was sent, not taken on the way: {seen:?}"
     );
-    // The group's own entries, its members and its terms, are a few of those.
+    // Some of the entries are Raft's own, for memberships and new terms.
     let numbers = usize::try_from(seen.snapshot).expect("it is small") - 50;
     assert!(
         numbers * HEAVY_BYTES > 600 * 1024,
@@ -279,7 +279,7 @@ async fn leadership_passes_to_the_voter_it_is_sent_to() {
     })
     .await;
     assert!(nodes[2].raft.is_leader());
-    // It leads by its vote before its first entry is committed; until then it takes nothing.
+    // A new leader accepts no proposals until its first entry is committed.
     again(|| async {
         match nodes[2].raft.propose(add(2)).await {
             Err(Error::NotLeader { leader: None }) => Err(Error::ChangeInProgress),
@@ -321,8 +321,8 @@ async fn leadership_is_not_sent_to_a_voter_that_lags() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_is_left_goes_on_alone_with_all_that_it_has_heard() {
-    // The leader itself, and one that followed it.
+async fn a_survivor_becomes_the_only_member_and_keeps_its_whole_log() {
+    // The survivor is the leader, then a follower.
     for survivor in [0, 2] {
         let dir = temporary();
         let mut nodes = three(dir.path()).await;
@@ -332,7 +332,7 @@ async fn one_that_is_left_goes_on_alone_with_all_that_it_has_heard() {
         for lost in nodes {
             lost.stop().await;
         }
-        // Only a leader that has not noticed yet takes it, and cannot say whether it counts.
+        // Only a leader that has not noticed the loss appends the entry, and the outcome is then unknown.
         let taken = match last.raft.propose(add(2)).await {
             Err(Error::NoQuorum { .. }) => true,
             Err(Error::NotLeader { .. }) => false,
@@ -358,12 +358,12 @@ async fn one_that_is_left_goes_on_alone_with_all_that_it_has_heard() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn members_come_and_go_one_at_a_time() {
+async fn members_are_added_and_removed_one_at_a_time() {
     let dir = temporary();
     let nodes = three(dir.path()).await;
     let lead = &nodes[0];
     let third = nodes[2].peer.clone();
-    // What was done already is done.
+    // Repeating a change has no effect.
     lead.raft
         .initialize(&lead.peer)
         .await
@@ -414,14 +414,14 @@ async fn members_come_and_go_one_at_a_time() {
 async fn a_change_that_was_left_half_way_is_completed() {
     let dir = temporary();
     let lead = Node::start(config(1, dir.path()), None).await;
-    lead.raft.initialize(&lead.peer).await.expect("founded");
+    lead.raft.initialize(&lead.peer).await.expect("initialized");
     let second = Node::start(config(2, dir.path()), None).await;
     let peer = second.peer.clone();
     lead.raft.add_learner(&peer).await.expect("added");
     lead.until("it has caught up", |status| status.behind(2) == 0)
         .await;
     second.stop().await;
-    // Its own vote is needed for it.
+    // The promotion needs the stopped member's acknowledgement.
     let promoted = lead.raft.promote(2).await;
     assert!(
         matches!(promoted, Err(Error::NoQuorum { .. })),
@@ -453,8 +453,8 @@ async fn a_leader_without_majority_knows_it() {
         matches!(refused, Err(Error::NoQuorum { .. })),
         "{refused:?}"
     );
-    // It still believes that it leads; the time since its majority answered tells otherwise.
-    let told = tokio::time::timeout(LONG, async {
+    // It still considers itself the leader, but the time since the last quorum acknowledgement grows.
+    let expired = tokio::time::timeout(LONG, async {
         while nodes[0]
             .raft
             .last_quorum_acked()
@@ -463,7 +463,8 @@ async fn a_leader_without_majority_knows_it() {
             tokio::time::sleep(lease / 10).await;
         }
     });
-    told.await
+    expired
+        .await
         .expect("the time since the last acknowledgement grows");
     let refused = nodes[0].raft.propose(add(1)).await;
     assert!(
@@ -553,15 +554,15 @@ async fn a_restarted_voter_takes_no_part_in_elections_for_one_lease() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sole_voter_leads_at_once_after_a_restart() {
     let dir = temporary();
-    // Nobody would wait this long.
+    // Far longer than the test's timeout.
     let mut alone = config(1, dir.path());
     alone.election_timeout_ms = (600_000, 900_000);
     let node = Node::start(alone.clone(), None).await;
-    node.raft.initialize(&node.peer).await.expect("founded");
+    node.raft.initialize(&node.peer).await.expect("initialized");
     node.raft
         .initialize(&node.peer)
         .await
-        .expect("founded already");
+        .expect("initialized already");
     node.raft.propose(add(7)).await.expect("accepted");
     let peer = node.peer.clone();
     node.stop().await;
@@ -577,10 +578,10 @@ async fn a_sole_voter_leads_at_once_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_not_meant_for_this_member_is_refused() {
+async fn misrouted_and_malformed_requests_are_rejected() {
     let dir = temporary();
     let node = Node::start(config(1, dir.path()), None).await;
-    node.raft.initialize(&node.peer).await.expect("founded");
+    node.raft.initialize(&node.peer).await.expect("initialized");
     let term = node.raft.status().borrow().term;
     let mut client = raw(&node).await;
     let append = |route, entries| v1::RaftAppendRequest {

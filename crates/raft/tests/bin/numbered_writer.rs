@@ -18,10 +18,10 @@ use tokio::task::JoinSet;
 /// Proposals under way at once: enough for several to share an fsync.
 const WRITERS: usize = 8;
 
-/// A group of one calls nobody.
-struct Nobody;
+/// A single-member group never dials.
+struct NoPeers;
 
-impl Dial for Nobody {
+impl Dial for NoPeers {
     fn channel(&self, peer: &Peer) -> tonic::transport::Channel {
         unreachable!("a group of one has no peer {peer}")
     }
@@ -29,10 +29,10 @@ impl Dial for Nobody {
 
 async fn start(dir: &str) -> anyhow::Result<(Raft, Arc<Replica<Numbers>>)> {
     let mut config = Config::new(1, "crash-test", dir, 50, (150, 300));
-    // Small, so that kills meet snapshots and purges too.
+    // Small, so that kills also hit snapshots and purges.
     config.snapshot_every = 200;
     let machine = Arc::new(Replica::new(Numbers::default()));
-    let raft = Raft::start(config, &machine, Arc::new(Nobody)).await?;
+    let raft = Raft::start(config, &machine, Arc::new(NoPeers)).await?;
     raft.initialize(&Peer {
         id: 1,
         address: "127.0.0.1:1".to_owned(),

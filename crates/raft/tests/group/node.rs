@@ -15,7 +15,7 @@ use tonic::transport::{Channel, Endpoint, Server};
 
 use crate::numbers::Numbers;
 
-/// Nothing here takes longer, even on a busy machine.
+/// A timeout that suffices even on a busy machine.
 pub(crate) const LONG: Duration = Duration::from_mins(1);
 pub(crate) const CLUSTER: &str = "test";
 
@@ -81,7 +81,7 @@ impl Node {
             let ended = Server::builder()
                 .add_service(service)
                 .serve_with_incoming_shutdown(TcpListenerStream::new(listener), async {
-                    // Ends either way: told to, or the test let go of the node.
+                    // Stops on request, or when the test drops the node.
                     let _ = stopped.await;
                 });
             ended.await.expect("the server ends in peace");
@@ -95,7 +95,7 @@ impl Node {
         }
     }
 
-    /// Takes the member away: its server first, so that the others see it gone.
+    /// Stops the member, beginning with its server so that the others see it as down.
     pub(crate) async fn stop(mut self) {
         // Its peers' connections would otherwise outlive it in this process.
         drop(self.stop);
@@ -103,10 +103,10 @@ impl Node {
         self.raft.shutdown().await.expect("the store closes");
     }
 
-    /// Waits for a status that pleases.
-    pub(crate) async fn until(&self, what: &str, pleases: impl FnMut(&Status) -> bool) -> Status {
+    /// Waits for a status that satisfies the predicate.
+    pub(crate) async fn until(&self, what: &str, predicate: impl FnMut(&Status) -> bool) -> Status {
         let mut status = self.raft.status();
-        let found = tokio::time::timeout(LONG, status.wait_for(pleases)).await;
+        let found = tokio::time::timeout(LONG, status.wait_for(predicate)).await;
         let found = found.unwrap_or_else(|_| {
             panic!(
                 "{} never saw that {what}: {:?}",

@@ -1,4 +1,4 @@
-//! A machine for the tests: it keeps the numbers that it was told.
+//! A state machine for tests, which stores a set of numbers.
 
 use std::collections::BTreeSet;
 
@@ -46,8 +46,7 @@ impl Machine for Numbers {
     }
 }
 
-/// A number in a snapshot. Every byte of it can be checked, so that a piece of a snapshot at the
-/// wrong place does not pass.
+/// Encodes a number for a snapshot. Every byte can be verified, so a misplaced chunk is detected.
 fn row(number: u64) -> Vec<u8> {
     let times = if number < HEAVY {
         1

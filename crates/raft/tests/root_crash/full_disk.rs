@@ -1,4 +1,4 @@
-//! A full disk stops writing, loses nothing, and is said.
+//! A full disk stops writes, loses no data, and is reported.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use crate::loop_disk::LoopDisk;
 use crate::node::{self, Node};
 use crate::numbers::add;
 
-/// Takes all the space there is, and gives it back when dropped.
+/// Fills the disk, and frees the space when dropped.
 struct Filler(PathBuf);
 
 impl Filler {
@@ -17,14 +17,14 @@ impl Filler {
         let path = disk.join("filler");
         let mut file = std::fs::File::create(&path).expect("a file");
         let block = vec![1; 64 * 1024];
-        // Until the disk says that it is full, with ever smaller pieces.
+        // Write ever smaller blocks until the disk is full.
         for size in [64 * 1024, 4 * 1024, 512] {
             while std::io::Write::write_all(&mut file, &block[..size]).is_ok() {}
         }
         Self(path)
     }
 
-    /// Gives back so many bytes.
+    /// Frees this many bytes.
     fn leave(&self, bytes: u64) {
         let file = std::fs::OpenOptions::new()
             .write(true)
@@ -46,15 +46,15 @@ fn on(disk: &LoopDisk) -> Config {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_member_on_a_full_disk_refuses_and_goes_on_when_there_is_room() {
+async fn a_member_on_a_full_disk_rejects_writes_and_resumes_when_space_is_free() {
     let disk = LoopDisk::create("full", 96);
     let node = Node::start(on(&disk), None).await;
-    node.raft.initialize(&node.peer).await.expect("founded");
+    node.raft.initialize(&node.peer).await.expect("initialized");
     node.raft.propose(add(1)).await.expect("there is room");
     let filler = Filler::fill(&disk.path());
     let refused = node.raft.propose(add(2)).await;
     let Err(Error::DiskFull { free, need, .. }) = refused else {
-        panic!("a full disk is said: {refused:?}");
+        panic!("a full disk is reported: {refused:?}");
     };
     assert!(free < need);
     node.raft
@@ -65,7 +65,7 @@ async fn a_member_on_a_full_disk_refuses_and_goes_on_when_there_is_room() {
     node.raft
         .propose(add(3))
         .await
-        .expect("it goes on by itself");
+        .expect("it resumes by itself");
     let peer = node.peer.clone();
     node.stop().await;
     let node = Node::start(on(&disk), Some(&peer)).await;
@@ -81,11 +81,11 @@ async fn a_member_on_a_full_disk_refuses_and_goes_on_when_there_is_room() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_fills_up_under_a_write_stops_the_member_and_loses_nothing() {
     let disk = LoopDisk::create("stop", 64);
-    // Without a reserve, the write itself meets the end of the disk.
-    let mut careless = on(&disk);
-    careless.reserve_bytes = 0;
-    let node = Node::start(careless, None).await;
-    node.raft.initialize(&node.peer).await.expect("founded");
+    // Without a reserve, the write itself runs out of space.
+    let mut no_reserve = on(&disk);
+    no_reserve.reserve_bytes = 0;
+    let node = Node::start(no_reserve, None).await;
+    node.raft.initialize(&node.peer).await.expect("initialized");
     let mut acknowledged = Vec::new();
     for number in 1_000..1_010 {
         node.raft.propose(add(number)).await.expect("there is room");
@@ -93,7 +93,7 @@ async fn a_disk_that_fills_up_under_a_write_stops_the_member_and_loses_nothing()
     }
     let filler = Filler::fill(&disk.path());
     filler.leave(2 * 1024 * 1024);
-    // Each of them fits, so that none is refused beforehand; all of them do not.
+    // Each proposal fits and passes the headroom check, but together they do not fit.
     let mut proposals = JoinSet::new();
     for number in 0..64 {
         let raft = node.raft.clone();
@@ -115,8 +115,8 @@ async fn a_disk_that_fills_up_under_a_write_stops_the_member_and_loses_nothing()
         }
     }
     assert!(stopped > 0, "the write never met the end of the disk");
-    let said = node.raft.stopped().await;
-    assert!(said.contains("No space left"), "{said}");
+    let reason = node.raft.stopped().await;
+    assert!(reason.contains("No space left"), "{reason}");
     eprintln!(
         "{} were acknowledged, {stopped} were not",
         acknowledged.len()
@@ -137,6 +137,6 @@ async fn a_disk_that_fills_up_under_a_write_stops_the_member_and_loses_nothing()
         lost.len(),
         acknowledged.len()
     );
-    node.raft.propose(add(99_999)).await.expect("it goes on");
+    node.raft.propose(add(99_999)).await.expect("it resumes");
     node.stop().await;
 }

@@ -1,4 +1,4 @@
-//! A small ext4 of its own, in a file. Needs root.
+//! A small ext4 file system on a loop device. Needs root.
 //!
 //! Unmounted and detached when dropped; what a killed run left behind is swept by the next.
 
@@ -17,17 +17,17 @@ pub(crate) struct LoopDisk {
     device: String,
 }
 
-fn run(program: &str, args: &[&str]) -> Result<String, String> {
-    let output = Command::new(program)
+fn run(binary: &str, args: &[&str]) -> Result<String, String> {
+    let output = Command::new(binary)
         .args(args)
         .output()
-        .map_err(|error| format!("cannot run {program}: {error}"))?;
+        .map_err(|error| format!("cannot run {binary}: {error}"))?;
     if !output.status.success() {
-        let said = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         return Err(format!(
-            "{program} {} failed: {}",
+            "{binary} {} failed: {}",
             args.join(" "),
-            said.trim()
+            stderr.trim()
         ));
     }
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
@@ -74,8 +74,8 @@ impl LoopDisk {
     /// replays its journal.
     pub(crate) fn after_power_cut(&self, name: &str) -> Self {
         let directory = Self::directory(name);
-        // The kernel may write in the background while the file is copied; such a copy is of
-        // no moment that ever was. Nothing else writes here, so that a few tries suffice.
+        // A background write by the kernel during the copy would make the image inconsistent. Nothing else writes here, so a few
+        // attempts suffice.
         for _ in 0..50 {
             let before = self.sectors_written();
             let (from, to) = (image(&self.directory), image(&directory));
@@ -104,7 +104,7 @@ impl LoopDisk {
         let image = image(&directory);
         let device = run("losetup", &["--find", "--show", text(&image)]).expect("losetup");
         let disk = Self { directory, device };
-        // The journal is committed by fsync alone, as far as a setting can bring that about.
+        // A long commit interval, so that in practice only fsync commits the journal.
         run(
             "mount",
             &[
@@ -136,7 +136,7 @@ impl Drop for LoopDisk {
     }
 }
 
-/// Unmounts, detaches, deletes; says what it could not do.
+/// Unmounts, detaches and deletes a disk, and prints any failure.
 fn release(directory: &Path, device: &str) {
     let mount = mount_point(directory);
     // A process that was just killed may hold it for another moment.

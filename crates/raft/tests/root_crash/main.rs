@@ -1,4 +1,4 @@
-//! What a member does when its process, its power or its disk gives out. Needs root.
+//! Tests of a member under process crashes, power cuts and full disks. Needs root.
 
 mod full_disk;
 mod loop_disk;

@@ -1,10 +1,9 @@
 //! Nothing acknowledged is lost when a member dies and its host loses power.
 //!
-//! kill -9 alone proves little, because the page cache survives it: the store lies on an ext4
-//! of its own in a file, and the next round goes on with a copy of that file taken at the
-//! kill, which has what was synced and nothing else.
+//! kill -9 alone proves little, because the page cache survives it. The store is therefore on a file-backed ext4, and each round uses a
+//! copy of that file from the previous kill, which contains only synced data.
 //!
-//! `KHACTL_CRASH_ROUNDS` says how many rounds (50), `KHACTL_CRASH_SEED` repeats a run.
+//! `KHACTL_CRASH_ROUNDS` sets the number of rounds (50), and `KHACTL_CRASH_SEED` repeats a run.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader, Read as _};
@@ -30,9 +29,9 @@ fn setting(name: &str) -> Option<u64> {
 }
 
 /// A small generator (splitmix64), so that a seed repeats a run.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn up_to(&mut self, max: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut bits = self.0;
@@ -51,14 +50,14 @@ fn write_and_kill(store: &Path, first: u64, acks: u64, pause: Duration) -> BTree
         .spawn()
         .expect("the writer starts");
     let out = writer.stdout.take().expect("its output");
-    let (tell, acknowledged) = mpsc::channel();
+    let (sender, acknowledged) = mpsc::channel();
     let reader = std::thread::spawn(move || {
         for line in BufReader::new(out).lines() {
-            // The last line may be cut off by the kill; then nobody saw it acknowledged.
+            // The kill may truncate the last line, which then does not count as acknowledged.
             let Ok(Ok(number)) = line.map(|line| line.parse::<u64>()) else {
                 return;
             };
-            if tell.send(number).is_err() {
+            if sender.send(number).is_err() {
                 return;
             }
         }
@@ -115,14 +114,14 @@ fn no_acknowledged_entry_is_missing_after_power_cuts() {
     let rounds = setting("KHACTL_CRASH_ROUNDS").unwrap_or(50);
     let seed = setting("KHACTL_CRASH_SEED").unwrap_or_else(|| u64::from(std::process::id()));
     eprintln!("KHACTL_CRASH_SEED={seed} KHACTL_CRASH_ROUNDS={rounds}");
-    let mut dice = Dice(seed);
+    let mut rng = Rng(seed);
     let mut disk = LoopDisk::create("power-0", 128);
     let mut acknowledged: BTreeSet<u64> = BTreeSet::new();
     let mut total = 0;
     let mut next = 1;
     for round in 1..=rounds {
-        let acks = 1 + dice.up_to(ACKS_MAX);
-        let pause = Duration::from_micros(dice.up_to(5_000));
+        let acks = 1 + rng.up_to(ACKS_MAX);
+        let pause = Duration::from_micros(rng.up_to(5_000));
         let fresh = write_and_kill(&disk.path().join("raft"), next, acks, pause);
         total += fresh.len();
         // Numbers that were handed out and not acknowledged are never used again.

@@ -1,4 +1,4 @@
-//! The silence after a start.
+//! The election hold-off after startup.
 //!
 //! A voter promises its leader not to help elect another one for the length of a lease.
 //! openraft keeps that promise in memory only, so a restarted voter has forgotten it: for one
@@ -7,14 +7,14 @@
 
 use std::time::Duration;
 
-/// Until when this member keeps quiet. Pure: the time since boot is an argument.
+/// When this member may take part in elections again. Pure: the time since boot is an argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Silence {
+pub(crate) struct Holdoff {
     until: Duration,
 }
 
-impl Silence {
-    /// Silence for one lease from `now`; none when this member is its group's only voter.
+impl Holdoff {
+    /// A hold-off of one lease from `now`; none if this member is the only voter.
     ///
     /// A sole voter can have promised nothing to anyone but itself: no other member can lead
     /// without its vote, and its own leadership ended with the process.
@@ -27,7 +27,7 @@ impl Silence {
         Self { until }
     }
 
-    /// What is left of it, or `None` when it is over.
+    /// The remaining time, or `None` once it has expired.
     pub(crate) fn remaining(self, now: Duration) -> Option<Duration> {
         self.until.checked_sub(now).filter(|left| !left.is_zero())
     }
@@ -41,20 +41,20 @@ mod tests {
     const NOW: Duration = Duration::from_secs(100);
 
     #[test]
-    fn a_started_voter_is_silent_for_exactly_one_lease() {
-        let silence = Silence::new(NOW, LEASE, false);
-        assert_eq!(silence.remaining(NOW), Some(LEASE));
+    fn a_started_voter_holds_off_for_exactly_one_lease() {
+        let holdoff = Holdoff::new(NOW, LEASE, false);
+        assert_eq!(holdoff.remaining(NOW), Some(LEASE));
         let just_before = NOW + Duration::from_nanos(999_999_999);
         assert_eq!(
-            silence.remaining(just_before),
+            holdoff.remaining(just_before),
             Some(Duration::from_nanos(1))
         );
-        assert_eq!(silence.remaining(NOW + LEASE), None);
-        assert_eq!(silence.remaining(NOW + LEASE * 2), None);
+        assert_eq!(holdoff.remaining(NOW + LEASE), None);
+        assert_eq!(holdoff.remaining(NOW + LEASE * 2), None);
     }
 
     #[test]
-    fn a_sole_voter_is_not_silent() {
-        assert_eq!(Silence::new(NOW, LEASE, true).remaining(NOW), None);
+    fn a_sole_voter_does_not_hold_off() {
+        assert_eq!(Holdoff::new(NOW, LEASE, true).remaining(NOW), None);
     }
 }
