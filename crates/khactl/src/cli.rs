@@ -1,4 +1,4 @@
-//! The command line's types, and nothing else. A family of commands has a file of its own.
+//! The clap types of the command line. Each command family has its own file.
 
 mod backup;
 mod bundle;
@@ -41,7 +41,7 @@ pub use new_spec::{ConfigInitArgs, DEFAULT_ETCD, DEFAULT_KUBERNETES, NewSpecArgs
 pub use token::{TokenCommand, TokenCreateArgs, TokenRole};
 pub use upgrade::{UpgradeArgs, UpgradeCommand, UpgradeTarget};
 
-/// Where khad listens when nothing else is said.
+/// The default path of khad's socket.
 pub const SOCKET: &str = "/run/khactl/khad.sock";
 
 /// Create and operate a highly available Kubernetes control plane on Linux hosts.
@@ -89,7 +89,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// What a command line that does not parse asked for, if it is a format for programs.
+    /// Finds a machine-readable output format in a command line that failed to parse.
     pub fn asked_for(arguments: &[OsString]) -> Option<Self> {
         let arguments: Vec<_> = arguments.iter().filter_map(|a| a.to_str()).collect();
         let asked = |name: &str| {

@@ -1,4 +1,4 @@
-//! The way to an agent: its Unix socket, or port 9443 with an identity file.
+//! Connects to an agent: through its Unix socket, or on port 9443 with an identity file.
 
 use std::fmt;
 use std::io;
@@ -27,7 +27,7 @@ use crate::failure::{Failure, chain};
 use crate::identity;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// A log's chunk or a large status stays far below.
+/// Far larger than any log chunk or status.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// Which agent to ask.
@@ -50,7 +50,7 @@ impl fmt::Display for Agent {
 }
 
 impl Agent {
-    /// The agent that the command line means.
+    /// The agent that the command line selects.
     pub(crate) fn of(cli: &Cli) -> Result<Self, Failure> {
         match (&cli.endpoint, &cli.identity) {
             (None, None) => Ok(Self::Socket(cli.socket.clone())),

@@ -22,7 +22,7 @@ pub(crate) struct Failure {
 /// The exit codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Exit {
-    /// Whoever read the output has seen enough (`| head`): nothing failed.
+    /// The reader closed stdout early (`| head`), which is not a failure.
     OutputClosed = 0,
     #[default]
     Failed = 1,
@@ -46,7 +46,7 @@ impl Failure {
         }
     }
 
-    /// A command line that makes no sense.
+    /// An invalid command line.
     pub(crate) fn usage(wrong: impl Into<String>) -> Self {
         Self {
             exit: Exit::Usage,
@@ -59,7 +59,7 @@ impl Failure {
         }
     }
 
-    /// The same, because it was not ready within the given time.
+    /// Sets the exit code for a timeout.
     pub(crate) fn not_ready(self) -> Self {
         Self {
             exit: Exit::NotReady,
@@ -87,7 +87,7 @@ impl Failure {
         ExitCode::from(self.exit as u8)
     }
 
-    /// On stderr; for programs always as JSON.
+    /// Prints to stderr, as JSON for both machine-readable formats.
     pub(crate) fn print(&self, format: Format) {
         if self.exit == Exit::OutputClosed {
             return;
@@ -98,7 +98,7 @@ impl Failure {
                 serde_json::to_string(self).unwrap_or_else(|_| self.to_string())
             }
         };
-        // Nobody is left to tell when stderr is closed.
+        // A failure to write to stderr cannot be reported.
         let _ = writeln!(std::io::stderr(), "{text}");
     }
 }

@@ -1,4 +1,4 @@
-//! The PEM file with which somebody is an admin from another machine.
+//! The PEM identity file for remote access to an agent.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use crate::failure::{Failure, chain};
 
 const DOING: &str = "read the identity file";
 
-/// TLS with the file's certificate and key, trusting its last certificate: the authority.
+/// A TLS configuration with the file's certificate and key. It trusts the file's last certificate, which is the CA.
 pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, Failure> {
     let unusable = |wrong: String| {
         Failure::new(
@@ -22,12 +22,12 @@ pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, Failure> {
         )
     };
     let text = std::fs::read(path).map_err(|error| unusable(chain(&error)))?;
-    let mut chain_of: Vec<_> = CertificateDer::pem_slice_iter(&text)
+    let mut certificates: Vec<_> = CertificateDer::pem_slice_iter(&text)
         .collect::<Result<_, _>>()
         .map_err(|error| unusable(chain(&error)))?;
     let key = PrivateKeyDer::from_pem_slice(&text).map_err(|error| unusable(chain(&error)))?;
-    let authority = match chain_of.pop() {
-        Some(authority) if !chain_of.is_empty() => authority,
+    let ca = match certificates.pop() {
+        Some(ca) if !certificates.is_empty() => ca,
         _ => {
             return Err(unusable(
                 "the file must contain both a client certificate and a CA certificate".into(),
@@ -35,15 +35,13 @@ pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, Failure> {
         }
     };
     let mut roots = RootCertStore::empty();
-    roots
-        .add(authority)
-        .map_err(|error| unusable(chain(&error)))?;
+    roots.add(ca).map_err(|error| unusable(chain(&error)))?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| unusable(chain(&error)))?
         .with_root_certificates(roots)
-        .with_client_auth_cert(chain_of, key)
+        .with_client_auth_cert(certificates, key)
         .map_err(|error| unusable(chain(&error)))?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(Arc::new(config))

@@ -1,18 +1,18 @@
-//! The command line: what it accepts, what it asks the agent, how it shows the answer.
+//! The `khactl` command line: parses arguments, calls the agent and prints the response.
 //!
-//! It decides nothing about a cluster: a command that concerns one is a call to an
-//! agent. It is a library so that tests can hold the command line against the documents.
+//! All decisions about a cluster are made by the agent. This crate is a library so that tests can check the command line against the
+//! documentation.
 
 pub mod cli;
 mod commands;
 mod connection;
 mod failure;
 mod identity;
-mod moment;
 mod output;
 mod progress;
 mod refusal;
 mod timespan;
+mod timestamp;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! Printing: tables for people, JSON and YAML for programs.
+//! Prints results as tables, JSON or YAML.
 
 use std::io::{self, IsTerminal, Write};
 
@@ -15,12 +15,12 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// A person looks at it, now.
+    /// Whether tables are printed to a terminal.
     pub(crate) fn is_live(self) -> bool {
         self.format == Format::Table && io::stdout().is_terminal()
     }
 
-    /// `value` for programs, `text` for people.
+    /// Prints `value` as JSON or YAML, or `text` in the table format.
     pub(crate) fn show(
         self,
         value: &impl Serialize,
@@ -35,7 +35,7 @@ impl Output {
     }
 }
 
-/// One line, or several, and at once.
+/// Prints text with a newline, and flushes.
 pub(crate) fn line(text: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "{text}")
@@ -49,7 +49,7 @@ pub(crate) fn warn(text: &str) {
     let _ = writeln!(io::stderr(), "warning: {text}");
 }
 
-/// Bytes as they are, and at once.
+/// Prints raw bytes, and flushes.
 pub(crate) fn bytes(data: &[u8]) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
     stdout
@@ -58,7 +58,7 @@ pub(crate) fn bytes(data: &[u8]) -> Result<(), Failure> {
         .map_err(|error| Failure::unwritten(&error))
 }
 
-/// A table whose columns are parted by spaces alone, as other tools can cut them too.
+/// A table whose columns are separated only by spaces, so that other tools can split them.
 pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
     table

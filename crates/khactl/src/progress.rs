@@ -1,6 +1,6 @@
 //! A long operation's progress: a spinner for each step on a terminal, plain lines elsewhere.
 //!
-//! Other programs read the plain lines; their form is fixed.
+//! Scripts parse the plain lines, so their format is fixed.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_says_done_once() {
+    fn the_last_line_contains_done_once() {
         let mut last = message(State::Done, "use it", false);
         last.step = "done".into();
         assert_eq!(plain("init", &last, Duration::ZERO), "init: done: use it");

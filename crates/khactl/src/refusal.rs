@@ -1,4 +1,4 @@
-//! A call that the agent refused, or that did not reach it, as a failure of the command.
+//! Converts a rejected or failed gRPC call into a `Failure`.
 
 use khactl_proto::v1::Refusal;
 use prost::Message;
@@ -7,7 +7,7 @@ use tonic::{Code, Status};
 use crate::connection::Agent;
 use crate::failure::{Exit, Failure};
 
-/// `doing` names the command for the cases in which no agent said what it was doing.
+/// `doing` is the context to use if the error has none from the agent.
 pub(crate) fn failure(agent: &Agent, doing: &str, status: &Status) -> Failure {
     let refusal = Refusal::decode(status.details())
         .ok()

@@ -1,11 +1,11 @@
-//! Spans of time as people write them.
+//! Parses and formats durations.
 
 use std::time::Duration;
 
 /// Reads "90s", "5m", "1h30m", "30d". A day has 24 hours.
 ///
 /// # Errors
-/// Says what is accepted.
+/// The message lists the accepted formats.
 pub(crate) fn parse(text: &str) -> Result<Duration, String> {
     text.parse::<jiff::Span>()
         .and_then(|span| span.to_duration(jiff::SpanRelativeTo::days_are_24_hours()))

@@ -1,5 +1,4 @@
-//! What the program prints and returns, held by snapshots. The agent behind the socket is a fake
-//! that knows a few answers: what is tested here is the command line alone.
+//! Snapshot tests of khactl's output and exit codes. The agent is a fake with canned responses, so only the command line is tested.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -28,7 +27,7 @@ use tokio_stream::wrappers::UnixListenerStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Request, Response, Status};
 
-/// Answers by what it is asked: the spec's text or the member's address chooses the story.
+/// The spec's text or the member's address in a request selects the scenario.
 struct Fake;
 
 type Pinned<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -38,7 +37,7 @@ fn refused(code: Code) -> Status {
         code: "KHA0123".into(),
         doing: "check spec.yaml".into(),
         wrong: "spec.yaml:7:16: the VIP is this host's own\nspec.yaml:9:3: no such field".into(),
-        advice: "mend both, then run it again".into(),
+        advice: "fix both, then run it again".into(),
     };
     Status::with_details(code, "refused", refusal.encode_to_vec().into())
 }
@@ -52,7 +51,7 @@ fn step(step: &str, state: State, text: &str, resumed: bool) -> Progress {
     }
 }
 
-fn story(name: &str) -> Pinned<Progress> {
+fn scenario(name: &str) -> Pinned<Progress> {
     let begin = vec![
         step("authorities", State::Started, "", false),
         step("authorities", State::Finished, "", true),
@@ -61,7 +60,12 @@ fn story(name: &str) -> Pinned<Progress> {
     let end = match name {
         "good" => vec![
             step("etcd", State::Waiting, "for its first leader", false),
-            step("cluster", State::Warning, "one host bears no loss", false),
+            step(
+                "cluster",
+                State::Warning,
+                "one host tolerates no loss",
+                false,
+            ),
             step("done", State::Done, "the API answers at the VIP", false),
         ],
         _ => vec![],
@@ -72,11 +76,11 @@ fn story(name: &str) -> Pinned<Progress> {
         _ => None,
     };
     let steps = begin.into_iter().chain(end).map(Ok);
-    let told = tokio_stream::iter(steps.chain(refusal));
+    let output = tokio_stream::iter(steps.chain(refusal));
     if name == "endless" {
-        return Box::pin(told.chain(tokio_stream::pending()));
+        return Box::pin(output.chain(tokio_stream::pending()));
     }
-    Box::pin(told)
+    Box::pin(output)
 }
 
 fn cluster() -> ClusterStatus {
@@ -112,7 +116,7 @@ fn cluster() -> ClusterStatus {
         problems: vec![Problem {
             code: "KHA3100".into(),
             host: String::new(),
-            text: "one host alone bears no loss".into(),
+            text: "one host alone tolerates no loss".into(),
             advice: "let two more join".into(),
         }],
         seen_by: "cp1".into(),
@@ -145,7 +149,7 @@ impl Admin for Fake {
     ) -> Result<Response<Self::InitStream>, Status> {
         let spec = request.into_inner().spec_yaml;
         let generated = spec.contains("kubernetesVersion: \"v1.33.4\"");
-        Ok(Response::new(story(if generated {
+        Ok(Response::new(scenario(if generated {
             "good"
         } else {
             spec.trim()
@@ -160,7 +164,7 @@ impl Admin for Fake {
     ) -> Result<Response<Self::JoinStream>, Status> {
         let request = request.into_inner();
         assert_eq!(request.token, "the-token");
-        Ok(Response::new(story(&request.endpoint)))
+        Ok(Response::new(scenario(&request.endpoint)))
     }
 
     type RemoveStream = Pinned<Progress>;
@@ -169,7 +173,7 @@ impl Admin for Fake {
         &self,
         request: Request<RemoveHostRequest>,
     ) -> Result<Response<Self::RemoveStream>, Status> {
-        Ok(Response::new(story(&request.into_inner().host)))
+        Ok(Response::new(scenario(&request.into_inner().host)))
     }
 
     type LeaveStream = Pinned<Progress>;
@@ -179,7 +183,11 @@ impl Admin for Fake {
         request: Request<LeaveRequest>,
     ) -> Result<Response<Self::LeaveStream>, Status> {
         let force = request.into_inner().force;
-        Ok(Response::new(story(if force { "good" } else { "refused" })))
+        Ok(Response::new(scenario(if force {
+            "good"
+        } else {
+            "refused"
+        })))
     }
 
     type RecoverStream = Pinned<Progress>;
@@ -188,7 +196,7 @@ impl Admin for Fake {
         &self,
         _: Request<RecoverRequest>,
     ) -> Result<Response<Self::RecoverStream>, Status> {
-        Ok(Response::new(story("good")))
+        Ok(Response::new(scenario("good")))
     }
 
     async fn reset(&self, _: Request<ResetRequest>) -> Result<Response<ResetResponse>, Status> {
@@ -454,13 +462,13 @@ fn transferred(host: &str) -> Result<Response<TransferResponse>, Status> {
     }
 }
 
-/// The fake behind a socket; it ends with the value.
-struct Bench {
+/// Serves the fake agent on a socket until dropped.
+struct Fixture {
     directory: TempDir,
     _runtime: tokio::runtime::Runtime,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -483,8 +491,7 @@ impl Bench {
         }
     }
 
-    /// Runs `khactl` against the fake, in the directory; gives stdout, stderr and the exit code as
-    /// people see them.
+    /// Runs `khactl` against the fake in the temporary directory. Returns stdout, stderr and the exit code as one text.
     fn khactl(&self, line: &str) -> String {
         self.shown(&self.raw(line))
     }
@@ -511,7 +518,7 @@ impl Bench {
             String::from_utf8_lossy(&output.stderr),
             output.status.code().unwrap()
         );
-        without_times(&text.replace(&directory, "FOLDER"))
+        without_times(&text.replace(&directory, "DIRECTORY"))
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -558,35 +565,35 @@ fn help_of_every_command() {
 }
 
 #[test]
-fn leaving_is_told_like_joining_and_the_journal_shows_who_gave_it_up() {
-    let bench = Bench::new();
-    insta::assert_snapshot!(bench.khactl("leave --yes --force"));
-    insta::assert_snapshot!(bench.khactl("leave"));
-    insta::assert_snapshot!(bench.khactl("operation list"));
-    insta::assert_snapshot!(bench.khactl("operation show 7"));
-    insta::assert_snapshot!(bench.khactl("operation show 8"));
-    insta::assert_snapshot!(bench.khactl("operation abort 7"));
+fn leave_shows_progress_and_the_journal_shows_who_aborted_it() {
+    let fixture = Fixture::new();
+    insta::assert_snapshot!(fixture.khactl("leave --yes --force"));
+    insta::assert_snapshot!(fixture.khactl("leave"));
+    insta::assert_snapshot!(fixture.khactl("operation list"));
+    insta::assert_snapshot!(fixture.khactl("operation show 7"));
+    insta::assert_snapshot!(fixture.khactl("operation show 8"));
+    insta::assert_snapshot!(fixture.khactl("operation abort 7"));
 }
 
 #[test]
 fn a_reset_asks_first_and_passes_the_agents_refusal_on() {
-    let bench = Bench::new();
-    insta::assert_snapshot!(bench.khactl("reset"));
-    insta::assert_snapshot!(bench.khactl("reset --yes"));
+    let fixture = Fixture::new();
+    insta::assert_snapshot!(fixture.khactl("reset"));
+    insta::assert_snapshot!(fixture.khactl("reset --yes"));
 }
 
 #[test]
-fn missing_agent_says_how_to_start_it() {
-    let bench = Bench::new();
-    insta::assert_snapshot!(bench.shown(&bench.raw_at("gone.sock", "status")));
-    insta::assert_snapshot!(bench.shown(&bench.raw_at("gone.sock", "status -o json")));
+fn missing_agent_error_explains_how_to_start_it() {
+    let fixture = Fixture::new();
+    insta::assert_snapshot!(fixture.shown(&fixture.raw_at("gone.sock", "status")));
+    insta::assert_snapshot!(fixture.shown(&fixture.raw_at("gone.sock", "status -o json")));
 }
 
 #[test]
-fn socket_of_something_else_is_told_from_an_agent() {
-    let bench = Bench::new();
-    let other = std::os::unix::net::UnixListener::bind(bench.path("other.sock")).unwrap();
-    // Ends with the test's process, whether or not somebody called.
+fn a_socket_of_another_service_is_an_error() {
+    let fixture = Fixture::new();
+    let other = std::os::unix::net::UnixListener::bind(fixture.path("other.sock")).unwrap();
+    // The thread runs until the test process exits.
     std::thread::spawn(move || {
         use std::io::Write as _;
         while let Ok((mut stream, _)) = other.accept() {
@@ -595,7 +602,7 @@ fn socket_of_something_else_is_told_from_an_agent() {
                 .unwrap();
         }
     });
-    let output = bench.raw_at("other.sock", "status");
+    let output = fixture.raw_at("other.sock", "status");
     assert_eq!(output.status.code(), Some(1));
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(stderr.contains("KHA090"), "{stderr}");
@@ -603,29 +610,32 @@ fn socket_of_something_else_is_told_from_an_agent() {
 }
 
 #[test]
-fn wrong_use_ends_with_2() {
-    let bench = Bench::new();
-    insta::assert_snapshot!(bench.khactl("status --nonsense -o json"));
-    insta::assert_snapshot!(bench.khactl("--endpoint cp1:9443 status"));
-    assert_eq!(bench.raw("init").status.code(), Some(2));
-    assert_eq!(bench.raw("token create --ttl soon").status.code(), Some(2));
-    assert_eq!(bench.raw("--help").status.code(), Some(0));
+fn usage_error_exits_with_2() {
+    let fixture = Fixture::new();
+    insta::assert_snapshot!(fixture.khactl("status --nonsense -o json"));
+    insta::assert_snapshot!(fixture.khactl("--endpoint cp1:9443 status"));
+    assert_eq!(fixture.raw("init").status.code(), Some(2));
+    assert_eq!(
+        fixture.raw("token create --ttl soon").status.code(),
+        Some(2)
+    );
+    assert_eq!(fixture.raw("--help").status.code(), Some(0));
 }
 
 #[test]
 fn unusable_identity_is_named() {
-    let bench = Bench::new();
-    bench.write("nobody.pem", "no PEM");
-    insta::assert_snapshot!(bench.khactl("--endpoint cp1:9443 --identity nobody.pem status"));
-    insta::assert_snapshot!(bench.khactl("--endpoint cp1:9443 --identity gone.pem status"));
+    let fixture = Fixture::new();
+    fixture.write("nobody.pem", "no PEM");
+    insta::assert_snapshot!(fixture.khactl("--endpoint cp1:9443 --identity nobody.pem status"));
+    insta::assert_snapshot!(fixture.khactl("--endpoint cp1:9443 --identity gone.pem status"));
 }
 
 #[test]
 fn version_and_config_init_need_no_agent() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let printed = |line: &str| {
-        let output = bench.raw_at("gone.sock", line);
-        assert!(output.status.success(), "{}", bench.shown(&output));
+        let output = fixture.raw_at("gone.sock", line);
+        assert!(output.status.success(), "{}", fixture.shown(&output));
         String::from_utf8(output.stdout).unwrap()
     };
     let version: serde_json::Value = serde_json::from_str(&printed("version -o json")).unwrap();
@@ -638,17 +648,17 @@ fn version_and_config_init_need_no_agent() {
     ] {
         assert!(spec.contains(part), "{spec}");
     }
-    assert!(!bench.path("store").exists());
+    assert!(!fixture.path("store").exists());
 }
 
 #[test]
-fn init_with_a_vip_uses_the_bundles_version_and_says_what_comes_next() {
-    let bench = Bench::new();
+fn init_with_a_vip_uses_the_bundles_version_and_prints_next_steps() {
+    let fixture = Fixture::new();
     let manifest =
         r#"{"kubernetes": "v1.33.4", "etcd": "3.5.30", "arch": "amd64", "programs": {}}"#;
-    bench.write("manifest.json", manifest);
+    fixture.write("manifest.json", manifest);
     for (format, advised) in [("table", true), ("json", false)] {
-        let shown = bench.khactl(&format!("init --vip 10.77.0.100 --bundle . -o {format}"));
+        let shown = fixture.khactl(&format!("init --vip 10.77.0.100 --bundle . -o {format}"));
         assert!(shown.ends_with("exit 0"), "{shown}");
         for advice in ["--print-join-command", "backup keygen"] {
             assert_eq!(shown.contains(advice), advised, "{shown}");
@@ -658,130 +668,130 @@ fn init_with_a_vip_uses_the_bundles_version_and_says_what_comes_next() {
         "init --vip 10.77.0.100 --vip 10.77.0.101 --bundle .",
         "--endpoint cp1:9443 --identity gone.pem init --vip 10.77.0.100 --bundle .",
     ] {
-        assert_eq!(bench.raw(line).status.code(), Some(2), "{line}");
+        assert_eq!(fixture.raw(line).status.code(), Some(2), "{line}");
     }
 }
 
 #[test]
 fn a_spec_is_read_from_standard_input() {
-    let bench = Bench::new();
-    bench.write("spec.yaml", "good");
+    let fixture = Fixture::new();
+    fixture.write("spec.yaml", "good");
     let output = Command::new(env!("CARGO_BIN_EXE_khactl"))
         .args(["--socket", "khad.sock", "init", "-f", "-"])
-        .current_dir(bench.directory.path())
+        .current_dir(fixture.directory.path())
         // A mirror in the environment does not conflict with -f.
-        .env("KHACTL_MIRROR", bench.path("mirror"))
-        .stdin(std::fs::File::open(bench.path("spec.yaml")).unwrap())
+        .env("KHACTL_MIRROR", fixture.path("mirror"))
+        .stdin(std::fs::File::open(fixture.path("spec.yaml")).unwrap())
         .output()
         .unwrap();
-    assert!(output.status.success(), "{}", bench.shown(&output));
-    // The agent would take an empty spec for none.
-    let empty = bench.khactl("preflight -f -");
+    assert!(output.status.success(), "{}", fixture.shown(&output));
+    // The agent would treat an empty spec as omitted.
+    let empty = fixture.khactl("preflight -f -");
     assert!(empty.contains("it is empty (KHA0903)"), "{empty}");
 }
 
 #[test]
 fn init_shows_every_step_as_a_line() {
-    let bench = Bench::new();
-    bench.write("spec.yaml", "good");
-    insta::assert_snapshot!(bench.khactl("init -f spec.yaml"));
+    let fixture = Fixture::new();
+    fixture.write("spec.yaml", "good");
+    insta::assert_snapshot!(fixture.khactl("init -f spec.yaml"));
 }
 
 #[test]
 fn init_that_is_refused_shows_the_agents_own_words() {
-    let bench = Bench::new();
-    bench.write("spec.yaml", "refused");
-    insta::assert_snapshot!(bench.khactl("init -f spec.yaml"));
-    insta::assert_snapshot!(bench.khactl("init -f spec.yaml -o json"));
+    let fixture = Fixture::new();
+    fixture.write("spec.yaml", "refused");
+    insta::assert_snapshot!(fixture.khactl("init -f spec.yaml"));
+    insta::assert_snapshot!(fixture.khactl("init -f spec.yaml -o json"));
 }
 
 #[test]
-fn init_that_is_not_ready_in_time_ends_with_3() {
-    let bench = Bench::new();
-    bench.write("spec.yaml", "late");
-    assert_eq!(bench.raw("init -f spec.yaml").status.code(), Some(3));
-    bench.write("spec.yaml", "endless");
-    insta::assert_snapshot!(bench.khactl("init -f spec.yaml --timeout 300ms"));
+fn init_timeout_exits_with_3() {
+    let fixture = Fixture::new();
+    fixture.write("spec.yaml", "late");
+    assert_eq!(fixture.raw("init -f spec.yaml").status.code(), Some(3));
+    fixture.write("spec.yaml", "endless");
+    insta::assert_snapshot!(fixture.khactl("init -f spec.yaml --timeout 300ms"));
 }
 
 #[test]
-fn init_whose_agent_stops_says_how_to_go_on() {
-    let bench = Bench::new();
-    bench.write("spec.yaml", "broken off");
-    insta::assert_snapshot!(bench.khactl("init -f spec.yaml"));
+fn init_explains_how_to_resume_if_the_agent_stops() {
+    let fixture = Fixture::new();
+    fixture.write("spec.yaml", "broken off");
+    insta::assert_snapshot!(fixture.khactl("init -f spec.yaml"));
 }
 
 #[test]
 fn spec_that_cannot_be_read_is_named() {
-    let bench = Bench::new();
-    insta::assert_snapshot!(bench.khactl("init -f gone.yaml"));
-    std::fs::write(bench.path("binary.yaml"), b"\xff\xfe").unwrap();
-    insta::assert_snapshot!(bench.khactl("preflight -f binary.yaml"));
+    let fixture = Fixture::new();
+    insta::assert_snapshot!(fixture.khactl("init -f gone.yaml"));
+    std::fs::write(fixture.path("binary.yaml"), b"\xff\xfe").unwrap();
+    insta::assert_snapshot!(fixture.khactl("preflight -f binary.yaml"));
 }
 
 #[test]
 fn join_shows_every_step_as_a_line() {
-    let bench = Bench::new();
-    insta::assert_snapshot!(bench.khactl("join good --token the-token"));
+    let fixture = Fixture::new();
+    insta::assert_snapshot!(fixture.khactl("join good --token the-token"));
 }
 
 #[test]
 fn status_in_every_format() {
-    let bench = Bench::new();
-    insta::assert_snapshot!(bench.khactl("status"));
-    insta::assert_snapshot!(bench.khactl("status -o json"));
-    insta::assert_snapshot!(bench.khactl("status -o yaml"));
+    let fixture = Fixture::new();
+    insta::assert_snapshot!(fixture.khactl("status"));
+    insta::assert_snapshot!(fixture.khactl("status -o json"));
+    insta::assert_snapshot!(fixture.khactl("status -o yaml"));
 }
 
 #[test]
 fn an_agent_without_feature_levels_is_to_be_upgraded() {
-    let told = Bench::new().khactl("upgrade features");
+    let output = Fixture::new().khactl("upgrade features");
     assert!(
-        told.contains("KHA2341") && told.contains("upgrade khad on every host"),
-        "{told}"
+        output.contains("KHA2341") && output.contains("upgrade khad on every host"),
+        "{output}"
     );
 }
 
 #[test]
 fn token_alone_is_on_stdout() {
-    let bench = Bench::new();
-    let output = bench.raw("token create --ttl 1h30m");
+    let fixture = Fixture::new();
+    let output = fixture.raw("token create --ttl 1h30m");
     assert_eq!(output.stdout, b"abc123.secret.pin\n");
-    insta::assert_snapshot!(bench.shown(&output));
-    insta::assert_snapshot!(bench.khactl("token create --ttl 1h30m -o json"));
-    insta::assert_snapshot!(bench.khactl("token create --uses 17"));
-    insta::assert_snapshot!(bench.khactl("token list"));
-    insta::assert_snapshot!(bench.khactl("token revoke abc123"));
+    insta::assert_snapshot!(fixture.shown(&output));
+    insta::assert_snapshot!(fixture.khactl("token create --ttl 1h30m -o json"));
+    insta::assert_snapshot!(fixture.khactl("token create --uses 17"));
+    insta::assert_snapshot!(fixture.khactl("token list"));
+    insta::assert_snapshot!(fixture.khactl("token revoke abc123"));
 }
 
 #[test]
 fn log_is_passed_on_byte_for_byte() {
-    let bench = Bench::new();
-    let output = bench.raw("logs etcd --lines 7");
+    let fixture = Fixture::new();
+    let output = fixture.raw("logs etcd --lines 7");
     assert_eq!(output.stdout, b"etcd 7 \xff no text\n");
 }
 
 #[test]
-fn kubeconfig_is_yaml_and_for_programs_json() {
-    let bench = Bench::new();
-    let output = bench.raw("kubeconfig");
+fn kubeconfig_is_yaml_or_json() {
+    let fixture = Fixture::new();
+    let output = fixture.raw("kubeconfig");
     assert_eq!(output.stdout, b"apiVersion: v1\nkind: Config\n");
-    insta::assert_snapshot!(bench.khactl("kubeconfig -o json"));
+    insta::assert_snapshot!(fixture.khactl("kubeconfig -o json"));
 }
 
 #[test]
-fn blocking_finding_ends_with_1() {
-    let bench = Bench::new();
-    insta::assert_snapshot!(bench.khactl("preflight"));
-    insta::assert_snapshot!(bench.khactl("preflight -o json"));
+fn blocking_finding_exits_with_1() {
+    let fixture = Fixture::new();
+    insta::assert_snapshot!(fixture.khactl("preflight"));
+    insta::assert_snapshot!(fixture.khactl("preflight -o json"));
 }
 
 #[test]
 fn closed_output_is_no_failure() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let mut child = Command::new(env!("CARGO_BIN_EXE_khactl"))
         .args(["completion", "bash"])
-        .current_dir(bench.directory.path())
+        .current_dir(fixture.directory.path())
         .stdout(std::process::Stdio::piped())
         .stderr(std::process::Stdio::piped())
         .spawn()
@@ -796,13 +806,13 @@ fn closed_output_is_no_failure() {
 fn probe_prints_a_sample_for_each_connection_until_its_input_closes() {
     use khactl_lab::measure::{Measurement, SampleKind};
 
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let probe = |target: std::net::SocketAddr| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_khactl"));
         command
             .args(["lab", "probe", "--every-ms", "1", "--target"])
             .arg(target.to_string())
-            .current_dir(bench.directory.path());
+            .current_dir(fixture.directory.path());
         Measurement::start(command).unwrap()
     };
     let open = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -822,8 +832,8 @@ fn probe_prints_a_sample_for_each_connection_until_its_input_closes() {
 }
 
 #[test]
-fn what_is_handed_over_is_told_with_both_hosts() {
-    let bench = Bench::new();
+fn a_transfer_names_both_hosts() {
+    let fixture = Fixture::new();
     let all: Vec<_> = [
         "vip transfer cp2",
         "vip transfer cp1",
@@ -834,27 +844,27 @@ fn what_is_handed_over_is_told_with_both_hosts() {
         "leader transfer late",
     ]
     .iter()
-    .map(|line| format!("$ khactl {line}\n{}", bench.khactl(line)))
+    .map(|line| format!("$ khactl {line}\n{}", fixture.khactl(line)))
     .collect();
     insta::assert_snapshot!(all.join("\n"));
 }
 
 #[test]
-fn the_balancers_backends_are_shown_with_what_they_had() {
-    let bench = Bench::new();
+fn backends_are_shown_with_their_counters() {
+    let fixture = Fixture::new();
     let all: Vec<_> = ["vip backends", "-o json vip backends"]
         .iter()
-        .map(|line| format!("$ khactl {line}\n{}", bench.khactl(line)))
+        .map(|line| format!("$ khactl {line}\n{}", fixture.khactl(line)))
         .collect();
     insta::assert_snapshot!(all.join("\n"));
 }
 
 #[test]
-fn the_spec_is_shown_compared_applied_and_put_back() {
-    let bench = Bench::new();
-    bench.write("new.yaml", "new");
-    bench.write("same.yaml", "same");
-    bench.write("refused.yaml", "refused");
+fn the_spec_is_shown_compared_applied_and_rolled_back() {
+    let fixture = Fixture::new();
+    fixture.write("new.yaml", "new");
+    fixture.write("same.yaml", "same");
+    fixture.write("refused.yaml", "refused");
     let all: Vec<_> = [
         "config show",
         "-o json config show",
@@ -869,7 +879,7 @@ fn the_spec_is_shown_compared_applied_and_put_back() {
         "config rollback 2",
     ]
     .iter()
-    .map(|line| format!("$ khactl {line}\n{}", bench.khactl(line)))
+    .map(|line| format!("$ khactl {line}\n{}", fixture.khactl(line)))
     .collect();
     insta::assert_snapshot!(all.join("\n"));
 }

@@ -1,5 +1,5 @@
-//! What `khactl bundle create` takes from its environment: the proxy, the hosts without one, and whom TLS believes. The site
-//! behind all of it has nothing, which ends each command at once. How downloads go on is tested in khactl-bundle.
+//! Tests that `khactl bundle create` takes its proxy, proxy exceptions and trusted CAs from the environment. The server returns 404 for
+//! everything, so each command fails quickly. Resuming downloads is tested in khactl-bundle.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -15,10 +15,10 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 /// Nothing listens at the discard port.
 const NO_PROXY_THERE: &str = "http://127.0.0.1:9";
 
-/// A site that has nothing, and a proxy to itself in one: a client that says CONNECT first means the proxy.
+/// An HTTPS server that always returns 404. It also acts as a proxy to itself for a client that starts with CONNECT.
 struct Site {
     address: SocketAddr,
-    authority_pem: String,
+    ca_pem: String,
     connects: Arc<Mutex<Vec<String>>>,
 }
 
@@ -27,13 +27,13 @@ impl Site {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-        let authority_pem = params.self_signed(&key).unwrap().pem();
+        let ca_pem = params.self_signed(&key).unwrap().pem();
         let config = server(&Issuer::new(params, key));
 
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let site = Self {
             address: listener.local_addr().unwrap(),
-            authority_pem,
+            ca_pem,
             connects: Arc::default(),
         };
         let connects = Arc::clone(&site.connects);
@@ -46,9 +46,9 @@ impl Site {
         site
     }
 
-    fn authority(&self, directory: &Path) -> String {
+    fn ca_file(&self, directory: &Path) -> String {
         let file = directory.join("authority.pem");
-        std::fs::write(&file, &self.authority_pem).unwrap();
+        std::fs::write(&file, &self.ca_pem).unwrap();
         file.display().to_string()
     }
 
@@ -60,15 +60,15 @@ impl Site {
 fn server(issuer: &Issuer<'_, KeyPair>) -> Arc<ServerConfig> {
     let key = KeyPair::generate().unwrap();
     let names = ["mirror.test".to_owned(), "127.0.0.1".to_owned()];
-    let leaf = CertificateParams::new(names).unwrap();
-    let leaf = leaf.signed_by(&key, issuer).unwrap();
+    let certificate = CertificateParams::new(names).unwrap();
+    let certificate = certificate.signed_by(&key, issuer).unwrap();
     let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![leaf.der().clone()], key)
+        .with_single_cert(vec![certificate.der().clone()], key)
         .unwrap();
     Arc::new(config)
 }
@@ -107,7 +107,7 @@ fn answer(
     client.flush()
 }
 
-/// The code of the error that ends it.
+/// Runs the command and returns its error code.
 fn create(directory: &Path, from: &str, environment: &[(&str, &str)]) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_khactl"));
     for name in ["ALL_PROXY", "HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY"] {
@@ -135,19 +135,19 @@ fn create(directory: &Path, from: &str, environment: &[(&str, &str)]) -> String 
 }
 
 #[test]
-fn proxy_and_authorities_are_those_of_the_environment() {
+fn proxy_and_cas_come_from_the_environment() {
     let directory = tempfile::tempdir().unwrap();
-    let ended =
+    let error_code =
         |from: &str, environment: &[(&str, &str)]| create(directory.path(), from, environment);
-    let (site, stranger) = (Site::start(), Site::start());
+    let (site, untrusted) = (Site::start(), Site::start());
     let proxy = format!("http://{}", site.address);
-    let believed = site.authority(directory.path());
+    let trusted = site.ca_file(directory.path());
 
     let through = [
         ("HTTPS_PROXY", proxy.as_str()),
-        ("SSL_CERT_FILE", believed.as_str()),
+        ("SSL_CERT_FILE", trusted.as_str()),
     ];
-    assert_eq!(ended("https://mirror.test", &through), "KHA1203");
+    assert_eq!(error_code("https://mirror.test", &through), "KHA1203");
     assert_eq!(
         site.take_connects(),
         ["CONNECT mirror.test:443 HTTP/1.1"],
@@ -155,25 +155,25 @@ fn proxy_and_authorities_are_those_of_the_environment() {
     );
 
     let direct = format!("https://{}", site.address);
-    let past = [
+    let bypass = [
         ("HTTPS_PROXY", NO_PROXY_THERE),
         ("NO_PROXY", "localhost,127.0.0.1"),
-        ("SSL_CERT_FILE", believed.as_str()),
+        ("SSL_CERT_FILE", trusted.as_str()),
     ];
-    assert_eq!(ended(&direct, &past), "KHA1203");
+    assert_eq!(error_code(&direct, &bypass), "KHA1203");
     assert!(site.take_connects().is_empty(), "no proxy was asked");
-    // Nor does it matter that it could not be asked.
-    let past_socks = [
+    // An unsupported proxy does not matter for a host that bypasses it.
+    let bypass_socks = [
         ("ALL_PROXY", "socks5://127.0.0.1:1080"),
         ("NO_PROXY", "127.0.0.1"),
-        ("SSL_CERT_FILE", believed.as_str()),
+        ("SSL_CERT_FILE", trusted.as_str()),
     ];
-    assert_eq!(ended(&direct, &past_socks), "KHA1203");
+    assert_eq!(error_code(&direct, &bypass_socks), "KHA1203");
 
-    let direct = format!("https://{}", stranger.address);
-    let unknown = [("SSL_CERT_FILE", believed.as_str())];
-    assert_eq!(ended(&direct, &unknown), "KHA1214");
+    let direct = format!("https://{}", untrusted.address);
+    let unknown = [("SSL_CERT_FILE", trusted.as_str())];
+    assert_eq!(error_code(&direct, &unknown), "KHA1214");
 
     let socks = [("HTTPS_PROXY", "socks5://127.0.0.1:1080")];
-    assert_eq!(ended("https://mirror.test", &socks), "KHA1201");
+    assert_eq!(error_code("https://mirror.test", &socks), "KHA1201");
 }

@@ -7,7 +7,7 @@ use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
 use jiff::Timestamp;
 
-use crate::{moment, timespan};
+use crate::{timespan, timestamp};
 
 /// `khactl backup …`
 #[derive(Debug, Subcommand)]
@@ -96,7 +96,7 @@ pub struct BackupReadArgs {
 #[derive(Debug, Args)]
 pub struct BackupRestoreArgs {
     /// Restore the data as of this time, such as 2030-01-31T14:05:00Z [default: the latest]
-    #[arg(long, value_name = "RFC3339", value_parser = moment::parse)]
+    #[arg(long, value_name = "RFC3339", value_parser = timestamp::parse)]
     pub to_time: Option<Timestamp>,
     /// Restore the data as of this etcd revision
     #[arg(

@@ -19,7 +19,7 @@ pub enum BundleCommand {
     },
 }
 
-/// Where bundles lie when nothing else is said.
+/// The default bundle store.
 pub(super) const BUNDLES: &str = "/var/lib/khactl/bundles";
 
 /// `khactl bundle create`

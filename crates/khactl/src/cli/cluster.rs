@@ -1,4 +1,4 @@
-//! What is asked of a cluster that runs, and changed in it.
+//! Commands that inspect or change a running cluster.
 
 use std::path::PathBuf;
 use std::time::Duration;

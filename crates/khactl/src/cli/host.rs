@@ -1,4 +1,4 @@
-//! What is done to a host: checked, founded, joined, removed, cleaned.
+//! Commands for a host's life cycle: preflight, init, join, remove, leave, recover and reset.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -52,7 +52,7 @@ pub enum TokenRole {
 }
 
 impl TokenRole {
-    /// As the agent names it.
+    /// The role's name in the agent's API.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::ControlPlane => "control-plane",

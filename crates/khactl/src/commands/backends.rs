@@ -1,4 +1,4 @@
-//! `khactl vip backends`: what the balancer of a host does, backend by backend.
+//! `khactl vip backends`: the state and counters of each backend of a host's balancer.
 
 use khactl_proto::v1::{BackendsRequest, BackendsResponse, VipBackendStatus};
 use serde::Serialize;
@@ -8,7 +8,7 @@ use crate::failure::Failure;
 use crate::output::{Output, table};
 use crate::refusal::failure;
 
-/// As programs get it.
+/// The JSON and YAML output.
 #[derive(Serialize)]
 struct Shown {
     connections: u64,
@@ -115,7 +115,7 @@ fn render(shown: &Shown) -> String {
     )
 }
 
-/// Tenths are enough for who reads it; programs get bytes.
+/// One decimal is enough for the table; JSON and YAML have exact bytes.
 fn mebibytes(bytes: u64) -> String {
     let tenths = bytes.saturating_mul(10) >> 20;
     format!("{}.{}", tenths / 10, tenths % 10)

@@ -20,7 +20,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::refusal::failure;
 
-/// The agent's answer to a valid but unconfirmed request. It says what the request would do.
+/// The agent's error code for a valid but unconfirmed request. The message describes what the request would do.
 const NEEDS_CONFIRMATION: &str = "KHA2520";
 
 pub(super) async fn run(

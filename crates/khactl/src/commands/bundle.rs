@@ -1,4 +1,4 @@
-//! `khactl bundle`: makes bundles and puts them into this host's store. It needs no agent.
+//! `khactl bundle`: creates bundles and imports them into this host's store. It needs no agent.
 
 mod bar;
 

@@ -36,12 +36,13 @@ struct Entry {
     revision: u64,
     at: String,
     by: String,
-    in_force: bool,
+    #[serde(rename = "in_force")]
+    active: bool,
 }
 
 #[derive(Serialize)]
 struct Outcome {
-    /// In force now.
+    /// The active revision.
     revision: u64,
     applied: bool,
     changes: Vec<Change>,
@@ -116,7 +117,7 @@ async fn revisions(agent: &Agent, doing: &str) -> Result<Vec<SpecRevision>, Fail
 async fn show(agent: &Agent, output: Output) -> Result<(), Failure> {
     let present = revisions(agent, SHOW).await?.pop().unwrap_or_default();
     match output.format {
-        // As it is: it may be edited and applied.
+        // Printed verbatim, so that it can be edited and applied.
         Format::Table | Format::Yaml => bytes(present.yaml.as_bytes()),
         Format::Json => {
             let shown = Shown {
@@ -139,13 +140,13 @@ async fn history(agent: &Agent, output: Output) -> Result<(), Failure> {
                 revision: spec.revision,
                 at: time(spec.at_ms),
                 by: spec.actor,
-                in_force: spec.revision == last,
+                active: spec.revision == last,
             })
             .collect(),
     };
     output.show(&history, || {
         let rows = history.revisions.iter().map(|revision| {
-            let state = if revision.in_force { "active" } else { "" };
+            let state = if revision.active { "active" } else { "" };
             vec![
                 revision.revision.to_string(),
                 revision.at.clone(),

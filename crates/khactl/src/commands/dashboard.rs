@@ -59,7 +59,7 @@ const EVENTS: EventsRequest = EventsRequest {
     since_ms: 0,
     limit: 200,
 };
-/// Shorter than the page waits, so that it can show the cause.
+/// Shorter than the page's own timeout, so that the page can show the cause.
 const CALL_TIMEOUT: Duration = Duration::from_secs(7);
 
 struct Dashboard {

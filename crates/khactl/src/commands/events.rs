@@ -11,12 +11,12 @@ use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::{Output, line, warn};
 use crate::refusal::{failure, parse};
-use crate::{moment, timespan};
+use crate::{timespan, timestamp};
 
 const DOING: &str = "list the events";
 const DEFAULT_LIMIT: u32 = 100;
 const POLL_EVERY: Duration = Duration::from_secs(1);
-/// While following, an event is shown if it is among so many newest when its host first answers.
+/// The limit of each poll with `--follow`. An event is shown if it is among this many newest when its host first answers.
 const FOLLOWED: u32 = 500;
 
 pub(super) async fn run(agent: &Agent, args: &EventsArgs, output: Output) -> Result<(), Failure> {
@@ -26,7 +26,7 @@ pub(super) async fn run(agent: &Agent, args: &EventsArgs, output: Output) -> Res
     let mut request = EventsRequest {
         audit: args.audit,
         since_ms: age_ms.map_or(0, |age_ms| {
-            moment::now().as_millisecond().saturating_sub(age_ms)
+            timestamp::now().as_millisecond().saturating_sub(age_ms)
         }),
         limit: args.limit.unwrap_or(if args.since.is_some() {
             0
@@ -118,7 +118,7 @@ fn describe(event: &Event) -> String {
     };
     format!(
         "{}  {host:8}  {:16}  {text}",
-        moment::show(event.at_ms),
+        timestamp::show(event.at_ms),
         event.kind
     )
     .replace(char::is_control, " ")

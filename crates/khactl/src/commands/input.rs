@@ -30,14 +30,14 @@ pub(super) fn text(path: &Path) -> Result<String, Failure> {
     }
     let text =
         String::from_utf8(bytes).map_err(|_| unusable(path, "the file is not UTF-8 text"))?;
-    // The agent takes an empty field for an option that was not given.
+    // The agent would treat an empty field as an omitted option.
     if text.trim().is_empty() {
         return Err(unusable(path, "it is empty"));
     }
     Ok(text)
 }
 
-/// An existing path in the form that the agent needs, which has another working directory.
+/// Canonicalizes an existing path, because the agent has a different working directory.
 pub(super) fn absolute(path: &Path) -> Result<String, Failure> {
     path.canonicalize()
         .map_err(|error| unreadable(path, chain(&error)))?

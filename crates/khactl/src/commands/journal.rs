@@ -91,7 +91,7 @@ fn list(entries: &[JournalEntry]) -> String {
         vec![
             id.to_string(),
             operation.kind.as_str().to_owned(),
-            // The other parameters of these kinds mostly tell reruns apart, and are too wide for a table.
+            // The other parameters of these kinds mostly identify reruns, and are too wide for a table.
             subject(operation, |name| match operation.kind {
                 OperationKind::Init => name == "source",
                 OperationKind::Restore => matches!(name, "source" | "point"),

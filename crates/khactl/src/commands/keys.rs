@@ -11,9 +11,9 @@ use crate::cli::{CertsCommand, EncryptionCommand, RotateArgs};
 use crate::commands::{operation, restart, status};
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::moment;
 use crate::output::{Output, table};
 use crate::refusal::failure;
+use crate::timestamp;
 
 pub(super) async fn certs(
     agent: &Agent,
@@ -23,7 +23,7 @@ pub(super) async fn certs(
     match command {
         CertsCommand::List => {
             let status = status::read(agent).await?;
-            // A host that is damaged or was removed knows nothing else.
+            // A damaged or removed host reports only that problem.
             if let Some(only) = status.problems.first().filter(|_| status.hosts.is_empty()) {
                 return Err(Failure::new(
                     &only.code,
@@ -112,7 +112,7 @@ async fn rotate(
 }
 
 fn page(status: &ClusterStatus) -> String {
-    let expiry = |not_after_s: i64| moment::show(not_after_s.saturating_mul(1000));
+    let expiry = |not_after_s: i64| timestamp::show(not_after_s.saturating_mul(1000));
     let keys = status.keys.iter().map(|key| {
         vec![
             key.name.clone(),

@@ -9,7 +9,7 @@ use crate::failure::Failure;
 use crate::output::{Output, bytes};
 use crate::refusal::failure;
 
-/// A kubeconfig is YAML already; JSON programs get it as text.
+/// A kubeconfig is already YAML, so the JSON output wraps it as a string.
 #[derive(Serialize)]
 struct Kubeconfig {
     kubeconfig: String,

@@ -80,7 +80,7 @@ async fn members(agent: &Agent) -> Result<Vec<EtcdStatus>, Failure> {
         ..
     } = status::read(agent).await?;
     match problems.first() {
-        // A host that is damaged or was removed knows nothing else.
+        // A damaged or removed host reports only that problem.
         Some(only) if hosts.is_empty() => {
             Err(Failure::new(&only.code, doing, &only.text, &only.advice))
         }

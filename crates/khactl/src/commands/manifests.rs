@@ -91,7 +91,7 @@ async fn list(agent: &Agent, name: &str) -> Result<Vec<SetStatus>, Failure> {
     })
 }
 
-/// Waits until no object is open, and prints them. It outlasts a change of leader.
+/// Waits until no object is pending, and prints the objects. Keeps waiting across a leader change.
 async fn follow(
     agent: &Agent,
     doing: &str,
@@ -146,7 +146,7 @@ async fn follow(
     );
     let outcome = Outcome { changed, set };
     match output.show(&outcome, || render_set(&outcome.set)) {
-        // The exit code tells the outcome also to `| head`.
+        // Keep the exit code meaningful when stdout is closed early, as by `| head`.
         Err(failure) if failure.exit != Exit::OutputClosed => Err(failure),
         _ => verdict,
     }

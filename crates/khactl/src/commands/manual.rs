@@ -1,4 +1,4 @@
-//! `khactl manual`: the man pages of all three programs, for whoever makes a package.
+//! `khactl manual`: writes the man pages of all three binaries, for packaging.
 
 use std::io;
 use std::path::Path;
@@ -10,8 +10,8 @@ use khactl_daemons::{khad, khavip};
 use crate::cli::Cli;
 use crate::failure::Failure;
 
-/// Of programs that the system runs.
-const DAEMONS: &str = "8";
+/// The manual section for daemons.
+const DAEMON_SECTION: &str = "8";
 
 pub(super) fn run(into: &Path) -> Result<(), Failure> {
     write(into).map_err(|error| Failure::unwritten(&error))
@@ -28,12 +28,12 @@ fn write(into: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// What `generate_to` does, which knows the first section alone.
+/// Like `generate_to`, which supports only section 1.
 fn write_daemon(command: &Command, into: &Path) -> io::Result<()> {
     for below in command.get_subcommands().filter(|c| !c.is_hide_set()) {
         write_daemon(below, into)?;
     }
-    let page = Man::new(command.clone()).section(DAEMONS);
+    let page = Man::new(command.clone()).section(DAEMON_SECTION);
     page.generate_to(into).map(drop)
 }
 

@@ -52,38 +52,38 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
     match &cli.command {
         Command::Preflight(args) => {
             let agent = agent()?;
-            return wait_for(preflight::run(&agent, args, output));
+            return block_on(preflight::run(&agent, args, output));
         }
         Command::Init(args) if cli.endpoint.is_some() && !args.vip.is_empty() => {
             Err(init::not_remote())
         }
-        Command::Init(args) => wait_for(init::run(&agent()?, args, output)),
-        Command::Join(args) => wait_for(join::run(&agent()?, args, output)),
-        Command::Remove(args) => wait_for(remove::run(&agent()?, args, output)),
-        Command::Leave(args) => wait_for(leave::run(&agent()?, args, output)),
-        Command::Recover(args) => wait_for(recover::run(&agent()?, args, output)),
-        Command::Reset(args) => wait_for(reset::run(&agent()?, args, output)),
-        Command::Restart(args) => wait_for(restart::run(&agent()?, args, output)),
-        Command::Repair(args) => wait_for(maintenance::repair(&agent()?, args, output)),
-        Command::Etcd(command) => wait_for(maintenance::etcd(&agent()?, command, output)),
-        Command::Backup(command) => wait_for(backup::run(&agent()?, command, output)),
-        Command::Operation(command) => wait_for(journal::run(&agent()?, command, output)),
-        Command::Token(command) => wait_for(token::run(&agent()?, command, output)),
-        Command::Manifests(command) => wait_for(manifests::run(&agent()?, command, output)),
-        Command::Status(args) => wait_for(status::run(&agent()?, args, output)),
-        Command::Vip(command) => wait_for(transfer::vip(&agent()?, command, output)),
-        Command::Leader(command) => wait_for(transfer::leader(&agent()?, command, output)),
-        Command::Config(command) => wait_for(config::run(&agent()?, command, output)),
-        Command::Upgrade(command) => wait_for(upgrade::run(&agent()?, command, output)),
-        Command::Certs(command) => wait_for(keys::certs(&agent()?, command, output)),
-        Command::Encryption(command) => wait_for(keys::encryption(&agent()?, command, output)),
+        Command::Init(args) => block_on(init::run(&agent()?, args, output)),
+        Command::Join(args) => block_on(join::run(&agent()?, args, output)),
+        Command::Remove(args) => block_on(remove::run(&agent()?, args, output)),
+        Command::Leave(args) => block_on(leave::run(&agent()?, args, output)),
+        Command::Recover(args) => block_on(recover::run(&agent()?, args, output)),
+        Command::Reset(args) => block_on(reset::run(&agent()?, args, output)),
+        Command::Restart(args) => block_on(restart::run(&agent()?, args, output)),
+        Command::Repair(args) => block_on(maintenance::repair(&agent()?, args, output)),
+        Command::Etcd(command) => block_on(maintenance::etcd(&agent()?, command, output)),
+        Command::Backup(command) => block_on(backup::run(&agent()?, command, output)),
+        Command::Operation(command) => block_on(journal::run(&agent()?, command, output)),
+        Command::Token(command) => block_on(token::run(&agent()?, command, output)),
+        Command::Manifests(command) => block_on(manifests::run(&agent()?, command, output)),
+        Command::Status(args) => block_on(status::run(&agent()?, args, output)),
+        Command::Vip(command) => block_on(transfer::vip(&agent()?, command, output)),
+        Command::Leader(command) => block_on(transfer::leader(&agent()?, command, output)),
+        Command::Config(command) => block_on(config::run(&agent()?, command, output)),
+        Command::Upgrade(command) => block_on(upgrade::run(&agent()?, command, output)),
+        Command::Certs(command) => block_on(keys::certs(&agent()?, command, output)),
+        Command::Encryption(command) => block_on(keys::encryption(&agent()?, command, output)),
         Command::Bundle(command) => bundle::run(command, output),
-        Command::Kubeconfig(args) => wait_for(kubeconfig::run(&agent()?, args, output)),
-        Command::Logs(args) => wait_for(logs::run(&agent()?, args)),
-        Command::Events(args) => wait_for(events::run(&agent()?, args, output)),
-        Command::Dashboard(args) => wait_for(dashboard::run(agent()?, args, output)),
-        Command::SupportBundle(args) => wait_for(support_bundle::run(&agent()?, args, output)),
-        Command::User(command) => wait_for(user::run(&agent()?, command, output)),
+        Command::Kubeconfig(args) => block_on(kubeconfig::run(&agent()?, args, output)),
+        Command::Logs(args) => block_on(logs::run(&agent()?, args)),
+        Command::Events(args) => block_on(events::run(&agent()?, args, output)),
+        Command::Dashboard(args) => block_on(dashboard::run(agent()?, args, output)),
+        Command::SupportBundle(args) => block_on(support_bundle::run(&agent()?, args, output)),
+        Command::User(command) => block_on(user::run(&agent()?, command, output)),
         Command::Lab(command) => return lab::run(command, output),
         Command::Version => version::run(output),
         Command::Completion { shell } => completion::run(*shell),
@@ -92,8 +92,8 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
     .map(|()| ExitCode::SUCCESS)
 }
 
-/// Runs a command's calls to their end, on this thread.
-fn wait_for<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+/// Runs an async command to completion on this thread.
+fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

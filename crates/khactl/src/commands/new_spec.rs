@@ -105,7 +105,7 @@ fn named(directory: &Path) -> Result<Bundle, Failure> {
     })
 }
 
-/// A stored bundle with these versions, or the place for a new one. A rerun makes the same choice, so that `init` resumes.
+/// A stored bundle with these versions, or the path for a new one. A rerun makes the same choice, so that `init` resumes.
 fn choose(store: &Path, stored: &[Imported], kubernetes: &str, etcd: Option<&str>) -> Bundle {
     let usual = store.join(kubernetes);
     let matching = stored

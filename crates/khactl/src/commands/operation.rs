@@ -1,4 +1,4 @@
-//! What `init` and `join` have in common: they follow an operation until it is done.
+//! Follows the progress of an operation, such as `init` or `join`, until it is done.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(super) async fn follow(
     follow_until(None, operation, agent, answer, timeout, output).await
 }
 
-/// The same, and no further than to the end of the step `last`, if one is named.
+/// Like `follow`, but returns early once the step `last` has finished.
 pub(super) async fn follow_until(
     last: Option<&str>,
     operation: &'static str,
@@ -34,17 +34,21 @@ pub(super) async fn follow_until(
     timeout: Duration,
     output: Output,
 ) -> Result<(), Failure> {
-    let to_the_end = async {
+    let following = async {
         let refused = |status: Status| failure(agent, operation, &status);
         let mut stream = answer.await.map_err(refused)?.into_inner();
         let mut steps = Steps::new(operation, output.is_live(), || {
             Duration::from_micros(now_us())
         });
-        let mut heard = true;
+        let mut output_open = true;
         while let Some(progress) = stream.message().await.map_err(refused)? {
-            match if heard { steps.show(&progress) } else { Ok(()) } {
-                // Whoever read has seen enough (`| grep -q`); the exit code still tells how it ended.
-                Err(failure) if failure.exit == Exit::OutputClosed => heard = false,
+            match if output_open {
+                steps.show(&progress)
+            } else {
+                Ok(())
+            } {
+                // The reader has closed the pipe (`| grep -q`). Keep following, so that the exit code reflects the outcome.
+                Err(failure) if failure.exit == Exit::OutputClosed => output_open = false,
                 shown => shown?,
             }
             if progress.state() == State::Done {
@@ -63,8 +67,8 @@ pub(super) async fn follow_until(
             format!("rerun the same {operation} command to resume"),
         ))
     };
-    match tokio::time::timeout(timeout, to_the_end).await {
-        Ok(ended) => ended,
+    match tokio::time::timeout(timeout, following).await {
+        Ok(outcome) => outcome,
         Err(_) => Err(Failure::new(
             "KHA0906",
             operation,

@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn findings_show_their_cure() {
+    fn findings_show_their_advice() {
         let findings = [
             (Level::Ok, "ports", "all free", "", ""),
             (

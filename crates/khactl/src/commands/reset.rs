@@ -1,8 +1,9 @@
-//! `khactl reset`: the agent judges, ends, cleans this host and starts anew; where none runs, `khad reset` does it.
+//! `khactl reset`: the agent validates the request, stops, cleans this host and restarts. Without a running agent, `khad reset` does
+//! the work.
 
 use std::ffi::OsString;
 use std::path::Path;
-use std::process::{Output as Ended, Stdio};
+use std::process::{Output as ProcessOutput, Stdio};
 use std::time::Duration;
 
 use khactl_proto::v1::{CheckResetRequest, ResetRequest, StatusRequest};
@@ -18,11 +19,11 @@ use crate::refusal::failure;
 use crate::timespan;
 
 const DOING: &str = "reset this host";
-/// An agent that is no member says so.
+/// The error code of an agent that is not a member.
 const IDLE: &str = "KHA3050";
-/// Nobody answers on the socket.
+/// The error code when no agent listens on the socket.
 const NO_AGENT: &str = "KHA0901";
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What is left on the host.
@@ -34,7 +35,7 @@ struct Cleaned {
 /// What `khad reset` prints.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
-enum Told {
+enum OfflineResult {
     Cleaned(Cleaned),
     Refused { refused: Refusal },
 }
@@ -75,7 +76,7 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
                     .reset(request)
                     .await
                     .map_err(|status| failure(agent, DOING, &status))?;
-                idle_again(agent).await;
+                wait_until_idle(agent).await;
                 Ok(Cleaned {
                     kept: answer.into_inner().kept,
                 })
@@ -106,7 +107,7 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
     })
 }
 
-/// What the agent knows would be lost. One that is older, stopped or hung gives no warning.
+/// The agent's warning about data that would be lost. An older, stopped or hung agent gives none.
 async fn warning(agent: &Agent) -> Option<String> {
     let ask = async {
         let mut client = agent.maintenance().await.ok()?;
@@ -116,8 +117,8 @@ async fn warning(agent: &Agent) -> Option<String> {
     Some(answer.into_inner().warning).filter(|text| !text.is_empty())
 }
 
-/// The agent cleans the host without answering, and then is a new one that is no member.
-async fn idle_again(agent: &Agent) {
+/// The agent does not respond while it cleans the host, and then restarts as a non-member.
+async fn wait_until_idle(agent: &Agent) {
     loop {
         if let Ok(mut client) = agent.connect().await
             && let Err(status) = client.status(StatusRequest {}).await
@@ -125,7 +126,7 @@ async fn idle_again(agent: &Agent) {
         {
             return;
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -141,25 +142,25 @@ async fn offline(socket: &Path, args: &ResetArgs) -> Result<Cleaned, Failure> {
     let khad = std::env::current_exe()
         .map_err(|error| unable(chain(&error)))?
         .with_file_name("khad");
-    let ended = Command::new(&khad)
+    let finished = Command::new(&khad)
         .args(arguments(socket, args))
         .stdin(Stdio::null())
         .kill_on_drop(true)
         .output()
         .await
         .map_err(|error| unable(format!("cannot run {}: {error}", khad.display())))?;
-    told(&ended).unwrap_or_else(|| {
-        let said = String::from_utf8_lossy(&ended.stderr);
+    parse_result(&finished).unwrap_or_else(|| {
+        let stderr = String::from_utf8_lossy(&finished.stderr);
         Err(unable(format!(
             "{} exited: {}",
             khad.display(),
-            said.trim()
+            stderr.trim()
         )))
     })
 }
 
-/// What khad is told. Where its run directory is stands in its configuration, as for a khad that runs; whoever names another
-/// socket means another directory.
+/// The arguments for `khad reset`. khad reads its run directory from its configuration, unless a non-default socket implies another
+/// directory.
 fn arguments(socket: &Path, args: &ResetArgs) -> Vec<OsString> {
     let mut arguments = Vec::new();
     if socket != Path::new(SOCKET)
@@ -177,14 +178,14 @@ fn arguments(socket: &Path, args: &ResetArgs) -> Vec<OsString> {
     arguments
 }
 
-fn told(ended: &Ended) -> Option<Result<Cleaned, Failure>> {
-    let last = ended
+fn parse_result(finished: &ProcessOutput) -> Option<Result<Cleaned, Failure>> {
+    let last = finished
         .stdout
         .split(|byte| *byte == b'\n')
         .rfind(|line| !line.is_empty())?;
     match serde_json::from_slice(last).ok()? {
-        Told::Cleaned(cleaned) => Some(Ok(cleaned)),
-        Told::Refused { refused } => Some(Err(Failure {
+        OfflineResult::Cleaned(cleaned) => Some(Ok(cleaned)),
+        OfflineResult::Refused { refused } => Some(Err(Failure {
             code: refused.code,
             doing: refused.doing,
             wrong: refused.wrong,
@@ -199,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn khads_configuration_says_where_it_runs_unless_somebody_names_its_socket() {
+    fn the_run_directory_is_passed_only_for_a_custom_socket() {
         let args = ResetArgs {
             yes: true,
             force: true,

@@ -11,7 +11,7 @@ use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::Output;
 
-/// The agent's answer where the restart interrupts service.
+/// The agent's error code if the restart would interrupt service.
 const NEEDS_CONFIRMATION: &str = "KHA2353";
 
 pub(super) async fn run(agent: &Agent, args: &RestartArgs, output: Output) -> Result<(), Failure> {
@@ -27,7 +27,7 @@ pub(super) async fn run(agent: &Agent, args: &RestartArgs, output: Output) -> Re
     confirm_interruption("restart", args.yes, restart).await
 }
 
-/// Runs a command, and once more after asking the operator if the agent says that it interrupts service.
+/// Runs a command. If the agent reports that it would interrupt service, asks the operator and runs it again.
 pub(super) async fn confirm_interruption(
     word: &str,
     accepted: bool,

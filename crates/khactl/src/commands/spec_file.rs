@@ -1,4 +1,4 @@
-//! The spec's file, sent as it is: the agent judges it.
+//! Reads the spec file, which is sent verbatim for the agent to validate.
 
 use std::path::Path;
 

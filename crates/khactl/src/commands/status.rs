@@ -12,21 +12,21 @@ use khactl_proto::v1::StatusRequest;
 use crate::cli::{Format, StatusArgs};
 use crate::connection::Agent;
 use crate::failure::{Failure, chain};
-use crate::moment;
 use crate::output::{Output, line};
 use crate::refusal::failure;
+use crate::timestamp;
 
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// An agent answers out of its memory.
-const ANSWER: Duration = Duration::from_secs(10);
-/// Home, and erase to the end of the screen after what is drawn.
+/// Generous, because the agent answers from memory.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// ANSI sequences for redrawing the screen in place.
 const HOME: &str = "\x1b[H";
 const ERASE_LINE_END: &str = "\x1b[K";
 const ERASE_BELOW: &str = "\x1b[J";
 
 pub(super) async fn run(agent: &Agent, args: &StatusArgs, output: Output) -> Result<(), Failure> {
     if !args.watch {
-        return show(&ask(agent).await?, output);
+        return show(&fetch_json(agent).await?, output);
     }
     let mut tick = tokio::time::interval(WATCH_EVERY);
     if output.is_live() {
@@ -34,10 +34,10 @@ pub(super) async fn run(agent: &Agent, args: &StatusArgs, output: Output) -> Res
     }
     loop {
         tick.tick().await;
-        match ask(agent).await {
+        match fetch_json(agent).await {
             Ok(json) if output.is_live() => redraw(&page_of(&json)?)?,
             Ok(json) => show(&json, output)?,
-            // An agent that restarts is what one may be watching for.
+            // Keep watching: the user may be waiting for the agent to restart.
             Err(failure) if output.is_live() => redraw(&failure.to_string())?,
             Err(failure) => failure.print(output.format),
         }
@@ -45,10 +45,10 @@ pub(super) async fn run(agent: &Agent, args: &StatusArgs, output: Output) -> Res
 }
 
 pub(super) async fn read(agent: &Agent) -> Result<ClusterStatus, Failure> {
-    serde_json::from_str(&ask(agent).await?).map_err(|e| unread(&e))
+    serde_json::from_str(&fetch_json(agent).await?).map_err(|e| unparsable(&e))
 }
 
-async fn ask(agent: &Agent) -> Result<String, Failure> {
+async fn fetch_json(agent: &Agent) -> Result<String, Failure> {
     let doing = "show the status";
     let answer = async {
         let mut admin = agent.connect().await?;
@@ -56,13 +56,13 @@ async fn ask(agent: &Agent) -> Result<String, Failure> {
         let answer = answer.map_err(|status| failure(agent, doing, &status))?;
         Ok(answer.into_inner().json)
     };
-    tokio::time::timeout(ANSWER, answer)
+    tokio::time::timeout(RESPONSE_TIMEOUT, answer)
         .await
         .unwrap_or_else(|_| {
             Err(Failure::new(
                 "KHA0907",
                 doing,
-                format!("khad has not responded for {} s", ANSWER.as_secs()),
+                format!("khad has not responded for {} s", RESPONSE_TIMEOUT.as_secs()),
                 "check for a stalled disk, and see `systemctl status khad` and `journalctl -u khad -e`; the components keep running",
             ))
         })
@@ -71,17 +71,18 @@ async fn ask(agent: &Agent) -> Result<String, Failure> {
 fn show(json: &str, output: Output) -> Result<(), Failure> {
     match output.format {
         Format::Table => line(page_of(json)?.trim_end()),
-        // As the agent sent it: a newer one may have fields that are not known here.
+        // Pass the agent's JSON through, because a newer agent may send unknown fields.
         Format::Json | Format::Yaml => {
-            let value: serde_json::Value = serde_json::from_str(json).map_err(|e| unread(&e))?;
+            let value: serde_json::Value =
+                serde_json::from_str(json).map_err(|e| unparsable(&e))?;
             output.show(&value, String::new)
         }
     }
 }
 
 fn page_of(json: &str) -> Result<String, Failure> {
-    let status: ClusterStatus = serde_json::from_str(json).map_err(|e| unread(&e))?;
-    Ok(page::render(&status, moment::now()))
+    let status: ClusterStatus = serde_json::from_str(json).map_err(|e| unparsable(&e))?;
+    Ok(page::render(&status, timestamp::now()))
 }
 
 fn redraw(page: &str) -> Result<(), Failure> {
@@ -99,7 +100,7 @@ fn redraw(page: &str) -> Result<(), Failure> {
         .map_err(|error| Failure::unwritten(&error))
 }
 
-fn unread(error: &serde_json::Error) -> Failure {
+fn unparsable(error: &serde_json::Error) -> Failure {
     Failure::new(
         "KHA0908",
         "read the agent's status",

@@ -13,9 +13,9 @@ use super::new_file::NewFile;
 use crate::cli::SupportBundleArgs;
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::moment;
 use crate::output::{Output, warn};
 use crate::refusal::failure;
+use crate::timestamp;
 
 /// The agent keeps the files below this, even before compression.
 const BYTES_MAX: usize = 20 << 20;
@@ -26,7 +26,7 @@ pub(super) async fn run(
     args: &SupportBundleArgs,
     output: Output,
 ) -> Result<(), Failure> {
-    let now = moment::now();
+    let now = timestamp::now();
     let name = format!("khactl-support-{}", now.strftime("%Y%m%dT%H%M%SZ"));
     let path = args
         .out

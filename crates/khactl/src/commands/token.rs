@@ -10,9 +10,9 @@ use serde_json::json;
 use crate::cli::{Format, TokenCommand, TokenCreateArgs, TokenRole};
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::moment;
 use crate::output::{Output, table};
 use crate::refusal::failure;
+use crate::timestamp;
 
 #[derive(Serialize)]
 struct Created {
@@ -103,7 +103,7 @@ async fn create(agent: &Agent, args: &TokenCreateArgs, output: Output) -> Result
             "this token is a Kubernetes Secret: any number of nodes can join with it until {until}, or until `khactl token revoke {id}`"
         );
     } else if output.is_live() && !whole {
-        // Apart from the token, and not where a script takes that: its log would have the secret.
+        // On stderr to keep it apart from the token, and only on a terminal, because a script's log would capture the secret.
         let _ = writeln!(
             std::io::stderr(),
             "valid until {until}; on the new host:\n  {command}"
@@ -113,7 +113,7 @@ async fn create(agent: &Agent, args: &TokenCreateArgs, output: Output) -> Result
     Ok(())
 }
 
-/// Programs get the warnings in the result.
+/// JSON and YAML output include the warnings in the result.
 fn warn(warnings: &[String], output: Output) {
     for warning in warnings.iter().filter(|_| output.format == Format::Table) {
         let _ = writeln!(std::io::stderr(), "warning: {warning}");
@@ -128,7 +128,7 @@ async fn list(agent: &Agent, output: Output) -> Result<(), Failure> {
         .await
         .map_err(|status| failure(agent, "list the tokens", &status))?
         .into_inner();
-    let now_ms = moment::now().as_millisecond();
+    let now_ms = timestamp::now().as_millisecond();
     let tokens = Tokens {
         tokens: answer
             .tokens
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn token_that_nobody_can_use_says_why() {
+    fn unusable_tokens_show_their_state() {
         let tokens: Vec<_> = [
             token("aaaaaa"),
             Token {

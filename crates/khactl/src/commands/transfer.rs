@@ -20,23 +20,23 @@ struct Transferred {
     to: String,
 }
 
-/// What is handed over.
-struct Office {
+/// The messages for one kind of transfer.
+struct Messages {
     doing: &'static str,
     moved: &'static str,
-    had: &'static str,
+    unchanged: &'static str,
 }
 
-const VIP: Office = Office {
+const VIP: Messages = Messages {
     doing: "transfer the VIP",
     moved: "the VIP moved",
-    had: "already holds the VIP",
+    unchanged: "already holds the VIP",
 };
 
-const LEADER: Office = Office {
+const LEADER: Messages = Messages {
     doing: "transfer leadership",
     moved: "leadership moved",
-    had: "is already the leader",
+    unchanged: "is already the leader",
 };
 
 pub(super) async fn vip(
@@ -72,38 +72,38 @@ fn request(args: &TransferArgs) -> TransferRequest {
 
 async fn wait(
     agent: &Agent,
-    office: &Office,
+    messages: &Messages,
     args: &TransferArgs,
     call: impl Future<Output = Result<Response<TransferResponse>, Status>>,
     output: Output,
 ) -> Result<(), Failure> {
     let answer = tokio::time::timeout(args.timeout, call)
         .await
-        .map_err(|_| late(office, args.timeout))?
-        .map_err(|status| failure(agent, office.doing, &status))?
+        .map_err(|_| timed_out(messages, args.timeout))?
+        .map_err(|status| failure(agent, messages.doing, &status))?
         .into_inner();
     let shown = Transferred {
         moved: answer.moved,
         from: answer.from,
         to: args.host.clone(),
     };
-    output.show(&shown, || render(office, &shown))
+    output.show(&shown, || render(messages, &shown))
 }
 
-fn late(office: &Office, waited: Duration) -> Failure {
+fn timed_out(messages: &Messages, waited: Duration) -> Failure {
     Failure::new(
         "KHA0913",
-        office.doing,
+        messages.doing,
         format!("no response within {} ms", waited.as_millis()),
         "`khactl status` shows the current VIP holder and leader",
     )
     .not_ready()
 }
 
-fn render(office: &Office, shown: &Transferred) -> String {
+fn render(messages: &Messages, shown: &Transferred) -> String {
     if shown.moved {
-        format!("{} from {} to {}", office.moved, shown.from, shown.to)
+        format!("{} from {} to {}", messages.moved, shown.from, shown.to)
     } else {
-        format!("{} {}: nothing to do", shown.to, office.had)
+        format!("{} {}: nothing to do", shown.to, messages.unchanged)
     }
 }

@@ -7,9 +7,9 @@ use serde_json::json;
 use crate::cli::UserCommand;
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::moment;
 use crate::output::{Output, table};
 use crate::refusal::{failure, parse};
+use crate::timestamp;
 
 pub(super) async fn run(
     agent: &Agent,
@@ -39,7 +39,7 @@ pub(super) async fn run(
                 .await
                 .map_err(|status| failure(agent, doing, &status))?;
             let users: Vec<User> = parse(doing, &answer.get_ref().json)?;
-            let now_ms = moment::now().as_millisecond();
+            let now_ms = timestamp::now().as_millisecond();
             let row = |user: &User| {
                 let state = if user.expires_at_ms <= now_ms {
                     "expired"
@@ -49,7 +49,7 @@ pub(super) async fn run(
                 vec![
                     user.name.clone(),
                     user.role.as_str().to_owned(),
-                    moment::show(user.expires_at_ms),
+                    timestamp::show(user.expires_at_ms),
                     state.to_owned(),
                 ]
             };

@@ -10,10 +10,10 @@ use crate::cli::BackupCreateArgs;
 use crate::commands::new_file::NewFile;
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::moment;
 use crate::output::{Output, warn};
 use crate::progress::bytes_bar;
 use crate::refusal::failure;
+use crate::timestamp;
 
 const DOING: &str = "create a backup";
 
@@ -69,7 +69,7 @@ pub(super) async fn run(
     let manifest: Manifest = parse_answer(DOING, &last.manifest_json)?;
     file.map(NewFile::finish).transpose()?;
     let created = Created {
-        time: moment::show(manifest.description.created_at_ms),
+        time: timestamp::show(manifest.description.created_at_ms),
         manifest,
         locations: match &args.out {
             Some(out) => vec![out.display().to_string()],

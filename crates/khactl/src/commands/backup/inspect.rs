@@ -16,9 +16,9 @@ use super::{failed, source};
 use crate::cli::BackupReadArgs;
 use crate::commands::input;
 use crate::failure::{Failure, chain};
-use crate::moment;
 use crate::output::{Output, table, warn};
 use crate::progress::bytes_bar;
+use crate::timestamp;
 
 const DOWNLOADS: usize = 8;
 
@@ -78,7 +78,7 @@ pub(super) async fn verify(args: &BackupReadArgs, output: Output) -> Result<(), 
             "{}\n\nThe archive and {} segments are intact. They restore up to {} (revision {}).",
             origin(&verified.manifest),
             verified.segments,
-            moment::show(verified.restorable_until_ms),
+            timestamp::show(verified.restorable_until_ms),
             verified.restorable_revision
         )
     })
@@ -90,7 +90,7 @@ fn origin(manifest: &Manifest) -> String {
         "cluster   {} ({})\ncreated   {} on {}, revision {}\nversions  Kubernetes {}, etcd {}, khactl {}\nbundle    {}\nsigner    {}",
         full.cluster_name,
         full.cluster_id,
-        moment::show(full.created_at_ms),
+        timestamp::show(full.created_at_ms),
         full.host,
         full.revision,
         full.kubernetes,

@@ -10,9 +10,9 @@ use super::{failed, parse_answer, source};
 use crate::cli::BackupListArgs;
 use crate::connection::Agent;
 use crate::failure::Failure;
-use crate::moment;
 use crate::output::{Output, table};
 use crate::refusal::failure;
+use crate::timestamp;
 
 const DOING: &str = "list the backups";
 
@@ -53,10 +53,10 @@ async fn read(location: &str, args: &BackupListArgs) -> Result<Vec<Listing>, Fai
 }
 
 fn render(listing: &Listing) -> String {
-    let place = format!("{}, cluster {}", listing.location, listing.cluster_id);
+    let location = format!("{}, cluster {}", listing.location, listing.cluster_id);
     let head = match listing.target.as_str() {
-        "" => place,
-        name => format!("{name}: {place}"),
+        "" => location,
+        name => format!("{name}: {location}"),
     };
     if let Some(error) = &listing.error {
         return format!("{head}\nerror: {error}");
@@ -73,7 +73,7 @@ fn render(listing: &Listing) -> String {
     }
     let fulls = listing.fulls.iter().map(|full| {
         vec![
-            moment::show(full.created_at_ms),
+            timestamp::show(full.created_at_ms),
             full.revision.to_string(),
             HumanBytes(full.size).to_string(),
             full.path.clone(),
@@ -92,14 +92,14 @@ fn intervals(listing: &Listing) -> impl Iterator<Item = Vec<String>> {
         // Both ends are shown as times that `--to-time` accepts.
         let from_ms = range.from_ms.saturating_add(999).div_euclid(1000) * 1000;
         let times = if from_ms <= range.to_ms {
-            [from_ms, range.to_ms].map(moment::show)
+            [from_ms, range.to_ms].map(timestamp::show)
         } else {
-            [range.from_ms, range.to_ms].map(moment::show_exactly)
+            [range.from_ms, range.to_ms].map(timestamp::show_exactly)
         };
         (range.from_revision, range.to_revision, "restorable", times)
     });
     let gaps = listing.gaps.iter().map(|gap| {
-        let times = [gap.from_ms, gap.to_ms].map(moment::show);
+        let times = [gap.from_ms, gap.to_ms].map(timestamp::show);
         (gap.from_revision, gap.to_revision, "GAP", times)
     });
     let mut rows: Vec<_> = ranges.chain(gaps).collect();

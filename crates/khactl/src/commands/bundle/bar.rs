@@ -1,6 +1,6 @@
-//! How far a bundle is: a bar on a terminal, plain lines elsewhere.
+//! The progress of a bundle download: a bar on a terminal, plain lines elsewhere.
 //!
-//! Results for programs stand on stdout alone; then, and where output goes nowhere, there are no lines.
+//! No lines are printed with JSON or YAML output, where stdout must hold only the result, or once stdout is closed.
 
 use indicatif::ProgressBar;
 use khactl_bundle::Progress;
@@ -46,7 +46,7 @@ impl Bar {
                 Some(bar) => bar.suspend(print),
                 None => print(),
             };
-            // Whoever read has gone; the bundle is made all the same, and its result says so.
+            // If stdout is closed, stop printing but finish the bundle.
             self.lines &= printed.is_ok();
         }
     }
@@ -64,7 +64,7 @@ impl Drop for Bar {
     }
 }
 
-/// The fixed form, as other commands' steps have it: `bundle: kubectl: finished (36 MiB)`.
+/// The same fixed format as the steps of other commands: `bundle: kubectl: finished (36 MiB)`.
 fn text(progress: &Progress<'_>) -> Option<String> {
     Some(match progress {
         Progress::Begins { file, done: 0, .. } => format!("bundle: {file}: started"),

@@ -1,5 +1,5 @@
-//! A Kubernetes client for one connection at a time, with nothing between it and the API: no
-//! retry, no cache, no second address. What it says was acknowledged was.
+//! A minimal Kubernetes client with one connection and no retries, cache or fallback address, so that every reported success is a real
+//! acknowledgement.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use super::kubeconfig::Access;
 use crate::failure::chain;
 
-/// A list of a long test's ConfigMaps stays below.
+/// Enough to list the ConfigMaps of a long test.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
 
 /// Calls the API; connects again after every failure.
@@ -29,7 +29,7 @@ pub(super) struct Api {
 
 struct Open {
     sender: SendRequest<Full<Bytes>>,
-    /// Moves the bytes; ends with the connection or with this value.
+    /// The task that drives the connection. Dropping it closes the connection.
     _connection: JoinSet<()>,
 }
 
@@ -52,7 +52,7 @@ impl Api {
         body: String,
     ) -> Result<(StatusCode, Bytes), String> {
         let timeout = self.timeout;
-        // Taken out: a connection on which a call failed, or was given up, is not used again.
+        // Take the connection, so that it is not reused after a failed or cancelled call.
         let open = self.open.take();
         let called = tokio::time::timeout(timeout, self.exchange(open, method, path, body))
             .await

@@ -1,4 +1,4 @@
-//! From nothing to a cluster on lab hosts: boot, init on the first, join on all others at once.
+//! Creates a cluster on lab hosts: boots them, runs init on the first, and joins the others concurrently.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write as _};
@@ -11,7 +11,7 @@ use khactl_lab::{ADDONS, Lab, LabOptions, NodePrograms, VIP};
 use khactl_model::status::ClusterStatus;
 use serde::Deserialize;
 
-use super::called::called;
+use super::invocation::invocation;
 use super::{failed, nodes};
 use crate::cli::DEFAULT_KUBERNETES;
 use crate::commands::{bundle, new_spec};
@@ -77,13 +77,13 @@ fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
 
 fn node_programs(name: &str, version: &str) -> Result<PathBuf, Failure> {
     let doing = failed("prepare the workers");
-    let programs = NodePrograms::new(&cache()?, version).map_err(&doing)?;
-    if !programs.is_cached() {
+    let binaries = NodePrograms::new(&cache()?, version).map_err(&doing)?;
+    if !binaries.is_cached() {
         line(&format!(
             "lab {name}: fetching the kubelet, containerd and the images (once)"
         ))?;
     }
-    programs.fetch().map_err(&doing)
+    binaries.fetch().map_err(&doing)
 }
 
 /// init on the first host, join on the others at the same moment, the client's kubeconfig, and the nodes if there are workers.
@@ -127,13 +127,13 @@ pub(super) fn form(lab: &Lab) -> Result<(), Failure> {
     nodes::join_all(lab)
 }
 
-/// What a person can do now, to be run as it is printed.
+/// Suggested next commands, which can be run as printed.
 pub(super) fn how_to_use(lab: &Lab) -> String {
     let name = match lab.name().as_str() {
         "lab" => String::new(),
         name => format!(" --name {name}"),
     };
-    let khactl = called();
+    let khactl = invocation();
     let objects = if lab.workers().is_empty() {
         "namespaces"
     } else {
@@ -153,7 +153,7 @@ pub(super) fn how_to_use(lab: &Lab) -> String {
     )
 }
 
-/// The cluster's status as one host's agent gives it; `None` while it gives none.
+/// The cluster status from one host's agent; `None` if it is unavailable.
 pub(super) fn status(lab: &Lab, host: &str) -> Option<ClusterStatus> {
     let answer = lab
         .exec(host, "khactl")
@@ -184,7 +184,7 @@ fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
         .stderr(Stdio::piped())
         .spawn()
         .map_err(unrunnable)?;
-    // Errors come after the progress, and are few: no pipe fills up.
+    // Reading stdout first cannot deadlock, because stderr is short and written last.
     if let Some(stdout) = child.stdout.take() {
         for text in BufReader::new(stdout).lines().map_while(Result::ok) {
             line(&format!("{host}: {text}"))?;
@@ -192,7 +192,7 @@ fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
     }
     let mut wrong = String::new();
     if let Some(mut stderr) = child.stderr.take() {
-        // What could not be read is not shown; that it failed is known anyway.
+        // A read error only loses the message. The exit status still shows the failure.
         let _ = stderr.read_to_string(&mut wrong);
     }
     if child.wait().map_err(unrunnable)?.success() {
@@ -201,7 +201,7 @@ fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
     Err(unfinished(&doing, &wrong))
 }
 
-/// Runs `khactl` in a host and gives what it prints.
+/// Runs `khactl` on a host and returns its stdout.
 pub(super) fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, Failure> {
     let doing = format!("khactl {} on {host}", arguments[0]);
     let answer = lab
@@ -291,7 +291,7 @@ fn cache() -> Result<PathBuf, Failure> {
     Ok(Path::new(&home).join(".cache/khactl"))
 }
 
-/// `khad` and `khavip` lie beside `khactl`.
+/// The directory of `khactl`, which must also contain `khad` and `khavip`.
 fn programs_dir() -> Result<PathBuf, Failure> {
     let unknown = |wrong: String| {
         Failure::new(
@@ -301,8 +301,8 @@ fn programs_dir() -> Result<PathBuf, Failure> {
             "put khactl, khad and khavip in one directory",
         )
     };
-    let program = std::env::current_exe().map_err(|error| unknown(chain(&error)))?;
-    let dir = program.parent().unwrap_or(Path::new("/")).to_owned();
+    let binary = std::env::current_exe().map_err(|error| unknown(chain(&error)))?;
+    let dir = binary.parent().unwrap_or(Path::new("/")).to_owned();
     for name in ["khad", "khavip"] {
         if !dir.join(name).is_file() {
             return Err(unknown(format!("there is no {name} in {}", dir.display())));
@@ -311,7 +311,7 @@ fn programs_dir() -> Result<PathBuf, Failure> {
     Ok(dir)
 }
 
-/// Specs and kubeconfigs are nobody else's business, from the moment they exist.
+/// Creates the file with mode 0600, so that specs and kubeconfigs are never readable by other users.
 pub(super) fn write_private(path: &Path, text: &str) -> std::io::Result<()> {
     fs::OpenOptions::new()
         .create(true)

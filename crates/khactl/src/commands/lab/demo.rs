@@ -1,4 +1,4 @@
-//! `khactl lab demo`: a cluster that goes on when a host dies, with numbers.
+//! `khactl lab demo`: kills hosts of a running cluster and measures the outages.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -11,20 +11,20 @@ use serde::Serialize;
 use super::cluster::{KUBECONFIG, PORT, boot, form, how_to_use, status, write_private};
 use super::failed;
 use super::kubectl::kubectl;
-use super::wait::{say, wait};
+use super::wait::{print_progress, wait};
 use super::workload::{Scaling, Workload};
 use crate::cli::{Format, LabDemoArgs};
 use crate::failure::{Failure, chain};
 use crate::output::{Output, line, table};
 
 const HOSTS: usize = 3;
-/// Writes that must be acknowledged after an event before the next one: the cluster serves.
+/// The cluster counts as serving again once it has acknowledged this many writes after an event.
 const WRITES_AFTER: usize = 50;
 const SERVING_WITHIN: Duration = Duration::from_mins(2);
 const READY_WITHIN: Duration = Duration::from_mins(5);
 const WRITTEN: &str = "written.jsonl";
 
-/// What users had during one event.
+/// What clients observed during one event.
 #[derive(Debug, Serialize)]
 struct Event {
     name: String,
@@ -52,10 +52,10 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
         output,
     )?;
     form(&lab)?;
-    say("kubectl get namespaces, from outside the cluster through the VIP:")?;
-    say(&kubectl(&lab, &["get", "namespaces"])?)?;
-    say(&kubectl(&lab, &["get", "--raw", "/readyz"])?)?;
-    say("")?;
+    print_progress("kubectl get namespaces, from outside the cluster through the VIP:")?;
+    print_progress(&kubectl(&lab, &["get", "namespaces"])?)?;
+    print_progress(&kubectl(&lab, &["get", "--raw", "/readyz"])?)?;
+    print_progress("")?;
     let report = measure(&lab)?;
     output.show(&report, || render(&report))?;
     if !report.lost.is_empty() {
@@ -84,16 +84,16 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
     let mut write = lab.client().exec("khactl").map_err(&doing)?;
     write.args(["lab", "write", "--kubeconfig", KUBECONFIG]);
     let write = Measurement::start(write).map_err(&doing)?;
-    serving(&write, now_us())?;
+    wait_until_serving(&write, now_us())?;
 
     let mut moments = Vec::new();
     let holder = wait("a host holds the VIP", SERVING_WITHIN, || holder(lab))?;
-    fall(lab, &write, &holder, "holds the VIP", &mut moments, || {
+    power_cycle(lab, &write, &holder, "holds the VIP", &mut moments, || {
         Ok(())
     })?;
     let leader = wait("the agents have a leader", SERVING_WITHIN, || leader(lab))?;
     let scale = || workload.map(|workload| workload.scale(&leader)).transpose();
-    let deployment = fall(
+    let deployment = power_cycle(
         lab,
         &write,
         &leader,
@@ -126,9 +126,9 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
     })
 }
 
-/// Cuts a host's power and gives it back, each until the cluster serves again. A moment without
-/// a name ends the one before it. `while_down` runs before the host returns.
-fn fall<T>(
+/// Powers a host off and on, and waits after each until the cluster serves again. An unnamed entry in `moments` closes the previous
+/// event. `while_down` runs while the host is off.
+fn power_cycle<T>(
     lab: &Lab,
     write: &Measurement,
     host: &str,
@@ -137,15 +137,15 @@ fn fall<T>(
     while_down: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let doing = failed("power off a host");
-    say(&format!("killing {host}, which {role}"))?;
+    print_progress(&format!("killing {host}, which {role}"))?;
     moments.push((format!("{host} killed ({role})"), now_us()));
     lab.kill(host).map_err(&doing)?;
-    serving(write, now_us())?;
+    wait_until_serving(write, now_us())?;
     wait("another host holds the VIP", SERVING_WITHIN, || holder(lab))?;
     moments.push((String::new(), now_us()));
     let result = while_down()?;
 
-    say(&format!("bringing {host} back"))?;
+    print_progress(&format!("bringing {host} back"))?;
     moments.push((format!("{host} back"), now_us()));
     lab.start(host).map_err(&doing)?;
     wait("all hosts are ready", READY_WITHIN, || {
@@ -153,12 +153,12 @@ fn fall<T>(
         let ready = status.hosts.iter().filter(|h| h.state == "ready").count();
         (status.leader.is_some() && ready == HOSTS).then_some(())
     })?;
-    serving(write, now_us())?;
+    wait_until_serving(write, now_us())?;
     moments.push((String::new(), now_us()));
     Ok(result)
 }
 
-fn serving(write: &Measurement, from_us: u64) -> Result<(), Failure> {
+fn wait_until_serving(write: &Measurement, from_us: u64) -> Result<(), Failure> {
     wait(
         "writes through the VIP are acknowledged",
         SERVING_WITHIN,

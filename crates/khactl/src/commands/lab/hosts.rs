@@ -67,20 +67,20 @@ pub(super) fn down(lab: &LabNameArgs) -> Result<(), Failure> {
     line(&format!("the lab {name} is down"))
 }
 
-/// The command's own exit code is khactl's.
+/// Passes on the command's exit code.
 pub(super) fn exec(args: &LabExecArgs) -> Result<ExitCode, Failure> {
     let doing = failed("run a command in the lab");
     let lab = Lab::open(&args.lab.name).map_err(&doing)?;
-    let Some((program, arguments)) = args.command.split_first() else {
+    let Some((binary, arguments)) = args.command.split_first() else {
         return Err(Failure::usage("there is no command after --"));
     };
     let mut command = lab
-        .exec(&args.host, &program.to_string_lossy())
+        .exec(&args.host, &binary.to_string_lossy())
         .map_err(&doing)?;
     if args.host == CLIENT {
         command.env("KUBECONFIG", KUBECONFIG);
     }
-    let ended = command.args(arguments).status().map_err(|error| {
+    let exit_status = command.args(arguments).status().map_err(|error| {
         Failure::new(
             "KHA0920",
             "run a command in the lab",
@@ -88,7 +88,7 @@ pub(super) fn exec(args: &LabExecArgs) -> Result<ExitCode, Failure> {
             "check that nsenter and setpriv (util-linux) are installed",
         )
     })?;
-    // A signal's death has no code; 1 says failed.
-    let code = ended.code().and_then(|code| u8::try_from(code).ok());
+    // A process killed by a signal has no exit code, so report 1.
+    let code = exit_status.code().and_then(|code| u8::try_from(code).ok());
     Ok(ExitCode::from(code.unwrap_or(1)))
 }

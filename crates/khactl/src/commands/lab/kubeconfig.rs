@@ -1,4 +1,4 @@
-//! A kubeconfig, as far as a client with a certificate needs it.
+//! Parses the parts of a kubeconfig that a client with a certificate needs.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ struct UserEntry {
     client_key_data: String,
 }
 
-/// Where the API is, and TLS for it.
+/// The API server's address and the TLS configuration.
 pub(super) struct Access {
     /// `ADDRESS:PORT`
     pub(super) server: String,
@@ -72,8 +72,8 @@ fn parse(text: &str) -> Result<Access, String> {
         .trim_end_matches('/')
         .to_owned();
     let mut roots = RootCertStore::empty();
-    for authority in certificates(&cluster.certificate_authority_data)? {
-        roots.add(authority).map_err(|error| chain(&error))?;
+    for ca in certificates(&cluster.certificate_authority_data)? {
+        roots.add(ca).map_err(|error| chain(&error))?;
     }
     let key = PrivateKeyDer::from_pem_slice(&decode(&user.client_key_data)?)
         .map_err(|error| chain(&error))?;

@@ -1,10 +1,10 @@
 //! `khactl lab`: clusters of hosts in network namespaces on this machine.
 
 mod api;
-mod called;
 mod cluster;
 mod demo;
 mod hosts;
+mod invocation;
 mod kubeconfig;
 mod kubectl;
 mod nodes;
@@ -21,15 +21,15 @@ use std::process::ExitCode;
 use khactl_lab::LabError;
 
 use crate::cli::{LabCommand, LabUpArgs};
-use crate::commands::wait_for;
+use crate::commands::block_on;
 use crate::failure::{Failure, chain};
 use crate::output::{Output, line};
 
 pub(super) fn run(command: &LabCommand, output: Output) -> Result<ExitCode, Failure> {
     match command {
-        LabCommand::Probe(args) => return wait_for(probe::run(args)).map(|()| ExitCode::SUCCESS),
-        LabCommand::Write(args) => return wait_for(write::run(args)).map(|()| ExitCode::SUCCESS),
-        LabCommand::Verify(args) => return wait_for(verify::run(args, output)),
+        LabCommand::Probe(args) => return block_on(probe::run(args)).map(|()| ExitCode::SUCCESS),
+        LabCommand::Write(args) => return block_on(write::run(args)).map(|()| ExitCode::SUCCESS),
+        LabCommand::Verify(args) => return block_on(verify::run(args, output)),
         _ => require_root()?,
     }
     match command {
@@ -65,7 +65,7 @@ fn up(args: &LabUpArgs, output: Output) -> Result<(), Failure> {
     line(&cluster::how_to_use(&lab))
 }
 
-/// Namespaces need root; said before anything is touched.
+/// Namespaces need root. Checked before anything is changed.
 fn require_root() -> Result<(), Failure> {
     // The owner of a process's directory is its effective user.
     let root = std::fs::metadata("/proc/self").is_ok_and(|process| process.uid() == 0);

@@ -1,6 +1,6 @@
 //! `khactl lab probe`: a fresh TCP connection every few milliseconds.
 //!
-//! A try does not wait for those before it, so the first one after an outage is seen at once.
+//! Attempts run concurrently, so the end of an outage is detected immediately.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::cli::LabProbeArgs;
 use crate::failure::{Failure, chain};
 use crate::output::line;
 
-/// Longer than any healthy connect on a switch; bounds how many tries are open at once.
+/// Longer than any healthy connect on a switch. Also bounds the number of concurrent attempts.
 const TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) async fn run(args: &LabProbeArgs) -> Result<(), Failure> {
@@ -32,7 +32,7 @@ pub(super) async fn run(args: &LabProbeArgs) -> Result<(), Failure> {
             () = &mut closed => break,
         }
     }
-    // What was begun is told too: each ends within the timeout.
+    // Report the pending attempts too. Each finishes within the timeout.
     while let Some(sample) = tries.join_next().await {
         show(sample)?;
     }
@@ -42,7 +42,7 @@ pub(super) async fn run(args: &LabProbeArgs) -> Result<(), Failure> {
 fn show(sample: Result<Sample, tokio::task::JoinError>) -> Result<(), Failure> {
     match sample {
         Ok(sample) => line(&json(&sample)),
-        // A try neither panics nor is it cancelled.
+        // An attempt never panics and is never cancelled.
         Err(_) => Ok(()),
     }
 }
@@ -51,7 +51,7 @@ async fn try_once(target: SocketAddr) -> Sample {
     let at_us = now_us();
     let error = match tokio::time::timeout(TIMEOUT, TcpStream::connect(target)).await {
         Ok(Ok(stream)) => {
-            // Closed by a reset: no port of the client stays in TIME_WAIT.
+            // Close with a reset, so that no client port stays in TIME_WAIT.
             let _ = stream.set_zero_linger();
             String::new()
         }

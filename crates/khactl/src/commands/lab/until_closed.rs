@@ -1,4 +1,4 @@
-//! The end of a measurement: its standard input closes.
+//! A measurement runs until its standard input is closed.
 
 use tokio::io::AsyncReadExt;
 

@@ -15,13 +15,13 @@ use crate::cli::LabVerifyArgs;
 use crate::failure::{Exit, Failure, chain};
 use crate::output::Output;
 
-/// A list of a long test's ConfigMaps on a busy machine.
+/// Enough to list the ConfigMaps of a long test on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The API may still be on its way back.
+/// The API may still be recovering.
 const WAIT: Duration = Duration::from_mins(1);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// What was acknowledged, and what of it is not there.
+/// The number of acknowledged writes, and those that are missing.
 #[derive(Debug, Serialize)]
 struct Verdict {
     acknowledged: usize,

@@ -7,10 +7,10 @@ use khactl_lab::measure::{micros, now_us};
 
 use crate::failure::Failure;
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// For whoever watches; results alone go to stdout.
-pub(super) fn say(text: &str) -> Result<(), Failure> {
+/// Prints to stderr, because stdout is reserved for results.
+pub(super) fn print_progress(text: &str) -> Result<(), Failure> {
     use std::io::Write as _;
     writeln!(std::io::stderr(), "{text}").map_err(|error| Failure::unwritten(&error))
 }
@@ -18,11 +18,11 @@ pub(super) fn say(text: &str) -> Result<(), Failure> {
 pub(super) fn wait<T>(
     what: &str,
     within: Duration,
-    mut look: impl FnMut() -> Option<T>,
+    mut poll: impl FnMut() -> Option<T>,
 ) -> Result<T, Failure> {
     let deadline_us = now_us() + micros(within);
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return Ok(found);
         }
         if now_us() >= deadline_us {
@@ -34,6 +34,6 @@ pub(super) fn wait<T>(
             )
             .not_ready());
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }

@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::failed;
 use super::kubectl::{await_rollout, kubectl};
-use super::wait::{say, wait};
+use super::wait::{print_progress, wait};
 use crate::failure::Failure;
 
 const DEPLOYMENT: &str = "deployment/web";
@@ -41,7 +41,7 @@ impl<'a> Workload<'a> {
         let Some(worker) = lab.workers().first() else {
             return Ok(None);
         };
-        say(&format!("deploying web with {REPLICAS_BEFORE} replicas"))?;
+        print_progress(&format!("deploying web with {REPLICAS_BEFORE} replicas"))?;
         let pod = serde_json::json!({"spec": {"template": {"spec": {
             "terminationGracePeriodSeconds": 1,
             "containers": [{
@@ -82,13 +82,13 @@ impl<'a> Workload<'a> {
 
     /// Adds replicas and waits until they are ready.
     pub(super) fn scale(self, host_down: &str) -> Result<Scaling, Failure> {
-        say(&format!(
+        print_progress(&format!(
             "scaling web to {REPLICAS_AFTER} replicas while {host_down} is down"
         ))?;
         let began_us = now_us();
         scale_to(self.lab, REPLICAS_AFTER)?;
         let ended_us = now_us();
-        say(&kubectl(self.lab, &["get", "pods", "-o", "wide"])?)?;
+        print_progress(&kubectl(self.lab, &["get", "pods", "-o", "wide"])?)?;
         let samples = self.probe.stop().map_err(failed("measure"))?;
         Ok(Scaling {
             host_down: host_down.to_owned(),

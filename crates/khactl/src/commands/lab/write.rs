@@ -15,7 +15,7 @@ use crate::failure::Failure;
 use crate::output::line;
 
 pub(super) const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// What the ConfigMaps of all writers have.
+/// The label on the ConfigMaps of all writers.
 pub(super) const LABEL: &str = "khactl-lab-write";
 /// Short, so that a call that hangs on a dead host does not look like an outage of its length.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ pub(super) async fn run(args: &LabWriteArgs) -> Result<(), Failure> {
     let mut tick = tokio::time::interval(Duration::from_millis(args.every_ms.max(1)));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut closed = std::pin::pin!(until_closed());
-    // Names of two runs never meet, so that every create is one of this run.
+    // A unique prefix per run, so that names never collide with those of another run.
     let run = format!("{}-{:x}", args.prefix, now_us());
     let mut number: u64 = 0;
     loop {

@@ -1,4 +1,4 @@
-//! The status as people read it: what the cluster is, then what is wrong with it.
+//! Renders the status as text: first the cluster's state, then its problems.
 
 use std::time::Duration;
 
@@ -11,8 +11,7 @@ use crate::failure::code_suffix;
 use crate::output::table;
 use crate::timespan;
 
-/// A certificate that ends within this is shown: renewal at two thirds of a year should have
-/// come long before.
+/// A certificate that expires within this time is shown. It should have been renewed long before, after two thirds of its year.
 const CERTIFICATE_SOON: Duration = Duration::from_hours(24 * 30);
 
 pub(super) fn render(status: &ClusterStatus, now: Timestamp) -> String {
@@ -98,7 +97,7 @@ fn waiting(status: &ClusterStatus) -> String {
     }
 }
 
-/// Why hosts do not hold it, where that is more than that another one does.
+/// Why each host does not hold the VIP, unless the only reason is that another host does.
 fn without_vip(status: &ClusterStatus) -> String {
     let holder = status.vip.holder.as_deref().unwrap_or_default();
     let usual = format!("{holder} holds it");
@@ -155,7 +154,7 @@ fn components(status: &ClusterStatus) -> String {
     table(&["HOST", "COMPONENT", "STATE", "PID", "EXITS", ""], rows)
 }
 
-/// The last words of what ends again and again, or waits to be started again.
+/// The last log lines of each component that is in a crash loop or in back-off.
 fn crashes(status: &ClusterStatus) -> String {
     let shown: Vec<_> = status
         .components
@@ -415,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn last_words_of_a_crash_loop_are_shown_and_those_of_one_mishap_are_not() {
+    fn log_lines_are_shown_for_a_crash_loop_but_not_for_a_single_exit() {
         let mut status = example();
         let crash = |ends| CrashFact {
             how: "exit code 1".into(),

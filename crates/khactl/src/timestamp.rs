@@ -1,11 +1,10 @@
-//! The time of day, as people write and read it. Nothing here decides by it.
+//! Parses and formats wall-clock times. No decision depends on them.
 
 use jiff::Timestamp;
 use khactl_sys::clock;
 
-/// Now.
 pub(crate) fn now() -> Timestamp {
-    // A clock past the year 9999: the last moment that there is a name for is the closest answer.
+    // Saturate if the clock is past the year 9999.
     Timestamp::try_from(clock::wall()).unwrap_or(Timestamp::MAX)
 }
 

@@ -1,5 +1,4 @@
-//! How a person calls this very program, so that a command that is shown to them can be run as it is
-//! printed. It only looks: nothing is installed or linked.
+//! Determines how to invoke this binary, so that a suggested command can be run as printed. Nothing is installed or linked.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -8,19 +7,19 @@ use std::path::Path;
 
 const NAME: &str = "khactl";
 
-/// `khactl` if that is what a shell finds by this name, else this program's path.
-pub(super) fn called() -> String {
+/// `khactl` if `PATH` resolves that name to this binary, or else this binary's path.
+pub(super) fn invocation() -> String {
     let path = std::env::var_os("PATH").unwrap_or_default();
     match std::env::current_exe() {
-        Ok(this) => called_as(&this, &path),
+        Ok(this) => invocation_for(&this, &path),
         Err(_) => NAME.to_owned(),
     }
 }
 
-fn called_as(this: &Path, path: &OsStr) -> String {
+fn invocation_for(this: &Path, path: &OsStr) -> String {
     let found = std::env::split_paths(path)
         .map(|directory| directory.join(NAME))
-        .find(|found| is_program(found));
+        .find(|found| is_executable(found));
     let is_this = found.is_some_and(|found| match (found.canonicalize(), this.canonicalize()) {
         (Ok(found), Ok(this)) => found == this,
         _ => false,
@@ -32,11 +31,11 @@ fn called_as(this: &Path, path: &OsStr) -> String {
     }
 }
 
-fn is_program(path: &Path) -> bool {
+fn is_executable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0)
 }
 
-/// As one word of a shell.
+/// Quotes the text as one shell word.
 fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/._-+".contains(c);
     if word.chars().all(plain) {
@@ -50,7 +49,7 @@ fn quoted(word: &str) -> String {
 mod tests {
     use super::*;
 
-    fn program(directory: &Path, mode: u32) -> std::path::PathBuf {
+    fn binary(directory: &Path, mode: u32) -> std::path::PathBuf {
         fs::create_dir_all(directory).unwrap();
         let path = directory.join(NAME);
         fs::write(&path, "").unwrap();
@@ -59,25 +58,25 @@ mod tests {
     }
 
     #[test]
-    fn this_program_is_called_by_its_name_only_where_the_name_finds_it() {
+    fn the_bare_name_is_used_only_if_path_resolves_it_to_this_binary() {
         let dir = tempfile::tempdir().unwrap();
         let directory = |name: &str| dir.path().join(name);
-        let this = program(&directory("this"), 0o755);
-        program(&directory("other"), 0o755);
-        program(&directory("data"), 0o644);
+        let this = binary(&directory("this"), 0o755);
+        binary(&directory("other"), 0o755);
+        binary(&directory("data"), 0o644);
         fs::create_dir(directory("linked")).unwrap();
         std::os::unix::fs::symlink(&this, directory("linked").join(NAME)).unwrap();
-        let called_with = |directories: &[&str]| {
+        let with_path = |directories: &[&str]| {
             let path =
                 std::env::join_paths(directories.iter().map(|name| directory(name))).unwrap();
-            called_as(&this, &path)
+            invocation_for(&this, &path)
         };
         let full = this.to_str().unwrap();
-        assert_eq!(called_with(&[]), full);
-        assert_eq!(called_with(&["empty", "this", "other"]), NAME);
-        assert_eq!(called_with(&["data", "linked", "other"]), NAME);
-        assert_eq!(called_with(&["other", "this"]), full);
-        assert_eq!(called_with(&["data"]), full);
+        assert_eq!(with_path(&[]), full);
+        assert_eq!(with_path(&["empty", "this", "other"]), NAME);
+        assert_eq!(with_path(&["data", "linked", "other"]), NAME);
+        assert_eq!(with_path(&["other", "this"]), full);
+        assert_eq!(with_path(&["data"]), full);
     }
 
     #[test]
