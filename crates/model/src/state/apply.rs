@@ -1,7 +1,6 @@
 //! Applies one entry to the state, or refuses it and changes nothing but the audit trail.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
 use super::{
     AuditEntry, Cluster, ClusterState, EtcdMember, EtcdStage, Host, LeaseMembership, Operation,
@@ -514,11 +513,6 @@ impl ClusterState {
         self.specs
             .retain(|spec| spec.revision >= kept_from || run_with.contains(&spec.revision));
         Ok(revision)
-    }
-
-    /// Whether an address is a host's own.
-    pub fn is_host_address(&self, address: IpAddr) -> bool {
-        self.hosts.values().any(|h| h.address == address)
     }
 }
 
