@@ -5,15 +5,18 @@
 
 mod apply;
 mod arguments;
+mod audit;
 mod backup;
 mod features;
 mod host;
 mod journal;
 mod keys;
 mod manifests;
+mod membership;
 mod operation;
 mod reconfigure;
 mod recovery;
+mod refused;
 mod removal;
 mod repair;
 mod token;
@@ -30,8 +33,8 @@ use crate::manifests::Manifests;
 use crate::spec::{ClusterSpec, ValidSpec};
 
 pub use crate::command::{SealedAuthority, SealedSecret};
-pub use apply::{AUDIT_MAX, HOSTS_MAX, REMOVED_MAX, Refused, TOKENS_MAX};
 pub use arguments::{Arguments, HostArguments, RolledBack};
+pub use audit::{AUDIT_MAX, AuditEntry};
 pub use backup::{
     BackupRecord, Backups, DrillRecord, DrillResult, GENERATION, Origin, PENDING_READ_KEYS,
     READ_KEYS, STOP,
@@ -39,10 +42,12 @@ pub use backup::{
 pub use host::{EtcdMember, EtcdStage, Host, Role};
 pub use journal::{DRAIN, RESTART};
 pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};
+pub use membership::HOSTS_MAX;
 pub use operation::{Operation, OperationState, Step};
-pub use removal::{ABORTED, IRREVOCABLE, Removal, RemovedHost};
+pub use refused::Refused;
+pub use removal::{ABORTED, IRREVOCABLE, REMOVED_MAX, Removal, RemovedHost};
 pub use repair::{CAUSE, COMPACT, DEFRAGMENT, EVICT, OUTVOTED, PART, Part, SET_ASIDE};
-pub use token::{Token, TokenFault};
+pub use token::{TOKENS_MAX, Token, TokenFault};
 pub use upgrade::{Release, Stage, Upgrade, Upgrades, minor_of};
 pub use users::{User, UserRole};
 
@@ -128,18 +133,6 @@ pub struct LeaseMembership {
     pub epoch: u64,
     /// Host ids.
     pub members: Vec<u64>,
-}
-
-/// One entry of the audit trail.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuditEntry {
-    /// When, in milliseconds since the Unix epoch.
-    pub at_ms: i64,
-    pub actor: String,
-    /// A description without secrets.
-    pub action: String,
-    /// `ok` or the refusal's code.
-    pub outcome: String,
 }
 
 impl ClusterState {

@@ -1,6 +1,6 @@
-//! The journal's rules from feature level 1 on: operations with parameters, turns, pausing, and journaled rollouts.
+//! Starts and advances the journal's operations. Feature level 1 adds parameters, turns, pausing, and journaled rollouts.
 //!
-//! Nothing here has an effect at level 0, so that earlier entries replay as they did in khactl 0.1.0.
+//! Those additions have no effect at level 0, so that earlier entries replay as they did in khactl 0.1.0.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,8 @@ use super::{ClusterState, Operation, OperationState, Part, Refused, SET_ASIDE};
 use crate::command::{Advance, Entry, OperationKind, StepState};
 use crate::component::ComponentName;
 
+/// Operations kept in the journal.
+const OPERATIONS_MAX: usize = 200;
 /// The step of a host's turn in which balancers stop sending it new connections.
 pub const DRAIN: &str = "drain";
 /// The step of a host's turn in which its components restart and prove healthy.
@@ -81,11 +83,49 @@ impl ClusterState {
     }
 
     /// The oldest operation that may be evicted from a full journal.
-    pub(super) fn evictable(&self) -> Option<u64> {
+    fn evictable(&self) -> Option<u64> {
         let mut oldest_first = self.operations.iter();
         let found = oldest_first
             .find(|(_, known)| self.feature_level == 0 || known.state != OperationState::Running);
         found.map(|(id, _)| *id)
+    }
+
+    /// Returns the operation's id. Concurrent or repeated requests get the operation that is already running.
+    pub(super) fn start_operation(
+        &mut self,
+        entry: &Entry,
+        kind: OperationKind,
+        host_name: &str,
+    ) -> u64 {
+        if let Some((id, known)) = self.operation_of(kind, host_name)
+            && known.state == OperationState::Running
+        {
+            return id;
+        }
+        let id = self.next_operation_id.max(1);
+        self.next_operation_id = id + 1;
+        while self.operations.len() >= OPERATIONS_MAX
+            && let Some(oldest) = self.evictable()
+        {
+            self.operations.remove(&oldest);
+        }
+        self.operations.insert(
+            id,
+            Operation {
+                kind,
+                host_name: host_name.to_owned(),
+                actor: entry.actor.clone(),
+                started_at_ms: entry.at_ms,
+                steps: Vec::new(),
+                state: OperationState::Running,
+                params: BTreeMap::new(),
+                cursor: None,
+                paused: false,
+                note: String::new(),
+                components: Vec::new(),
+            },
+        );
+        id
     }
 
     /// Only one operation of a kind runs at a time. Repeating the same request returns its id.

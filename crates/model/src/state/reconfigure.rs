@@ -1,12 +1,46 @@
-//! The entries that change the files of the spec, and a host's address.
+//! The entries that change the spec, its files, and a host's address.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::{ClusterState, Refused};
+use super::{ClusterState, Refused, SpecRevision};
 use crate::command::{ChangeFiles, Entry};
 use crate::spec::FILE_SECRET;
 
+/// Spec revisions kept for inspection and rollback.
+const REVISIONS_MAX: u64 = 50;
+
 impl ClusterState {
+    pub(super) fn set_spec(
+        &mut self,
+        entry: &Entry,
+        based_on: u64,
+        yaml: &str,
+    ) -> Result<u64, Refused> {
+        let present = self.specs.last().map_or(0, |spec| spec.revision);
+        if based_on != present {
+            return Err(Refused::new(
+                "KHA2302",
+                format!(
+                    "revision {present} is active, but the change is based on revision {based_on}"
+                ),
+                "the spec was changed concurrently; `khactl config diff -f` shows what is left to change",
+            ));
+        }
+        let revision = present + 1;
+        self.specs.push(SpecRevision {
+            revision,
+            yaml: yaml.to_owned(),
+            actor: entry.actor.clone(),
+            at_ms: entry.at_ms,
+        });
+        let kept_from = (revision + 1).saturating_sub(REVISIONS_MAX);
+        let run_with: BTreeSet<u64> = self.arguments.revisions().collect();
+        self.specs
+            .retain(|spec| spec.revision >= kept_from || run_with.contains(&spec.revision));
+        Ok(revision)
+    }
+
     /// The spec and the content of its files change in one entry, so no host sees a digest without its content.
     pub(super) fn change_files(
         &mut self,

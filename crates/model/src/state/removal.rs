@@ -2,9 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Host, OperationState, REMOVED_MAX, Refused};
+use super::{ClusterState, Host, OperationState, Refused};
 use crate::command::{Entry, OperationKind, StepState};
 
+/// Removed hosts that are remembered in order to reject their certificates. A certificate is valid for a year, so this covers nearly
+/// three removals a day.
+pub const REMOVED_MAX: usize = 1_000;
 /// The step after which a removal cannot be aborted: the host loses its etcd member's data and its Raft vote.
 pub const IRREVOCABLE: &str = "irrevocable";
 /// The last step of an aborted operation.

@@ -2,7 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Role;
+use super::{ClusterState, Refused, Role};
+use crate::command::AddToken;
+
+/// Tokens that may exist at once; expired ones are dropped first.
+pub const TOKENS_MAX: usize = 200;
 
 /// A join token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,5 +57,54 @@ impl Token {
         } else {
             Ok(())
         }
+    }
+}
+
+impl ClusterState {
+    pub(super) fn add_token(&mut self, add: &AddToken, now_ms: i64) -> Result<u64, Refused> {
+        self.tokens.retain(|_, t| t.expires_at_ms > now_ms);
+        if self.tokens.len() >= TOKENS_MAX {
+            self.tokens.retain(|_, t| !t.revoked);
+        }
+        if self.tokens.len() >= TOKENS_MAX {
+            return Err(Refused::new(
+                "KHA2017",
+                format!("there are {TOKENS_MAX} tokens, which is the limit"),
+                "revoke some, or wait until they expire",
+            ));
+        }
+        if self.tokens.contains_key(&add.id) {
+            return Err(Refused::new(
+                "KHA2018",
+                format!("token {} already exists", add.id),
+                "run the command again",
+            ));
+        }
+        self.tokens.insert(
+            add.id.clone(),
+            Token {
+                id: add.id.clone(),
+                secret_hash: add.secret_hash.clone(),
+                role: add.role,
+                host_name: add.host_name.clone(),
+                expires_at_ms: add.expires_at_ms,
+                uses_left: add.uses,
+                revoked: false,
+                used_by: Vec::new(),
+            },
+        );
+        Ok(0)
+    }
+
+    pub(super) fn drop_token(&mut self, id: &str) -> Result<u64, Refused> {
+        let token = self.tokens.get_mut(id).ok_or_else(|| {
+            Refused::new(
+                "KHA2010",
+                format!("token {id} is not known"),
+                "`khactl token list` lists the tokens",
+            )
+        })?;
+        token.revoked = true;
+        Ok(0)
     }
 }
