@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::component::ComponentName;
 use crate::etcd::{Defragmented, EtcdHealth};
+use crate::restart::RestartId;
 
 /// The local state that a host's plan is computed from. Times are milliseconds of CLOCK_BOOTTIME.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -339,7 +340,7 @@ pub struct HostReport {
     pub feature_level: u32,
     /// The restart requests that the host had received when it made this report: [`crate::state::Host::restarts`].
     #[serde(default)]
-    pub restarts: BTreeMap<ComponentName, u64>,
+    pub restarts: BTreeMap<ComponentName, RestartId>,
     /// The components that still run with earlier arguments or keys, and restart in the host's next turn. Empty from older agents.
     #[serde(default)]
     pub outdated: Vec<ComponentName>,

@@ -12,6 +12,7 @@ pub mod manifests;
 pub mod metrics;
 pub mod preflight;
 pub mod rehearsal;
+pub mod restart;
 pub mod spec;
 pub mod state;
 pub mod status;

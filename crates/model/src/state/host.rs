@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use super::Removal;
 use crate::component::ComponentName;
+use crate::restart::RestartId;
 
 /// What a host does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,7 +123,7 @@ pub struct Host {
     pub removal: Option<Removal>,
     /// For each component, the last request to restart it: see [`Host::restarted_by`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub restarts: BTreeMap<ComponentName, u64>,
+    pub restarts: BTreeMap<ComponentName, RestartId>,
 }
 
 impl Host {
@@ -134,7 +135,7 @@ impl Host {
 
     /// The id of the last operation that requested a restart of the component on this host.
     pub fn restarted_by(&self, component: ComponentName) -> Option<u64> {
-        Some(self.restarts.get(&component)? & u64::from(u32::MAX))
+        Some(self.restarts.get(&component)?.operation())
     }
 
     /// The components that it runs from a bundle.

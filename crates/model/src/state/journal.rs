@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use super::{ClusterState, Operation, OperationState, Part, Refused, SET_ASIDE};
 use crate::command::{Advance, Entry, OperationKind, StepState};
 use crate::component::ComponentName;
+use crate::restart::RestartId;
 
 /// Operations kept in the journal.
 const OPERATIONS_MAX: usize = 200;
@@ -200,7 +201,7 @@ impl ClusterState {
             host.restarts.extend(
                 restarted
                     .iter()
-                    .map(|component| (*component, step << 32 | id)),
+                    .map(|component| (*component, RestartId::new(id, step))),
             );
             if kind == OperationKind::Upgrade {
                 let host_id = host.id;
