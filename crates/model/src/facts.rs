@@ -308,10 +308,10 @@ pub struct HostReport {
     pub components: Vec<ComponentReport>,
     pub vip: Option<VipFact>,
     /// What is wrong on the host apart from its components.
-    pub problems: Vec<crate::status::Problem>,
+    pub problems: Vec<Problem>,
     /// Notes about the host that are not faults.
     #[serde(default)]
-    pub advisories: Vec<crate::status::Problem>,
+    pub advisories: Vec<Problem>,
     /// [`Facts::etcd_generation`]
     #[serde(default)]
     pub etcd_generation: u64,
@@ -423,4 +423,17 @@ pub enum ComponentState {
     BackOff,
     /// This host does not run it.
     Absent,
+}
+
+/// A problem or advisory, as hosts report it and `khactl status` shows it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Problem {
+    /// `KHA…`
+    pub code: String,
+    /// The host it concerns; empty: the cluster.
+    pub host: String,
+    /// What is wrong.
+    pub text: String,
+    /// What to do.
+    pub advice: String,
 }

@@ -39,13 +39,13 @@ pub use backup::{
     BackupRecord, Backups, DrillRecord, DrillResult, GENERATION, Origin, PENDING_READ_KEYS,
     READ_KEYS, STOP,
 };
-pub use host::{EtcdMember, EtcdStage, Host, Role};
+pub use host::{EtcdMember, EtcdStage, Host, Removal, Role};
 pub use journal::{DRAIN, RESTART};
 pub use keys::{DISCARD, DROP, IDENTITY_KEY, Key, Keys, RENEW, SWITCH, TRUST};
 pub use membership::HOSTS_MAX;
-pub use operation::{Operation, OperationState, Step};
+pub use operation::{ABORTED, Operation, OperationState, Step};
 pub use refused::Refused;
-pub use removal::{ABORTED, IRREVOCABLE, REMOVED_MAX, Removal, RemovedHost};
+pub use removal::{IRREVOCABLE, REMOVED_MAX, RemovedHost};
 pub use repair::{CAUSE, COMPACT, DEFRAGMENT, EVICT, OUTVOTED, PART, Part, SET_ASIDE};
 pub use token::{TOKENS_MAX, Token, TokenFault};
 pub use upgrade::{Release, Stage, Upgrade, Upgrades, minor_of};

@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::facts::Problem;
 use crate::facts::{ComponentState, CrashFact, MishapsFact};
 
 /// The cluster as the leader sees it, or as one host sees it while there is no leader.
@@ -240,16 +241,4 @@ pub struct JournalEntry {
     pub id: u64,
     #[serde(flatten)]
     pub operation: crate::state::Operation,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Problem {
-    /// `KHA…`
-    pub code: String,
-    /// The host it concerns; empty: the cluster.
-    pub host: String,
-    /// What is wrong.
-    pub text: String,
-    /// What to do.
-    pub advice: String,
 }

@@ -13,6 +13,15 @@ pub struct AddressPrefix {
     prefix: u8,
 }
 
+/// The networks from which a VIP without a prefix gets one.
+#[derive(Debug, Clone, Default)]
+pub struct KnownNetworks {
+    /// The VIPs of the active spec. They take precedence over the host's networks.
+    pub active: Vec<AddressPrefix>,
+    /// The addresses of the host's interfaces. Loopback, /32 and /128 addresses are ignored.
+    pub host: Vec<AddressPrefix>,
+}
+
 /// The input is not a valid address with a prefix length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not an address with a prefix length of 0 to 32 (IPv4) or 0 to 128 (IPv6)")]

@@ -4,12 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::ClusterSpec;
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::problem::Code;
 use super::scalars;
 use super::schedule::Schedule;
-use crate::state::ClusterState;
 
 const TARGETS_MAX: usize = 8;
 const RECIPIENTS_MAX: usize = 16;
@@ -145,23 +143,17 @@ impl TargetSpec {
         }
     }
 
+    pub(crate) fn same_location(&self, other: &Self) -> bool {
+        let endpoint = |target: &Self| match target {
+            Self::S3(spec) => spec.endpoint.clone(),
+            Self::Directory(_) => None,
+        };
+        self.location() == other.location() && endpoint(self) == endpoint(other)
+    }
+
     /// Whether it is one directory that all hosts are expected to see.
     pub fn is_share(&self) -> bool {
         matches!(self, Self::Directory(spec) if !spec.all_hosts)
-    }
-
-    /// Whether the spec had this share, under any name, when the last full backup was taken. If so, the cluster's directory must
-    /// exist in it. This is false for a new target, and after a restore on a clean host until its first backup.
-    pub fn is_established_share(&self, state: &ClusterState) -> bool {
-        let Some(last) = &state.backups.last_full else {
-            return false;
-        };
-        let mut revisions = state.specs.iter();
-        let active = revisions.rfind(|revision| revision.at_ms <= last.created_at_ms);
-        let spec = active.and_then(|revision| ClusterSpec::parse_in_force(&revision.yaml).ok());
-        let backup = spec.as_ref().and_then(|spec| spec.backup.as_ref());
-        let mut targets = backup.iter().flat_map(|backup| backup.targets.values());
-        self.is_share() && targets.any(|other| other.is_share() && same_location(self, other))
     }
 }
 
@@ -249,21 +241,13 @@ fn targets(r: &mut Reader, backup: &Fields<'_>) -> BTreeMap<String, TargetSpec> 
         let Some(found) = target(r, &path, &fields) else {
             continue;
         };
-        if let Some((other, _)) = read.iter().find(|(_, other)| same_location(other, &found)) {
+        if let Some((other, _)) = read.iter().find(|(_, other)| other.same_location(&found)) {
             let message = format!("it has the same location as target {other}");
             r.problem(&path, Code::Duplicate, message, "Keep one of the two.");
         }
         read.insert(name, found);
     }
     read
-}
-
-fn same_location(one: &TargetSpec, other: &TargetSpec) -> bool {
-    let endpoint = |target: &TargetSpec| match target {
-        TargetSpec::S3(spec) => spec.endpoint.clone(),
-        TargetSpec::Directory(_) => None,
-    };
-    one.location() == other.location() && endpoint(one) == endpoint(other)
 }
 
 fn target(r: &mut Reader, path: &str, fields: &Fields<'_>) -> Option<TargetSpec> {

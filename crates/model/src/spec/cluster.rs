@@ -9,7 +9,7 @@ use serde::{Serialize, Serializer};
 
 use super::{
     AddonsSpec, AddressPrefix, BalancerLimits, Cidrs, Endpoint, EtcdProfile, ExtraArgs, FileSpec,
-    LeaderElection, Probes,
+    HealthScheme, LeaderElection, Probes,
 };
 use crate::component::ComponentName;
 
@@ -232,28 +232,6 @@ pub struct HealthSpec {
     /// Consecutive failed checks that mark an API server unhealthy.
     #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 20)))]
     pub fall: u8,
-}
-
-/// `spec.balancer.health.scheme`
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
-#[serde(rename_all = "lowercase")]
-#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
-pub enum HealthScheme {
-    /// TLS.
-    #[default]
-    Https,
-    /// Plain text.
-    Http,
-}
-
-impl HealthScheme {
-    /// The name in the spec.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Https => "https",
-            Self::Http => "http",
-        }
-    }
 }
 
 /// `spec.raft`

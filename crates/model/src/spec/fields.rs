@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::address_prefix::KnownNetworks;
 use super::position::Positions;
 use super::problem::{Code, Problem};
 use super::tree::{Node, Value};
-use super::vip_address::KnownNetworks;
 
 /// A message that begins like this has its own subject, and is shown without the value.
 const UNQUOTED: &str = "the value ";

@@ -49,13 +49,13 @@ mod tests;
 mod workload_tests;
 
 pub use addons::{AddonsSpec, CorednsSpec, IMAGE_REPOSITORY, KubeProxySpec, KubeletSpec};
-pub use address_prefix::{AddressPrefix, NotAnAddressPrefix};
+pub use address_prefix::{AddressPrefix, KnownNetworks, NotAnAddressPrefix};
 pub use backup::{BackupSpec, DirectorySpec, RetentionSpec, S3Spec, TargetSpec};
 pub use cidrs::Cidrs;
 pub use cluster::{
     API_PORT, API_VERSION, ApiServerSpec, BalanceMethod, BalancerSpec, ClusterSpec, ComponentSpec,
-    ControlPlaneSpec, ExternalSpec, HealthScheme, HealthSpec, Interface, KIND, KubernetesVersion,
-    Mode, NetworkSpec, Profile, RaftSpec, VipSpec,
+    ControlPlaneSpec, ExternalSpec, HealthSpec, Interface, KIND, KubernetesVersion, Mode,
+    NetworkSpec, Profile, RaftSpec, VipSpec,
 };
 pub use endpoint::Endpoint;
 pub use etcd_profile::EtcdProfile;
@@ -66,7 +66,7 @@ pub use leader_election::{LeaderElection, duration_text};
 pub use limits::BalancerLimits;
 pub use monitoring::{AlertsSpec, MetricsSpec};
 pub use position::Position;
-pub use probes::{Exec, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
+pub use probes::{Exec, HealthScheme, HttpGet, ProbeAction, ProbeSpec, Probes, TcpSocket};
 pub use problem::{Code, Problem, SpecProblems};
 pub use repair::RepairSpec;
 pub use schedule::Schedule;
@@ -75,4 +75,3 @@ pub use schema::json_schema;
 pub use security::{KeyType, RECOMMENDED_SECURITY, SecuritySpec};
 pub use valid::ValidSpec;
 pub use validation::unusable_vip_address;
-pub use vip_address::KnownNetworks;

@@ -3,7 +3,6 @@
 
 use serde::{Serialize, Serializer};
 
-use super::HealthScheme;
 use crate::component::ComponentName;
 
 /// Period and timeout of a readiness probe. Each probe costs the component a TLS handshake, and the balancers run their own checks.
@@ -82,6 +81,28 @@ pub struct HttpGet {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "schema", schemars(range(min = 1, max = 65_535)))]
     pub port: Option<u16>,
+}
+
+/// `spec.balancer.health.scheme`
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
+#[serde(rename_all = "lowercase")]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
+pub enum HealthScheme {
+    /// TLS.
+    #[default]
+    Https,
+    /// Plain text.
+    Http,
+}
+
+impl HealthScheme {
+    /// The name in the spec.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Https => "https",
+            Self::Http => "http",
+        }
+    }
 }
 
 /// `tcpSocket`

@@ -12,8 +12,9 @@ use super::probe_reading;
 use super::problem::Code;
 use super::scalars;
 use super::tree::{Node, Tree};
-use super::vip_address::{self, KnownNetworks};
-use super::{AddressPrefix, addons, cidrs, endpoint, extra_args, files};
+use super::{
+    AddressPrefix, KnownNetworks, addons, cidrs, endpoint, extra_args, files, vip_address,
+};
 use crate::component::ComponentName;
 use crate::leader_lease;
 

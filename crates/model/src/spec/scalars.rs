@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use super::AddressPrefix;
-use super::cluster::{BalanceMethod, HealthScheme, Interface, KubernetesVersion, Mode, Profile};
+use super::cluster::{BalanceMethod, Interface, KubernetesVersion, Mode, Profile};
 use super::fields::{Refusal, Scalar};
+use super::{AddressPrefix, HealthScheme};
 
 /// Longest DNS label (RFC 1035, 2.3.4).
 const LABEL_BYTES_MAX: usize = 63;

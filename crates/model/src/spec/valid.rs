@@ -6,13 +6,13 @@ use std::ops::Deref;
 
 use serde::{Serialize, Serializer};
 
+use super::address_prefix::KnownNetworks;
 use super::cluster::{
     API_VERSION, BalancerSpec, ClusterSpec, ControlPlaneSpec, KIND, Mode, NetworkSpec, RaftSpec,
     VipSpec,
 };
 use super::position::Positions;
 use super::problem::{Code, SpecProblems};
-use super::vip_address::KnownNetworks;
 use super::{AddonsSpec, Endpoint, FileSpec, reading, validation};
 
 /// A spec that passes all checks that need only the file. Created by [`ClusterSpec::parse`], or by [`ClusterSpec::parse_in_force`] from

@@ -2,10 +2,10 @@
 
 use std::net::IpAddr;
 
-use super::cluster::{API_PORT, ClusterSpec, HealthScheme, Mode};
+use super::cluster::{API_PORT, ClusterSpec, Mode};
 use super::fields::Reader;
 use super::problem::Code;
-use super::{AddressPrefix, Interface};
+use super::{AddressPrefix, HealthScheme, Interface};
 
 /// Ports reserved for the agent, etcd and the other components.
 const RESERVED_PORTS: [(u16, &str); 8] = [

@@ -3,18 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::AddressPrefix;
 use super::fields::{Fields, Reader, Refusal, Scalar};
 use super::host_check::holds;
-
-/// The networks from which a VIP without a prefix gets one.
-#[derive(Debug, Clone, Default)]
-pub struct KnownNetworks {
-    /// The VIPs of the active spec. They take precedence over the host's networks.
-    pub active: Vec<AddressPrefix>,
-    /// The addresses of the host's interfaces. Loopback, /32 and /128 addresses are ignored.
-    pub host: Vec<AddressPrefix>,
-}
+use super::{AddressPrefix, KnownNetworks};
 
 impl KnownNetworks {
     /// The prefix lengths that the address could have.

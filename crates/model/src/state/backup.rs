@@ -8,6 +8,7 @@ use super::{
     ClusterState, EtcdMember, EtcdStage, Operation, OperationState, Refused, SealedSecret,
 };
 use crate::command::{AddToken, OperationKind, RestoreStep};
+use crate::spec::{ClusterSpec, TargetSpec};
 
 /// The parameter of a restore that names the [`EtcdMember::generation`] of its data.
 pub const GENERATION: &str = "generation";
@@ -97,6 +98,22 @@ pub struct Origin {
 impl Backups {
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
+    }
+}
+
+impl TargetSpec {
+    /// Whether the spec had this share, under any name, when the last full backup was taken. If so, the cluster's directory must
+    /// exist in it. This is false for a new target, and after a restore on a clean host until its first backup.
+    pub fn is_established_share(&self, state: &ClusterState) -> bool {
+        let Some(last) = &state.backups.last_full else {
+            return false;
+        };
+        let mut revisions = state.specs.iter();
+        let active = revisions.rfind(|revision| revision.at_ms <= last.created_at_ms);
+        let spec = active.and_then(|revision| ClusterSpec::parse_in_force(&revision.yaml).ok());
+        let backup = spec.as_ref().and_then(|spec| spec.backup.as_ref());
+        let mut targets = backup.iter().flat_map(|backup| backup.targets.values());
+        self.is_share() && targets.any(|other| other.is_share() && self.same_location(other))
     }
 }
 

@@ -4,7 +4,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::Removal;
 use crate::component::ComponentName;
 use crate::restart::RestartId;
 
@@ -102,6 +101,15 @@ impl EtcdMember {
 )]
 fn is_zero(number: &u64) -> bool {
     *number == 0
+}
+
+/// A removal in progress, stored in the host's record. The host gets no new memberships or duties.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Removal {
+    /// Its operation in the journal.
+    pub operation: u64,
+    /// The requester has accepted that the removal reduces fault tolerance.
+    pub forced: bool,
 }
 
 /// A host of the cluster.

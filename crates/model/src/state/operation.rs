@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 use crate::command::{COMPONENT, OperationKind, StepState};
 use crate::component::ComponentName;
 
+/// The last step of an aborted operation.
+pub const ABORTED: &str = "aborted";
+
 /// A journaled multi-step change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
@@ -100,7 +103,7 @@ impl Operation {
         self.cursor = None;
         self.next_step("", "", at_ms);
         match failure {
-            Some(why) => self.record(super::ABORTED, StepState::Failed, why, at_ms),
+            Some(why) => self.record(ABORTED, StepState::Failed, why, at_ms),
             None => self.record("done", StepState::Done, "", at_ms),
         }
     }

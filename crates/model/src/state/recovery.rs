@@ -1,7 +1,6 @@
 //! Reduces the cluster to one host after the permanent loss of a majority (docs/lease.md, M4).
 
-use super::removal::ABORTED;
-use super::{ClusterState, EtcdStage, LeaseMembership, OperationState, Refused};
+use super::{ABORTED, ClusterState, EtcdStage, LeaseMembership, OperationState, Refused};
 use crate::command::{Entry, OperationKind, Recover, StepState};
 
 impl ClusterState {

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{ClusterState, Host, OperationState, Refused};
+use super::{ABORTED, ClusterState, Host, OperationState, Refused, Removal};
 use crate::command::{Entry, OperationKind, StepState};
 
 /// Removed hosts that are remembered in order to reject their certificates. A certificate is valid for a year, so this covers nearly
@@ -10,17 +10,6 @@ use crate::command::{Entry, OperationKind, StepState};
 pub const REMOVED_MAX: usize = 1_000;
 /// The step after which a removal cannot be aborted: the host loses its etcd member's data and its Raft vote.
 pub const IRREVOCABLE: &str = "irrevocable";
-/// The last step of an aborted operation.
-pub const ABORTED: &str = "aborted";
-
-/// A removal in progress, stored in the host's record. The host gets no new memberships or duties.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Removal {
-    /// Its operation in the journal.
-    pub operation: u64,
-    /// The requester has accepted that the removal reduces fault tolerance.
-    pub forced: bool,
-}
 
 /// A removed host. Its certificate is still valid, so the other hosts need this record to reject it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
