@@ -3,7 +3,8 @@
 use khactl_model::command::{KeyCommand, UpgradeCommand};
 use khactl_model::state::Release;
 
-use super::{EntryError, field, secret_from, secret_to};
+use super::error::{EntryError, field};
+use super::secrets::{secret_from, secret_to};
 use crate::v1;
 
 pub(super) fn upgrade_to(command: UpgradeCommand) -> v1::ChangeUpgrade {

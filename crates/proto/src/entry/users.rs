@@ -2,7 +2,7 @@
 
 use khactl_model::state::{User, UserRole};
 
-use super::{EntryError, field};
+use super::error::{EntryError, field};
 use crate::v1;
 
 pub(super) fn encode(user: User) -> v1::AddUser {

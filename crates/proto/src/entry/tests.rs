@@ -1,0 +1,193 @@
+use khactl_model::command::{
+    AddToken, AdmitHost, Advance, ChangeFiles, Command, CreateCluster, Entry, OperationKind,
+    Recover, SealedAuthority, SealedSecret, SetEtcdStage, StepState,
+};
+use khactl_model::state::{EtcdStage, Role};
+use prost::Message;
+
+use super::*;
+use crate::v1;
+
+#[test]
+fn every_command_survives_the_log() {
+    let commands = [
+        Command::DropToken {
+            id: "abc123".into(),
+        },
+        Command::SetLease {
+            epoch: 2,
+            members: vec![1, 2],
+        },
+        Command::StartOperation {
+            kind: OperationKind::Join,
+            host_name: "cp2".into(),
+        },
+        Command::RecordStep {
+            operation: 1,
+            step: "etcd".into(),
+            state: StepState::Finished,
+            text: "ready".into(),
+        },
+        Command::SetSpec {
+            based_on: 1,
+            yaml: "a: b".into(),
+        },
+        Command::ChangeArguments {
+            based_on: 2,
+            yaml: "a: b".into(),
+            why: "it ended".into(),
+        },
+        Command::DrainHost {
+            host_id: 2,
+            revision: 3,
+        },
+        Command::StepArguments {
+            host_id: 2,
+            revision: 3,
+            keep: true,
+        },
+        Command::StartRemoval {
+            host_name: "cp2".into(),
+            forced: true,
+            leaves: true,
+        },
+        Command::AbortRemoval { operation: 3 },
+        Command::FinishRemoval { host_id: 2 },
+        Command::BeginOperation {
+            kind: OperationKind::Restart,
+            host_name: "cp2".into(),
+            params: [("component".into(), "etcd".into())].into(),
+        },
+        Command::AdvanceOperation(Advance {
+            operation: 4,
+            from: 2,
+            step: "drain".into(),
+            cursor: Some(3),
+            components: vec![khactl_model::component::ComponentName::Etcd],
+        }),
+        Command::HaltOperation {
+            operation: 4,
+            step: "confirm-drop".into(),
+            why: "tokens".into(),
+        },
+        Command::Upgrade(khactl_model::command::UpgradeCommand::Conclude {
+            based_on: 3,
+            yaml: "kind: Cluster".into(),
+        }),
+        Command::Keys(khactl_model::command::KeyCommand::Switch { operation: 4 }),
+        Command::AddUser(khactl_model::state::User {
+            name: "ann".into(),
+            role: khactl_model::state::UserRole::Operator,
+            key_pin: "ab".into(),
+            expires_at_ms: 5,
+        }),
+        Command::RevokeUser { name: "ann".into() },
+        Command::ChangeFiles(ChangeFiles {
+            based_on: 2,
+            yaml: "kind: Cluster".into(),
+            added: vec![SealedSecret {
+                name: "file/a".into(),
+                sealed: vec![3],
+                public_pem: String::new(),
+            }],
+            kept: vec!["file/b".into()],
+        }),
+        Command::MoveHost {
+            host_id: 2,
+            address: [10, 0, 0, 9].into(),
+        },
+        Command::PauseOperation {
+            operation: 4,
+            paused: true,
+        },
+        Command::RaiseFeatureLevel {
+            level: 1,
+            host_ids: vec![1, 3],
+        },
+        Command::Recover(Recover {
+            host_id: 2,
+            lease_key: SealedSecret {
+                name: "lease-key".into(),
+                sealed: vec![3],
+                public_pem: String::new(),
+            },
+        }),
+        Command::AdmitHost(AdmitHost {
+            token_id: "abc123".into(),
+            host_name: "cp2".into(),
+            address: "10.77.0.12".parse().unwrap(),
+            key_pin: "00".into(),
+        }),
+        Command::AddToken(AddToken {
+            id: "abc123".into(),
+            secret_hash: vec![1, 2],
+            role: Role::Witness,
+            host_name: None,
+            expires_at_ms: 5,
+            uses: 1,
+        }),
+        Command::SetEtcdStage(SetEtcdStage {
+            host_name: "cp2".into(),
+            stage: EtcdStage::Learner,
+            member_id: 7,
+            initial_cluster: "a=b".into(),
+            started: true,
+        }),
+        Command::CreateCluster(CreateCluster {
+            id: "00".into(),
+            name: "prod".into(),
+            spec_yaml: "a: b".into(),
+            host_name: "cp1".into(),
+            address: "10.77.0.11".parse().unwrap(),
+            key_pin: "00".into(),
+            authorities: vec![SealedAuthority {
+                name: "etcd".into(),
+                certificate_pem: "pem".into(),
+                sealed_key: vec![1],
+            }],
+            secrets: vec![SealedSecret {
+                name: "lease-key".into(),
+                sealed: vec![2],
+                public_pem: String::new(),
+            }],
+        }),
+    ];
+    for command in commands {
+        let entry = Entry {
+            actor: "root@cp1".into(),
+            at_ms: 12,
+            command,
+        };
+        assert_eq!(decode(&encode(&entry)).unwrap(), entry);
+    }
+}
+
+#[test]
+fn an_entry_of_a_newer_version_is_refused_with_both_versions() {
+    let bytes = v1::Entry {
+        version: ENTRY_VERSION + 1,
+        ..Default::default()
+    }
+    .encode_to_vec();
+    let error = decode(&bytes).unwrap_err();
+    assert_eq!(error, EntryError::Version { found: 2 });
+    assert!(error.to_string().contains("version 2"));
+}
+
+#[test]
+fn an_entry_without_a_known_command_is_refused() {
+    let bytes = v1::Entry {
+        version: 1,
+        ..Default::default()
+    }
+    .encode_to_vec();
+    assert_eq!(decode(&bytes).unwrap_err(), EntryError::Unknown);
+}
+
+#[test]
+fn garbage_is_refused() {
+    assert!(matches!(
+        decode(&[0xff, 0xff, 0xff]),
+        Err(EntryError::Malformed(_))
+    ));
+}
