@@ -1,5 +1,9 @@
 //! The replicated state, as this crate sees it: opaque, pure, in memory.
 
+use tokio::sync::watch;
+
+use crate::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership};
+
 /// A deterministic state machine that applies committed commands.
 ///
 /// It is pure: the same commands in the same order give the same state on every host. It reads no clock, does no IO and never panics.
@@ -27,4 +31,17 @@ pub trait Machine: Send + Sync + 'static {
         let _ = bytes;
         Ok(())
     }
+}
+
+/// A type-erased [`crate::Replica`].
+pub(crate) trait DynReplica: Send + Sync + 'static {
+    /// The index applied last; 0 before the first.
+    fn applied(&self) -> watch::Receiver<u64>;
+    /// The last applied entry and the membership at that point.
+    fn position(&self) -> (Option<LogId>, StoredMembership);
+    fn apply(&self, entry: Entry) -> Vec<u8>;
+    fn view(&self) -> Snapshot;
+    fn install(&self, meta: &SnapshotMeta, bytes: &[u8]) -> Result<(), String>;
+    fn check_command(&self, command: &[u8]) -> Result<(), String>;
+    fn check_snapshot(&self, bytes: &[u8]) -> Result<(), String>;
 }

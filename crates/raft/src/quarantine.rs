@@ -12,11 +12,9 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::store::{CURRENT, make_private};
-use crate::{Error, Raft};
+use crate::Error;
+use crate::store::{CURRENT, REJOINING, ROLLED_BACK, make_private};
 
-pub(crate) const ROLLED_BACK: &str = "rolled-back";
-pub(crate) const REJOINING: &str = "rejoining";
 /// The store that was set aside last. It is inside the directory, which may be a mount point.
 const DAMAGED: &str = "damaged";
 const DAMAGED_PARTIAL: &str = "damaged.partial";
@@ -78,34 +76,4 @@ pub fn set_aside(directory: &Path) -> Result<(), Error> {
 pub(crate) fn mark(directory: &Path, name: &str) -> io::Result<()> {
     File::create(directory.join(name))?.sync_all()?;
     File::open(directory)?.sync_all()
-}
-
-impl Raft {
-    /// Whether this member started with a store that [`set_aside`] emptied, and has not caught up yet. Its state machine then replays
-    /// the whole history, and callers must not act on the intermediate states.
-    pub fn is_rejoining(&self) -> bool {
-        *self.inner.member.participation.borrow() == Participation::Rejoining
-    }
-
-    /// Lets a rejoining member take part in elections again. Call it after a linearizable read.
-    pub fn caught_up_again(&self) -> Result<(), Error> {
-        let member = &self.inner.member;
-        let directory = &member.config.data_dir;
-        match fs::remove_file(directory.join(REJOINING)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => File::open(directory).and_then(|directory| directory.sync_all()),
-        }
-        .map_err(|source| Error::Open {
-            path: directory.clone(),
-            source: source.into(),
-        })?;
-        member.participation.send_if_modified(|participation| {
-            let rejoining = *participation == Participation::Rejoining;
-            if rejoining {
-                *participation = Participation::Voting;
-            }
-            rejoining
-        });
-        Ok(())
-    }
 }

@@ -3,7 +3,9 @@
 //! Changes of the group are in [`crate::membership`].
 
 use std::fmt;
+use std::fs::{self, File};
 use std::future::Future;
+use std::io;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -27,11 +29,12 @@ use crate::headroom::Headroom;
 use crate::heartbeats;
 use crate::holdoff::Holdoff;
 use crate::log_store::LogStore;
+use crate::machine::DynReplica;
 use crate::network::Network;
-use crate::quarantine::{Participation, REJOINING};
+use crate::quarantine::Participation;
 use crate::service::Member;
-use crate::state_machine::{DynReplica, Replica, StateMachine};
-use crate::store::Store;
+use crate::state_machine::{Replica, StateMachine};
+use crate::store::{REJOINING, Store};
 use crate::types::{Command, Types};
 use crate::writer::Writer;
 use crate::{Config, Dial, Error, Machine, Peer, Service, Status};
@@ -305,6 +308,34 @@ impl Raft {
             return Some(Duration::ZERO);
         }
         metrics.last_quorum_acked.map(|acked| acked.elapsed())
+    }
+
+    /// Whether this member started with a store that [`crate::set_aside`] emptied, and has not caught up yet. Its state machine then replays
+    /// the whole history, and callers must not act on the intermediate states.
+    pub fn is_rejoining(&self) -> bool {
+        *self.inner.member.participation.borrow() == Participation::Rejoining
+    }
+
+    /// Lets a rejoining member take part in elections again. Call it after a linearizable read.
+    pub fn caught_up_again(&self) -> Result<(), Error> {
+        let member = &self.inner.member;
+        let directory = &member.config.data_dir;
+        match fs::remove_file(directory.join(REJOINING)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => File::open(directory).and_then(|directory| directory.sync_all()),
+        }
+        .map_err(|source| Error::Open {
+            path: directory.clone(),
+            source: source.into(),
+        })?;
+        member.participation.send_if_modified(|participation| {
+            let rejoining = *participation == Participation::Rejoining;
+            if rejoining {
+                *participation = Participation::Voting;
+            }
+            rejoining
+        });
+        Ok(())
     }
 
     /// Waits until Raft has stopped on this host, and returns the reason. Only a restart of the agent starts it again.

@@ -19,8 +19,10 @@ use crate::codec::{self, CodecError};
 use crate::config::{MAX_ENTRIES_PER_APPEND, MAX_MESSAGE_BYTES, MAX_SNAPSHOT_BYTES};
 use crate::headroom::Headroom;
 use crate::holdoff::Holdoff;
-use crate::quarantine::{self, Participation, ROLLED_BACK};
-use crate::state_machine::{DynReplica, StateMachine};
+use crate::machine::DynReplica;
+use crate::quarantine::{self, Participation};
+use crate::state_machine::StateMachine;
+use crate::store::ROLLED_BACK;
 use crate::types::{Entry, LogId, Snapshot, Types};
 use crate::{Config, convert};
 

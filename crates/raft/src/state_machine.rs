@@ -14,6 +14,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use rocksdb::WriteBatch;
 use tokio::sync::{Mutex, watch};
 
+use crate::machine::DynReplica;
 use crate::store::{SNAPSHOT, Store};
 use crate::types::{Answer, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types};
 use crate::writer::Writer;
@@ -66,19 +67,6 @@ impl<M: Machine> Replica<M> {
     fn announce(&self, applied: Option<&LogId>) {
         self.applied.send_replace(applied.map_or(0, |id| id.index));
     }
-}
-
-/// A type-erased [`Replica`].
-pub(crate) trait DynReplica: Send + Sync + 'static {
-    /// The index applied last; 0 before the first.
-    fn applied(&self) -> watch::Receiver<u64>;
-    /// The last applied entry and the membership at that point.
-    fn position(&self) -> (Option<LogId>, StoredMembership);
-    fn apply(&self, entry: Entry) -> Vec<u8>;
-    fn view(&self) -> Snapshot;
-    fn install(&self, meta: &SnapshotMeta, bytes: &[u8]) -> Result<(), String>;
-    fn check_command(&self, command: &[u8]) -> Result<(), String>;
-    fn check_snapshot(&self, bytes: &[u8]) -> Result<(), String>;
 }
 
 impl<M: Machine> DynReplica for Replica<M> {

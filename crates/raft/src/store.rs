@@ -15,8 +15,7 @@ use rocksdb::{
 use tokio::sync::oneshot;
 
 use crate::codec::{self, CodecError};
-use crate::quarantine::{REJOINING, ROLLED_BACK};
-use crate::state_machine::DynReplica;
+use crate::machine::DynReplica;
 use crate::types::{Entry, LogId, Snapshot, Vote};
 use crate::{Config, Error, convert};
 
@@ -31,6 +30,10 @@ pub(crate) const LOG_END: &[u8] = b"m";
 
 /// RocksDB's root file. Without it, RocksDB treats the directory as an empty store.
 pub(crate) const CURRENT: &str = "CURRENT";
+/// The marker file of a quarantined store.
+pub(crate) const ROLLED_BACK: &str = "rolled-back";
+/// The marker file of a new store that has not caught up yet.
+pub(crate) const REJOINING: &str = "rejoining";
 /// A memtable's size. The whole log between two snapshots is smaller than two of them.
 const MEMTABLE_BYTES: usize = 1024 * 1024;
 /// The log is read from memtables; the cache only helps at start.
