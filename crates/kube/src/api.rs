@@ -110,7 +110,7 @@ impl Api {
         optional(self.read(path, JSON).await)
     }
 
-    /// The same with only its metadata.
+    /// Like `find`, but fetches only the metadata.
     pub(crate) async fn metadata<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -120,10 +120,13 @@ impl Api {
 
     /// Reads a collection page by page, keeping only the fields of `T`.
     pub(crate) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, ApiError> {
-        let joint = if path.contains('?') { '&' } else { '?' };
+        let separator = if path.contains('?') { '&' } else { '?' };
         let (mut items, mut next) = (Vec::new(), String::new());
         loop {
-            let path = format!("{path}{joint}limit={PAGE_ITEMS}&continue={}", escape(&next));
+            let path = format!(
+                "{path}{separator}limit={PAGE_ITEMS}&continue={}",
+                escape(&next)
+            );
             let page: Page<T> = self.read(&path, JSON).await?;
             items.extend(page.items.into_iter().flatten());
             next = page.metadata.r#continue;
@@ -133,7 +136,7 @@ impl Api {
         }
     }
 
-    /// Passes once the API server serves requests.
+    /// Succeeds once the API server is ready.
     pub async fn ready(&self) -> Result<(), ApiError> {
         let headers = [JSON; 2];
         self.send(Method::GET, "/readyz", headers, Vec::new())
@@ -272,7 +275,7 @@ pub(crate) fn escape(text: &str) -> String {
     escaped
 }
 
-/// The innermost cause says what happened; the layers around it only name libraries.
+/// Returns the innermost cause, because the outer layers only name libraries.
 fn chain(error: &dyn std::error::Error) -> String {
     let innermost = std::iter::successors(Some(error), |error| error.source()).last();
     innermost.unwrap_or(error).to_string()

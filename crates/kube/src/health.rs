@@ -28,7 +28,7 @@ pub type Finding = (String, Problem);
 pub struct Debounce(BTreeSet<String>);
 
 impl Debounce {
-    /// Takes the findings of one check.
+    /// Records the findings of one check, and returns those that the previous check also had.
     pub fn confirm(&mut self, findings: Vec<Finding>) -> Vec<Problem> {
         let keys = findings.iter().map(|(key, _)| key.clone()).collect();
         let before = std::mem::replace(&mut self.0, keys);

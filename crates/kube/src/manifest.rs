@@ -1,4 +1,4 @@
-//! From the files that users have to the package that the cluster stores.
+//! Reads users' manifest files into the package that the cluster stores.
 
 mod object;
 mod package;
@@ -21,23 +21,21 @@ pub use package::{Package, PackageError};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file}:{line}: {message}")]
 pub struct ManifestError {
-    /// The file's path.
     pub file: String,
-    /// From 1.
+    /// One-based.
     pub line: usize,
-    /// What is wrong.
     pub message: String,
 }
 
-/// A line and what is wrong there.
-type Mistake = (usize, String);
+/// A line number and an error message.
+type LineError = (usize, String);
 
 /// Collects the objects of a set, file by file.
 #[derive(Debug, Default)]
 pub struct Collector {
     objects: Vec<Object>,
     /// Where each object was declared, by identity.
-    places: BTreeMap<[String; 4], String>,
+    locations: BTreeMap<[String; 4], String>,
     errors: Vec<ManifestError>,
 }
 
@@ -53,16 +51,16 @@ impl Collector {
                     }
                     Ok(())
                 }
-                Err(mistake) if has_extension(Path::new(file), &["json"]) => Err(mistake),
+                Err(error) if has_extension(Path::new(file), &["json"]) => Err(error),
                 _ => yaml::documents(&text, &mut take),
             }
         });
         if let Err((line, message)) = read {
-            self.refuse(file, line, message);
+            self.add_error(file, line, message);
         }
     }
 
-    /// The objects, or every mistake that was found.
+    /// Returns the objects, or all errors.
     pub fn finish(self) -> Result<Vec<Object>, Vec<ManifestError>> {
         if self.errors.is_empty() {
             Ok(self.objects)
@@ -76,22 +74,22 @@ impl Collector {
             let object = match object {
                 Ok(object) => object,
                 Err(message) => {
-                    self.refuse(file, line, message);
+                    self.add_error(file, line, message);
                     continue;
                 }
             };
             let identity = object.reference.identity().map(str::to_owned);
-            if let Some(first) = self.places.get(&identity) {
+            if let Some(first) = self.locations.get(&identity) {
                 let message = format!("{} is already declared at {first}", object.reference);
-                self.refuse(file, line, message);
+                self.add_error(file, line, message);
             } else {
-                self.places.insert(identity, format!("{file}:{line}"));
+                self.locations.insert(identity, format!("{file}:{line}"));
                 self.objects.push(object);
             }
         }
     }
 
-    fn refuse(&mut self, file: &str, line: usize, message: String) {
+    fn add_error(&mut self, file: &str, line: usize, message: String) {
         let file = file.to_owned();
         self.errors.push(ManifestError {
             file,
@@ -147,7 +145,7 @@ fn has_extension(path: &Path, known: &[&str]) -> bool {
 }
 
 /// UTF-8, or UTF-16 with a byte order mark as PowerShell writes it.
-fn decode(bytes: &[u8]) -> Result<String, Mistake> {
+fn decode(bytes: &[u8]) -> Result<String, LineError> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, odd) = rest.as_chunks();
         let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
@@ -165,7 +163,7 @@ fn decode(bytes: &[u8]) -> Result<String, Mistake> {
             )
         })?,
     };
-    // The YAML parser takes a NUL for the end of the text, and the objects after it would be pruned.
+    // The YAML parser treats a NUL as the end of input, so the objects after it would be pruned.
     if let Some((before, _)) = text.split_once('\0') {
         return Err((
             line_at_end(before),
@@ -180,7 +178,7 @@ fn line_at_end(text: &str) -> usize {
 }
 
 /// A sequence of JSON objects, each with its line; none if the text does not begin like one.
-fn json_documents(text: &str) -> Result<Vec<(usize, Value)>, Mistake> {
+fn json_documents(text: &str) -> Result<Vec<(usize, Value)>, LineError> {
     let mut documents = Vec::new();
     if !text.trim_start().starts_with('{') {
         return Ok(documents);

@@ -4,7 +4,6 @@ use serde::Deserialize;
 
 use crate::{Api, ApiError};
 
-/// A Node.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(default)]
 pub struct Node {
@@ -58,7 +57,6 @@ struct Condition {
 }
 
 impl Node {
-    /// Its name.
     pub fn name(&self) -> &str {
         &self.metadata.name
     }

@@ -1,7 +1,7 @@
 //! Keeps one set applied: creates its objects, repairs drift and prunes what has left it.
 //!
-//! The reconciler remembers only what saves work. Ownership is recorded on the objects, and the objects to prune in the cluster
-//! state, so a new leader starts from nothing.
+//! The reconciler's memory is only a cache. Ownership is recorded on the objects, and the objects to prune in the cluster state, so a
+//! new leader needs no handover.
 
 mod decide;
 mod discovery;
@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use crate::manifest::Lines;
 use crate::{Api, ApiError};
-use decide::{Live, Setback};
+use decide::{Live, ReconcileError};
 use discovery::Discovery;
 
 pub(crate) use decide::is_protected;
@@ -29,15 +29,13 @@ pub const SET: &str = "khactl.io/set";
 /// The annotation on objects that khactl created. No other object is ever deleted.
 pub const CREATED: &str = "khactl.io/created";
 
-/// What one pass works with.
+/// The inputs to one pass.
 pub struct Pass<'a> {
-    /// The cluster.
     pub api: &'a Api,
     /// Every set.
     pub manifests: &'a Manifests,
     /// The name of the set to reconcile.
     pub name: &'a str,
-    /// That set.
     pub set: &'a ManifestSet,
     /// Unseals its payload. Called only if an object has to be applied.
     pub open: &'a (dyn Fn() -> Result<Vec<u8>, String> + Sync),
@@ -49,7 +47,7 @@ pub struct Pass<'a> {
     pub now_ms: u64,
 }
 
-/// What is known of one object.
+/// The last reconcile result of one object.
 #[derive(Debug, Clone)]
 struct Record {
     state: ObjectState,
@@ -81,7 +79,7 @@ pub struct Reconciler {
 }
 
 impl Reconciler {
-    /// Applies and prunes. One object's failure does not stop the others. Gives the retired objects that can be forgotten.
+    /// Applies and prunes. One object's failure does not stop the others. Returns the retired objects that can be forgotten.
     pub async fn pass(&mut self, pass: &Pass<'_>) -> Vec<ObjectRef> {
         if self.revision != pass.set.revision {
             self.revision = pass.set.revision;
@@ -98,7 +96,7 @@ impl Reconciler {
                 continue;
             }
             let outcome = self.apply(pass, &mut discovery, &mut lines, index).await;
-            self.note(object, outcome, ObjectState::Pending, pass.now_ms);
+            self.record_outcome(object, outcome, ObjectState::Pending, pass.now_ms);
         }
         // A mistyped kind or namespace makes a new object that cannot be applied, and retires the one that was meant.
         let unapplied = pass.set.objects.iter().find(|object| {
@@ -123,7 +121,7 @@ impl Reconciler {
                     )),
                     None => prune::prune(pass, &mut discovery, object).await,
                 };
-                self.note(object, outcome, ObjectState::Pruning, pass.now_ms);
+                self.record_outcome(object, outcome, ObjectState::Pruning, pass.now_ms);
             }
             if matches!(
                 self.records[object].state,
@@ -172,29 +170,29 @@ impl Reconciler {
         report
     }
 
-    fn note(
+    fn record_outcome(
         &mut self,
         object: &ObjectRef,
-        outcome: Result<Record, Setback>,
+        outcome: Result<Record, ReconcileError>,
         open: ObjectState,
         now_ms: u64,
     ) {
         let before = self.records.get(object);
         let record = match outcome {
             Ok(record) => record,
-            // An outage of the API says nothing about an object.
-            Err(Setback::Outage(detail)) => before
+            // An API outage does not change an object's state.
+            Err(ReconcileError::Outage(detail)) => before
                 .cloned()
                 .unwrap_or_else(|| Record::new(open, &detail)),
-            Err(setback) => {
+            Err(error) => {
                 let since_ms = before
                     .and_then(|record| record.failing_since_ms)
                     .unwrap_or(now_ms);
-                let failed = setback.has_failed(now_ms.saturating_sub(since_ms));
+                let failed = error.has_failed(now_ms.saturating_sub(since_ms));
                 let state = if failed { ObjectState::Failed } else { open };
                 Record {
                     failing_since_ms: Some(since_ms),
-                    ..Record::new(state, &setback.detail(object))
+                    ..Record::new(state, &error.detail(object))
                 }
             }
         };
@@ -207,13 +205,13 @@ impl Reconciler {
         discovery: &mut Discovery,
         lines: &mut Option<Lines>,
         index: usize,
-    ) -> Result<Record, Setback> {
+    ) -> Result<Record, ReconcileError> {
         let object = &pass.set.objects[index];
         let resource = discovery
             .resource(pass.api, &object.api_version, &object.kind)
             .await?;
         let resource = resource.ok_or_else(|| {
-            Setback::Passing(format!(
+            ReconcileError::Transient(format!(
                 "the API serves no kind {} in {}; check the spelling, or install its CustomResourceDefinition",
                 object.kind, object.api_version
             ))
@@ -222,7 +220,7 @@ impl Reconciler {
         let live: Option<Live> = pass.api.metadata(&path).await?;
         if let Some(live) = &live {
             if live.is_terminating() {
-                return Err(Setback::Finalizing(
+                return Err(ReconcileError::Finalizing(
                     "it is being deleted, and is created again afterwards".to_owned(),
                 ));
             }
@@ -271,9 +269,9 @@ impl Reconciler {
     }
 }
 
-fn read(pass: &Pass<'_>, lines: &mut Option<Lines>, index: usize) -> Result<Value, Setback> {
+fn read(pass: &Pass<'_>, lines: &mut Option<Lines>, index: usize) -> Result<Value, ReconcileError> {
     let unreadable =
-        |why: String| Setback::Permanent(format!("the stored set cannot be read: {why}"));
+        |why: String| ReconcileError::Permanent(format!("the stored set cannot be read: {why}"));
     let lines = if let Some(lines) = lines {
         lines
     } else {

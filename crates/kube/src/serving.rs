@@ -28,7 +28,7 @@ pub struct Approver {
 }
 
 impl Approver {
-    /// Approves what matches, and leaves the rest pending for an administrator. Gives the approved requests' names.
+    /// Approves valid requests, and leaves the rest pending for an administrator. Returns the names of the approved ones.
     pub async fn pass(
         &mut self,
         api: &Api,

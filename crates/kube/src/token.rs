@@ -38,7 +38,7 @@ pub struct Listed {
 }
 
 impl WorkerToken {
-    /// From two random numbers.
+    /// Both arguments must be random.
     pub fn new(id: [u8; 16], secret: [u8; 16]) -> Self {
         // 36^16 is so much less than 2^128 that the remainders are uniform.
         let text = |random, length| {
@@ -67,7 +67,7 @@ impl WorkerToken {
 
     /// The command for the new node. `ca_pin` is the SHA-256 of the CA's public key.
     pub fn join_command(&self, endpoint: &str, ca_pin: &str) -> String {
-        // A shell would take the brackets of an IPv6 address for a pattern.
+        // A shell would treat the brackets of an IPv6 address as a glob.
         let quote = if endpoint.contains('[') { "'" } else { "" };
         let token = self.text();
         format!(
@@ -117,7 +117,7 @@ pub async fn list(api: &Api) -> Result<Vec<Listed>, ApiError> {
 fn listed(secret: &Value) -> Option<Listed> {
     let field =
         |name: &str| String::from_utf8(STANDARD.decode(secret["data"][name].as_str()?).ok()?).ok();
-    // Kubernetes takes a time that it cannot read for one that has passed.
+    // Kubernetes treats an unparsable expiry as expired.
     let expiry = |text: String| text.parse().map_or(0, Timestamp::as_millisecond);
     Some(Listed {
         id: field("token-id")?,

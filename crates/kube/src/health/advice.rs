@@ -17,7 +17,7 @@ pub fn routes_to_endpoints(spec: &ClusterSpec) -> bool {
     flag.is_some_and(|value| matches!(value.as_str(), "1" | "t" | "T" | "true" | "True" | "TRUE"))
 }
 
-/// The hosts with an API server that are no Ready node, once the cluster has Nodes.
+/// Advisories for control-plane hosts that are not Ready Nodes, once the cluster has Nodes.
 pub fn hosts_without_node<'a>(
     spec: &ClusterSpec,
     hosts: impl Iterator<Item = &'a Host>,
@@ -58,7 +58,7 @@ pub fn node_restriction_dropped(spec: &ClusterSpec) -> Option<Problem> {
     })
 }
 
-/// A spec that says nothing about add-ons.
+/// The advisory for a spec without an `addons` section.
 pub fn no_addons(spec: &ClusterSpec) -> Option<Problem> {
     (spec.control_plane.mode == Mode::Managed && spec.addons.is_unset()).then(|| {
         let text = "the spec has no addons, so khactl installs neither CoreDNS nor kube-proxy";

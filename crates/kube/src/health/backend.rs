@@ -10,7 +10,7 @@ use crate::{Api, ApiError};
 /// A Service port behind a webhook configuration or an APIService.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Backend {
-    /// What calls it, for people.
+    /// A user-facing name of the webhook configuration or APIService that calls it.
     pub(super) user: String,
     pub(super) namespace: String,
     name: String,

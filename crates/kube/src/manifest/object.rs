@@ -1,4 +1,4 @@
-//! One object of a manifest: checked, and reduced to what can be applied again and again.
+//! Validates one manifest object and normalizes it so that it can be applied repeatedly.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -46,7 +46,6 @@ const CLUSTER_SCOPED: [(&str, &str); 12] = [
 
 /// An object that can be stored.
 pub struct Object {
-    /// Its name.
     pub reference: ObjectRef,
     /// One line of JSON with sorted keys.
     pub(super) json: String,
@@ -59,7 +58,7 @@ impl std::fmt::Debug for Object {
 }
 
 impl Object {
-    /// Checks a document. The error says what is wrong with it.
+    /// Validates a document. The error is a user-facing message.
     pub fn new(mut body: Value) -> Result<Self, String> {
         let reference = reference(&body)?;
         if let Some(fields) = body.as_object_mut() {

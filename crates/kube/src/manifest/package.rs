@@ -1,4 +1,4 @@
-//! A set as it travels and is stored: zstd of one JSON object per line, in the order of applying.
+//! The wire and storage format of a set: one JSON object per line, in apply order, compressed with zstd.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
@@ -18,7 +18,7 @@ const COMPRESSED_BYTES_MAX: usize = SET_BYTES_MAX - 64;
 /// The decoder needs 2 to the power of this many bytes.
 const WINDOW_LOG_MAX: u32 = 23;
 
-/// Why objects do not make a set.
+/// Why objects cannot be packaged.
 #[derive(Debug, thiserror::Error)]
 pub enum PackageError {
     /// It exceeds a limit.
@@ -127,7 +127,7 @@ impl Package {
     }
 }
 
-/// What others depend on comes first. What can block other writes until its Pods run comes last.
+/// The apply order: dependencies first, and objects that can block other writes until their Pods run last.
 fn rank(object: &ObjectRef) -> u8 {
     match (object.group(), object.kind.as_str()) {
         _ if is_protected(object) => 0,

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use granit_parser::{Event, Options, Parser, ScalarStyle};
 use serde_json::{Map, Value};
 
-use super::{Mistake, scalar};
+use super::{LineError, scalar};
 
 /// khad's JSON parser stops at 128 levels.
 pub(super) const DEPTH_MAX: usize = 120;
@@ -32,7 +32,7 @@ struct Builder {
 }
 
 /// Calls `take` with each document and the line of its first node.
-pub(super) fn documents(text: &str, take: &mut impl FnMut(usize, Value)) -> Result<(), Mistake> {
+pub(super) fn documents(text: &str, take: &mut impl FnMut(usize, Value)) -> Result<(), LineError> {
     let mut options = Options::default();
     options.block_scalar_eof_without_line_feed = true;
     let mut builder = Builder::default();
@@ -57,7 +57,7 @@ pub(super) fn documents(text: &str, take: &mut impl FnMut(usize, Value)) -> Resu
 }
 
 impl Builder {
-    /// Gives a document once it is complete.
+    /// Returns a document once it is complete.
     fn take(&mut self, event: Event<'_>) -> Result<Option<Value>, &'static str> {
         let (value, anchor) = match event {
             Event::SequenceStart(_, anchor, _) => {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{CREATED, SET};
 use crate::ApiError;
 
-/// An error that may pass by itself counts as a failure after this long.
+/// A transient error counts as a failure after this long.
 const GRACE_MS: u64 = 60_000;
 /// Deleting a Namespace or a CustomResourceDefinition often takes minutes.
 const FINALIZERS_MS: u64 = 600_000;
@@ -116,12 +116,15 @@ pub(super) fn targets(autoscaler: &Value, object: &ObjectRef) -> bool {
 
 /// Two declarations of a cluster-scoped object look different to the cluster state if they name different namespaces. The
 /// first one wins, so that they do not overwrite each other.
-pub(super) fn check_sole_claim(manifests: &Manifests, object: &ObjectRef) -> Result<(), Setback> {
+pub(super) fn check_sole_claim(
+    manifests: &Manifests,
+    object: &ObjectRef,
+) -> Result<(), ReconcileError> {
     let same = |other: &ObjectRef| {
         other.name == object.name && other.kind == object.kind && other.group() == object.group()
     };
     match manifests.desired().find(|(_, other)| same(other)) {
-        Some((set, first)) if first != object => Err(Setback::Permanent(format!(
+        Some((set, first)) if first != object => Err(ReconcileError::Permanent(format!(
             "it is cluster-scoped, and the set {set} already declares it as {first}"
         ))),
         _ => Ok(()),
@@ -165,18 +168,18 @@ pub(super) fn set_namespace(body: &mut Value, namespace: Option<&str>) {
 
 /// Why an object was not applied or pruned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Setback {
+pub(super) enum ReconcileError {
     /// The API does not answer.
     Outage(String),
-    /// It may pass: a CRD is not established yet, or a webhook's Pod is starting.
-    Passing(String),
-    /// It is being deleted.
+    /// May resolve itself, as when a CRD is not established yet or a webhook's Pod is starting.
+    Transient(String),
+    /// The object is being deleted.
     Finalizing(String),
-    /// It stays until someone changes the manifest or the object.
+    /// Persists until the manifest or the object changes.
     Permanent(String),
 }
 
-impl From<ApiError> for Setback {
+impl From<ApiError> for ReconcileError {
     fn from(error: ApiError) -> Self {
         let text = error.to_string();
         match error.code() {
@@ -186,16 +189,16 @@ impl From<ApiError> for Setback {
             Some(500) if text.contains("failed to create typed patch object") => {
                 Self::Permanent(text)
             }
-            Some(_) => Self::Passing(text),
+            Some(_) => Self::Transient(text),
         }
     }
 }
 
-impl Setback {
+impl ReconcileError {
     pub(super) fn has_failed(&self, lasted_ms: u64) -> bool {
         match self {
             Self::Outage(_) => false,
-            Self::Passing(_) => lasted_ms >= GRACE_MS,
+            Self::Transient(_) => lasted_ms >= GRACE_MS,
             Self::Finalizing(_) => lasted_ms >= FINALIZERS_MS,
             Self::Permanent(_) => true,
         }
@@ -204,7 +207,7 @@ impl Setback {
     /// One bounded line, without the values that the API server quotes of a Secret.
     pub(super) fn detail(&self, object: &ObjectRef) -> String {
         let (Self::Outage(text)
-        | Self::Passing(text)
+        | Self::Transient(text)
         | Self::Finalizing(text)
         | Self::Permanent(text)) = self;
         let mut text = text.as_str();
@@ -220,7 +223,7 @@ impl Setback {
         if chars.len() <= DETAIL_CHARS_MAX {
             return chars.into_iter().collect();
         }
-        // The end says what is wrong: "field is immutable".
+        // Keep the tail, which has the cause, such as "field is immutable".
         let (head, tail) = (
             &chars[..DETAIL_CHARS_MAX / 2],
             &chars[chars.len() - DETAIL_CHARS_MAX / 2..],

@@ -4,7 +4,7 @@ use http::Method;
 use khactl_model::manifests::{ObjectRef, ObjectState};
 use serde_json::{Value, json};
 
-use super::decide::{self, Live, Setback};
+use super::decide::{self, Live, ReconcileError};
 use super::discovery::Discovery;
 use super::{Pass, Record, SET};
 
@@ -12,7 +12,7 @@ pub(super) async fn prune(
     pass: &Pass<'_>,
     discovery: &mut Discovery,
     object: &ObjectRef,
-) -> Result<Record, Setback> {
+) -> Result<Record, ReconcileError> {
     let pruned = Ok(Record::new(ObjectState::Pruned, ""));
     let Some(resource) = discovery.any_version(pass.api, object).await? else {
         // An API server that is starting does not serve custom kinds yet.
@@ -50,7 +50,7 @@ pub(super) async fn prune(
             return pruned;
         }
     }
-    Err(Setback::Finalizing(
+    Err(ReconcileError::Finalizing(
         "its deletion waits for finalizers".to_owned(),
     ))
 }
@@ -62,7 +62,7 @@ async fn still_desired<'a>(
     discovery: &mut Discovery,
     object: &ObjectRef,
     live: &Live,
-) -> Result<Option<&'a str>, Setback> {
+) -> Result<Option<&'a str>, ReconcileError> {
     let namesakes: Vec<_> = pass
         .manifests
         .desired()

@@ -13,7 +13,7 @@ const MAP: &str = "/api/v1/namespaces/default/configmaps/a";
 const WEB: &str = "/apis/apps/v1/namespaces/default/deployments/web";
 
 /// One set in a real cluster state, against the fake API.
-struct Scene {
+struct Fixture {
     api: Api,
     server: Arc<Mutex<Server>>,
     state: ClusterState,
@@ -32,7 +32,7 @@ fn map(name: &str) -> Value {
     object("v1", "ConfigMap", name)
 }
 
-impl Scene {
+impl Fixture {
     fn new(name: &'static str) -> Self {
         let (api, server) = fake::start();
         Self {
@@ -80,7 +80,7 @@ impl Scene {
         self
     }
 
-    /// Gives `name=state` of every object.
+    /// Returns `name=state` for every object.
     async fn pass(&mut self) -> String {
         self.server().requests.clear();
         let set = self.state.manifests.sets[self.name].clone();
@@ -124,127 +124,127 @@ impl Scene {
 
 #[tokio::test]
 async fn an_unchanged_object_is_only_read_and_a_changed_or_deleted_one_is_repaired() {
-    let mut scene = Scene::new("app");
-    assert_eq!(scene.store(&[map("a")], false).pass().await, "a=applied");
-    scene.pass().await;
+    let mut fixture = Fixture::new("app");
+    assert_eq!(fixture.store(&[map("a")], false).pass().await, "a=applied");
+    fixture.pass().await;
     assert_eq!(
-        scene.server().requests,
+        fixture.server().requests,
         ["GET /api/v1".to_owned(), format!("GET {MAP}")]
     );
-    scene.edit(MAP, "/spec", "replicas", json!(9));
-    scene.edit(MAP, "/metadata", "annotations", json!({}));
-    scene.pass().await;
-    let repaired = scene.server().objects.remove(MAP).unwrap();
+    fixture.edit(MAP, "/spec", "replicas", json!(9));
+    fixture.edit(MAP, "/metadata", "annotations", json!({}));
+    fixture.pass().await;
+    let repaired = fixture.server().objects.remove(MAP).unwrap();
     assert_eq!(repaired["spec"]["replicas"], 2);
     assert_eq!(
         repaired["metadata"]["annotations"],
         json!({SET: "app", CREATED: "true"})
     );
-    scene.pass().await;
-    assert!(scene.server().objects.contains_key(MAP));
+    fixture.pass().await;
+    assert!(fixture.server().objects.contains_key(MAP));
 }
 
 #[tokio::test]
 async fn neither_an_unavailable_group_nor_an_immutable_field_stops_other_objects() {
-    let mut scene = Scene::new("app");
-    scene.fail("GET /apis/metrics.k8s.io", 503, "service unavailable");
-    scene.fail(&format!("PATCH {WEB}"), 422, "field is immutable");
+    let mut fixture = Fixture::new("app");
+    fixture.fail("GET /apis/metrics.k8s.io", 503, "service unavailable");
+    fixture.fail(&format!("PATCH {WEB}"), 422, "field is immutable");
     let objects = [
         object("metrics.k8s.io/v1", "Widget", "m"),
         object("apps/v1", "Deployment", "web"),
         object("example.test/v1", "Widget", "w"),
     ];
     assert_eq!(
-        scene.store(&objects, false).pass().await,
+        fixture.store(&objects, false).pass().await,
         "m=pending web=failed w=applied"
     );
-    assert!(!scene.server().requests.contains(&"GET /apis".to_owned()));
-    scene.now_ms = 60_000;
-    assert_eq!(scene.pass().await, "m=failed web=failed w=applied");
-    scene.server().errors.clear();
-    assert_eq!(scene.pass().await, "m=applied web=applied w=applied");
+    assert!(!fixture.server().requests.contains(&"GET /apis".to_owned()));
+    fixture.now_ms = 60_000;
+    assert_eq!(fixture.pass().await, "m=failed web=failed w=applied");
+    fixture.server().errors.clear();
+    assert_eq!(fixture.pass().await, "m=applied web=applied w=applied");
 }
 
 #[tokio::test]
 async fn only_listed_objects_that_khactl_created_are_pruned() {
-    let mut scene = Scene::new("app");
-    scene.server().put(MAP, map("a"));
-    scene
+    let mut fixture = Fixture::new("app");
+    fixture.server().put(MAP, map("a"));
+    fixture
         .store(&[map("a"), map("b"), map("c")], false)
         .pass()
         .await;
     // Controllers copy metadata, as from a Service to its Endpoints.
-    let copy = scene.server().objects["/api/v1/namespaces/default/configmaps/b"].clone();
-    scene
+    let copy = fixture.server().objects["/api/v1/namespaces/default/configmaps/b"].clone();
+    fixture
         .server()
         .put("/api/v1/namespaces/default/configmaps/copy", copy);
-    scene
+    fixture
         .server()
         .objects
         .remove("/api/v1/namespaces/default/configmaps/c");
-    scene
+    fixture
         .server()
         .put("/api/v1/namespaces/default/configmaps/c", map("c"));
-    scene.reconciler = Reconciler::default();
+    fixture.reconciler = Reconciler::default();
     assert_eq!(
-        scene.store(&[], false).pass().await,
+        fixture.store(&[], false).pass().await,
         "a=released b=pruned c=released"
     );
-    assert_eq!(scene.server().objects.len(), 3);
+    assert_eq!(fixture.server().objects.len(), 3);
     assert_eq!(
-        scene.server().objects[MAP]["metadata"]["annotations"],
+        fixture.server().objects[MAP]["metadata"]["annotations"],
         json!({})
     );
-    assert!(scene.state.manifests.sets.is_empty());
+    assert!(fixture.state.manifests.sets.is_empty());
 }
 
 #[tokio::test]
 async fn a_namespace_is_pruned_only_when_asked() {
     for (asked, state, left) in [(false, "ns=released", 1), (true, "ns=pruned", 0)] {
-        let mut scene = Scene::new("app");
-        scene
+        let mut fixture = Fixture::new("app");
+        fixture
             .store(&[object("v1", "Namespace", "ns")], false)
             .pass()
             .await;
-        assert_eq!(scene.store(&[], asked).pass().await, state);
-        assert_eq!(scene.server().objects.len(), left);
+        assert_eq!(fixture.store(&[], asked).pass().await, state);
+        assert_eq!(fixture.server().objects.len(), left);
     }
 }
 
 #[tokio::test]
 async fn an_object_whose_kind_left_the_set_stays_listed_until_it_is_gone() {
-    let mut scene = Scene::new("app");
+    let mut fixture = Fixture::new("app");
     let mut web = object("apps/v1", "Deployment", "web");
     web["metadata"]["finalizers"] = json!(["example.test/wait"]);
-    scene.store(&[web], false).pass().await;
-    scene.fail("GET /apis/apps", 503, "service unavailable");
+    fixture.store(&[web], false).pass().await;
+    fixture.fail("GET /apis/apps", 503, "service unavailable");
     assert_eq!(
-        scene.store(&[map("a")], false).pass().await,
+        fixture.store(&[map("a")], false).pass().await,
         "a=applied web=pruning"
     );
-    scene.server().errors.clear();
+    fixture.server().errors.clear();
     assert_eq!(
-        scene.store(&[map("b")], false).pass().await,
+        fixture.store(&[map("b")], false).pass().await,
         "b=applied a=pruned web=pruning"
     );
     for (now_ms, state) in [(599_000, "web=pruning"), (600_000, "web=failed")] {
-        scene.now_ms = now_ms;
-        assert!(scene.pass().await.contains(state), "{state}");
+        fixture.now_ms = now_ms;
+        assert!(fixture.pass().await.contains(state), "{state}");
     }
-    scene.server().objects.remove(WEB);
-    assert_eq!(scene.pass().await, "b=applied web=pruned a=pruned");
-    assert_eq!(scene.state.manifests.sets["app"].retired, []);
+    fixture.server().objects.remove(WEB);
+    assert_eq!(fixture.pass().await, "b=applied web=pruned a=pruned");
+    assert_eq!(fixture.state.manifests.sets["app"].retired, []);
 }
 
 #[tokio::test]
 async fn an_object_is_pruned_through_another_version_of_its_group() {
-    let mut scene = Scene::new("app");
-    scene
+    let mut fixture = Fixture::new("app");
+    fixture
         .store(&[object("example.test/v1", "Gadget", "g")], false)
         .pass()
         .await;
     {
-        let mut server = scene.server();
+        let mut server = fixture.server();
         let gadget = server
             .objects
             .remove("/apis/example.test/v1/gadgets/g")
@@ -256,9 +256,9 @@ async fn an_object_is_pruned_through_another_version_of_its_group() {
         );
         server.unserved.insert("/apis/example.test/v1".to_owned());
     }
-    assert_eq!(scene.store(&[], false).pass().await, "g=pruned");
+    assert_eq!(fixture.store(&[], false).pass().await, "g=pruned");
     assert!(
-        !scene
+        !fixture
             .server()
             .objects
             .contains_key("/apis/example.test/v2/gadgets/g")
@@ -267,44 +267,47 @@ async fn an_object_is_pruned_through_another_version_of_its_group() {
 
 #[tokio::test]
 async fn a_cluster_scoped_object_that_only_lost_its_namespace_is_not_pruned() {
-    let mut scene = Scene::new("app");
+    let mut fixture = Fixture::new("app");
     let gadget = object("example.test/v1", "Gadget", "g");
     let mut namespaced = gadget.clone();
     namespaced["metadata"]["namespace"] = "chart".into();
-    scene
+    fixture
         .store(std::slice::from_ref(&namespaced), false)
         .pass()
         .await;
     assert_eq!(
-        scene
+        fixture
             .store(std::slice::from_ref(&gadget), false)
             .pass()
             .await,
         "g=applied g=released"
     );
     assert_eq!(
-        scene.server().objects["/apis/example.test/v1/gadgets/g"]["metadata"]["annotations"][SET],
+        fixture.server().objects["/apis/example.test/v1/gadgets/g"]["metadata"]["annotations"][SET],
         "app"
     );
     assert_eq!(
-        scene.store(&[gadget, namespaced], false).pass().await,
+        fixture.store(&[gadget, namespaced], false).pass().await,
         "g=applied g=failed"
     );
 }
 
 #[tokio::test]
 async fn an_addon_keeps_a_foreign_object_until_told_to_take_it_over_and_never_deletes_it() {
-    let mut scene = Scene::new("khactl-coredns");
-    let foreign = scene.server().put(MAP, json!({"spec": "mine"}));
+    let mut fixture = Fixture::new("khactl-coredns");
+    let foreign = fixture.server().put(MAP, json!({"spec": "mine"}));
     assert_eq!(
-        scene.store(&[map("a"), map("b")], false).pass().await,
+        fixture.store(&[map("a"), map("b")], false).pass().await,
         "a=kept b=applied"
     );
-    assert_eq!(scene.server().objects[MAP], foreign);
-    scene.take_over = true;
-    assert_eq!(scene.pass().await, "a=applied b=applied");
-    assert_eq!(scene.server().objects[MAP]["spec"]["replicas"], 2);
-    assert_eq!(scene.store(&[], false).pass().await, "a=released b=pruned");
+    assert_eq!(fixture.server().objects[MAP], foreign);
+    fixture.take_over = true;
+    assert_eq!(fixture.pass().await, "a=applied b=applied");
+    assert_eq!(fixture.server().objects[MAP]["spec"]["replicas"], 2);
+    assert_eq!(
+        fixture.store(&[], false).pass().await,
+        "a=released b=pruned"
+    );
 }
 
 #[tokio::test]
@@ -317,18 +320,18 @@ async fn replicas_are_left_to_an_autoscaler_and_taken_back_from_anyone_else() {
         ("kubectl", "scale", "other", false),
         ("kubectl-edit", "", "other", false),
     ] {
-        let mut scene = Scene::new("app");
+        let mut fixture = Fixture::new("app");
         let items = [json!({"spec": {"scaleTargetRef": {"kind": "Deployment", "name": target}}})];
-        scene.server().put(autoscalers, json!({"items": items}));
-        scene
+        fixture.server().put(autoscalers, json!({"items": items}));
+        fixture
             .store(&[object("apps/v1", "Deployment", "web")], false)
             .pass()
             .await;
         let owner = json!({"manager": manager, "subresource": subresource, "fieldsV1": {"f:spec": {"f:replicas": {}}}});
-        scene.edit(WEB, "/metadata", "managedFields", json!([owner]));
-        assert_eq!(scene.pass().await, "web=applied");
+        fixture.edit(WEB, "/metadata", "managedFields", json!([owner]));
+        assert_eq!(fixture.pass().await, "web=applied");
         assert_eq!(
-            scene.server().objects[WEB]["spec"]["replicas"].is_null(),
+            fixture.server().objects[WEB]["spec"]["replicas"].is_null(),
             left,
             "{manager} {target}"
         );
@@ -338,10 +341,11 @@ async fn replicas_are_left_to_an_autoscaler_and_taken_back_from_anyone_else() {
 #[test]
 fn a_detail_is_bounded_keeps_its_end_and_quotes_no_secret() {
     let secret = Object::new(object("v1", "Secret", "s")).unwrap().reference;
-    let quoted = Setback::Permanent(".data.pin: expected string, got &value{123456}".to_owned());
+    let quoted =
+        ReconcileError::Permanent(".data.pin: expected string, got &value{123456}".to_owned());
     assert_eq!(quoted.detail(&secret), ".data.pin: expected string");
-    let long =
-        Setback::Permanent(format!("{}\n: field is immutable", "é".repeat(5_000))).detail(&secret);
+    let long = ReconcileError::Permanent(format!("{}\n: field is immutable", "é".repeat(5_000)))
+        .detail(&secret);
     assert!(
         long.chars().count() == 501 && long.ends_with(" : field is immutable"),
         "{long}"
@@ -350,15 +354,15 @@ fn a_detail_is_bounded_keeps_its_end_and_quotes_no_secret() {
 
 #[tokio::test]
 async fn a_mistyped_kind_does_not_delete_the_object_that_was_meant() {
-    let mut scene = Scene::new("app");
-    assert_eq!(scene.store(&[map("a")], false).pass().await, "a=applied");
+    let mut fixture = Fixture::new("app");
+    assert_eq!(fixture.store(&[map("a")], false).pass().await, "a=applied");
     let mistyped = object("v1", "Configmap", "a");
     assert_eq!(
-        scene.store(&[mistyped], false).pass().await,
+        fixture.store(&[mistyped], false).pass().await,
         "a=pending a=pruning"
     );
     assert_eq!(
-        scene
+        fixture
             .store(&[map("a")], false)
             .pass()
             .await

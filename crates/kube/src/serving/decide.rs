@@ -26,7 +26,6 @@ pub struct Reserved {
 }
 
 impl Reserved {
-    /// Those of a cluster.
     pub fn new(spec: &ClusterSpec, state: &ClusterState) -> Self {
         let vips = spec
             .vip
@@ -97,7 +96,7 @@ impl Reserved {
     }
 }
 
-/// One spelling for all that TLS clients take for the same.
+/// Normalizes spellings that TLS clients treat as equal.
 fn canonical(text: &str) -> San {
     match San::of(&text.trim_end_matches('.').to_ascii_lowercase()) {
         San::Ip(address) => San::Ip(address.to_canonical()),
@@ -181,7 +180,7 @@ pub(super) fn validate_identity(
         if !claims(node, &san) {
             return Err(format!("{shown} is not among the Node's addresses"));
         }
-        // What the cluster state or the Node's name proves, another Node cannot dispute.
+        // Another Node's claim is ignored if the cluster state or this Node's name proves ownership.
         let proven = (matches!(san, San::Dns(_)) && san == canonical(name))
             || host.is_some_and(|(_, address)| san == San::Ip(*address));
         let rival = nodes
