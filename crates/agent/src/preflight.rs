@@ -1,8 +1,9 @@
-//! The checks of this host, each with its finding and its cure. They change nothing.
+//! Read-only checks of this host. Each yields a finding and a suggested fix.
 //!
-//! `init` and `join` make those too that are quick. Those that measure the disk, names, delays and the paths to other hosts take
-//! seconds, and are made when somebody asks for all.
+//! `init` and `join` run the quick checks. Measuring the disk, name resolution, scheduling delay and network paths takes seconds, so
+//! only a full preflight does that.
 
+mod address_conflict;
 pub(crate) mod argument_files;
 pub(crate) mod bundle;
 pub(crate) mod external;
@@ -10,14 +11,13 @@ pub(crate) mod flags;
 mod gate;
 pub(crate) mod health_check;
 mod host;
+mod options;
 mod paths;
-mod question;
 pub(crate) mod rollout;
 mod scheduling_delay;
 pub(crate) mod spec_files;
 mod vip;
 pub(crate) mod vip_change;
-mod who_else;
 
 use khactl_host::bundle::host_arch;
 use khactl_host::network;
@@ -35,18 +35,18 @@ use crate::config::beside_khad;
 use crate::error::{AgentError, chain};
 use crate::state::agent::Agent;
 
-pub(crate) use paths::{from_here as paths_from, lease_silent_ms};
-pub(crate) use question::Question;
+pub(crate) use options::Options;
+pub(crate) use paths::{lease_silent_ms, probe_from_here as paths_from};
 
-/// Below this the store, etcd and the logs have no room to live.
-const DISK_LEAST: u64 = 512 << 20;
-/// Below this an operator should think of more.
-const DISK_GOOD: u64 = 4 << 30;
+/// The minimum free space for the store, etcd and the logs.
+const DISK_MIN: u64 = 512 << 20;
+/// Less free space than this causes a warning.
+const DISK_RECOMMENDED: u64 = 4 << 30;
 
 /// This host's own address.
 ///
 /// # Errors
-/// Nobody said which, and there is no default route to tell.
+/// No address is configured, and there is no default route to derive one from.
 pub(crate) fn own_address(agent: &Agent, doing: &str) -> Result<IpAddr, AgentError> {
     agent.config.advertise_address.ok_or_else(|| {
         AgentError::new(
@@ -61,50 +61,50 @@ pub(crate) fn own_address(agent: &Agent, doing: &str) -> Result<IpAddr, AgentErr
 /// Which ports must be free.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ports {
-    /// Those of the agent and of all that it may run.
+    /// The ports of the agent and of every component that it may run.
     All,
-    /// The agent's own: what the cluster runs is not known yet.
-    Agents,
-    /// All but the one that the agent itself holds now.
-    BesideAgent,
+    /// Only the agent's ports, because the cluster's components are not known yet.
+    AgentOnly,
+    /// All ports except the one that the agent already listens on.
+    ExceptAgent,
 }
 
-/// Every check. Without a spec those that need none.
-pub(crate) async fn findings(agent: &Agent, question: &Question) -> Vec<Finding> {
-    let Question {
+/// Runs all checks. Those that need a spec are skipped if there is none.
+pub(crate) async fn findings(agent: &Agent, options: &Options) -> Vec<Finding> {
+    let Options {
         spec_yaml, file, ..
-    } = question;
+    } = options;
     let state = agent.node().map(|node| node.state());
     let parsed = (!spec_yaml.is_empty()).then(|| parse_spec(spec_yaml, state.as_deref()));
     let (spec, mut all) = match &parsed {
         None => (None, Vec::new()),
         Some(Ok(spec)) => (Some(spec), Vec::new()),
         Some(Err(problems)) => {
-            let wrong = problems.problems.iter().map(|p| spec_finding(file, p));
-            (None, wrong.collect())
+            let findings = problems.problems.iter().map(|p| spec_finding(file, p));
+            (None, findings.collect())
         }
     };
     all.extend(check(agent, spec, file, Ports::All).await);
-    if question.joins
+    if options.joins
         && let Some(spec) = spec
     {
-        bundle::excuse(&mut all, spec, host_arch()).await;
+        bundle::allow_fetchable(&mut all, spec, host_arch()).await;
     }
-    // Apart from the measurement of delays, which the disk would be in the way of.
-    let ((measured, fsync_p99_us), paths, vip, twin) = tokio::join!(
-        host::measured(agent, spec),
-        paths::tried(agent, spec, &question.peers),
-        vip::findings(agent, spec, question.joins),
-        who_else::finding(agent.config.advertise_address),
+    // The scheduling delay is measured afterwards, because the disk test would distort it.
+    let ((measured, fsync_p99_us), paths, vip, conflict) = tokio::join!(
+        host::slow_checks(agent, spec),
+        paths::probe_all(agent, spec, &options.peers),
+        vip::findings(agent, spec, options.joins),
+        address_conflict::finding(agent.config.advertise_address),
     );
     all.extend(measured);
-    let active = host::in_force(agent);
+    let active = host::active_spec(agent);
     let plane = spec.or(active.as_ref()).map(|spec| &spec.control_plane);
     if let Some(fsync_p99_us) =
         fsync_p99_us.filter(|_| plane.is_none_or(|plane| plane.mode == Mode::Managed))
     {
         let profile = plane.map(|plane| plane.etcd.profile).unwrap_or_default();
-        all.push(judged(khactl_plan::etcd_timing::finding(
+        all.push(to_proto(khactl_plan::etcd_timing::finding(
             profile,
             fsync_p99_us,
             paths.round_trip_us,
@@ -112,7 +112,7 @@ pub(crate) async fn findings(agent: &Agent, question: &Question) -> Vec<Finding>
     }
     all.extend(paths.findings);
     all.extend(vip);
-    all.extend(twin);
+    all.extend(conflict);
     let lease_ms = spec.map(|spec| spec.vip.lease_ms());
     all.extend(
         delays(agent, paths.round_trip_us)
@@ -122,10 +122,10 @@ pub(crate) async fn findings(agent: &Agent, question: &Question) -> Vec<Finding>
     all
 }
 
-/// What this host's khavip has measured, if it takes part in a lease; else a measurement, with the round trip to a majority
-/// in microseconds where it is known.
+/// Returns the delays that the local khavip has measured, if it takes part in a lease. Otherwise measures them now. `round_trip_us` is
+/// the round trip to a majority, if known.
 async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<scheduling_delay::Measured> {
-    let told = agent.node().and_then(|node| {
+    let reported = agent.node().and_then(|node| {
         let view = node.vip_view.borrow();
         let vip = view.fact.as_ref()?;
         let delay = Delay::of(vip).filter(|delay| delay.round_trip_us > 0)?;
@@ -135,16 +135,16 @@ async fn delays(agent: &Agent, round_trip_us: Option<u32>) -> Option<scheduling_
             answered: true,
         })
     });
-    match told {
-        Some(told) => Some(told),
+    match reported {
+        Some(reported) => Some(reported),
         None => scheduling_delay::measure(round_trip_us).await,
     }
 }
 
-/// Refuses, with every blocking finding, if there is one.
+/// Runs the quick checks.
 ///
 /// # Errors
-/// What blocks.
+/// There are blocking findings. The error lists all of them.
 pub(crate) async fn refuse_blocking(
     agent: &Agent,
     spec: Option<&ValidSpec>,
@@ -152,31 +152,31 @@ pub(crate) async fn refuse_blocking(
     doing: &str,
 ) -> Result<(), AgentError> {
     own_address(agent, doing)?;
-    // Before a join the spec is not known: what listens here may well be what an external mode is for.
-    let ports = spec.map_or(Ports::Agents, |_| Ports::All);
-    let (mut findings, vip, twin) = tokio::join!(
+    // The spec is unknown before a join, and in external mode an existing control plane legitimately uses the other ports.
+    let ports = spec.map_or(Ports::AgentOnly, |_| Ports::All);
+    let (mut findings, vip, conflict) = tokio::join!(
         check(agent, spec, file, ports),
         vip::findings(agent, spec, false),
-        who_else::finding(agent.config.advertise_address),
+        address_conflict::finding(agent.config.advertise_address),
     );
     findings.extend(vip);
-    findings.extend(twin);
+    findings.extend(conflict);
     refuse(findings, doing)
 }
 
-/// The same while this agent itself holds its port. A bundle that is missing blocks nothing where a member has one for
-/// this processor, `member_arch`, and khad may put it into its place: it is fetched from there.
+/// Like `refuse_blocking`, for when this agent already listens on its port. A missing bundle does not block if it can be fetched:
+/// `member_arch` matches this host's architecture, and khad may write to the bundle's directory.
 ///
 /// # Errors
-/// What blocks.
+/// There are blocking findings.
 pub(crate) async fn refuse_blocking_beside_agent_port(
     agent: &Agent,
     spec: &ValidSpec,
     member_arch: &str,
     doing: &str,
 ) -> Result<(), AgentError> {
-    let mut findings = check(agent, Some(spec), "the cluster's spec", Ports::BesideAgent).await;
-    bundle::excuse(&mut findings, spec, member_arch).await;
+    let mut findings = check(agent, Some(spec), "the cluster's spec", Ports::ExceptAgent).await;
+    bundle::allow_fetchable(&mut findings, spec, member_arch).await;
     refuse(findings, doing)
 }
 
@@ -201,7 +201,7 @@ pub(crate) fn parse_spec(
     ClusterSpec::parse_with_networks(text, networks)
 }
 
-/// A spec's mistakes as one refusal.
+/// Combines a spec's problems into one error.
 pub(crate) fn spec_refused(problems: &SpecProblems, file: &str, doing: &str) -> AgentError {
     let code = match problems.problems.as_slice() {
         [only] => only.code.to_string(),
@@ -250,11 +250,11 @@ fn refuse(findings: Vec<Finding>, doing: &str) -> Result<(), AgentError> {
 async fn check(agent: &Agent, spec: Option<&ValidSpec>, file: &str, ports: Ports) -> Vec<Finding> {
     let mut findings = Vec::new();
     let member = agent.node().is_some();
-    findings.extend(host::seen(agent, spec).await);
+    findings.extend(host::quick_checks(agent, spec).await);
     findings.push(address(agent));
     findings.extend(disk(agent));
     if member {
-        findings.push(fine(
+        findings.push(passed(
             "ports",
             "this host is a member, so its own components use the ports",
         ));
@@ -270,14 +270,13 @@ async fn check(agent: &Agent, spec: Option<&ValidSpec>, file: &str, ports: Ports
     findings
 }
 
-/// A judgement as it travels.
-fn judged(found: khactl_plan::preflight::Finding) -> Finding {
-    use khactl_plan::preflight::Level as Weight;
+fn to_proto(found: khactl_plan::preflight::Finding) -> Finding {
+    use khactl_plan::preflight::Level as PlanLevel;
     let level = match found.level {
-        Weight::Fine => Level::Ok,
-        Weight::Info => Level::Info,
-        Weight::Warning => Level::Warning,
-        Weight::Blocking => Level::Blocking,
+        PlanLevel::Fine => Level::Ok,
+        PlanLevel::Info => Level::Info,
+        PlanLevel::Warning => Level::Warning,
+        PlanLevel::Blocking => Level::Blocking,
     };
     Finding {
         level: level.into(),
@@ -288,7 +287,7 @@ fn judged(found: khactl_plan::preflight::Finding) -> Finding {
     }
 }
 
-fn fine(check: &str, finding: impl Into<String>) -> Finding {
+fn passed(check: &str, finding: impl Into<String>) -> Finding {
     Finding {
         level: Level::Ok.into(),
         check: check.into(),
@@ -324,7 +323,7 @@ fn address(agent: &Agent) -> Finding {
         }
     };
     match network::interface_of(&interfaces, address) {
-        Some((interface, prefix)) => fine(
+        Some((interface, prefix)) => passed(
             "address",
             format!("{address}/{prefix} on {}", interface.name),
         ),
@@ -339,25 +338,25 @@ fn address(agent: &Agent) -> Finding {
 
 fn disk(agent: &Agent) -> Vec<Finding> {
     match network::disk_space(&agent.config.data_dir) {
-        Ok(space) if space.free < DISK_LEAST => vec![blocking(
+        Ok(space) if space.free < DISK_MIN => vec![blocking(
             "disk",
             "KHA1103",
             format!(
                 "{} has {} MiB free, and {} MiB are needed",
                 agent.config.data_dir.display(),
                 space.free >> 20,
-                DISK_LEAST >> 20
+                DISK_MIN >> 20
             ),
             "free disk space there, or change --data-dir",
         )],
-        Ok(space) if space.free < DISK_GOOD => vec![Finding {
+        Ok(space) if space.free < DISK_RECOMMENDED => vec![Finding {
             level: Level::Warning.into(),
             check: "disk".into(),
             finding: format!("only {} MiB are free for data", space.free >> 20),
             cure: "provide several GiB: etcd alone can grow to 2 GiB".into(),
             code: "KHA1104".into(),
         }],
-        Ok(space) => vec![fine("disk", format!("{} GiB free", space.free >> 30))],
+        Ok(space) => vec![passed("disk", format!("{} GiB free", space.free >> 30))],
         Err(error) => vec![blocking(
             "disk",
             "KHA1103",
@@ -373,16 +372,16 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
     };
     let loopback = IpAddr::from(Ipv4Addr::LOCALHOST);
     let mut wanted = Vec::new();
-    if which != Ports::BesideAgent {
+    if which != Ports::ExceptAgent {
         wanted.push((Protocol::Tcp, own, khactl_model::AGENT_PORT, "khad"));
     }
     wanted.push((Protocol::Udp, own, khactl_model::AGENT_PORT, "khavip"));
     let managed = spec.is_none_or(|s| s.control_plane.mode == Mode::Managed);
     let balancer = spec.map_or(6443, |s| s.balancer.port);
-    if which != Ports::Agents {
+    if which != Ports::AgentOnly {
         wanted.push((Protocol::Tcp, loopback, balancer, "the balancer"));
     }
-    if managed && which != Ports::Agents {
+    if managed && which != Ports::AgentOnly {
         let api = spec.map_or(6443, |s| s.control_plane.api_server.port);
         wanted.extend([
             (Protocol::Tcp, own, api, "kube-apiserver"),
@@ -395,7 +394,7 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
         ]);
     }
     let mut findings = Vec::new();
-    for (protocol, address, port, whom) in wanted {
+    for (protocol, address, port, component) in wanted {
         let at = SocketAddr::new(address, port);
         match ports::holder(protocol, at).await {
             Ok(None) => {}
@@ -406,7 +405,7 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
                     "ports",
                     &Code::PortTaken.to_string(),
                     format!(
-                        "port {port} is needed for {whom}, but {holder} listens on it on all addresses, including the VIP"
+                        "port {port} is needed for {component}, but {holder} listens on it on all addresses, including the VIP"
                     ),
                     "if that is the API server (kubeadm's default), use a different port for the balancer: balancer.port: \
                      8443",
@@ -415,7 +414,7 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
             Ok(Some(holder)) => findings.push(blocking(
                 "ports",
                 "KHA1105",
-                format!("port {port} is needed for {whom}, but is in use by {holder}"),
+                format!("port {port} is needed for {component}, but is in use by {holder}"),
                 "stop that process, or move it to another port",
             )),
             Err(error) => findings.push(blocking(
@@ -427,7 +426,7 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
         }
     }
     if findings.is_empty() {
-        findings.push(fine("ports", "all required ports are free"));
+        findings.push(passed("ports", "all required ports are free"));
     }
     findings
 }
@@ -455,12 +454,12 @@ fn on_host(agent: &Agent, spec: &ValidSpec, file: &str) -> Vec<Finding> {
         &HostFactsForSpec {
             interfaces,
             own_address: agent.config.advertise_address,
-            // Asked one by one above, with who holds them.
+            // `free_ports` checks the ports, and also names the processes that hold them.
             listeners: Vec::new(),
         },
     );
     if problems.is_empty() {
-        return vec![fine("spec", "valid for this host")];
+        return vec![passed("spec", "valid for this host")];
     }
     let name = if file.is_empty() {
         "cluster.yaml"

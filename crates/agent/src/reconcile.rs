@@ -1,4 +1,4 @@
-//! The loops that compare what is with what should be, and execute the effects that `khactl_plan` returns.
+//! The loops that compare actual with desired state, and execute the effects that `khactl_plan` returns.
 
 mod comparison_loop;
 pub(crate) mod endpoints;

@@ -1,5 +1,5 @@
-//! What the agent serves: `Admin` to people, `Enrol` to hosts that join, `Peer` to the other
-//! agents. Raft's own service comes from `khactl_raft`.
+//! The agent's gRPC services: `Admin` for users, `Enrol` for joining hosts and `Peer` for the other agents. The Raft service is in
+//! `khactl_raft`.
 
 pub(crate) mod access;
 pub(crate) mod admin;

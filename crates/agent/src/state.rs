@@ -1,4 +1,4 @@
-//! What the layers above share: the agent, the running member, and what it stores and remembers.
+//! State shared by the higher layers: the agent, the running member, and its on-disk and in-memory data.
 
 pub(crate) mod addresses;
 pub(crate) mod agent;

@@ -1,4 +1,4 @@
-//! khad's side of khavip: its client, transfers of the VIP, and the release after its death.
+//! khad's side of khavip: its client, VIP transfers, and the cleanup after it exits.
 
 pub(crate) mod client;
 pub(crate) mod clients;

@@ -4,12 +4,12 @@ use khactl_pki::{AuthorityName, CheckedRequest, LeafFacts, LeafKey, LeafProfile,
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-use super::issue::{authority, pki_refused, serial};
+use super::issue::{load_ca, pki_refused, serial};
 use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::time::now_s;
 
-/// Whom a new client certificate is for.
+/// The subject and lifetime of a new client certificate.
 pub(crate) struct Client<'a> {
     pub user: &'a str,
     pub group: Option<&'a str>,
@@ -24,7 +24,7 @@ pub(crate) struct Issued {
 }
 
 impl Issued {
-    /// Both in one text.
+    /// The certificate followed by the key.
     pub(crate) fn pem(&self) -> Zeroizing<String> {
         Zeroizing::new(format!("{}{}", self.certificate, *self.key))
     }
@@ -39,7 +39,7 @@ pub(crate) fn issue(
     doing: &str,
 ) -> Result<Issued, AgentError> {
     let refused = |error: PkiError| pki_refused(doing, &error);
-    let ca = authority(&node.state(), &node.sealing(), issuer)?;
+    let ca = load_ca(&node.state(), &node.sealing(), issuer)?;
     let profile = LeafProfile {
         issuer,
         common_name: client.user.to_owned(),

@@ -10,12 +10,12 @@ use crate::state::node::Node;
 
 const USER: &str = "khactl:health-check";
 
-/// The last certificate. The balancer restarts its checks when it gets another one.
+/// Caches the certificate, because the balancer restarts its checks whenever the certificate changes.
 #[derive(Default)]
 pub(crate) struct HealthClient(Option<((i64, u64), Zeroizing<String>)>);
 
 impl HealthClient {
-    /// The certificate and key for that day and the present CA, in PEM; empty without a day.
+    /// The certificate and key for `day` and the active CA, in PEM. Empty if `day` is `None`.
     ///
     /// # Errors
     /// The cluster state has no Kubernetes CA.

@@ -1,5 +1,4 @@
-//! Certificates: what a host is entitled to, signed by the authority that the cluster state
-//! holds sealed. Only the leader signs for other hosts.
+//! Signs the certificates that a host is entitled to, with the sealed CAs in the cluster state. Only the leader signs for other hosts.
 
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Key, Role, SealedSecret};
@@ -18,9 +17,9 @@ use crate::state::node::Node;
 use crate::time;
 use crate::time::now_s;
 
-/// A leader signs at once.
+/// Short, because the leader signs without waiting for anything.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
-/// The authority of the agents.
+/// The name of the agents' CA.
 pub(crate) const AGENT_AUTHORITY: &str = "khactl-ca";
 /// The lease's shared key in the replicated secrets.
 pub(crate) const LEASE_KEY: &str = "lease-key";
@@ -28,7 +27,7 @@ pub(crate) const LEASE_KEY: &str = "lease-key";
 /// Random bytes from the kernel.
 ///
 /// # Errors
-/// The kernel's.
+/// The kernel cannot supply random bytes.
 pub(crate) fn entropy<const N: usize>() -> Result<[u8; N], AgentError> {
     let mut bytes = [0; N];
     khactl_sys::entropy::fill(&mut bytes).map_err(|error| {
@@ -50,10 +49,10 @@ pub(crate) fn serial() -> Result<Serial, AgentError> {
     Ok(Serial::new(entropy()?))
 }
 
-/// The authority's pin for tokens.
+/// The pin of the agents' CA, which join tokens carry.
 ///
 /// # Errors
-/// The state holds no agents' authority.
+/// The cluster state lacks the agents' CA.
 pub(crate) fn agent_pin(state: &ClusterState) -> Result<Pin, AgentError> {
     state
         .authorities
@@ -66,30 +65,30 @@ pub(crate) fn agent_pin(state: &ClusterState) -> Result<Pin, AgentError> {
 /// SHA-256 of a request's public key.
 ///
 /// # Errors
-/// It is no request, or its own signature does not hold.
+/// The request is malformed, or its self-signature is invalid.
 pub(crate) fn key_pin(csr_pem: &str) -> Result<String, AgentError> {
     CheckedRequest::from_pem(csr_pem)
         .map(|request| request.pin().to_hex())
         .map_err(|error| pki_refused("read a certificate request", &error))
 }
 
-/// Signs a request for a leaf of that host with that authority. `restored_at_ms`: see [`restored_name`].
+/// Signs a certificate request of `host` with the given CA. For `restored_at_ms`, see [`restored_name`].
 ///
 /// # Errors
-/// The request's or the cryptography's.
+/// The request is invalid, or signing fails.
 pub(crate) fn sign_with(
-    authority: &Authority,
+    ca: &Authority,
     kind: LeafKind,
     spec: &ValidSpec,
     host: (&str, IpAddr),
     restored_at_ms: Option<i64>,
     csr_pem: &str,
 ) -> Result<String, AgentError> {
-    sign_for(authority, kind, spec, host, restored_at_ms, csr_pem, None)
+    sign_for(ca, kind, spec, host, restored_at_ms, csr_pem, None)
 }
 
 fn sign_for(
-    authority: &Authority,
+    ca: &Authority,
     kind: LeafKind,
     spec: &ValidSpec,
     (host_name, address): (&str, IpAddr),
@@ -122,24 +121,23 @@ fn sign_for(
             .filter(|_| kind == LeafKind::Agent)
             .map(restored_name),
     );
-    authority
-        .sign(&request, &profile, now_s(), serial()?)
+    ca.sign(&request, &profile, now_s(), serial()?)
         .map_err(refused)
 }
 
-/// Signs what a host asks for, if it is entitled to it. Only the request's key is used.
+/// Signs a host's request if the host is entitled to that kind of certificate. Only the request's public key is used.
 ///
 /// # Errors
-/// An unknown leaf or host, or the cryptography's.
+/// The certificate kind or the host is unknown, the host is not entitled, or signing fails.
 pub(crate) fn sign(
     state: &ClusterState,
     sealing: &SealingKey,
     host_name: &str,
-    leaf: &str,
+    cert_kind: &str,
     csr_pem: &str,
 ) -> Result<String, AgentError> {
-    let doing = format!("sign a certificate `{leaf}` for host {host_name}");
-    let kind: LeafKind = leaf.parse().map_err(|_| {
+    let doing = format!("sign a certificate `{cert_kind}` for host {host_name}");
+    let kind: LeafKind = cert_kind.parse().map_err(|_| {
         AgentError::new(
             "KHA3046",
             &doing,
@@ -170,7 +168,7 @@ pub(crate) fn sign(
         ));
     }
     let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
-    // The others know a host by its agent's key.
+    // The agent's key must not change, because the other hosts identify the host by it.
     if kind == LeafKind::Agent && key_pin(csr_pem)? != host.key_pin {
         return Err(AgentError::new(
             "KHA3049",
@@ -179,7 +177,7 @@ pub(crate) fn sign(
             "no action is needed: khad never sends this request",
         ));
     }
-    let authority = authority(state, sealing, kind.issuer())?;
+    let ca = load_ca(state, sealing, kind.issuer())?;
     let restored_at_ms = state
         .backups
         .origin
@@ -187,7 +185,7 @@ pub(crate) fn sign(
         .map(|origin| origin.restored_at_ms);
     let former = (kind == LeafKind::Apiserver).then(|| state.former_endpoints());
     sign_for(
-        &authority,
+        &ca,
         kind,
         &spec,
         (host_name, host.address),
@@ -197,17 +195,27 @@ pub(crate) fn sign(
     )
 }
 
-/// Has a request for a leaf of this host signed: by the leader, or here if no other host leads.
+/// Obtains a certificate for this host from the leader, or signs it locally if no other host is the leader.
 ///
 /// # Errors
-/// The leader's refusal, or that it does not answer.
-pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<String, AgentError> {
+/// The leader rejects the request or does not respond.
+pub(crate) async fn request_certificate(
+    node: &Node,
+    cert_kind: &str,
+    csr_pem: String,
+) -> Result<String, AgentError> {
     let Some(leader) = node.leader_address() else {
         let host_name = &node.member.host_name;
-        return sign(&node.state(), &node.sealing(), host_name, leaf, &csr_pem);
+        return sign(
+            &node.state(),
+            &node.sealing(),
+            host_name,
+            cert_kind,
+            &csr_pem,
+        );
     };
     let request = v1::SignRequest {
-        leaf: leaf.to_owned(),
+        leaf: cert_kind.to_owned(),
         csr_pem,
     };
     node.peer(leader)
@@ -215,11 +223,11 @@ pub(crate) async fn signed(node: &Node, leaf: &str, csr_pem: String) -> Result<S
         .await
         .map(|answer| answer.into_inner().certificate_pem)
         .map_err(|status| {
-            AgentError::of_call(&format!("request the certificate `{leaf}`"), &status)
+            AgentError::of_call(&format!("request the certificate `{cert_kind}`"), &status)
         })
 }
 
-pub(super) fn authority(
+pub(super) fn load_ca(
     state: &ClusterState,
     sealing: &SealingKey,
     name: AuthorityName,
@@ -233,10 +241,10 @@ pub(super) fn authority(
         .map_err(|error| pki_refused("load a CA", &error))
 }
 
-/// An authority's private key, unsealed.
+/// A CA's private key, unsealed.
 ///
 /// # Errors
-/// It is not there, or the sealing key does not fit.
+/// The CA is missing, or the sealing key is wrong.
 pub fn authority_key(
     state: &ClusterState,
     sealing: &SealingKey,
@@ -255,7 +263,7 @@ pub fn authority_key(
 /// A secret of the replicated state, unsealed.
 ///
 /// # Errors
-/// It is not there, or the sealing key does not fit.
+/// The secret is missing, or the sealing key is wrong.
 pub fn secret(
     state: &ClusterState,
     sealing: &SealingKey,
@@ -278,7 +286,7 @@ pub(crate) fn issuer_of(state: &ClusterState, pem: &str) -> Option<String> {
 /// Seals a secret that has no public part.
 ///
 /// # Errors
-/// The cryptography's.
+/// Encryption fails.
 pub(crate) fn seal(
     sealing: &SealingKey,
     cluster_id: &str,
@@ -305,7 +313,6 @@ pub(crate) fn unseal(
         .map_err(|error| pki_refused(&format!("open the sealed secret {name}"), &error))
 }
 
-/// What the cryptography says, as a refusal.
 pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> AgentError {
     AgentError::new(
         "KHA3044",
@@ -315,7 +322,7 @@ pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> AgentError {
     )
 }
 
-/// The state lacks a CA, a secret or the spec.
+/// The error for a cluster state that lacks a CA, a secret or the spec.
 pub(crate) fn no_authority(name: &str) -> AgentError {
     AgentError::new(
         "KHA3048",
@@ -341,11 +348,11 @@ mod tests {
                         \x20 controlPlane: {mode: external}\n";
     const CLUSTER: &str = "00112233445566778899aabbccddeeff";
 
-    /// A cluster of cp1, whose agent has that key.
+    /// A cluster with the single host cp1, whose agent has `key`.
     fn cluster(key: &LeafKey, sealing: &SealingKey) -> ClusterState {
-        let authority =
+        let ca =
             Authority::generate(AuthorityName::Agents, "prod", now_s(), serial().unwrap()).unwrap();
-        let sealed_key = authority.seal(sealing, CLUSTER, [5; NONCE_BYTES]);
+        let sealed_key = ca.seal(sealing, CLUSTER, [5; NONCE_BYTES]);
         let mut state = ClusterState::default();
         let create = CreateCluster {
             id: CLUSTER.to_owned(),
@@ -356,7 +363,7 @@ mod tests {
             key_pin: key.pin().to_hex(),
             authorities: vec![SealedAuthority {
                 name: AGENT_AUTHORITY.to_owned(),
-                certificate_pem: authority.certificate_pem().to_owned(),
+                certificate_pem: ca.certificate_pem().to_owned(),
                 sealed_key: sealed_key.unwrap(),
             }],
             secrets: Vec::new(),
@@ -372,25 +379,29 @@ mod tests {
     }
 
     #[test]
-    fn an_agents_certificate_is_signed_for_the_key_that_its_host_was_admitted_with_alone() {
+    fn agent_certificate_is_signed_only_for_the_key_the_host_joined_with() {
         let sealing = SealingKey::new([3; 32]);
         let [own, other] = [(); 2].map(|()| LeafKey::generate("agent").unwrap());
         let state = cluster(&own, &sealing);
-        let sign = |leaf: LeafKind, key: &LeafKey| {
+        let sign = |cert_kind: LeafKind, key: &LeafKey| {
             let request = key.request("cp1").unwrap();
-            sign(&state, &sealing, "cp1", leaf.name(), &request)
+            sign(&state, &sealing, "cp1", cert_kind.name(), &request)
         };
         let signed = sign(LeafKind::Agent, &own).unwrap();
         let facts = LeafFacts::from_pem(&signed).unwrap();
         assert_eq!(facts.common_name, "khactl:host:cp1");
         assert_eq!(facts.pin, own.pin());
-        for (leaf, key) in [
+        for (cert_kind, key) in [
             (LeafKind::Agent, &other),
-            // Nor what no host of this cluster has.
+            // No host of this cluster is entitled to these kinds.
             (LeafKind::AdminIdentity, &own),
             (LeafKind::EtcdServer, &own),
         ] {
-            assert_eq!(sign(leaf, key).unwrap_err().code, "KHA3049", "{leaf}");
+            assert_eq!(
+                sign(cert_kind, key).unwrap_err().code,
+                "KHA3049",
+                "{cert_kind}"
+            );
         }
     }
 }

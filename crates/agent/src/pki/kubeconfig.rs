@@ -1,4 +1,4 @@
-//! Kubeconfigs for people, and for khad itself.
+//! Kubeconfigs for users and for khad itself.
 
 use khactl_model::spec::Mode;
 use khactl_model::state::Key;
@@ -17,14 +17,14 @@ pub(crate) const DOING: &str = "create a kubeconfig";
 pub(super) const MASTERS: &str = "system:masters";
 const ADMIN: &str = "kubernetes-admin";
 /// The lifetime of a certificate for which only a group is given.
-const DEFAULT_LIFE: Duration = Duration::from_hours(12);
+const DEFAULT_LIFETIME: Duration = Duration::from_hours(12);
 const NAME_BYTES_MAX: usize = 253;
 
-/// What `khactl kubeconfig` prints. Without a group or a lifetime it has the certificate that this host keeps for root.
+/// The output of `khactl kubeconfig`. Without a group or a lifetime, it contains this host's stored administrator certificate.
 ///
 /// # Errors
 /// The request is invalid, the cluster is in external mode, or this host has no such certificate.
-pub(crate) fn for_person(
+pub(crate) fn for_user(
     node: &Node,
     actor: &str,
     request: &v1::KubeconfigRequest,
@@ -107,7 +107,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
         ));
     }
     let life = if *ttl_ms == 0 {
-        DEFAULT_LIFE
+        DEFAULT_LIFETIME
     } else {
         Duration::from_millis(*ttl_ms)
     };
@@ -127,7 +127,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
     }))
 }
 
-/// A kubeconfig with a new certificate, and when that expires, in seconds since the Unix epoch.
+/// Returns a kubeconfig with a new certificate, and its expiry in seconds since the Unix epoch.
 pub(super) fn issue(
     node: &Node,
     server: &str,
@@ -177,7 +177,11 @@ fn read(node: &Node, file: &str) -> Result<String, AgentError> {
 mod tests {
     use super::*;
 
-    fn asked(user: &str, group: &str, ttl_ms: u64) -> Result<Option<(String, u64)>, String> {
+    fn group_and_ttl(
+        user: &str,
+        group: &str,
+        ttl_ms: u64,
+    ) -> Result<Option<(String, u64)>, String> {
         let request = v1::KubeconfigRequest {
             user: user.into(),
             group: group.into(),
@@ -194,11 +198,20 @@ mod tests {
 
     #[test]
     fn only_the_admin_gets_a_group_without_asking_for_it() {
-        assert_eq!(asked("", "", 0), Ok(None));
-        assert_eq!(asked("", "", 60_000), Ok(Some((MASTERS.into(), 60))));
-        assert_eq!(asked("", "ops", 0), Ok(Some(("ops".into(), 43_200))));
-        assert_eq!(asked("dev", "", 60_000), Ok(Some((String::new(), 60))));
-        assert_eq!(asked("dev", "", 0), Err("KHA2050".into()));
+        assert_eq!(group_and_ttl("", "", 0), Ok(None));
+        assert_eq!(
+            group_and_ttl("", "", 60_000),
+            Ok(Some((MASTERS.into(), 60)))
+        );
+        assert_eq!(
+            group_and_ttl("", "ops", 0),
+            Ok(Some(("ops".into(), 43_200)))
+        );
+        assert_eq!(
+            group_and_ttl("dev", "", 60_000),
+            Ok(Some((String::new(), 60)))
+        );
+        assert_eq!(group_and_ttl("dev", "", 0), Err("KHA2050".into()));
     }
 
     #[test]
@@ -209,7 +222,7 @@ mod tests {
             ("a", "", 999),
             ("a", "", u64::MAX),
         ] {
-            assert_eq!(asked(user, group, ttl_ms), Err("KHA2052".into()));
+            assert_eq!(group_and_ttl(user, group, ttl_ms), Err("KHA2052".into()));
         }
     }
 }

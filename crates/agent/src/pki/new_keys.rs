@@ -1,4 +1,4 @@
-//! Generates the successors of the cluster's keys.
+//! Generates new cluster keys for a rotation.
 
 use khactl_model::spec::{ClusterSpec, KeyType};
 use khactl_model::state::{Key, SealedSecret};
@@ -11,7 +11,7 @@ use crate::time::now_s;
 /// A new key, sealed with the active sealing key. A new sealing key is never sealed: use [`sealing_entry`].
 ///
 /// # Errors
-/// The cryptography's.
+/// Key generation or sealing fails.
 pub(crate) fn generate(
     key: Key,
     spec: &ClusterSpec,
@@ -28,7 +28,7 @@ pub(crate) fn generate(
     };
     match key {
         Key::Lease => sealed("", &entropy::<32>()?),
-        // Every stored value names its key, so a name must never come back with another secret.
+        // Every stored value names its key, so a name must never be reused for another secret.
         Key::Encryption => sealed(
             &format!("khactl-{}", hex::encode(entropy::<6>()?)),
             &entropy::<32>()?,
@@ -49,7 +49,7 @@ pub(crate) fn generate(
     }
 }
 
-/// What the cluster state holds of a sealing key.
+/// The cluster state's entry for a sealing key, which holds only its fingerprint.
 pub(crate) fn sealing_entry(key: &[u8; 32]) -> SealedSecret {
     SealedSecret {
         name: Key::Sealing.name().to_owned(),

@@ -1,15 +1,14 @@
-//! The agent's own certificate: replaced in good time, while connections are served. The key stays the one that the host
-//! was admitted with, since the others know the host by it.
+//! Renews the agent's own certificate without interrupting connections. The key never changes, because the other hosts identify this
+//! host by it.
 //!
-//! ```text
-//! good ──two thirds of its life──► due: the leader signs ─┐
-//!   ▲                                                     ├─► written ─► shown from the next handshake on
-//!   └── not valid now: no other host listens, so this one ┘
-//!       signs for itself what its record entitles it to
-//! ```
+//! - After two thirds of the lifetime, the leader signs a new certificate.
+//! - If the certificate is currently invalid, no peer accepts a connection, so this host signs the certificate that its host record
+//!   entitles it to.
 //!
-//! So a cluster whose hosts were all switched off until their certificates had ended finds itself again. A host whose clock is
-//! wrong until the network sets it, as where the board keeps no time, goes on with what it has.
+//! Either way, the new certificate is written to disk and then presented from the next handshake on.
+//!
+//! Local signing lets a cluster recover if all certificates expired while its hosts were off. A host whose clock is wrong until NTP
+//! sets it (no real-time clock, for example) keeps its current certificate.
 
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
@@ -31,30 +30,30 @@ use crate::time;
 use crate::time::now_s;
 
 const DOING: &str = "renew the agent's own certificate";
-/// A good one is looked at so often, and once more when the wall clock has stepped.
-const LOOK_EVERY: Duration = Duration::from_mins(1);
-/// The wall clock is compared with the boot clock so often.
-const COMPARE_EVERY: Duration = Duration::from_secs(1);
-/// What they part by in a minute where nobody sets the wall clock is far less. In milliseconds.
-const STEP_MS: u64 = 2_000;
-/// The revision of the keys is compared so often.
-const KEYS_EVERY: Duration = Duration::from_millis(250);
-/// After a renewal that failed.
-const AGAIN: Duration = Duration::from_secs(5);
+/// How often a valid certificate is checked. A wall clock step triggers an extra check.
+const CHECK_INTERVAL: Duration = Duration::from_mins(1);
+/// How often the wall clock is compared with the boot clock.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The change in offset between the two clocks that counts as a step. Normal drift per minute is far smaller.
+const CLOCK_STEP_MS: u64 = 2_000;
+/// How often the key revision is polled.
+const KEYS_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The delay after a failed renewal.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
     Nothing,
     Renewal,
-    /// Nobody believes it.
-    AnotherAtOnce,
+    /// Peers reject the current certificate.
+    LocalReissue,
 }
 
 impl Need {
-    fn of(leaf: &LeafFacts, host_id: u64, now_s: i64) -> Self {
-        if now_s < leaf.not_before_s || now_s >= leaf.not_after_s {
-            Self::AnotherAtOnce
-        } else if now_s >= renewal_s(leaf.not_before_s, leaf.not_after_s, host_id) {
+    fn of(cert: &LeafFacts, host_id: u64, now_s: i64) -> Self {
+        if now_s < cert.not_before_s || now_s >= cert.not_after_s {
+            Self::LocalReissue
+        } else if now_s >= renewal_s(cert.not_before_s, cert.not_after_s, host_id) {
             Self::Renewal
         } else {
             Self::Nothing
@@ -62,32 +61,36 @@ impl Need {
     }
 }
 
-/// Looks after the certificate that `live` shows.
+/// Starts the task that renews the certificate in `live`.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>) {
     let stopping = agent.tasks.stopping();
     let (store, node) = (agent.store.clone(), Arc::clone(node));
     agent.tasks.spawn("renew the certificate", async move {
         tokio::select! {
-            () = keep(&store, &node, &live) => {}
+            () = renewal_loop(&store, &node, &live) => {}
             () = stopping => {}
         }
     });
 }
 
-/// Ends when this host is none of the cluster's any more: then its keys go.
-async fn keep(store: &LocalStore, node: &Node, live: &LiveCertificate) {
+/// Returns once this host is removed from the cluster, because its keys are then deleted.
+async fn renewal_loop(store: &LocalStore, node: &Node, live: &LiveCertificate) {
     while node.membership.removed().is_none() {
         let revision = keys_revision(node);
-        let outcome = follow(store, node, live, revision.is_some()).await;
-        let pause = if outcome.is_ok() { LOOK_EVERY } else { AGAIN };
-        tell(node, outcome, revision);
+        let outcome = reconcile(store, node, live, revision.is_some()).await;
+        let pause = if outcome.is_ok() {
+            CHECK_INTERVAL
+        } else {
+            RETRY_DELAY
+        };
+        publish(node, outcome, revision);
         let rotated = async {
             while keys_revision(node) == revision {
-                time::pause(KEYS_EVERY).await;
+                time::pause(KEYS_POLL_INTERVAL).await;
             }
         };
         tokio::select! {
-        () = rest(pause) => {}
+        () = sleep_unless_clock_steps(pause) => {}
         () = rotated => {}
         }
     }
@@ -99,7 +102,7 @@ fn keys_revision(node: &Node) -> Option<u64> {
     confirmed.then(|| node.state().keys.revision)
 }
 
-async fn follow(
+async fn reconcile(
     store: &LocalStore,
     node: &Node,
     live: &LiveCertificate,
@@ -110,25 +113,27 @@ async fn follow(
     if rotated {
         trust::follow_cas(store, live, &state).await?;
     }
-    let not_after_s = look(store, node, live, rotated).await?;
+    let not_after_s = renew_if_due(store, node, live, rotated).await?;
     if rotated {
         trust::fetch_sealing_keys(store, node, &state).await?;
     }
     Ok(not_after_s)
 }
 
-/// Lets time pass, or less of it if the wall clock steps: a certificate that was good may be none by another clock.
-async fn rest(pause: Duration) {
-    let ahead_ms = || time::wall_ms().saturating_sub_unsigned(time::boot_ms());
-    let began_ms = ahead_ms();
-    let ends = khactl_sys::clock::boottime() + pause;
-    while khactl_sys::clock::boottime() < ends && ahead_ms().abs_diff(began_ms) < STEP_MS {
-        time::pause(COMPARE_EVERY).await;
+/// Sleeps for `pause`, but returns early if the wall clock steps, which can invalidate the certificate.
+async fn sleep_unless_clock_steps(pause: Duration) {
+    let offset_ms = || time::wall_ms().saturating_sub_unsigned(time::boot_ms());
+    let initial_offset_ms = offset_ms();
+    let deadline = khactl_sys::clock::boottime() + pause;
+    while khactl_sys::clock::boottime() < deadline
+        && offset_ms().abs_diff(initial_offset_ms) < CLOCK_STEP_MS
+    {
+        time::pause(CLOCK_CHECK_INTERVAL).await;
     }
 }
 
-/// Looks once, and renews what needs it. Gives when the one ends that is shown then.
-async fn look(
+/// Renews the certificate if necessary. Returns the expiry of the certificate that is in use afterwards.
+async fn renew_if_due(
     store: &LocalStore,
     node: &Node,
     live: &LiveCertificate,
@@ -146,7 +151,7 @@ async fn look(
         issuer.is_none_or(|ca| is_superseded(&state, &ca, facts.not_before_s, now_s()))
     };
     let need = match Need::of(&facts, host_id, now_s()) {
-        _ if !has_address => Need::AnotherAtOnce,
+        _ if !has_address => Need::LocalReissue,
         Need::Nothing if rotated && superseded() => Need::Renewal,
         need => need,
     };
@@ -161,15 +166,15 @@ async fn look(
     let csr_pem = key
         .request(host_name)
         .map_err(|error| issue::pki_refused(DOING, &error))?;
-    let leaf = LeafKind::Agent.name();
+    let cert = LeafKind::Agent.name();
     let certificate_pem = match need {
-        Need::AnotherAtOnce => {
-            require_a_time_of_the_cluster(&facts_of(&files.ca_pem)?, now_s())?;
+        Need::LocalReissue => {
+            require_clock_after_ca_start(&facts_of(&files.ca_pem)?, now_s())?;
             let mut state = ClusterState::clone(&node.state());
             if let Some(host) = state.hosts.get_mut(host_name) {
                 host.address = address;
             }
-            issue::sign(&state, &node.sealing(), host_name, leaf, &csr_pem)?
+            issue::sign(&state, &node.sealing(), host_name, cert, &csr_pem)?
         }
         _ if node.raft.leader().is_none() => {
             return Err(AgentError::new(
@@ -179,9 +184,9 @@ async fn look(
                 "run `khactl status` to check the agents",
             ));
         }
-        _ => issue::signed(node, leaf, csr_pem).await?,
+        _ => issue::request_certificate(node, cert, csr_pem).await?,
     };
-    let not_after_s = take(
+    let not_after_s = install(
         store,
         live,
         files,
@@ -198,8 +203,8 @@ async fn look(
     Ok(not_after_s)
 }
 
-/// Puts a new certificate into the old one's place, on the disk and in service, if it is this key's and any better.
-async fn take(
+/// Stores and activates a new certificate, provided that it matches `key`, is valid and is not yet due for renewal.
+async fn install(
     store: &LocalStore,
     live: &LiveCertificate,
     files: TlsFiles,
@@ -209,14 +214,14 @@ async fn take(
 ) -> Result<i64, AgentError> {
     let new = facts_of(certificate_pem)?;
     if new.pin != key {
-        return Err(untimely(DOING, &new, now_s));
+        return Err(validity_error(DOING, &new, now_s));
     }
-    require_timely(DOING, &new, host_id, now_s)?;
+    require_fresh(DOING, &new, host_id, now_s)?;
     let files = TlsFiles {
         cert_pem: format!("{certificate_pem}{}", files.ca_pem),
         ..files
     };
-    // First on the disk: a start after a crash shows the same.
+    // Write to disk first, so that the agent presents the same certificate after a crash.
     store.save_certificate(&files.cert_pem).await?;
     live.replace(&files).map_err(|error| {
         AgentError::new(
@@ -229,11 +234,11 @@ async fn take(
     Ok(new.not_after_s)
 }
 
-/// Refuses a new certificate that is not good yet, or due to be renewed already: the one before may be better.
+/// Rejects a new certificate that is not yet valid or already due for renewal, because the current one may be better.
 ///
 /// # Errors
-/// This host's clock, or that of whoever signed it, is wrong.
-pub(crate) fn require_timely(
+/// The clock of this host or of the signer is wrong.
+pub(crate) fn require_fresh(
     doing: &str,
     new: &LeafFacts,
     host_id: u64,
@@ -242,10 +247,10 @@ pub(crate) fn require_timely(
     if Need::of(new, host_id, now_s) == Need::Nothing {
         return Ok(());
     }
-    Err(untimely(doing, new, now_s))
+    Err(validity_error(doing, new, now_s))
 }
 
-fn untimely(doing: &str, new: &LeafFacts, now_s: i64) -> AgentError {
+fn validity_error(doing: &str, new: &LeafFacts, now_s: i64) -> AgentError {
     AgentError::new(
         "KHA3064",
         doing,
@@ -263,10 +268,10 @@ fn facts_of(pem: &str) -> Result<LeafFacts, AgentError> {
     LeafFacts::from_pem(pem).map_err(|error| issue::pki_refused(DOING, &error))
 }
 
-/// By a clock that stands before the cluster's own beginning a good certificate would give way to one that nobody believes, this
-/// host neither, as soon as the clock is right.
-fn require_a_time_of_the_cluster(authority: &LeafFacts, now_s: i64) -> Result<(), AgentError> {
-    if now_s >= authority.not_before_s {
+/// Rejects a clock that predates the cluster's CA. Otherwise a valid certificate would be replaced by one that every host, including
+/// this one, rejects once the clock is corrected.
+fn require_clock_after_ca_start(ca: &LeafFacts, now_s: i64) -> Result<(), AgentError> {
+    if now_s >= ca.not_before_s {
         return Ok(());
     }
     Err(AgentError::new(
@@ -275,16 +280,16 @@ fn require_a_time_of_the_cluster(authority: &LeafFacts, now_s: i64) -> Result<()
         format!(
             "this host's time is {}, but the cluster's CA is valid only from {}",
             time::wall_text(now_s * 1000),
-            time::wall_text(authority.not_before_s * 1000)
+            time::wall_text(ca.not_before_s * 1000)
         ),
         "synchronize this host's clock with NTP; the agent keeps using its current certificate",
     ))
 }
 
-/// Logs a problem once, and lets whoever reports see it.
-fn tell(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>) {
+/// Publishes the outcome for the host report, and logs each problem once.
+fn publish(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>) {
     node.leaf.send_if_modified(|known| {
-        let told = match outcome {
+        let updated = match outcome {
             Ok(not_after_s) => AgentCertificate {
                 not_after_s: Some(not_after_s),
                 problem: None,
@@ -296,13 +301,13 @@ fn tell(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>) {
                 keys_revision: 0,
             },
         };
-        if *known == told {
+        if *known == updated {
             return false;
         }
-        if let Some(problem) = &told.problem {
+        if let Some(problem) = &updated.problem {
             tracing::warn!(code = problem.code, "{}", problem.text);
         }
-        *known = told;
+        *known = updated;
         node.changed.notify_one();
         true
     });
@@ -338,7 +343,7 @@ mod tests {
     const NOW_S: i64 = 1_800_000_000;
     const ID: u64 = 1;
 
-    fn leaf(authority: &Authority, key: &LeafKey, begins_s: i64) -> String {
+    fn issue_cert(ca: &Authority, key: &LeafKey, issued_s: i64) -> String {
         let request = CheckedRequest::from_pem(&key.request("cp1").unwrap()).unwrap();
         let profile = LeafProfile {
             issuer: AuthorityName::Agents,
@@ -348,24 +353,23 @@ mod tests {
             server: true,
             client: true,
         };
-        authority
-            .sign(&request, &profile, begins_s, Serial::new([7; 16]))
+        ca.sign(&request, &profile, issued_s, Serial::new([7; 16]))
             .unwrap()
     }
 
-    struct Bench {
-        authority: Authority,
+    struct Fixture {
+        ca: Authority,
         key: LeafKey,
         store: LocalStore,
         live: Arc<LiveCertificate>,
         _directory: tempfile::TempDir,
     }
 
-    impl Bench {
-        /// A host whose certificate began so long ago.
-        async fn with_a_leaf_of(age_s: i64) -> Self {
+    impl Fixture {
+        /// A host whose certificate was issued `age_s` ago.
+        async fn with_cert_age(age_s: i64) -> Self {
             let serial = Serial::new([1; 16]);
-            let authority =
+            let ca =
                 Authority::generate(AuthorityName::Agents, "prod", NOW_S - age_s, serial).unwrap();
             let key = LeafKey::generate("agent").unwrap();
             let directory = tempfile::tempdir().unwrap();
@@ -378,16 +382,16 @@ mod tests {
                 advertise_address: None,
             });
             store.prepare().await.unwrap();
-            let certificate_pem = leaf(&authority, &key, NOW_S - age_s);
+            let certificate_pem = issue_cert(&ca, &key, NOW_S - age_s);
             let files = TlsFiles {
-                cert_pem: format!("{certificate_pem}{}", authority.certificate_pem()),
-                ca_pem: authority.certificate_pem().to_owned(),
+                cert_pem: format!("{certificate_pem}{}", ca.certificate_pem()),
+                ca_pem: ca.certificate_pem().to_owned(),
                 key_pem: key.pem(),
             };
             let sealing = SealingKey::new([3; 32]);
             store.save_identity(&files, &sealing).await.unwrap();
             Self {
-                authority,
+                ca,
                 key,
                 live: LiveCertificate::new(&files).unwrap(),
                 store,
@@ -395,9 +399,9 @@ mod tests {
             }
         }
 
-        async fn take(&self, certificate_pem: &str) -> Result<i64, AgentError> {
+        async fn install(&self, certificate_pem: &str) -> Result<i64, AgentError> {
             let files = self.store.tls().await.unwrap();
-            take(
+            install(
                 &self.store,
                 &self.live,
                 files,
@@ -414,78 +418,81 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_renewed_at_two_thirds_of_its_year_and_one_that_nobody_believes_at_once() {
+    fn certificate_is_renewed_at_two_thirds_of_its_lifetime_or_when_invalid() {
         let serial = Serial::new([1; 16]);
-        let authority = Authority::generate(AuthorityName::Agents, "prod", NOW_S, serial).unwrap();
+        let ca = Authority::generate(AuthorityName::Agents, "prod", NOW_S, serial).unwrap();
         let key = LeafKey::generate("agent").unwrap();
-        let facts = facts_of(&leaf(&authority, &key, NOW_S)).unwrap();
+        let facts = facts_of(&issue_cert(&ca, &key, NOW_S)).unwrap();
         let need = |host_id, day: i64| Need::of(&facts, host_id, NOW_S + day * DAY_S);
-        assert_eq!(need(ID, -1), Need::AnotherAtOnce);
+        assert_eq!(need(ID, -1), Need::LocalReissue);
         assert_eq!(need(ID, 0), Need::Nothing);
         assert_eq!(need(ID, 242), Need::Nothing);
         assert_eq!(need(ID, 246), Need::Renewal);
-        // One host after the other.
+        // Renewals are staggered by host ID.
         assert_eq!(need(8, 246), Need::Nothing);
         assert_eq!(need(8, 252), Need::Renewal);
         assert_eq!(need(ID, 364), Need::Renewal);
-        assert_eq!(need(ID, 365), Need::AnotherAtOnce);
+        assert_eq!(need(ID, 365), Need::LocalReissue);
     }
 
     #[tokio::test]
-    async fn a_new_certificate_is_kept_with_its_authority_and_shown() {
-        let bench = Bench::with_a_leaf_of(300 * DAY_S).await;
-        let new = leaf(&bench.authority, &bench.key, NOW_S);
-        let ends_s = bench.take(&new).await.unwrap();
-        assert_eq!(ends_s, NOW_S + 365 * DAY_S);
-        let shown = bench.live.resolve(&[], &[]).unwrap();
+    async fn new_certificate_is_stored_with_its_ca_and_presented() {
+        let fixture = Fixture::with_cert_age(300 * DAY_S).await;
+        let new = issue_cert(&fixture.ca, &fixture.key, NOW_S);
+        let not_after_s = fixture.install(&new).await.unwrap();
+        assert_eq!(not_after_s, NOW_S + 365 * DAY_S);
+        let presented = fixture.live.resolve(&[], &[]).unwrap();
         let der = CertificateDer::from_pem_slice(new.as_bytes()).unwrap();
-        assert_eq!(shown.cert[0], der);
-        let kept = bench.on_disk().await;
-        assert_eq!(kept, format!("{new}{}", bench.authority.certificate_pem()));
-        assert_eq!(bench.store.key().await.unwrap().unwrap(), *bench.key.pem());
+        assert_eq!(presented.cert[0], der);
+        let stored = fixture.on_disk().await;
+        assert_eq!(stored, format!("{new}{}", fixture.ca.certificate_pem()));
+        assert_eq!(
+            fixture.store.key().await.unwrap().unwrap(),
+            *fixture.key.pem()
+        );
     }
 
     #[tokio::test]
-    async fn a_certificate_that_is_no_better_or_another_keys_changes_nothing() {
-        let bench = Bench::with_a_leaf_of(300 * DAY_S).await;
-        let before = bench.on_disk().await;
-        let stranger = LeafKey::generate("agent").unwrap();
+    async fn certificate_with_wrong_validity_or_key_is_rejected() {
+        let fixture = Fixture::with_cert_age(300 * DAY_S).await;
+        let before = fixture.on_disk().await;
+        let other_key = LeafKey::generate("agent").unwrap();
         for (what, certificate) in [
-            ("another key's", leaf(&bench.authority, &stranger, NOW_S)),
+            ("another key's", issue_cert(&fixture.ca, &other_key, NOW_S)),
             (
                 "by a clock that is behind",
-                leaf(&bench.authority, &bench.key, NOW_S - 290 * DAY_S),
+                issue_cert(&fixture.ca, &fixture.key, NOW_S - 290 * DAY_S),
             ),
             (
                 "by a clock that is ahead",
-                leaf(&bench.authority, &bench.key, NOW_S + DAY_S),
+                issue_cert(&fixture.ca, &fixture.key, NOW_S + DAY_S),
             ),
         ] {
             assert_eq!(
-                bench.take(&certificate).await.unwrap_err().code,
+                fixture.install(&certificate).await.unwrap_err().code,
                 "KHA3064",
                 "{what}"
             );
-            assert_eq!(bench.on_disk().await, before, "{what}");
+            assert_eq!(fixture.on_disk().await, before, "{what}");
         }
     }
 
     #[test]
-    fn a_clock_that_stands_before_the_clusters_beginning_has_nothing_signed() {
+    fn nothing_is_signed_while_the_clock_predates_the_ca() {
         let serial = Serial::new([1; 16]);
-        let authority = Authority::generate(AuthorityName::Agents, "prod", NOW_S, serial).unwrap();
-        let authority = facts_of(authority.certificate_pem()).unwrap();
+        let ca = Authority::generate(AuthorityName::Agents, "prod", NOW_S, serial).unwrap();
+        let ca = facts_of(ca.certificate_pem()).unwrap();
         for unset_s in [0, NOW_S - 3 * DAY_S] {
-            let refused = require_a_time_of_the_cluster(&authority, unset_s).unwrap_err();
+            let refused = require_clock_after_ca_start(&ca, unset_s).unwrap_err();
             assert_eq!(refused.code, "KHA3064");
         }
         for now_s in [NOW_S, NOW_S + 4 * 366 * DAY_S] {
-            assert_eq!(require_a_time_of_the_cluster(&authority, now_s), Ok(()));
+            assert_eq!(require_clock_after_ca_start(&ca, now_s), Ok(()));
         }
     }
 
     #[test]
-    fn a_problem_tells_its_cause() {
+    fn problem_includes_its_cause() {
         let refused = AgentError::new("KHA3014", DOING, "there is no leader", "wait");
         let problem = problem("cp1", &refused);
         assert_eq!(

@@ -1,4 +1,4 @@
-//! What khad itself has to follow in a rotation: the sealing keys, and the CAs of the agents.
+//! Updates khad's own sealing keys and trusted agent CAs during a rotation.
 
 use khactl_model::state::{ClusterState, Key};
 use khactl_pki::SealingKey;
@@ -66,20 +66,20 @@ pub(super) async fn follow_cas(
     let Some(ca_pem) = state.trusted_pem(Key::Agents) else {
         return Ok(());
     };
-    let leaf = files
+    let cert = files
         .cert_pem
         .split_inclusive(END)
         .next()
         .unwrap_or_default();
     let wanted = TlsFiles {
-        cert_pem: format!("{leaf}\n{ca_pem}"),
+        cert_pem: format!("{cert}\n{ca_pem}"),
         ca_pem,
         key_pem: files.key_pem.clone(),
     };
     if wanted.ca_pem == files.ca_pem {
         return Ok(());
     }
-    // The file of the CAs comes last, so that whatever fails is repeated.
+    // Write the CA file last, so that a failure in any step causes a retry.
     store.save_certificate(&wanted.cert_pem).await?;
     live.replace(&wanted).map_err(|error| {
         AgentError::new(

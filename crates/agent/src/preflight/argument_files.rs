@@ -23,10 +23,10 @@ use crate::time;
 
 /// The largest file that is compared between hosts.
 const SHARED_BYTES_MAX: usize = 16 << 20;
-/// Longer than a host waits for one of its files.
+/// Longer than a host's own timeout for accessing a file.
 const HOST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// What the hosts of a cluster found.
+/// The results of inspecting files on the cluster's hosts.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Survey {
     /// By host name.
@@ -36,21 +36,21 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// Asks the hosts about those of `files` that their roles use. Where encryption is concerned every host has to answer, also a
-    /// witness and one that is leaving: an older agent that comes to lead would roll the change back.
+    /// Has each host inspect the `files` that its role uses. If an encryption config is among them, every host must respond, including
+    /// witnesses and hosts being removed: an older agent that became leader would roll the change back.
     pub(crate) async fn of(node: &Node, state: &ClusterState, files: &BTreeSet<FileUse>) -> Self {
         let mut files = files.clone();
         files.retain(|file| !spec_files::is_managed(file));
         let files = &files;
-        let everyone = files.iter().any(FileUse::is_encryption_config);
+        let all_hosts = files.iter().any(FileUse::is_encryption_config);
         let concerned = |host: &&Host| {
-            everyone
+            all_hosts
                 || (host.removal.is_none() && files.iter().any(|file| file.applies_to(host.role)))
         };
         let hosts = state.hosts.values().filter(concerned);
-        let asked = hosts.map(|host| async move { (host, ask(node, host, files).await) });
+        let requests = hosts.map(|host| async move { (host, inspect_on(node, host, files).await) });
         let mut survey = Self::default();
-        for (host, answer) in join_all(asked).await {
+        for (host, answer) in join_all(requests).await {
             match answer {
                 Ok(inspection) => drop(survey.hosts.insert(host.name.clone(), inspection)),
                 Err(why) => survey.unchecked.push(format!("{} ({why})", host.name)),
@@ -76,7 +76,7 @@ impl Survey {
         refuse(doing, &lines)
     }
 
-    /// What to tell the operator about the hosts that could not be checked.
+    /// A warning about the hosts that could not be checked.
     pub(crate) fn warning(&self) -> Option<String> {
         (!self.unchecked.is_empty()).then(|| {
             format!(
@@ -87,7 +87,11 @@ impl Survey {
     }
 }
 
-async fn ask(node: &Node, host: &Host, files: &BTreeSet<FileUse>) -> Result<Inspection, String> {
+async fn inspect_on(
+    node: &Node,
+    host: &Host,
+    files: &BTreeSet<FileUse>,
+) -> Result<Inspection, String> {
     let mut files = files.clone();
     files.retain(|file| file.applies_to(host.role));
     if host.id == node.member.host_id {
@@ -104,7 +108,7 @@ async fn ask(node: &Node, host: &Host, files: &BTreeSet<FileUse>) -> Result<Insp
     }
 }
 
-/// Looks at files on this host, each as its component's user.
+/// Inspects files on this host, each as its component's user.
 pub(crate) async fn inspect(files: BTreeSet<FileUse>) -> Inspection {
     join_all(files.into_iter().map(|file| async move {
         let state = state_of(&file).await.unwrap_or_else(|fault| FileState {
@@ -139,14 +143,14 @@ async fn state_of(file: &FileUse) -> Result<FileState, String> {
     Ok(state)
 }
 
-/// The same on a host that is no member yet. It leaves out missing files in the directories that khad is still to fill.
+/// Like `inspect`, on a host that is not a member yet. Skips missing files in directories that khad has yet to populate.
 async fn inspect_new_host(config: &Config, mut files: BTreeSet<FileUse>) -> Inspection {
     files.retain(|file| {
         let path = Path::new(&file.path);
         let managed = [format!("pki/{}", file.component), "etcd".to_owned()];
-        let to_come =
+        let pending =
             managed.iter().any(|own| path.starts_with(config.data(own))) && !path.exists();
-        file.is_encryption_config() || !to_come
+        file.is_encryption_config() || !pending
     });
     inspect(files).await
 }
@@ -204,7 +208,7 @@ impl JoinCheck {
         Self { wanted, members }
     }
 
-    /// Checks this host, and gives a warning about members that could not be compared.
+    /// Checks this host. Returns a warning if some members could not be compared.
     ///
     /// # Errors
     /// A component could not use a path, a file differs from the members', or no member can confirm the encryption keys.

@@ -1,4 +1,4 @@
-//! The bundle that the spec names: that it is there, the right one, whole, and fits together.
+//! Checks that the spec's bundle is present, has the right version, is intact, and contains compatible components.
 
 use khactl_host::HostError;
 use khactl_host::bundle::{Bundle, DigestCache, Manifest, is_noexec};
@@ -6,29 +6,28 @@ use khactl_host::probe::{Probe, Readiness};
 use khactl_host::users;
 use khactl_model::preflight::BundleVersions;
 use khactl_model::spec::ValidSpec;
-use khactl_plan::preflight as judge;
+use khactl_plan::preflight as rules;
 use khactl_proto::v1::{Finding, finding::Level};
 use std::path::Path;
 use std::time::Duration;
 
-use super::{blocking, fine, judged};
+use super::{blocking, passed, to_proto};
 use crate::bundle::{IMPORT_HERE, kept_out, will_come};
 use crate::error::chain;
 
 /// The bundle cannot be opened.
 const MISSING: &str = "KHA1106";
-/// It is not there, and comes from the members.
-const WILL_COME: &str = "KHA1112";
-/// It is not there, and khad may not put it there.
-const KEPT_OUT: &str = "KHA1114";
-/// Its binaries cannot be executed on this host.
+/// The bundle is missing and will be fetched from a member.
+const WILL_BE_FETCHED: &str = "KHA1112";
+/// The bundle is missing, and khad may not write to its directory.
+const NOT_WRITABLE: &str = "KHA1114";
+/// The bundle's binaries cannot be executed on this host.
 const NOT_EXECUTABLE: &str = "KHA1170";
 /// For `etcd --version` on a busy host.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Makes of a bundle that is missing what it is on a host that joins, where a member has one for the processor
-/// `member_arch`.
-pub(super) async fn excuse(findings: &mut [Finding], spec: &ValidSpec, member_arch: &str) {
+/// On a joining host, replaces the finding of a missing bundle if it can be fetched from a member with architecture `member_arch`.
+pub(super) async fn allow_fetchable(findings: &mut [Finding], spec: &ValidSpec, member_arch: &str) {
     if let Some(directory) = &spec.control_plane.bundle
         && will_come(spec, member_arch).await
     {
@@ -38,16 +37,16 @@ pub(super) async fn excuse(findings: &mut [Finding], spec: &ValidSpec, member_ar
         for finding in findings.iter_mut().filter(|f| f.code == MISSING) {
             *finding = noexec
                 .clone()
-                .unwrap_or_else(|| on_the_way(directory, why.as_deref()));
+                .unwrap_or_else(|| fetch_finding(directory, why.as_deref()));
         }
     }
 }
 
-/// Nothing that must be done, unless khad cannot take it in.
-fn on_the_way(directory: &str, kept_out: Option<&str>) -> Finding {
+/// The finding for a bundle that is still to be fetched. It blocks only if khad cannot store the bundle.
+fn fetch_finding(directory: &str, kept_out: Option<&str>) -> Finding {
     if let Some(why) = kept_out {
         let finding = format!("the bundle {directory} is not on this host, and {why}");
-        return blocking("bundle", KEPT_OUT, finding, IMPORT_HERE);
+        return blocking("bundle", NOT_WRITABLE, finding, IMPORT_HERE);
     }
     Finding {
         level: Level::Info.into(),
@@ -56,7 +55,7 @@ fn on_the_way(directory: &str, kept_out: Option<&str>) -> Finding {
         cure: "no action is needed: this host fetches the bundle when it joins; you can also run `khactl bundle import` here \
          first"
             .into(),
-        code: WILL_COME.into(),
+        code: WILL_BE_FETCHED.into(),
     }
 }
 
@@ -64,7 +63,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
     let Some(directory) = &spec.control_plane.bundle else {
         return Vec::new();
     };
-    let wrong = |code: &str, text: String| {
+    let invalid = |code: &str, text: String| {
         blocking(
             "bundle",
             code,
@@ -74,19 +73,19 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
     };
     let bundle = match Bundle::open(directory, digests).await {
         Ok(bundle) => bundle,
-        Err(error) => return vec![wrong(MISSING, chain(&error))],
+        Err(error) => return vec![invalid(MISSING, chain(&error))],
     };
     let declared = spec
         .control_plane
         .kubernetes_version
         .map(|v| v.to_string())
         .unwrap_or_default();
-    let holds = &bundle.manifest().kubernetes;
-    if *holds != declared {
-        return vec![wrong(
+    let contained = &bundle.manifest().kubernetes;
+    if *contained != declared {
+        return vec![invalid(
             "KHA1107",
             format!(
-                "the spec requires Kubernetes {declared}, but the bundle {directory} contains {holds}"
+                "the spec requires Kubernetes {declared}, but the bundle {directory} contains {contained}"
             ),
         )];
     }
@@ -98,7 +97,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
                 HostError::ProgramAltered { .. } => "KHA1109",
                 _ => "KHA1108",
             };
-            wrong(code, chain(error))
+            invalid(code, chain(error))
         })
         .collect();
     if let Some(path) = bundle.closed_to_others().await {
@@ -112,16 +111,16 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
             &format!("run `chmod o+x {path}`, or use a bundle in another directory"),
         ));
     }
-    for program in [
+    for binary in [
         "etcd",
         "kube-apiserver",
         "kube-controller-manager",
         "kube-scheduler",
     ] {
-        if !bundle.manifest().programs.contains_key(program) {
-            findings.push(wrong(
+        if !bundle.manifest().programs.contains_key(binary) {
+            findings.push(invalid(
                 "KHA1108",
-                format!("the bundle {directory} does not list {program}"),
+                format!("the bundle {directory} does not list {binary}"),
             ));
         }
     }
@@ -129,13 +128,13 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         findings.extend(not_executable(directory, &bundle).await);
     }
     if findings.is_empty() {
-        findings.push(fine(
+        findings.push(passed(
             "bundle",
-            format!("Kubernetes {holds}, all binaries match their digests"),
+            format!("Kubernetes {contained}, all binaries match their digests"),
         ));
     }
     let versions = versions(directory, bundle.manifest());
-    findings.extend(judge::bundle::judge(&versions).into_iter().map(judged));
+    findings.extend(rules::bundle::judge(&versions).into_iter().map(to_proto));
     findings
 }
 
@@ -156,8 +155,8 @@ async fn noexec(directory: &str, path: &Path) -> Option<Finding> {
 
 /// Checks a verified bundle. Running one binary also reveals a security policy or a missing library.
 async fn not_executable(directory: &str, bundle: &Bundle) -> Option<Finding> {
-    for program in bundle.manifest().programs.values() {
-        if let Some(finding) = noexec(directory, &bundle.directory().join(&program.file)).await {
+    for binary in bundle.manifest().programs.values() {
+        if let Some(finding) = noexec(directory, &bundle.directory().join(&binary.file)).await {
             return Some(finding);
         }
     }
@@ -186,7 +185,7 @@ fn versions(directory: &str, manifest: &Manifest) -> BundleVersions {
         kubernetes: manifest.kubernetes.clone(),
         etcd: manifest.etcd.clone(),
         programs: programs
-            .map(|(name, program)| (name.clone(), program.version.clone()))
+            .map(|(name, binary)| (name.clone(), binary.version.clone()))
             .collect(),
     }
 }
@@ -198,8 +197,8 @@ mod tests {
 
     use super::*;
 
-    /// What `khactl preflight --join` makes of a bundle that is not in that directory, and of something else.
-    async fn excused(directory: &Path) -> [Finding; 2] {
+    /// The results of `khactl preflight --join` for a bundle missing from `directory` and for an unrelated blocking finding.
+    async fn join_findings(directory: &Path) -> [Finding; 2] {
         let spec = format!(
             "apiVersion: khactl.io/v1alpha1\n\
              kind: Cluster\n\
@@ -214,18 +213,18 @@ mod tests {
             blocking("bundle", MISSING, "no manifest", "put it there"),
             blocking("ports", "KHA1105", "taken", "free it"),
         ];
-        excuse(&mut findings, &spec, host_arch()).await;
+        allow_fetchable(&mut findings, &spec, host_arch()).await;
         findings
     }
 
     #[tokio::test]
-    async fn a_bundle_that_comes_from_the_members_blocks_nothing_and_anything_else_does() {
+    async fn fetchable_bundle_does_not_block_but_other_findings_do() {
         let dir = tempfile::tempdir().unwrap();
         let directory = dir.path().join("bundle");
-        let [bundle, port] = excused(&directory).await;
+        let [bundle, port] = join_findings(&directory).await;
         assert_eq!(
             (bundle.level(), bundle.code.as_str()),
-            (Level::Info, WILL_COME)
+            (Level::Info, WILL_BE_FETCHED)
         );
         assert!(
             bundle.finding.contains(&directory.display().to_string()),
@@ -238,11 +237,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_bundle_that_khad_may_not_put_into_its_place_blocks_a_join() {
-        let [bundle, _] = excused(Path::new("/proc/sys/khactl/v1.20.2")).await;
+    async fn unwritable_bundle_directory_blocks_a_join() {
+        let [bundle, _] = join_findings(Path::new("/proc/sys/khactl/v1.20.2")).await;
         assert_eq!(
             (bundle.level(), bundle.code.as_str()),
-            (Level::Blocking, KEPT_OUT)
+            (Level::Blocking, NOT_WRITABLE)
         );
         assert!(bundle.finding.contains("may not write"), "{bundle:?}");
         assert!(bundle.cure.contains("--store"), "{bundle:?}");

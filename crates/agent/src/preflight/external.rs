@@ -1,5 +1,5 @@
-//! API servers that something else runs: whether they answer on their own, and through the VIP. Asked for people
-//! only, by `preflight`, `init` and `join`; what decides where connections go are khavip's checks.
+//! Checks that externally managed API servers respond, both directly and through the VIP. `preflight`, `init` and `join` report the
+//! results to the user. Routing depends only on khavip's own health checks.
 
 use khactl_host::HostError;
 use khactl_host::probe::{Probe, Readiness};
@@ -14,11 +14,11 @@ use crate::error::chain;
 use crate::state::node::Node;
 use crate::vip::health_ca;
 
-/// An API server that serves answers within milliseconds; a busy host may take long for the first time.
-const ANSWER: Duration = Duration::from_secs(3);
+/// A healthy API server responds within milliseconds, but the first request can be slow on a busy host.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The API servers that this host can know of: those that the spec lists, or its own.
-fn known(spec: &ClusterSpec, own: IpAddr) -> Vec<SocketAddr> {
+/// The backends in the spec, or else this host's own API server.
+fn known_backends(spec: &ClusterSpec, own: IpAddr) -> Vec<SocketAddr> {
     let plane = &spec.control_plane;
     match &plane.external {
         Some(external) if !external.backends.is_empty() => external.backends.clone(),
@@ -26,17 +26,17 @@ fn known(spec: &ClusterSpec, own: IpAddr) -> Vec<SocketAddr> {
     }
 }
 
-/// What `preflight` finds: the file of authorities must be there, the API servers may come later.
+/// A missing CA file blocks. An unhealthy API server is only a warning, because it may start later.
 pub(crate) async fn findings(spec: &ValidSpec, own: Option<IpAddr>) -> Vec<Finding> {
     let health = &spec.balancer.health;
     let mut findings = Vec::new();
     if !health.ca_file.is_empty()
-        && let Err(wrong) = health_ca::read(&health.ca_file)
+        && let Err(reason) = health_ca::read(&health.ca_file)
     {
         findings.push(Finding {
             level: Level::Blocking.into(),
             check: "authority".into(),
-            finding: format!("spec.balancer.health.caFile: {wrong}"),
+            finding: format!("spec.balancer.health.caFile: {reason}"),
             cure: "put the API servers' CA certificate at that path, in PEM format, on every host"
                 .into(),
             code: "KHA1110".into(),
@@ -46,18 +46,18 @@ pub(crate) async fn findings(spec: &ValidSpec, own: Option<IpAddr>) -> Vec<Findi
     let (Mode::External, Some(own)) = (spec.control_plane.mode, own) else {
         return findings;
     };
-    for address in known(spec, own) {
-        findings.push(match asked(health, address).await {
+    for address in known_backends(spec, own) {
+        findings.push(match check_backend(health, address).await {
             Ok(()) => Finding {
                 level: Level::Ok.into(),
                 check: "backends".into(),
                 finding: format!("the API server at {address} responds"),
                 ..Finding::default()
             },
-            Err(wrong) => Finding {
+            Err(reason) => Finding {
                 level: Level::Warning.into(),
                 check: "backends".into(),
-                finding: format!("the API server at {address} fails its health check: {wrong}"),
+                finding: format!("the API server at {address} fails its health check: {reason}"),
                 cure: "no action is needed if it starts later: init finishes when one API server responds"
                     .into(),
                 code: "KHA1111".into(),
@@ -67,20 +67,20 @@ pub(crate) async fn findings(spec: &ValidSpec, own: Option<IpAddr>) -> Vec<Findi
     findings
 }
 
-/// Asks one API server as khavip's check does.
+/// Probes one API server the way khavip's health check does.
 ///
 /// # Errors
-/// Why it does not pass, for people.
-pub(crate) async fn asked(health: &HealthSpec, address: SocketAddr) -> Result<(), String> {
-    let judge = if health.ca_file.is_empty() {
+/// A user-facing reason for the failure.
+pub(crate) async fn check_backend(health: &HealthSpec, address: SocketAddr) -> Result<(), String> {
+    let ca_pem = if health.ca_file.is_empty() {
         None
     } else {
         Some(health_ca::read(&health.ca_file)?)
     };
-    ask(health, address, judge).await
+    run_probe(health, address, ca_pem).await
 }
 
-async fn ask(
+async fn run_probe(
     health: &HealthSpec,
     address: SocketAddr,
     ca_pem: Option<String>,
@@ -88,16 +88,16 @@ async fn ask(
     let probe = match (health.scheme, ca_pem) {
         (HealthScheme::Http, _) => Ok(Probe::http(address, &health.path)),
         (HealthScheme::Https, None) => Probe::https_unjudged(address, &health.path),
-        (HealthScheme::Https, Some(pem)) => judged(address, &health.path, pem),
+        (HealthScheme::Https, Some(pem)) => verifying_probe(address, &health.path, pem),
     };
     let probe = probe.map_err(|error| chain(&error))?.without_redirects();
-    match probe.run(ANSWER).await {
+    match probe.run(PROBE_TIMEOUT).await {
         Readiness::Ready => Ok(()),
         Readiness::NotReady { reason } => Err(reason),
     }
 }
 
-fn judged(address: SocketAddr, path: &str, pem: String) -> Result<Probe, HostError> {
+fn verifying_probe(address: SocketAddr, path: &str, pem: String) -> Result<Probe, HostError> {
     let material = TlsMaterial {
         ca_pem: pem.into_bytes(),
         identity: None,
@@ -106,10 +106,10 @@ fn judged(address: SocketAddr, path: &str, pem: String) -> Result<Probe, HostErr
     Ok(Probe::https(address, path, tls))
 }
 
-/// Whether an API server answers at every VIP.
+/// Checks that an API server responds at every VIP.
 ///
 /// # Errors
-/// What is missing, for people.
+/// A user-facing reason for the failure.
 pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), String> {
     let vip = {
         let view = node.host_view.borrow();
@@ -119,11 +119,11 @@ pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), 
         return Err("khavip does not respond yet".into());
     };
     if !vip.backends.iter().any(|(_, healthy)| *healthy) {
-        // khavip tells that they fail; why is quickly asked.
+        // khavip reports only that the backends fail, so probe them for the reason.
         let mut reasons = Vec::new();
-        for address in known(spec, node.member.address) {
-            if let Err(wrong) = asked(&spec.balancer.health, address).await {
-                reasons.push(wrong);
+        for address in known_backends(spec, node.member.address) {
+            if let Err(reason) = check_backend(&spec.balancer.health, address).await {
+                reasons.push(reason);
             }
         }
         return Err(format!(
@@ -135,7 +135,7 @@ pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), 
         return Err(held_by_nobody(&vip));
     }
     for address in at_vip(spec) {
-        ask(&spec.balancer.health, address, None).await?;
+        run_probe(&spec.balancer.health, address, None).await?;
     }
     Ok(())
 }
@@ -146,14 +146,14 @@ fn at_vip(spec: &ValidSpec) -> impl Iterator<Item = SocketAddr> {
     vips.map(move |vip| SocketAddr::new(vip.address(), port))
 }
 
-/// Clients judge the certificate by the name they call: one that is good for the host alone is no good at the VIP.
+/// Warns if the API server's certificate does not cover the VIP, because clients verify it against the address that they connect to.
 pub(crate) async fn doubt(spec: &ValidSpec) -> Option<String> {
     let health = &spec.balancer.health;
     let pem = health_ca::read(&health.ca_file).ok()?;
     for address in at_vip(spec) {
-        if let Err(wrong) = ask(health, address, Some(pem.clone())).await {
+        if let Err(reason) = run_probe(health, address, Some(pem.clone())).await {
             return Some(format!(
-                "clients that connect to the VIP by address will reject the API server's certificate: {wrong}. Add {} to \
+                "clients that connect to the VIP by address will reject the API server's certificate: {reason}. Add {} to \
                  its SANs (kubeadm: apiServer.certSANs)",
                 address.ip()
             ));

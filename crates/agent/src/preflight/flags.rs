@@ -1,5 +1,5 @@
-//! Asks a component's own program whether it knows arguments, before any host takes them: each of the programs reads
-//! its arguments before it does what `--version` says. It looks into no file for that, and starts nothing.
+//! Validates arguments with the component's own binary before any host applies them. Each binary parses its arguments before it handles
+//! `--version`, without reading any file or starting anything.
 
 use khactl_host::bundle::{Bundle, DigestCache};
 use khactl_host::probe::{Probe, Readiness};
@@ -12,17 +12,17 @@ use std::time::Duration;
 
 use crate::error::{AgentError, chain};
 
-/// Far longer than a program takes to print its version.
+/// Far longer than a binary takes to print its version.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// On every host.
+/// An unprivileged user that exists on every host.
 const NOBODY: &str = "nobody";
 
-/// Refuses arguments that a program does not know, or values that it does not take, among those that change. A bundle
-/// that is not on this host cannot be asked: the first host that takes the arguments shows it then.
+/// Rejects changed arguments whose name or value the binary does not accept. The check is skipped if the bundle is not on this host; a
+/// bad argument then fails on the first host of the rollout.
 ///
 /// # Errors
-/// All that are refused, with their place in the spec and what the program says of them.
+/// Lists each rejected argument with its path in the spec and the binary's message.
 pub(crate) async fn refuse_unknown(
     doing: &str,
     next: &ValidSpec,
@@ -32,57 +32,57 @@ pub(crate) async fn refuse_unknown(
     let Some(directory) = &next.control_plane.bundle else {
         return Ok(());
     };
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     for (component, path, arguments) in components(next) {
-        let asked: Vec<&str> = changes
+        let changed: Vec<&str> = changes
             .iter()
             .filter_map(|change| change.path.strip_prefix(&format!("{path}.")))
             .collect();
-        if asked.is_empty() {
+        if changed.is_empty() {
             continue;
         }
         let verified = match Bundle::open(directory, digests).await {
             Ok(bundle) => bundle.verify(component.as_str()).await,
             Err(error) => Err(error),
         };
-        let program = match verified {
-            Ok(program) => program.path,
+        let binary = match verified {
+            Ok(binary) => binary.path,
             Err(error) => {
                 tracing::warn!(%component, error = %chain(&error), "skipping the argument check for this component");
                 continue;
             }
         };
-        // Together first: one may be taken only beside another, as a feature gate beside `emulated-version`.
+        // Try all arguments together first, because one may depend on another, as a feature gate can on `emulated-version`.
         let all: Vec<_> = arguments.each().collect();
-        let Err(together) = ask(&program, all).await else {
+        let Err(together) = try_arguments(&binary, all).await else {
             continue;
         };
-        // Then one by one: the program names the first that it does not know, and no more.
-        let before = refused.len();
-        for name in asked {
+        // Then try them one by one, because the binary reports only the first unknown argument.
+        let before = rejected.len();
+        for name in changed {
             let occurrences: Vec<_> = arguments.each().filter(|(flag, _)| *flag == name).collect();
             if !occurrences.is_empty()
-                && let Err(reason) = ask(&program, occurrences).await
+                && let Err(reason) = try_arguments(&binary, occurrences).await
             {
-                refused.push(format!("{path}.{name}: {reason}"));
+                rejected.push(format!("{path}.{name}: {reason}"));
             }
         }
-        if refused.len() == before {
-            refused.push(format!("{path}: {together}"));
+        if rejected.len() == before {
+            rejected.push(format!("{path}: {together}"));
         }
     }
-    if refused.is_empty() {
+    if rejected.is_empty() {
         return Ok(());
     }
     Err(AgentError::new(
         "KHA2331",
         doing,
-        refused.join("\n"),
+        rejected.join("\n"),
         "correct or remove these arguments; nothing was changed",
     ))
 }
 
-/// Everything that a new cluster's spec has, as if it were a change.
+/// All extra arguments of a new cluster's spec, expressed as changes.
 pub(crate) fn all_of(spec: &ValidSpec) -> Vec<SpecChange> {
     let mut all = Vec::new();
     for (_, path, arguments) in components(spec) {
@@ -122,12 +122,12 @@ fn components(spec: &ValidSpec) -> [(ComponentName, &'static str, &ExtraArgs); 4
     ]
 }
 
-/// As the user who owns nothing; a host without one shows it when it takes the arguments.
-async fn ask(program: &Path, arguments: Vec<(&String, &String)>) -> Result<(), String> {
+/// Runs the binary as `nobody`. Passes if that user does not exist, so a bad argument then fails only when it is applied.
+async fn try_arguments(binary: &Path, arguments: Vec<(&String, &String)>) -> Result<(), String> {
     let Ok(Some(user)) = users::lookup(NOBODY).await else {
         return Ok(());
     };
-    let mut command = vec![program.to_string_lossy().into_owned()];
+    let mut command = vec![binary.to_string_lossy().into_owned()];
     for (name, value) in arguments {
         command.push(format!("--{name}={value}"));
     }

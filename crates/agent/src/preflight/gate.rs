@@ -1,4 +1,4 @@
-//! What kind of gate this host bears for the VIP's packets, for preflight: `khavip gate check` knows.
+//! Runs `khavip gate check` to find out which kind of kernel gate for VIP traffic this host supports.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -7,20 +7,19 @@ use std::time::Duration;
 use khactl_proto::v1::{Finding, finding::Level};
 use tokio::process::Command;
 
-/// It loads a program into the kernel and starts `nft` at most.
+/// At most, the check loads a BPF program and runs `nft`.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks this host's khavip.
 pub(super) async fn finding(khavip: &Path) -> Finding {
-    let asked = Command::new(khavip)
+    let check = Command::new(khavip)
         .args(["gate", "check"])
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .output();
-    match tokio::time::timeout(TIMEOUT, asked).await {
+    match tokio::time::timeout(TIMEOUT, check).await {
         Ok(Ok(output)) if output.status.success() => {
-            judge(String::from_utf8_lossy(&output.stdout).trim())
+            parse_output(String::from_utf8_lossy(&output.stdout).trim())
         }
         _ => weak(&format!(
             "{} gate check returned no result",
@@ -29,8 +28,8 @@ pub(super) async fn finding(khavip: &Path) -> Finding {
     }
 }
 
-/// One line: "bpf", "nft: REASON", or "none: REASON".
-fn judge(line: &str) -> Finding {
+/// Parses khavip's output: "bpf", "nft: REASON", or "none: REASON".
+fn parse_output(line: &str) -> Finding {
     match line.split_once(": ") {
         None if line == "bpf" => Finding {
             level: Level::Ok.into(),
@@ -67,15 +66,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_khavip_says_becomes_a_finding_with_its_reason() {
-        let best = judge("bpf");
+    fn khavip_output_becomes_a_finding_with_its_reason() {
+        let best = parse_output("bpf");
         assert_eq!((best.level(), best.code.as_str()), (Level::Ok, ""));
         for (line, expected) in [
             ("nft: no right", "because no right"),
             ("none: no right; and no nft", "hung: no right; and no nft"),
             ("", "from khavip: \"\""),
         ] {
-            let found = judge(line);
+            let found = parse_output(line);
             assert_eq!(
                 (found.level(), found.code.as_str()),
                 (Level::Warning, "KHA1190")

@@ -1,5 +1,5 @@
-//! Asks the API servers by another health check before any balancer goes by it: one that none of them passes would take
-//! all of them out, on every host at once.
+//! Tries a changed health check against the API servers before any balancer uses it. A check that no API server passes would take them
+//! all out of service, on every host at once.
 
 use khactl_host::probe::{Probe, Readiness};
 use khactl_host::tls::{Alpn, TlsMaterial};
@@ -16,30 +16,30 @@ use crate::vip::health_ca;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Refuses another check that no API server passes, where one passes the present check.
+/// Rejects a new health check if no API server passes it while at least one passes the current check.
 ///
 /// # Errors
-/// What each API server answered.
+/// Lists each API server's response.
 pub(crate) async fn refuse_blind(
     doing: &str,
     node: &Node,
     state: &ClusterState,
-    present: &ValidSpec,
+    current: &ValidSpec,
     next: &ValidSpec,
 ) -> Result<(), AgentError> {
-    if present.balancer.health == next.balancer.health {
+    if current.balancer.health == next.balancer.health {
         return Ok(());
     }
     let servers = api_servers(state, next);
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for address in &servers {
-        match asked(node, present, &next.balancer.health, *address).await {
+        match check_backend(node, current, &next.balancer.health, *address).await {
             Ok(()) => return Ok(()),
-            Err(reason) => wrong.push(format!("{address}: {reason}")),
+            Err(reason) => failures.push(format!("{address}: {reason}")),
         }
     }
     for address in servers {
-        if asked(node, present, &present.balancer.health, address)
+        if check_backend(node, current, &current.balancer.health, address)
             .await
             .is_ok()
         {
@@ -48,7 +48,7 @@ pub(crate) async fn refuse_blind(
                 doing,
                 format!(
                     "no API server passes the new check in spec.balancer.health, but {address} passes the current one\n{}",
-                    wrong.join("\n")
+                    failures.join("\n")
                 ),
                 "correct spec.balancer.health; nothing was changed",
             ));
@@ -57,17 +57,17 @@ pub(crate) async fn refuse_blind(
     Ok(())
 }
 
-/// Asks as the balancers would: with their client certificate if the API servers of `present` need it.
-async fn asked(
+/// Probes as the balancers would, with their client certificate if the API servers of `current` require one.
+async fn check_backend(
     node: &Node,
-    present: &ValidSpec,
+    current: &ValidSpec,
     health: &HealthSpec,
     address: SocketAddr,
 ) -> Result<(), String> {
     let state = node.state();
     let ca = state.trusted_pem(Key::Kubernetes);
-    let Some(ca) = ca.filter(|_| present.control_plane.may_reject_anonymous()) else {
-        return external::asked(health, address).await;
+    let Some(ca) = ca.filter(|_| current.control_plane.may_reject_anonymous()) else {
+        return external::check_backend(health, address).await;
     };
     let ca_pem = match health.ca_file.as_str() {
         "" => ca,

@@ -1,5 +1,5 @@
-//! The host itself: its kernel, its clock, its disk, its names, its users, and what others have left on it. Facts are
-//! gathered here and judged by the plan.
+//! Gathers facts about the host's kernel, clock, disk, name resolution, users and leftovers of other tools. `khactl_plan` evaluates
+//! them.
 
 use khactl_host::network;
 use khactl_host::preflight::{self as gather, Seen};
@@ -10,22 +10,22 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use super::judged;
+use super::to_proto;
 use crate::error::chain;
 use crate::state::agent::Agent;
 
-/// What can be seen at once.
-pub(super) async fn seen(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Finding> {
+/// The checks that need no measurement.
+pub(super) async fn quick_checks(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Finding> {
     let Seen {
         kernel: release,
         cgroups: groups,
         swap: areas,
-        clock: store,
+        clock: clock_facts,
         leftovers: left,
         users: accounts,
     } = gather::look(PathBuf::from("/")).await;
-    let in_force = in_force(agent);
-    let spec = spec.or(in_force.as_ref());
+    let active = active_spec(agent);
+    let spec = spec.or(active.as_ref());
     let vips: Vec<IpAddr> = spec
         .into_iter()
         .flat_map(|spec| &spec.vip.addresses)
@@ -38,27 +38,29 @@ pub(super) async fn seen(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Finding
         cgroups::judge(&groups),
         swap::judge(&areas),
     ];
-    found.extend(clock::judge(&store));
+    found.extend(clock::judge(&clock_facts));
     found.extend(leftovers::judge(&left, declared));
     found.extend(users::judge(&accounts, mode));
-    found.into_iter().map(judged).collect()
+    found.into_iter().map(to_proto).collect()
 }
 
-/// What must be measured, or waited for, and the 99th percentile of the disk's syncs in microseconds.
-pub(super) async fn measured(
+/// The slow checks. Also returns the 99th percentile of fsync latency, in microseconds.
+pub(super) async fn slow_checks(
     agent: &Agent,
     spec: Option<&ValidSpec>,
 ) -> (Vec<Finding>, Option<u32>) {
-    let others = others(agent, spec);
-    let ((disk, fsync_p99_us), told) =
-        tokio::join!(disk(agent), gather::names(&agent.config.host_name, &others));
+    let other_hosts = other_hosts(agent, spec);
+    let ((disk, fsync_p99_us), resolved) = tokio::join!(
+        disk(agent),
+        gather::names(&agent.config.host_name, &other_hosts)
+    );
     let own: BTreeSet<IpAddr> = network::interfaces()
         .unwrap_or_default()
         .into_iter()
         .flat_map(|interface| interface.addresses)
         .map(|(address, _)| address)
         .collect();
-    let names = names::judge(&told, &own).into_iter().map(judged);
+    let names = names::judge(&resolved, &own).into_iter().map(to_proto);
     (std::iter::once(disk).chain(names).collect(), fsync_p99_us)
 }
 
@@ -69,7 +71,7 @@ async fn disk(agent: &Agent) -> (Finding, Option<u32>) {
         .ok()
         .map(|facts| facts.p99_us.try_into().unwrap_or(u32::MAX));
     let finding = match measured {
-        Ok(facts) => judged(disk_sync::judge(&facts)),
+        Ok(facts) => to_proto(disk_sync::judge(&facts)),
         Err(error) => Finding {
             level: Level::Warning.into(),
             check: "fsync".into(),
@@ -81,21 +83,21 @@ async fn disk(agent: &Agent) -> (Finding, Option<u32>) {
     (finding, p99_us)
 }
 
-/// The spec that this host's cluster goes by, if it is a member.
-pub(super) fn in_force(agent: &Agent) -> Option<ValidSpec> {
+/// The cluster's active spec, if this host is a member.
+pub(super) fn active_spec(agent: &Agent) -> Option<ValidSpec> {
     agent.node()?.state().readable_spec()
 }
 
-/// The names of the other hosts, as far as anybody has told them.
-fn others(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<String> {
-    let mut others = BTreeSet::new();
+/// The names of other hosts that appear in the spec or the cluster state.
+fn other_hosts(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<String> {
+    let mut other_hosts = BTreeSet::new();
     if let Some(spec) = spec {
-        others.extend(spec.vip.preference.iter().cloned());
-        others.extend(spec.balancer.weights.keys().cloned());
+        other_hosts.extend(spec.vip.preference.iter().cloned());
+        other_hosts.extend(spec.balancer.weights.keys().cloned());
     }
     if let Some(node) = agent.node() {
-        others.extend(node.state().hosts.keys().cloned());
+        other_hosts.extend(node.state().hosts.keys().cloned());
     }
-    others.remove(&agent.config.host_name);
-    others.into_iter().collect()
+    other_hosts.remove(&agent.config.host_name);
+    other_hosts.into_iter().collect()
 }

@@ -1,5 +1,5 @@
-//! The paths between hosts: of a member, every pair of its cluster, each tried by the host that it begins at; before
-//! there is a cluster, from here to the hosts that are named.
+//! Probes the network paths between hosts. On a member, every host of the cluster probes its own outgoing paths. Before a cluster
+//! exists, this host probes the peers in the request.
 
 use futures::future::join_all;
 use khactl_host::preflight::{Tried, path};
@@ -13,29 +13,28 @@ use khactl_proto::v1::{Finding, TryPathsRequest};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::judged;
+use super::to_proto;
 use crate::error::AgentError;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
 
-/// etcd's, for its members and their clients.
+/// etcd's client and peer ports.
 const ETCD_PORTS: [u16; 2] = [2379, 2380];
-/// Another host tries all of its paths at the same time, each within four seconds.
-const ANSWER: Duration = Duration::from_secs(8);
-/// No cluster has more hosts.
+/// The remote host probes all its paths concurrently, each within four seconds.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// An upper bound on the number of hosts in a cluster.
 const PATHS_MAX: usize = 16;
 
-/// What was found of the paths.
 pub(super) struct Paths {
     pub(super) findings: Vec<Finding>,
-    /// To a majority of the hosts that were named, with this one; `None`: too few answered, or this is a member, whose
-    /// khavip knows it better.
+    /// The round trip to a majority of the given peers plus this host. `None` if too few responded, or on a member, whose khavip
+    /// measures it more accurately.
     pub(super) round_trip_us: Option<u32>,
 }
 
-/// Tries every path that can be tried from here.
-pub(super) async fn tried(agent: &Agent, spec: Option<&ValidSpec>, peers: &[IpAddr]) -> Paths {
+/// Probes every path that can be probed from this host.
+pub(super) async fn probe_all(agent: &Agent, spec: Option<&ValidSpec>, peers: &[IpAddr]) -> Paths {
     let (found, round_trip_us) = if let Some(node) = agent.node() {
         (of_cluster(&node).await, None)
     } else {
@@ -43,63 +42,63 @@ pub(super) async fn tried(agent: &Agent, spec: Option<&ValidSpec>, peers: &[IpAd
         (judge(&paths, false), round_trip_us(&paths))
     };
     Paths {
-        findings: found.into_iter().map(judged).collect(),
+        findings: found.into_iter().map(to_proto).collect(),
         round_trip_us,
     }
 }
 
-/// `None` also where there is nobody to answer: that is no measurement.
+/// Also `None` if there are no peers, because nothing was measured.
 fn round_trip_us(paths: &[PathFacts]) -> Option<u32> {
     let answered = paths.iter().filter_map(|path| path.round_trip_us);
     majority_round_trip(paths.len(), answered).filter(|us| *us > 0)
 }
 
-/// From this member to all the others.
-pub(crate) async fn from_here(node: &Node) -> Vec<PathFacts> {
+/// Probes the paths from this member to all the others.
+pub(crate) async fn probe_from_here(node: &Node) -> Vec<PathFacts> {
     let state = node.state();
-    let here = node.member.host_id;
-    let tried = others(&state, here).into_iter().map(|host| {
-        let tried = Tried {
+    let own_id = node.member.host_id;
+    let target = others(&state, own_id).into_iter().map(|host| {
+        let target = Tried {
             from: node.member.host_name.clone(),
             to: host.name.clone(),
             address: host.address,
             ports: ports(&state, host),
-            // Its khavip listens, and has no word for a stranger.
+            // A member's khavip holds the UDP port and ignores unknown senders.
             datagrams: None,
         };
         let lease_silent_ms = lease_silent_ms(node, host.id);
         async move {
             PathFacts {
                 lease_silent_ms,
-                ..path(tried).await
+                ..path(target).await
             }
         }
     });
-    join_all(tried).await
+    join_all(target).await
 }
 
 async fn of_cluster(node: &Node) -> Vec<khactl_plan::preflight::Finding> {
     let state = node.state();
-    let asked = others(&state, node.member.host_id)
+    let request = others(&state, node.member.host_id)
         .into_iter()
-        .map(|host| async move { (host.name.as_str(), from_there(node, host).await) });
-    let (mut paths, told) = tokio::join!(from_here(node), join_all(asked));
-    let mut not_asked = Vec::new();
-    for (name, told) in told {
-        match told {
+        .map(|host| async move { (host.name.as_str(), probe_from_peer(node, host).await) });
+    let (mut paths, response) = tokio::join!(probe_from_here(node), join_all(request));
+    let mut unchecked = Vec::new();
+    for (name, response) in response {
+        match response {
             Ok(more) => paths.extend(more),
-            Err(why) => not_asked.push(unasked(name, &why)),
+            Err(why) => unchecked.push(unasked(name, &why)),
         }
     }
     let mut found = judge(&paths, true);
-    found.extend(not_asked);
+    found.extend(unchecked);
     found
 }
 
-/// What another member finds of its own paths.
-async fn from_there(node: &Node, host: &Host) -> Result<Vec<PathFacts>, String> {
-    let asked = time::within(ANSWER, TryPathsRequest {});
-    let answer = node.peer(host.agent_address()).try_paths(asked).await;
+/// Has another member probe its own paths.
+async fn probe_from_peer(node: &Node, host: &Host) -> Result<Vec<PathFacts>, String> {
+    let request = time::within(RESPONSE_TIMEOUT, TryPathsRequest {});
+    let answer = node.peer(host.agent_address()).try_paths(request).await;
     let json = answer
         .map_err(|status| {
             AgentError::of_call("check network paths from another host", &status).wrong
@@ -110,7 +109,7 @@ async fn from_there(node: &Node, host: &Host) -> Result<Vec<PathFacts>, String> 
         serde_json::from_str(&json).map_err(|error| error.to_string())?;
     paths.truncate(PATHS_MAX);
     for path in &mut paths {
-        // It speaks for itself alone.
+        // A host may report only its own paths.
         path.from.clone_from(&host.name);
     }
     Ok(paths)
@@ -125,7 +124,7 @@ async fn to_peers(agent: &Agent, spec: Option<&ValidSpec>, peers: &[IpAddr]) -> 
         ports.push(spec.control_plane.api_server.port);
         ports.extend(ETCD_PORTS);
     }
-    let tried = peers
+    let target = peers
         .iter()
         .filter(|peer| Some(**peer) != own)
         .map(|peer| Tried {
@@ -135,15 +134,15 @@ async fn to_peers(agent: &Agent, spec: Option<&ValidSpec>, peers: &[IpAddr]) -> 
             ports: ports.clone(),
             datagrams: Some(AGENT_PORT),
         });
-    join_all(tried.map(path)).await
+    join_all(target.map(path)).await
 }
 
-fn others(state: &ClusterState, here: u64) -> Vec<&Host> {
+fn others(state: &ClusterState, own_id: u64) -> Vec<&Host> {
     let hosts = state.hosts.values();
-    hosts.filter(|host| host.id != here).collect()
+    hosts.filter(|host| host.id != own_id).collect()
 }
 
-/// What the other hosts call of that one.
+/// The ports on `host` that the other hosts connect to.
 fn ports(state: &ClusterState, host: &Host) -> Vec<u16> {
     let mut ports = vec![AGENT_PORT];
     if state.runs_etcd() {
@@ -160,8 +159,8 @@ fn api_port(state: &ClusterState) -> u16 {
     spec.map_or(API_PORT, |spec| spec.control_plane.api_server.port)
 }
 
-/// For how long that host's khavip has been silent, as this host's tells; `None`: it does not, or that host takes no part
-/// in the lease.
+/// How long the local khavip has received nothing from that host's khavip. `None` if the local khavip has no status, or if that host
+/// does not take part in the lease.
 pub(crate) fn lease_silent_ms(node: &Node, host_id: u64) -> Option<u32> {
     let view = node.vip_view.borrow();
     let peers = &view.fact.as_ref()?.measured.peers;

@@ -1,5 +1,4 @@
-//! What must hold before a change of arguments restarts anything: its files are usable everywhere, and no stored data becomes
-//! unreadable.
+//! Preconditions for rolling out changed arguments: their files are usable on every host, and no stored data becomes unreadable.
 
 use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
@@ -21,7 +20,7 @@ use crate::state::node::Node;
 use crate::status::cluster_status;
 use crate::time;
 
-/// Checks a spec whose arguments are about to be rolled out. Gives warnings for the operator.
+/// Checks a spec whose arguments are about to be rolled out. Returns warnings for the operator.
 ///
 /// # Errors
 /// A file is unusable, a host cannot be checked for a change to encryption, or data would become unreadable.
@@ -38,11 +37,11 @@ pub(crate) async fn check(
         .collect();
     let mut wanted = uses(next);
     wanted.retain(|file| restarted.contains(&file.component));
-    let mut asked = wanted.clone();
+    let mut inspected = wanted.clone();
     if restarted.contains(&ComponentName::KubeApiserver) {
-        asked.extend(running.iter().filter_map(encryption_file));
+        inspected.extend(running.iter().filter_map(encryption_file));
     }
-    let survey = Survey::of(node, state, &asked).await;
+    let survey = Survey::of(node, state, &inspected).await;
     survey.refuse_faults(doing, &wanted)?;
     let mut warnings = Vec::from_iter(survey.warning());
     if let Some(flag) = running
@@ -57,7 +56,7 @@ pub(crate) async fn check(
             ));
         }
     }
-    if !asked.iter().any(FileUse::is_encryption_config) {
+    if !inspected.iter().any(FileUse::is_encryption_config) {
         return Ok(warnings);
     }
     let active = state.readable_spec();
@@ -70,7 +69,7 @@ pub(crate) async fn check(
     for spec in &running {
         before.extend(configs(doing, node, spec, &survey)?);
     }
-    // The hosts agree on it; there is none if no host that runs an API server answered.
+    // All hosts have the same config. There is none if no host that runs an API server responded.
     let Some(after) = configs(doing, node, next, &survey)?.pop() else {
         return Ok(warnings);
     };
@@ -96,13 +95,13 @@ pub(crate) async fn check(
     };
     let mut lost = encryption::losses(&before, &after, stored.as_ref().ok());
     if let Err(why) = &stored {
-        let told = format!("the stored data could not be checked: {why}");
+        let message = format!("the stored data could not be checked: {why}");
         if lost.is_empty() {
             &mut warnings
         } else {
             &mut lost
         }
-        .push(told);
+        .push(message);
     }
     if !lost.is_empty() {
         return Err(unreadable(doing, &lost));
@@ -117,10 +116,10 @@ pub(crate) async fn check(
     Ok(warnings)
 }
 
-/// As the leader: refuses a change to encryption that comes from an agent of level 0, which has checked nothing.
+/// Checks, on the leader, a command that another agent has forwarded.
 ///
 /// # Errors
-/// That refusal.
+/// The command changes encryption and comes from an agent at feature level 0, which has not validated it.
 pub(crate) fn check_forwarded(
     node: &Node,
     caller: &str,
@@ -187,7 +186,7 @@ fn configs(
     Ok(configs)
 }
 
-/// Reads every object in etcd. The error is for people.
+/// Reads every object in etcd. The error is a user-facing message.
 async fn count_stored(node: &Node, state: &ClusterState) -> Result<Stored, String> {
     let doing = "read the stored objects";
     let prefix = state

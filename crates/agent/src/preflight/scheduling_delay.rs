@@ -1,6 +1,6 @@
-//! How short a lease this host bears, before it has a khavip that could tell: a thread with the lease thread's priority
-//! sleeps many times, and the worst lateness counts. A member's khavip measures all the time, round trips too; before
-//! that the hosts that are named are asked for theirs.
+//! Estimates the shortest lease that this host supports before it runs khavip. A thread with the lease thread's priority sleeps
+//! repeatedly and records its worst wake-up latency. The round trip comes from probing the peers in the request. On a member, khavip
+//! measures both continuously.
 
 use khactl_model::spec::Profile;
 use khactl_plan::Delay;
@@ -11,28 +11,26 @@ use std::time::Duration;
 
 /// The lease thread's priority.
 const PRIORITY: i32 = 50;
-/// Between two wake-ups.
+/// The interval between wake-ups.
 const SLEEP: Duration = Duration::from_millis(2);
-/// Long enough to meet what happens a few times a second, short enough for somebody who waits.
+/// Enough to catch events that occur a few times a second, without keeping the user waiting.
 const SLEEPS: u32 = 250;
 
-/// What was measured.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Measured {
-    /// Of a thread here, or what this host's khavip tells.
+    /// Measured by the test thread, or reported by the local khavip.
     pub delay: Delay,
     /// Why the thread had no real-time priority, if it had none.
     pub refused: Option<String>,
-    /// The round trip is known: this host's khavip told it, or a majority of the hosts that were named answered.
+    /// The round trip is known, because the local khavip reported it or a majority of the peers responded.
     pub answered: bool,
 }
 
-/// Measures the lateness of a thread of this host; takes half a second. The round trip to a majority of the other hosts, in
-/// microseconds, was measured before, or is not known.
+/// Measures wake-up latency for half a second. `round_trip_us` is the previously measured round trip to a majority, if known.
 pub(super) async fn measure(round_trip_us: Option<u32>) -> Option<Measured> {
     tokio::task::spawn_blocking(move || {
-        // A thread of its own ends with its priority.
-        std::thread::spawn(move || sleep_often(round_trip_us))
+        // Use a dedicated thread, so that no pool thread keeps the real-time priority.
+        std::thread::spawn(move || measure_wakeups(round_trip_us))
             .join()
             .ok()
     })
@@ -41,7 +39,7 @@ pub(super) async fn measure(round_trip_us: Option<u32>) -> Option<Measured> {
     .flatten()
 }
 
-fn sleep_often(round_trip_us: Option<u32>) -> Measured {
+fn measure_wakeups(round_trip_us: Option<u32>) -> Measured {
     let refused = match fifo_thread(PRIORITY) {
         Permit::Granted => None,
         Permit::Refused(reason) => Some(reason),
@@ -63,21 +61,21 @@ fn sleep_often(round_trip_us: Option<u32>) -> Measured {
     }
 }
 
-/// What follows for a lease of that many milliseconds; `None`: there is no spec that says one.
+/// Evaluates the measurement for a lease of `lease_ms`, which is `None` without a spec.
 pub(super) fn finding(measured: &Measured, lease_ms: Option<u32>) -> Finding {
     let Measured {
         delay,
         refused,
         answered,
     } = measured;
-    let bears = delay.profile().map_or("no profile", Profile::name);
+    let supported = delay.profile().map_or("no profile", Profile::name);
     let round_trip = if *answered {
         format!(" and a majority responds within {} us", delay.round_trip_us)
     } else {
         String::new()
     };
     let text = format!(
-        "a real-time thread wakes up at most {} us late{round_trip}: this host supports {bears}",
+        "a real-time thread wakes up at most {} us late{round_trip}: this host supports {supported}",
         delay.lateness_us
     );
     let short = lease_ms.is_some_and(|lease_ms| !delay.bears(lease_ms));
@@ -128,10 +126,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_is_borne_is_fine_and_one_that_is_not_is_warned_of() {
-        let fine = finding(&measured(90, None), Some(60));
-        assert_eq!(fine.level(), Level::Ok);
-        assert!(fine.finding.ends_with("supports fast"), "{}", fine.finding);
+    fn only_an_unsupported_lease_causes_a_warning() {
+        let passed = finding(&measured(90, None), Some(60));
+        assert_eq!(passed.level(), Level::Ok);
+        assert!(
+            passed.finding.ends_with("supports fast"),
+            "{}",
+            passed.finding
+        );
         let short = finding(&measured(40_000, None), Some(60));
         assert_eq!(
             (short.level(), short.code.as_str()),
@@ -142,10 +144,10 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_priority_is_told_with_its_reason() {
-        let told = finding(&measured(90, Some("EPERM")), Some(250));
-        assert_eq!(told.level(), Level::Warning);
-        assert!(told.finding.contains("EPERM"), "{}", told.finding);
+    fn denied_priority_is_reported_with_its_reason() {
+        let result = finding(&measured(90, Some("EPERM")), Some(250));
+        assert_eq!(result.level(), Level::Warning);
+        assert!(result.finding.contains("EPERM"), "{}", result.finding);
     }
 
     #[tokio::test]
@@ -153,7 +155,7 @@ mod tests {
         let measured = measure(None).await.expect("measured");
         assert!(measured.delay.lateness_us > 0 && !measured.answered);
         let measured = measure(Some(90_000)).await.expect("measured");
-        let told = finding(&measured, Some(60)).finding;
-        assert!(told.contains("responds within 90000 us"), "{told}");
+        let result = finding(&measured, Some(60)).finding;
+        assert!(result.contains("responds within 90000 us"), "{result}");
     }
 }

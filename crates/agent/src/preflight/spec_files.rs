@@ -31,7 +31,7 @@ pub(crate) fn content(node: Option<&Node>, file: &FileSpec) -> Option<Zeroizing<
     }
 }
 
-/// Where a backup has the contents of files.
+/// The parts of a backup that hold file contents.
 pub(crate) struct Backup<'a> {
     pub state: &'a ClusterState,
     pub sealing: &'a SealingKey,
@@ -75,7 +75,7 @@ pub(crate) fn refuse_faults(
 /// The checks of [`refuse_faults`] and [`refuse_overrides`] for a spec that replaces the one in a backup.
 ///
 /// # Errors
-/// As those.
+/// The errors of those two functions.
 pub(crate) fn refuse_in_restore(
     doing: &str,
     config: &Config,
@@ -113,10 +113,8 @@ fn check_files(
     )
 }
 
-/// Refuses with those faults, if there are any.
-///
 /// # Errors
-/// All of them.
+/// `lines` is not empty. The error lists them all.
 pub(crate) fn refuse(doing: &str, lines: &[String]) -> Result<(), AgentError> {
     if lines.is_empty() {
         return Ok(());
@@ -142,7 +140,7 @@ pub(crate) fn refuse_overrides(
     check_overrides(doing, config, state.as_deref().zip(present), next, found)
 }
 
-/// `found` gives what a component will find at a path.
+/// `found` returns the content that a component will find at a path.
 fn check_overrides(
     doing: &str,
     config: &Config,

@@ -1,4 +1,4 @@
-//! Whether somebody has the VIP already. It is asked only where nobody should: before there is a cluster.
+//! Checks that the VIP is not already in use. This applies only before a cluster exists.
 
 use futures::future::join_all;
 use khactl_host::network;
@@ -6,23 +6,23 @@ use khactl_model::spec::ValidSpec;
 use khactl_plan::preflight::vip::judge;
 use khactl_proto::v1::Finding;
 
-use super::{judged, who_else};
+use super::{address_conflict, to_proto};
 use crate::state::agent::Agent;
 
-/// A host that is to join has a cluster that holds it, and one that has the address itself is told so by the spec's check.
+/// Skipped on a joining host, whose cluster holds the VIP. If this host has the address itself, the spec check reports that.
 pub(super) async fn findings(agent: &Agent, spec: Option<&ValidSpec>, joins: bool) -> Vec<Finding> {
     let Some(spec) = spec.filter(|_| !joins && agent.node().is_none()) else {
         return Vec::new();
     };
     let interfaces = network::interfaces().unwrap_or_default();
-    let asked = spec
+    let probes = spec
         .vip
         .addresses
         .iter()
         .map(|vip| vip.address())
         .filter(|vip| network::interface_of(&interfaces, *vip).is_none())
-        .map(async |vip| Some((vip, who_else::has(vip).await?)));
-    let told: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
+        .map(async |vip| Some((vip, address_conflict::other_owners(vip).await?)));
+    let owners: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
     let mode = spec.control_plane.mode;
-    judge(&told, mode).into_iter().map(judged).collect()
+    judge(&owners, mode).into_iter().map(to_proto).collect()
 }

@@ -1,4 +1,4 @@
-//! Asks every host whether it could hold new VIPs, before any host gives up the present ones.
+//! Checks that every host could hold the new VIPs before any host releases the current ones.
 
 use futures::future::join_all;
 use khactl_model::spec::{HostFactsForSpec, ValidSpec};
@@ -7,7 +7,7 @@ use khactl_plan::addresses::{vip_faults, vips_only_in};
 use khactl_proto::v1;
 use std::time::Duration;
 
-use super::{interface_facts, who_else};
+use super::{address_conflict, interface_facts};
 use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::time;
@@ -35,7 +35,7 @@ pub(crate) async fn check(
         .values()
         .filter(|host| host.role == Role::ControlPlane);
     let answers = join_all(holders.map(async |host| {
-        let faults = ask(node, host, next).await.into_iter();
+        let faults = faults_on(node, host, next).await.into_iter();
         faults
             .map(|fault| format!("{}: {fault}", host.name))
             .collect::<Vec<_>>()
@@ -44,7 +44,10 @@ pub(crate) async fn check(
     for vip in vips_only_in(next, present) {
         if let Some(host) = state.hosts.values().find(|host| host.address == vip) {
             lines.push(format!("{vip} is the address of host {}", host.name));
-        } else if let Some(others) = who_else::has(vip).await.filter(|others| !others.is_empty()) {
+        } else if let Some(others) = address_conflict::other_owners(vip)
+            .await
+            .filter(|others| !others.is_empty())
+        {
             lines.push(format!("{vip} is in use by {}", others.join(", ")));
         }
     }
@@ -56,7 +59,7 @@ pub(crate) async fn check(
     Err(AgentError::new("KHA2311", doing, lines.join("\n"), advice))
 }
 
-async fn ask(node: &Node, host: &Host, next: &ValidSpec) -> Vec<String> {
+async fn faults_on(node: &Node, host: &Host, next: &ValidSpec) -> Vec<String> {
     if host.id == node.member.host_id {
         return faults_here(node, next);
     }

@@ -7,17 +7,17 @@ use crate::state::etcd_hashes;
 use crate::state::node::Node;
 use crate::time;
 
-const CHECK_EVERY: Duration = Duration::from_millis(500);
-/// The shortest pause between two comparisons of the same members, and the same as a multiple of the last one's duration.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The minimum pause between two comparisons of the same members: in milliseconds, and as a multiple of the last one's duration.
 const REPEAT: (u64, u64) = (10_000, 20);
-/// The same after a comparison that lacks a running member.
+/// Like `REPEAT`, after a comparison that missed a running member.
 const RETRY: (u64, u64) = (500, 2);
 
 /// Never returns.
 pub(super) async fn run(node: &Node) {
     let (mut compared, mut due_ms) = (None, 0);
     loop {
-        time::pause(CHECK_EVERY).await;
+        time::pause(CHECK_INTERVAL).await;
         let (state, now_ms) = (node.state(), time::boot_ms());
         let reports = node.reports().aged(now_ms);
         let suspicious = |found: &Comparison| !found.suspects().is_empty();
@@ -30,14 +30,14 @@ pub(super) async fn run(node: &Node) {
             compared = None;
             continue;
         }
-        let answers = |id: &u64| {
+        let responds = |id: &u64| {
             let report = reports.get(id);
             report.is_some_and(|(report, age_ms)| {
                 *age_ms <= khactl_plan::REPORT_FRESH_MS && report.etcd.is_some()
             })
         };
         let voters = agreement::generations(&state);
-        let running: Vec<u64> = voters.iter().map(|(id, _)| *id).filter(answers).collect();
+        let running: Vec<u64> = voters.iter().map(|(id, _)| *id).filter(responds).collect();
         let logged = agreement::startup_hashes(&state, &reports);
         let inputs = Some((voters, running.clone(), logged));
         if inputs == compared && now_ms < due_ms {
@@ -45,8 +45,8 @@ pub(super) async fn run(node: &Node) {
         }
         let found = etcd_hashes::compare(node).await;
         let complete = running.iter().all(|id| found.hashes.contains_key(id));
-        let (least_ms, factor) = if complete { REPEAT } else { RETRY };
-        due_ms = found.at_ms + least_ms.max(factor * (found.at_ms - now_ms));
+        let (min_ms, factor) = if complete { REPEAT } else { RETRY };
+        due_ms = found.at_ms + min_ms.max(factor * (found.at_ms - now_ms));
         compared = inputs;
     }
 }

@@ -20,13 +20,13 @@ use crate::state::node::Node;
 use crate::time;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(250);
-/// A write to a lost etcd leader waits 7 s, so the first attempts are given up early. Each further one gets this much more.
+/// A write to a lost etcd leader blocks for 7 s, so the first attempts time out early. Each retry adds this much.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(300);
 /// By then the lease has expired by itself.
 const GIVE_UP_MS: u64 = 30_000;
 /// An API server may have read the leases just before the deletion, and written the endpoints just after it.
 const RECHECK_MS: u64 = 1_000;
-const RETRY_EVERY: Duration = Duration::from_millis(100);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
@@ -46,7 +46,7 @@ struct Outage {
     lease_deleted: bool,
     withdrawn: bool,
     suspect: bool,
-    /// Nothing is tried before then.
+    /// The earliest time of the next attempt.
     next_ms: u64,
     done: bool,
 }
@@ -108,7 +108,7 @@ async fn run(node: &Node) {
                 .contains(&true);
         }
         tokio::select! {
-            () = time::pause(RETRY_EVERY), if pending => {}
+            () = time::pause(RETRY_INTERVAL), if pending => {}
             _ = vip.changed() => {}
             _ = silent.changed() => {}
             Ok(()) = applied.changed() => {}
@@ -167,7 +167,7 @@ impl Context<'_> {
         let owners: Vec<IpAddr> = leases.iter().filter_map(|key| key.parse().ok()).collect();
         let allowed = |listed: &[IpAddr]| may_withdraw(address, listed, self.conditions);
         if owners.contains(&address) {
-            // It has renewed its lease, so it is alive.
+            // The API server has renewed its lease, so it is alive.
             if outage.lease_deleted {
                 return Ok(());
             }

@@ -13,7 +13,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use crate::backup::work;
 use crate::config::Config;
 
-/// Gives etcd's files back to its user, as after a copy by root. If that fails, etcd's own error names the file.
+/// Restores the ownership of etcd's files, for example after root copied them. If that fails, etcd's own error names the file.
 pub(super) async fn fix(config: &Config) {
     let Ok(owner) = work::owner_of(ComponentName::Etcd).await else {
         return;
@@ -44,8 +44,9 @@ fn fix_below(parent: BorrowedFd<'_>, name: &OsStr, owner: Owner, depth: u8) -> i
     // etcd creates its snapshots with wider modes, which the directories' modes make harmless.
     let usable = if found.is_dir() { 0o777 } else { 0o600 };
     let ours = name.as_bytes().starts_with(b"khactl-");
-    let mut wrong = u32::from(!ours && (found.uid() != owner.uid || found.mode() & usable != mode));
-    if wrong > 0 {
+    let mut corrected =
+        u32::from(!ours && (found.uid() != owner.uid || found.mode() & usable != mode));
+    if corrected > 0 {
         fchown(&file, Some(owner.uid), Some(owner.gid))?;
         file.set_permissions(fs::Permissions::from_mode(mode))?;
     }
@@ -53,9 +54,9 @@ fn fix_below(parent: BorrowedFd<'_>, name: &OsStr, owner: Owner, depth: u8) -> i
         for entry in rustix::fs::Dir::read_from(&file)?.flatten() {
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
             if name != "." && name != ".." {
-                wrong += fix_below(file.as_fd(), name, owner, depth - 1).unwrap_or(0);
+                corrected += fix_below(file.as_fd(), name, owner, depth - 1).unwrap_or(0);
             }
         }
     }
-    Ok(wrong)
+    Ok(corrected)
 }

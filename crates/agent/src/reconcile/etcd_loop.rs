@@ -19,27 +19,26 @@ use crate::state::etcd_hashes::HASH_TIMEOUT;
 use crate::state::node::Node;
 use crate::time;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Ample for the largest database that etcd supports.
 const DEFRAGMENT_TIMEOUT: Duration = Duration::from_mins(9);
-const READ_EVERY_MS: u64 = 10_000;
+const READ_INTERVAL_MS: u64 = 10_000;
 /// Longer than a defragmentation, which blocks reads too.
 const STALLED_MS: u64 = 600_000;
 /// Members can differ for a moment after the alarm, until all have applied it.
 const HASH_AFTER_MS: u64 = 2_000;
-/// etcd's sync times are read this often, and judged over so many readings.
-const SYNCS_EVERY_MS: u64 = 30_000;
-const SYNCS_KEPT: usize = 20;
+/// How often etcd's fsync metrics are read. The percentile covers the last `FSYNC_SAMPLES` readings.
+const FSYNC_INTERVAL_MS: u64 = 30_000;
+const FSYNC_SAMPLES: usize = 20;
 
-/// Starts the loops.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let stopping = agent.tasks.stopping();
     let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
     tasks.spawn("etcd loop", async move {
         tokio::select! {
             () = Poller::default().run(&agent, &node) => {}
-            () = take_turns(&agent, &node) => {}
+            () = defragment_loop(&agent, &node) => {}
             () = super::comparison_loop::run(&node) => {}
             () = stopping => {}
         }
@@ -56,7 +55,7 @@ fn own_member(node: &Node, timeout: Duration) -> Result<EtcdClient, AgentError> 
     etcd_client::connect_within(&node.config, endpoint.as_slice(), "query etcd", timeout)
 }
 
-/// What is remembered of one etcd process.
+/// The polling state for one etcd process.
 #[derive(Default)]
 struct Poller {
     pid: Option<u32>,
@@ -91,20 +90,20 @@ impl Poller {
                 view.health = health;
                 view.stalled = pid.filter(|_| stalled);
             });
-            time::pause(LOOK_EVERY).await;
+            time::pause(POLL_INTERVAL).await;
         }
     }
 
     async fn fsync_p99_us(&mut self, now_ms: u64) -> Option<u32> {
         if now_ms >= self.syncs_due_ms {
-            self.syncs_due_ms = now_ms + SYNCS_EVERY_MS;
+            self.syncs_due_ms = now_ms + FSYNC_INTERVAL_MS;
             let scrape =
-                tokio::time::timeout(LOOK_EVERY, metrics::scrape(metrics::ETCD_PORT, None));
+                tokio::time::timeout(POLL_INTERVAL, metrics::scrape(metrics::ETCD_PORT, None));
             if let Ok(Ok(text)) = scrape.await {
                 self.syncs
                     .push_back(Syncs::parse(&String::from_utf8_lossy(&text)));
             }
-            if self.syncs.len() > SYNCS_KEPT {
+            if self.syncs.len() > FSYNC_SAMPLES {
                 self.syncs.pop_front();
             }
         }
@@ -116,7 +115,7 @@ impl Poller {
         let client = self.client.take();
         let client = client.or_else(|| own_member(node, STATUS_TIMEOUT).ok())?;
         let now_ms = time::boot_ms();
-        if now_ms >= self.read_at_ms + READ_EVERY_MS {
+        if now_ms >= self.read_at_ms + READ_INTERVAL_MS {
             self.read_at_ms = now_ms;
             // A member that waits for a quorum after its start accepts connections without serving them.
             let served =
@@ -153,7 +152,7 @@ impl Poller {
         health.alarms.sort();
         let since_ms = self.corrupt_since_ms.unwrap_or(now_ms);
         self.corrupt_since_ms = health.has_alarm(CORRUPT).then_some(since_ms);
-        // The alarm blocks all writes, so one hash holds as long as it lasts.
+        // The alarm blocks all writes, so the hash stays valid until the alarm is cleared.
         match self.corrupt_since_ms {
             None => self.hash = None,
             Some(since_ms) if self.hash.is_none() && now_ms >= since_ms + HASH_AFTER_MS => {
@@ -166,8 +165,8 @@ impl Poller {
     }
 }
 
-/// A turn that a crash of khad has interrupted is repeated, which is harmless.
-async fn take_turns(agent: &Agent, node: &Node) {
+/// Defragments the local member when it is this host's turn. If khad crashes meanwhile, this is repeated, which is harmless.
+async fn defragment_loop(agent: &Agent, node: &Node) {
     let (mut applied, mut processes) = (node.raft.applied(), agent.processes.changes());
     let mut done = None;
     loop {

@@ -16,7 +16,7 @@ const PEER_PORT: u16 = 2380;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a new connection can be without the timeout.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// After a failure, which is usually permanent.
+/// The delay after a failure, which is usually permanent.
 const RETRY: Duration = Duration::from_mins(1);
 
 /// The PID and start time of the supervised etcd, while it runs.

@@ -1,4 +1,4 @@
-//! Carries a host's effects out, one after the other, deciding nothing.
+//! Executes a host's effects sequentially. It makes no decisions.
 
 use khactl_host::bundle::{Bundle, DigestCache};
 use khactl_host::files::{self, Attributes, Owner};
@@ -19,7 +19,6 @@ use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
 
-/// Carries effects out for one host.
 #[derive(Debug)]
 pub(crate) struct EffectExecutor {
     agent: Arc<Agent>,
@@ -27,15 +26,12 @@ pub(crate) struct EffectExecutor {
 }
 
 impl EffectExecutor {
-    /// For that member.
     pub(crate) fn new(agent: Arc<Agent>, node: Arc<Node>) -> Self {
         Self { agent, node }
     }
 
-    /// Carries one effect out.
-    ///
     /// # Errors
-    /// What went wrong; the next plan will ask for the effect again.
+    /// The effect failed. The next plan will contain it again.
     pub(crate) async fn execute(&self, effect: Effect) -> Result<(), Problem> {
         let outcome = match effect {
             Effect::EnsureDirectory { path, mode, owner } => {
@@ -95,7 +91,7 @@ impl EffectExecutor {
                 let actor = format!("host:{}", self.node.member.host_name);
                 self.node.propose(&actor, command).await.map(drop)
             }
-            // khavip's loop and the leader's carry these out.
+            // The VIP loop and the leader loop execute these.
             Effect::FeedVip(_)
             | Effect::RaftAddLearner { .. }
             | Effect::RaftPromote { .. }
@@ -158,7 +154,7 @@ impl EffectExecutor {
             .map_err(|error| host_refused("write a file", &error))
     }
 
-    /// The key is made here and stays here; the leader signs.
+    /// Generates a key, which never leaves this host, and has the leader sign a certificate for it.
     async fn issue(
         &self,
         leaf: &'static str,
@@ -171,29 +167,29 @@ impl EffectExecutor {
         let csr_pem = key
             .request(&self.node.member.host_name)
             .map_err(|e| issue::pki_refused(&doing, &e))?;
-        let certificate = issue::signed(&self.node, leaf, csr_pem).await?;
+        let certificate = issue::request_certificate(&self.node, leaf, csr_pem).await?;
         let facts =
             LeafFacts::from_pem(&certificate).map_err(|e| issue::pki_refused(&doing, &e))?;
-        renewal::require_timely(
+        renewal::require_fresh(
             &doing,
             &facts,
             self.node.member.host_id,
             time::wall_ms() / 1000,
         )?;
-        // Both are there, whole, before anything of the old pair goes: on a full disk the old one serves on.
+        // Write both new files completely before replacing either, so that the old pair survives a full disk.
         let pair = [
             (key_path, key.pem().as_bytes().to_vec(), 0o600),
             (cert, certificate.into_bytes(), 0o644),
         ];
         for (path, bytes, mode) in &pair {
             let attributes = self.attributes(*mode, owner).await?;
-            files::write(fresh(path), bytes.clone(), attributes)
+            files::write(staging_path(path), bytes.clone(), attributes)
                 .await
                 .map_err(|error| host_refused(&doing, &error))?;
         }
         // Neither path is ever missing: an API server that finds one gone stops watching both for a minute.
         for (path, ..) in &pair {
-            files::rename(fresh(path), path)
+            files::rename(staging_path(path), path)
                 .await
                 .map_err(|error| host_refused(&doing, &error))?;
         }
@@ -201,8 +197,8 @@ impl EffectExecutor {
     }
 }
 
-/// Makes sure that a component runs. A program of a bundle is compared with the bundle's manifest first,
-/// at every start: what was altered since is not run, and one that runs is not ended for its sake.
+/// Ensures that a component is running. A bundle's binary is verified against the manifest before every start. If it was modified, it
+/// is not started, and the running process is left alone.
 async fn ensure(
     processes: &Processes,
     digests: &DigestCache,
@@ -222,7 +218,7 @@ async fn ensure(
         }
         None => beside_khad(&spec.program),
     };
-    // Before the one that runs is ended: without its user there is no other.
+    // Create the user before stopping the running process, because the replacement cannot start without it.
     if let Some(user) = &spec.user {
         users::ensure(user)
             .await
@@ -242,8 +238,8 @@ async fn ensure(
         .map_err(|error| host_refused(&doing, &error))
 }
 
-/// What a file is called until what belongs to it is there too.
-fn fresh(path: &str) -> String {
+/// The temporary name of a file until its counterpart is written too.
+fn staging_path(path: &str) -> String {
     format!("{path}.new")
 }
 
@@ -261,22 +257,22 @@ mod tests {
     use super::*;
 
     const ETCD: ComponentName = ComponentName::Etcd;
-    /// A program that runs is ended at once: nothing here needs to end in order.
+    /// The test processes need no graceful stop.
     const GRACE: Duration = Duration::ZERO;
 
-    /// In etcd's place: it does nothing for as long as it is told.
-    const PROGRAM: &str = "#!/bin/sh\nexec sleep $1\n";
-    /// The same, but for the digest.
+    /// A fake etcd that sleeps for the given number of seconds.
+    const SCRIPT: &str = "#!/bin/sh\nexec sleep $1\n";
+    /// The same script with a different digest.
     const ALTERED: &str = "#!/bin/sh\nexec sleep $1 \n";
 
     fn bundle(directory: &Path) -> PathBuf {
         let program = directory.join("etcd");
-        put(&program, PROGRAM);
+        put(&program, SCRIPT);
         let manifest = serde_json::json!({
             "kubernetes": "v1.20.2", "etcd": "3.5.16", "arch": host_arch(),
             "programs": {"etcd": {
                 "file": "etcd", "version": "3.5.16",
-                "sha256": digest::of_bytes(PROGRAM.as_bytes()), "size": PROGRAM.len(),
+                "sha256": digest::of_bytes(SCRIPT.as_bytes()), "size": SCRIPT.len(),
             }},
         });
         fs::write(directory.join("manifest.json"), manifest.to_string()).unwrap();
@@ -306,7 +302,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_was_altered_while_it_ran_is_not_started_again() {
+    async fn binary_modified_while_running_is_not_restarted() {
         let dir = tempfile::tempdir().unwrap();
         let (state, log) = (dir.path().join("state"), dir.path().join("log"));
         let processes = Processes::open(&state, &log).await.unwrap();
@@ -322,22 +318,25 @@ mod tests {
         let altered = |refused: AgentError| {
             assert_eq!(refused.code, "KHA3061");
             assert_eq!(refused.doing, "start etcd");
-            for text in [PROGRAM, ALTERED] {
+            for text in [SCRIPT, ALTERED] {
                 let digest = digest::of_bytes(text.as_bytes());
                 assert!(refused.wrong.contains(&digest), "{}", refused.wrong);
             }
         };
-        // Neither the same process again, nor another one in its place; the one that runs stays.
+        // Fails for both the same and a changed process spec, and leaves the running process alone.
         for wanted in [wanted(), etcd(dir.path(), &["601"])] {
             altered(ensure(&processes, &digests, wanted).await.unwrap_err());
             assert_eq!(fact(&processes), running);
         }
         processes.stop(ETCD, GRACE).await.unwrap();
         altered(ensure(&processes, &digests, wanted()).await.unwrap_err());
-        let ended = fact(&processes);
-        assert!(!ended.running && ended.pid == running.pid, "{ended:?}");
+        let stopped = fact(&processes);
+        assert!(
+            !stopped.running && stopped.pid == running.pid,
+            "{stopped:?}"
+        );
 
-        put(&program, PROGRAM);
+        put(&program, SCRIPT);
         ensure(&processes, &digests, wanted()).await.unwrap();
         assert!(fact(&processes).running, "it is the manifest's again");
         processes.stop(ETCD, GRACE).await.unwrap();

@@ -1,8 +1,8 @@
-//! The host's loop: look, plan, carry out, tell; again at every change. Level-triggered: what
-//! an interruption lost is planned again. What concerns khavip is carried out by its own loop.
+//! The host's reconcile loop: observe, plan, execute and report, on every change. It is level-triggered, so interrupted work is planned
+//! again. Effects for khavip are executed by `vip_loop`.
 //!
-//! A component that is replaced may take fifteen seconds to end. Meanwhile the leader goes on to hear how the host is, and
-//! whatever else ends is started again; all other changes wait.
+//! A component that is being replaced may take 15 s to stop. Meanwhile the loop keeps reporting to the leader and restarts any other
+//! component that exits. All other changes wait.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -21,7 +21,7 @@ use std::time::Duration;
 use crate::backup::etcd_data;
 use crate::bundle;
 use crate::reconcile::executor::EffectExecutor;
-use crate::reconcile::observe::{Looked, Observer};
+use crate::reconcile::observe::{Observer, ObserverInputs};
 use crate::reconcile::prober::Prober;
 use crate::reconcile::{takeover, vip_loop};
 use crate::state::agent::Agent;
@@ -30,19 +30,18 @@ use crate::state::node::Node;
 use crate::state::views::HostView;
 use crate::time;
 
-/// While something is not ready the host is looked at so often.
+/// The interval while a component is not ready.
 const UNSETTLED: Duration = Duration::from_millis(100);
-/// A settled host is looked at so often; reports to the leader keep this pace too.
+/// The interval in steady state, which is also that of reports to the leader.
 const SETTLED: Duration = Duration::from_secs(1);
-/// What effects brought about is looked at after so long; what never comes to rest turns no
-/// faster.
+/// The delay before observing the result of effects. It also rate-limits a plan that never converges.
 const AFTER_EFFECTS: Duration = Duration::from_millis(20);
-/// A failed effect is tried again after so long.
+/// The delay before retrying a failed effect.
 const AFTER_FAILURE: Duration = Duration::from_millis(500);
-/// Logs are looked at for rotation so often.
-const ROTATE_EVERY_MS: u64 = 10_000;
+/// How often logs are checked for rotation.
+const LOG_ROTATION_INTERVAL_MS: u64 = 10_000;
 
-/// Starts the loop, and khavip's beside it.
+/// Starts this loop and the VIP loop.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     // Spreads restarts over the hosts; stays the same while this agent runs.
     let jitter = node
@@ -88,7 +87,7 @@ struct HostLoop {
     observer: Observer,
     prober: Prober,
     paths: Paths,
-    /// The spec in force, parsed once per revision.
+    /// The active spec, parsed once per revision.
     spec: CurrentSpec,
     jitter: u64,
     rotated_ms: u64,
@@ -99,7 +98,7 @@ impl HostLoop {
         let mut processes = self.agent.processes.changes();
         loop {
             processes.borrow_and_update();
-            let pause = self.turn().await;
+            let pause = self.reconcile().await;
             let _ = tokio::time::timeout(pause, async {
                 tokio::select! {
                     () = self.node.changed.notified() => {}
@@ -111,15 +110,15 @@ impl HostLoop {
         }
     }
 
-    /// One look, plan and its effects. Returns how long it may rest.
-    async fn turn(&mut self) -> Duration {
-        // Of what is ended then nothing is to be mended.
-        if self.is_ending() {
-            self.prober.rest();
+    /// Observes, plans and executes once. Returns the maximum delay until the next pass.
+    async fn reconcile(&mut self) -> Duration {
+        // Components that are being stopped on purpose must not be restarted.
+        if self.is_stopping() {
+            self.prober.clear_targets();
             self.publish(HostView::default());
             return SETTLED;
         }
-        let Some(mut view) = self.look().await else {
+        let Some(mut view) = self.observe().await else {
             return UNSETTLED;
         };
         let effects = view.plan.effects.iter();
@@ -129,17 +128,17 @@ impl HostLoop {
             .collect();
         let had_effects = !effects.is_empty();
         let executor = Arc::clone(&self.executor);
-        let mut at_work: BTreeSet<_> = effects.iter().filter_map(Effect::process).collect();
+        let mut in_progress: BTreeSet<_> = effects.iter().filter_map(Effect::process).collect();
         let mut work = FuturesUnordered::new();
         work.push(execute(&executor, effects));
         let mut failures = Vec::new();
         while !work.is_empty() {
             tokio::select! {
                 Some(failed) = work.next() => failures.extend(failed),
-                () = self.tell_later(&mut view) => {
-                    let starts = starts_beside(&view.plan.effects, &view.running(), &at_work);
-                    if !starts.is_empty() && !self.is_ending() {
-                        at_work.extend(starts.iter().filter_map(Effect::process));
+                () = self.refresh_after_delay(&mut view) => {
+                    let starts = concurrent_starts(&view.plan.effects, &view.running(), &in_progress);
+                    if !starts.is_empty() && !self.is_stopping() {
+                        in_progress.extend(starts.iter().filter_map(Effect::process));
                         work.push(execute(&executor, starts));
                     }
                 }
@@ -150,7 +149,7 @@ impl HostLoop {
             report.problems.extend(failures.iter().cloned());
         }
         view.failures.extend(failures);
-        self.tell(&view).await;
+        self.publish_and_report(&view).await;
         self.rotate_logs(time::boot_ms()).await;
         let settled = view.plan.components.iter().all(|(_, status)| {
             matches!(
@@ -172,20 +171,20 @@ impl HostLoop {
         pause
     }
 
-    /// The host was removed, or goes down.
-    fn is_ending(&self) -> bool {
+    /// Whether the host was removed or is shutting down.
+    fn is_stopping(&self) -> bool {
         self.node.membership.removed().is_some() || self.agent.processes.is_closed()
     }
 
-    /// How the host is and what is to be done; `None` while it does not know what it is to be.
-    async fn look(&mut self) -> Option<HostView> {
-        // Before the state is copied: the copy then has the new address if the move is over.
+    /// Returns `None` until the cluster state has this host's record and a spec.
+    async fn observe(&mut self) -> Option<HostView> {
+        // Read this before the state, so that the state has the new address if the move has finished.
         let moving = self.node.moving.borrow().clone();
         let state = self.node.state();
         let host = state.host_by_id(self.node.member.host_id).cloned()?;
         let (arguments, spec) = self.spec.on_host(&state, host.id)?;
         let sealing = self.node.sealing_keys.of(&state);
-        let looked = Looked {
+        let inputs = ObserverInputs {
             spec: &spec,
             state: &state,
             host: &host,
@@ -194,7 +193,10 @@ impl HostLoop {
             etcd: self.node.etcd_view.borrow().clone(),
             sealing: &sealing,
         };
-        let facts = self.observer.look(&self.agent, &self.prober, &looked).await;
+        let facts = self
+            .observer
+            .observe(&self.agent, &self.prober, &inputs)
+            .await;
         for (name, process) in &facts.processes {
             if facts.probes.get(name).is_some_and(|probe| probe.ready) {
                 self.agent.processes.serves(*name, process.pid).await;
@@ -211,12 +213,12 @@ impl HostLoop {
             jitter: self.jitter,
         });
         let acknowledged = [
-            looked.vip.keys_revision,
+            inputs.vip.keys_revision,
             self.node.leaf.borrow().keys_revision,
         ];
         let follows_keys =
             acknowledged == [state.keys.revision; 2] && !plan.effects.iter().any(writes_keys);
-        let mut failures = looked.vip.failures.clone();
+        let mut failures = inputs.vip.failures.clone();
         // The plan is for the previous address.
         if let Some(problem) = moving {
             plan.effects.clear();
@@ -254,7 +256,7 @@ impl HostLoop {
         report
             .next_bundle
             .clone_from(&self.node.next_bundle.borrow());
-        report.etcd.clone_from(&looked.etcd.health);
+        report.etcd.clone_from(&inputs.etcd.health);
         let space = khactl_host::network::disk_space(&self.agent.config.data("etcd"));
         report.etcd_free_bytes = space.ok().map(|space| space.free);
         report.etcd_data_bytes = Some(etcd_data::size(&self.agent.config));
@@ -265,7 +267,7 @@ impl HostLoop {
         report
             .problems
             .extend(report.full.then(|| full_disk(&host.name)));
-        self.tell_of_agent_leaf(&mut report);
+        self.add_agent_certificate(&mut report);
         if let Some(vip) = &mut report.vip {
             self.node.identities.complete(&mut vip.fenced_components);
         }
@@ -276,24 +278,24 @@ impl HostLoop {
         })
     }
 
-    /// After a second looks again and tells: a host that says nothing while something is carried out would pass for lost.
-    async fn tell_later(&mut self, view: &mut HostView) {
+    /// Observes and reports again after a second. A host that sent no report during a slow effect would be considered lost.
+    async fn refresh_after_delay(&mut self, view: &mut HostView) {
         time::pause(SETTLED).await;
-        if let Some(now) = self.look().await {
+        if let Some(now) = self.observe().await {
             *view = now;
-            self.tell(view).await;
+            self.publish_and_report(view).await;
         }
     }
 
-    /// To whoever waits on this host, and to the leader.
-    async fn tell(&self, view: &HostView) {
+    /// Publishes the view locally and sends the report to the leader.
+    async fn publish_and_report(&self, view: &HostView) {
         self.publish(view.clone());
         if let Some(report) = view.report.clone() {
-            self.tell_leader(report).await;
+            self.report_to_leader(report).await;
         }
     }
 
-    /// Logs each component's transition once, and lets whoever waits see the view.
+    /// Logs each component transition once, and publishes the view to local subscribers.
     fn publish(&self, view: HostView) {
         let before = self.node.host_view.borrow().plan.components.clone();
         for (name, status) in &view.plan.components {
@@ -314,24 +316,24 @@ impl HostLoop {
         self.node.host_view.send_replace(view);
     }
 
-    /// The agent's own leaf is no component's: it is looked after beside the plan.
-    fn tell_of_agent_leaf(&self, report: &mut HostReport) {
-        let leaf = self.node.leaf.borrow();
-        if let Some(not_after_s) = leaf.not_after_s {
+    /// The agent's certificate belongs to no component and is renewed outside the plan.
+    fn add_agent_certificate(&self, report: &mut HostReport) {
+        let cert = self.node.leaf.borrow();
+        if let Some(not_after_s) = cert.not_after_s {
             report
                 .certificates
                 .insert(LeafKind::Agent.name().to_owned(), not_after_s);
         }
-        report.problems.extend(leaf.problem.clone());
+        report.problems.extend(cert.problem.clone());
     }
 
-    async fn tell_leader(&self, report: HostReport) {
+    async fn report_to_leader(&self, report: HostReport) {
         match self.node.leader_address() {
             None => {
                 let now_ms = time::boot_ms();
                 self.node.fences.reported(&report, now_ms);
-                let unready = self.node.heard(report, now_ms);
-                // While nobody leads nobody tells, and what was told last counts until it is old.
+                let unready = self.node.record_report(report, now_ms);
+                // Without a leader there are no updates, and the last values apply until they expire.
                 if self.node.raft.is_leader() {
                     self.node.learn_unready(unready, now_ms);
                     self.node
@@ -343,9 +345,9 @@ impl HostLoop {
                 let Ok(json) = serde_json::to_string(&report) else {
                     return;
                 };
-                // What the answer tells the age of is not younger than this, however late the answer is read.
-                let asked_ms = time::boot_ms();
-                let told = self
+                // Ages in the response are counted from the request time, so a delayed response cannot make them seem more recent.
+                let sent_ms = time::boot_ms();
+                let response = self
                     .node
                     .peer(leader)
                     .report(time::within(
@@ -353,18 +355,18 @@ impl HostLoop {
                         v1::ReportRequest { json },
                     ))
                     .await;
-                match told {
+                match response {
                     Ok(answer) => {
                         let answer = answer.into_inner();
-                        self.node.fences.learn(&answer.fences, asked_ms);
+                        self.node.fences.learn(&answer.fences, sent_ms);
                         let unready = answer.unready.into_iter().collect();
-                        self.node.learn_unready(unready, asked_ms);
+                        self.node.learn_unready(unready, sent_ms);
                         let backup_host = Some(answer.backup_host).filter(|id| *id != 0);
-                        self.node.backup.learn_host(backup_host, asked_ms);
+                        self.node.backup.learn_host(backup_host, sent_ms);
                         if answer.shipped_until_ms > 0 {
                             self.node.backup.shipped(answer.shipped_until_ms);
                         }
-                        self.node.membership.heard();
+                        self.node.membership.record_contact();
                     }
                     Err(error) => {
                         self.node.membership.missed(&error);
@@ -376,7 +378,7 @@ impl HostLoop {
     }
 
     async fn rotate_logs(&mut self, now_ms: u64) {
-        if now_ms < self.rotated_ms + ROTATE_EVERY_MS {
+        if now_ms < self.rotated_ms + LOG_ROTATION_INTERVAL_MS {
             return;
         }
         self.rotated_ms = now_ms;
@@ -393,41 +395,41 @@ fn writes_keys(effect: &Effect) -> bool {
     )
 }
 
-/// The starts of those that have ended, but for those at whom something is at work: an etcd does not wait until an API server has
-/// answered its last request.
-fn starts_beside(
+/// Selects the starts of stopped components that have no effect in progress, so that etcd, for example, need not wait for an API server
+/// to drain.
+fn concurrent_starts(
     planned: &[Effect],
     running: &BTreeSet<ComponentName>,
-    at_work: &BTreeSet<ComponentName>,
+    in_progress: &BTreeSet<ComponentName>,
 ) -> Vec<Effect> {
     let starts = |effect: &&Effect| {
         matches!(effect, Effect::EnsureProcess(process)
-            if !effect.is_khavips() && !running.contains(&process.name) && !at_work.contains(&process.name))
+            if !effect.is_khavips() && !running.contains(&process.name) && !in_progress.contains(&process.name))
     };
     planned.iter().filter(starts).cloned().collect()
 }
 
-/// Carries effects out, one after the other; gives what went wrong.
+/// Executes effects sequentially and returns the failures.
 async fn execute(executor: &EffectExecutor, effects: Vec<Effect>) -> Vec<Problem> {
     let mut failures = Vec::new();
-    let mut files_fail = false;
-    let mut leaves_fail = false;
+    let mut files_failed = false;
+    let mut certs_failed = false;
     for effect in effects {
         let file = matches!(
             effect,
             Effect::EnsureDirectory { .. } | Effect::WriteFile { .. }
         );
-        let leaf = matches!(effect, Effect::IssueCertificate { .. });
-        // A file may stand for one written before it, and a leader that did not answer will
-        // not answer the next one either. What is another component's goes on.
-        if (file && files_fail) || (leaf && leaves_fail) {
+        let cert = matches!(effect, Effect::IssueCertificate { .. });
+        // After a failure, skip effects of the same kind: a file may imply that an earlier one was written, and an unresponsive leader
+        // will not sign the next request either. Other effects still run.
+        if (file && files_failed) || (cert && certs_failed) {
             continue;
         }
         if let Err(problem) = executor.execute(effect).await {
             tracing::warn!(code = problem.code, "{}", problem.text);
             failures.push(problem);
-            files_fail |= file;
-            leaves_fail |= leaf;
+            files_failed |= file;
+            certs_failed |= cert;
         }
     }
     failures
@@ -463,7 +465,7 @@ fn report(
     let certificates: BTreeMap<_, _> = facts
         .leaves
         .iter()
-        .map(|(name, leaf)| (name.clone(), leaf.not_after_s))
+        .map(|(name, cert)| (name.clone(), cert.not_after_s))
         .collect();
     HostReport {
         host_id,
@@ -513,7 +515,7 @@ mod tests {
     use khactl_plan::effect::ProcessSpec;
 
     #[test]
-    fn who_ended_is_started_while_another_is_replaced_and_nothing_else_is_touched() {
+    fn only_exited_components_are_started_during_a_replacement() {
         use ComponentName::{Etcd, Khavip, KubeApiserver, KubeControllerManager, KubeScheduler};
         let ensure = |name| {
             Effect::EnsureProcess(ProcessSpec {
@@ -533,8 +535,8 @@ mod tests {
             Khavip,
         ];
         let running = BTreeSet::from([KubeControllerManager]);
-        let at_work = BTreeSet::from([KubeApiserver]);
-        let starts = starts_beside(&planned.map(ensure), &running, &at_work);
+        let in_progress = BTreeSet::from([KubeApiserver]);
+        let starts = concurrent_starts(&planned.map(ensure), &running, &in_progress);
         assert_eq!(starts, [ensure(Etcd), ensure(KubeScheduler)]);
     }
 }

@@ -1,5 +1,4 @@
-//! The leader's loop: plans what concerns the cluster (Raft's, etcd's and the lease's
-//! membership) and carries it out. On the other hosts it rests.
+//! The leader's reconcile loop: plans and executes cluster-wide changes (Raft, etcd and lease membership). It is idle on other hosts.
 
 use khactl_host::etcd::EtcdClient;
 use khactl_model::facts::EtcdMemberFact;
@@ -22,19 +21,18 @@ use crate::state::views::LeaderView;
 use crate::time;
 use crate::vip::transfer::hand_leadership_over;
 
-/// While a change is under way.
+/// The interval while a change is in progress.
 const CHANGING: Duration = Duration::from_millis(200);
-/// While nothing is.
+/// The interval in steady state.
 const SETTLED: Duration = Duration::from_secs(2);
-/// A change that was refused is tried again after so long. etcd refuses until every voter has
-/// been connected for 5 s, and a learner's promotion until it has caught up.
+/// The delay before retrying a rejected change. etcd rejects changes until every voter has been connected for 5 s, and a promotion
+/// until the learner has caught up.
 const AFTER_FAILURE: Duration = Duration::from_millis(200);
-/// Between two turns at the least.
-const TURN_LEAST: Duration = Duration::from_millis(20);
-/// How long a host with a full disk goes on leading if it got the lead back.
-const LEADS_FULL_MS: u64 = 60_000;
+/// The minimum pause between two passes.
+const MIN_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a host with a full disk stays leader if leadership returns to it.
+const FULL_DISK_COOLDOWN_MS: u64 = 60_000;
 
-/// Starts the loop.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let mut cluster = LeaderLoop {
         node: Arc::clone(node),
@@ -46,17 +44,17 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     agent.tasks.spawn("cluster loop", async move {
         let run = async {
             loop {
-                let pause = match cluster.turn().await {
-                    Turn::Rest(pause) => pause,
-                    Turn::Failed => {
-                        // News come all the time; what was refused is not asked more often.
+                let pause = match cluster.reconcile().await {
+                    Outcome::Wait(pause) => pause,
+                    Outcome::Failed => {
+                        // Ignore notifications, which arrive constantly and would speed up the retries.
                         time::pause(AFTER_FAILURE).await;
                         continue;
                     }
                 };
                 let _ = tokio::time::timeout(pause, cluster.node.cluster_changed.notified()).await;
-                // Reports come from every host; once in a while is enough to look at them.
-                time::pause(TURN_LEAST).await;
+                // Batch the reports, which arrive from every host.
+                time::pause(MIN_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -66,26 +64,26 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     });
 }
 
-/// How a turn ended.
-enum Turn {
-    /// Look again at the next news, or after so long.
-    Rest(Duration),
+/// The outcome of one reconcile pass.
+enum Outcome {
+    /// Run again at the next notification, or after this delay.
+    Wait(Duration),
     /// A change was refused.
     Failed,
 }
 
 struct LeaderLoop {
     node: Arc<Node>,
-    /// The spec in force, parsed once per revision.
+    /// The active spec, parsed once per revision.
     spec: CurrentSpec,
-    /// With the members it asks, and the revision of the keys.
+    /// The cached client, keyed by its endpoints and the key revision.
     etcd: Option<((Vec<String>, u64), EtcdClient)>,
-    /// Until then this host keeps the lead, full or not, by the boot clock in milliseconds.
+    /// The boot time until which this host keeps the leadership even if its disk is full.
     leads_until_ms: u64,
 }
 
 impl LeaderLoop {
-    async fn turn(&mut self) -> Turn {
+    async fn reconcile(&mut self) -> Outcome {
         let status = self.node.raft.status().borrow().clone();
         let now_ms = time::boot_ms();
         let term = status.is_leader.then_some(status.term);
@@ -96,7 +94,7 @@ impl LeaderLoop {
                 *view = LeaderView::default();
                 any
             });
-            return Turn::Rest(SETTLED);
+            return Outcome::Wait(SETTLED);
         }
         self.node
             .reports()
@@ -105,12 +103,12 @@ impl LeaderLoop {
             tracing::warn!(
                 "the disk is full, which blocks cluster changes; transferring leadership to another host"
             );
-            // Where all are full they would hand it around for ever.
-            self.leads_until_ms = now_ms + LEADS_FULL_MS;
+            // Otherwise leadership would rotate endlessly if all disks are full.
+            self.leads_until_ms = now_ms + FULL_DISK_COOLDOWN_MS;
             hand_leadership_over(&self.node).await;
-            return Turn::Rest(CHANGING);
+            return Outcome::Wait(CHANGING);
         }
-        // No other change of members is possible until then, and this loop alone makes them.
+        // An unfinished membership change blocks all others, and only this loop changes the membership.
         if status.changing
             && let Err(error) = self.node.raft.complete_change().await
         {
@@ -118,9 +116,9 @@ impl LeaderLoop {
         }
         let state = self.node.state();
         let Some(spec) = self.spec.of(&state) else {
-            return Turn::Rest(CHANGING);
+            return Outcome::Wait(CHANGING);
         };
-        let asked_of = self.generations(&state);
+        let generations_before = self.generations(&state);
         let repairs = repair_needs_members(&state, &self.node.reports().aged(now_ms))
             || comparison(&self.node).is_some_and(|found| found.differs());
         let etcd_members =
@@ -129,9 +127,9 @@ impl LeaderLoop {
             } else {
                 None
             };
-        // etcd may have taken its time: everything else is read after it.
+        // The etcd call may have been slow, so read everything else after it.
         let state = self.node.state();
-        let etcd_members = etcd_members.filter(|_| self.generations(&state) == asked_of);
+        let etcd_members = etcd_members.filter(|_| self.generations(&state) == generations_before);
         let status = self.node.raft.status().borrow().clone();
         let now_ms = time::boot_ms();
         let reports = self.node.reports().aged(now_ms);
@@ -186,9 +184,9 @@ impl LeaderLoop {
             pause = pause.min(Duration::from_millis(wake.saturating_sub(now_ms)));
         }
         for effect in plan.effects {
-            let told = format!("{effect:?}");
+            let description = format!("{effect:?}");
             match self.execute(effect).await {
-                Ok(()) => tracing::info!(effect = told, "the leader made a change"),
+                Ok(()) => tracing::info!(effect = description, "the leader made a change"),
                 Err(refused) => {
                     waiting = format!("{}: {}", refused.doing, refused.wrong);
                     if self.node.leader_view.borrow().waiting != waiting {
@@ -210,13 +208,13 @@ impl LeaderLoop {
             problems,
         });
         if failed {
-            Turn::Failed
+            Outcome::Failed
         } else {
-            Turn::Rest(pause)
+            Outcome::Wait(pause)
         }
     }
 
-    /// Which etcd data each host should have and has. A member list says nothing once that has changed.
+    /// Each host's desired and reported etcd data generation. A member list is stale once these change.
     fn generations(&self, state: &ClusterState) -> Vec<(u64, u64)> {
         let reports = self.node.reports().aged(0);
         let reported = |id| {
@@ -323,12 +321,12 @@ impl LeaderLoop {
                     .await
                     .map_err(|e| host_refused(&doing, &e))
             }
-            // Here or nowhere: what this leader saw, another one may not rely on (M2).
+            // Never forward the command: another leader must not rely on this leader's observations (M2).
             Effect::Propose(command) => {
                 let actor = format!("host:{}", self.node.member.host_name);
                 self.node.propose_here(&actor, command).await.map(drop)
             }
-            // These concern one host and come from its own plan alone.
+            // Only a host's plan produces these.
             Effect::EnsureDirectory { .. }
             | Effect::WriteFile { .. }
             | Effect::RemoveFile { .. }
@@ -382,7 +380,7 @@ impl LeaderLoop {
     }
 }
 
-/// Gives `verdict` the cluster as this leader sees it now.
+/// Calls `verdict` with this leader's current view of the cluster.
 ///
 /// # Errors
 /// This host does not lead, or it cannot read the spec.
@@ -444,7 +442,7 @@ fn raft_facts(status: &khactl_raft::Status) -> RaftFacts {
     }
 }
 
-/// Whether a member's stage or id is still open, or a member is to leave.
+/// Whether an etcd member's stage or ID is not final yet, or a member is being removed.
 fn needs_etcd(state: &ClusterState) -> bool {
     state.hosts.values().any(|h| {
         h.etcd.stage != EtcdStage::Voter

@@ -1,4 +1,4 @@
-//! Looks at this host: files, leaves, processes, what their probes came to. It judges nothing.
+//! Collects facts about this host's files, certificates, processes and probe results, without evaluating them.
 
 use khactl_host::bundle::Bundle;
 use khactl_host::logs;
@@ -21,17 +21,17 @@ use crate::state::agent::Agent;
 use crate::state::views::{EtcdView, VipView};
 use crate::time;
 
-/// So many lines of a log are told when its component ended.
+/// The number of log lines reported after a component exits.
 const LAST_LINES: usize = 20;
 /// A panic of etcd prints the stacks of all goroutines after its cause.
 const ETCD_LINES: usize = 2_000;
-/// Every host's report holds them, and the status of all. gRPC's warnings in Kubernetes 1.34 come to their reason after 400.
+/// Limits the size of host reports and the cluster status. gRPC warnings in Kubernetes 1.34 state their reason after 400 characters.
 const LAST_LINE_CHARS_MAX: usize = 600;
 
-/// What decides whether a file has changed since it was read.
+/// The metadata that shows whether a file has changed since it was read.
 type Stamp = (u64, i64, i64, u64, u32, u32);
 
-/// Looks at one host and remembers what has not changed.
+/// Observes one host, and caches facts that have not changed.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
     files: HashMap<String, (Stamp, FileFact)>,
@@ -40,101 +40,102 @@ pub(crate) struct Observer {
     /// The digests of files that were found to hold their sealed content.
     unsealed: HashMap<String, String>,
     users: HashMap<u32, String>,
-    words: HashMap<ComponentName, LastWords>,
+    diagnostics: HashMap<ComponentName, ExitDiagnostics>,
     /// By the bundle's directory.
     etcd_versions: HashMap<String, String>,
 }
 
-/// What was found when a component had ended.
+/// Diagnostics collected after a component exited.
 #[derive(Debug)]
-struct LastWords {
-    /// The time of that end.
+struct ExitDiagnostics {
+    /// The time of the exit.
     at_ms: u64,
     lines: Vec<String>,
-    /// Who had its port.
-    stranger: Option<String>,
-    /// For etcd: the line that blames its data.
+    /// The process that held the component's port.
+    port_holder: Option<String>,
+    /// For etcd: the log line that indicates damaged data.
     damage: Option<String>,
 }
 
-/// What one look needs to know.
 #[derive(Debug)]
-pub(crate) struct Looked<'a> {
-    /// The spec in force.
+pub(crate) struct ObserverInputs<'a> {
+    /// The active spec.
     pub spec: &'a ValidSpec,
-    /// The replicated state.
     pub state: &'a ClusterState,
-    /// This host.
     pub host: &'a Host,
-    /// Its directories.
     pub paths: &'a Paths,
-    /// What khavip's own loop last saw.
+    /// The VIP loop's latest observation.
     pub vip: VipView,
-    /// What etcd's loop last saw.
+    /// The etcd loop's latest observation.
     pub etcd: EtcdView,
-    /// Opens the cluster's keys, to compare them with their files.
+    /// Unseals the cluster's keys, to compare them with their files.
     pub sealing: &'a SealingKey,
 }
 
 impl Observer {
-    /// The facts as they are now; `prober` is told whom to ask from now on.
-    pub(crate) async fn look(&mut self, agent: &Agent, prober: &Prober, at: &Looked<'_>) -> Facts {
-        let watched = watched(at.spec, at.state, at.host, at.paths);
+    /// Returns the current facts, and updates the targets of `prober`.
+    pub(crate) async fn observe(
+        &mut self,
+        agent: &Agent,
+        prober: &Prober,
+        inputs: &ObserverInputs<'_>,
+    ) -> Facts {
+        let watched = watched(inputs.spec, inputs.state, inputs.host, inputs.paths);
         let processes = agent.processes.facts();
         let running = |name: ComponentName| processes.get(&name).is_some_and(|p| p.running);
-        prober.aim(at.spec, at.state, at.host, &processes);
-        let answers = prober.facts(&processes);
-        self.last_words(agent, &processes).await;
+        prober.set_targets(inputs.spec, inputs.state, inputs.host, &processes);
+        let probe_results = prober.facts(&processes);
+        self.collect_exit_diagnostics(agent, &processes).await;
         let mut facts = Facts {
-            // khavip's own loop looks at that.
+            // The VIP loop checks this.
             khavip_outdated: false,
             files: self.files(&watched),
-            leaves: self.leaves(&watched.leaves, at.state),
+            leaves: self.leaves(&watched.leaves, inputs.state),
             etcd_damage: self
-                .words
+                .diagnostics
                 .get(&ComponentName::Etcd)
-                .filter(|words| !is_replaced_since(at.paths, words.at_ms))
-                .and_then(|words| words.damage.clone()),
+                .filter(|diagnostics| !is_replaced_since(inputs.paths, diagnostics.at_ms))
+                .and_then(|diagnostics| diagnostics.damage.clone()),
             etcd_stalled: processes
                 .get(&ComponentName::Etcd)
-                .is_some_and(|etcd| at.etcd.stalled == Some(etcd.pid)),
-            defragmented: at.etcd.defragmented.clone(),
+                .is_some_and(|etcd| inputs.etcd.stalled == Some(etcd.pid)),
+            defragmented: inputs.etcd.defragmented.clone(),
             etcd_members: None,
-            etcd_version: self.etcd_version(agent, at).await,
-            vip: at
+            etcd_version: self.etcd_version(agent, inputs).await,
+            vip: inputs
                 .vip
                 .fact
                 .clone()
                 .filter(|_| running(ComponentName::Khavip)),
-            health_ca: at.vip.health_ca.clone(),
-            // Only what khavip is told depends on these.
+            health_ca: inputs.vip.health_ca.clone(),
+            // Only khavip's configuration depends on these.
             confirmed: false,
             unready: BTreeSet::new(),
             processes,
             last_lines: self
-                .words
+                .diagnostics
                 .iter()
-                .map(|(name, words)| (*name, words.lines.clone()))
+                .map(|(name, diagnostics)| (*name, diagnostics.lines.clone()))
                 .collect(),
             strangers: self
-                .words
+                .diagnostics
                 .iter()
-                .filter_map(|(name, words)| Some((*name, words.stranger.clone()?)))
+                .filter_map(|(name, diagnostics)| Some((*name, diagnostics.port_holder.clone()?)))
                 .collect(),
-            probes: answers,
+            probes: probe_results,
             ..Facts::default()
         };
-        self.drop_damaged_keys(&watched, at, &mut facts.files);
-        khactl_plan::confirm_readiness(at.spec, &at.host.name, &mut facts);
-        etcd_data::observe(Path::new(&at.paths.etcd_data()), &mut facts);
+        self.drop_damaged_keys(&watched, inputs, &mut facts.files);
+        khactl_plan::confirm_readiness(inputs.spec, &inputs.host.name, &mut facts);
+        etcd_data::observe(Path::new(&inputs.paths.etcd_data()), &mut facts);
         facts
     }
 
     /// Read once, so that etcd's arguments do not change while the bundle is unreadable. `bundle::pull` reports why it is.
-    async fn etcd_version(&mut self, agent: &Agent, at: &Looked<'_>) -> Option<String> {
-        let directory = at
+    async fn etcd_version(&mut self, agent: &Agent, inputs: &ObserverInputs<'_>) -> Option<String> {
+        let directory = inputs
             .state
-            .bundle_of(at.spec, at.host.id, ComponentName::Etcd)?;
+            .bundle_of(inputs.spec, inputs.host.id, ComponentName::Etcd)?;
         if !self.etcd_versions.contains_key(directory) {
             let bundle = Bundle::open(directory, &agent.digests).await.ok()?;
             let version = bundle.manifest().etcd.clone();
@@ -143,25 +144,25 @@ impl Observer {
         self.etcd_versions.get(directory).cloned()
     }
 
-    /// The last words of whatever ended soon after its start, read once for each end: later lines are of the next
-    /// run, and who was in its way may be gone.
-    async fn last_words(
+    /// Collects diagnostics for components that exited soon after starting. This happens once per exit, because later log lines belong
+    /// to the next run and a conflicting process may be gone.
+    async fn collect_exit_diagnostics(
         &mut self,
         agent: &Agent,
         processes: &BTreeMap<ComponentName, ProcessFact>,
     ) {
         for (&name, process) in processes {
-            let ended = process.last_exit.as_ref();
-            let Some(exit) = ended.filter(|_| process.quick_exits > 0) else {
-                self.words.remove(&name);
+            let last_exit = process.last_exit.as_ref();
+            let Some(exit) = last_exit.filter(|_| process.quick_exits > 0) else {
+                self.diagnostics.remove(&name);
                 continue;
             };
-            let known = self.words.get(&name);
-            if known.is_some_and(|words| words.at_ms == exit.at_ms) {
+            let known = self.diagnostics.get(&name);
+            if known.is_some_and(|diagnostics| diagnostics.at_ms == exit.at_ms) {
                 continue;
             }
             let dir = &agent.config.log_dir;
-            // A log that cannot be read says nothing; what else is known of the end is told all the same.
+            // If the log is unreadable, the other facts about the exit are still reported.
             let lines: Vec<String> = logs::tail(dir, name.as_str(), LAST_LINES, None)
                 .await
                 .unwrap_or_default()
@@ -169,7 +170,7 @@ impl Observer {
                 .map(|line| line.chars().take(LAST_LINE_CHARS_MAX).collect())
                 .collect();
             let taken = lines.iter().rev().find_map(|line| taken_address(line));
-            let stranger = match taken {
+            let port_holder = match taken {
                 Some(address) => ports::holder(Protocol::Tcp, address).await.ok().flatten(),
                 None => None,
             };
@@ -177,13 +178,13 @@ impl Observer {
                 ComponentName::Etcd => logs::tail(dir, name.as_str(), ETCD_LINES, None).await.ok(),
                 _ => None,
             };
-            let words = LastWords {
+            let diagnostics = ExitDiagnostics {
                 damage: damage.and_then(|log| khactl_plan::blames_data(&log)),
                 at_ms: exit.at_ms,
                 lines,
-                stranger: stranger.map(|holder| holder.to_string()),
+                port_holder: port_holder.map(|holder| holder.to_string()),
             };
-            self.words.insert(name, words);
+            self.diagnostics.insert(name, diagnostics);
         }
     }
 
@@ -264,7 +265,7 @@ impl Observer {
     fn drop_damaged_keys(
         &mut self,
         watched: &Watched,
-        at: &Looked<'_>,
+        inputs: &ObserverInputs<'_>,
         files: &mut BTreeMap<String, FileFact>,
     ) {
         for (path, content) in &watched.sealed {
@@ -275,9 +276,11 @@ impl Observer {
                 continue;
             }
             let wanted = match content {
-                Content::AuthorityKey(name) => issue::authority_key(at.state, at.sealing, name)
-                    .map(|key| khactl_plan::sha256_hex(key.as_bytes())),
-                Content::Secret(name) => issue::secret(at.state, at.sealing, name)
+                Content::AuthorityKey(name) => {
+                    issue::authority_key(inputs.state, inputs.sealing, name)
+                        .map(|key| khactl_plan::sha256_hex(key.as_bytes()))
+                }
+                Content::Secret(name) => issue::secret(inputs.state, inputs.sealing, name)
                     .map(|key| khactl_plan::sha256_hex(&key)),
                 _ => continue,
             };
@@ -290,32 +293,40 @@ impl Observer {
         }
     }
 
-    fn leaves(&mut self, places: &[LeafPlace], state: &ClusterState) -> BTreeMap<String, LeafFact> {
+    fn leaves(
+        &mut self,
+        locations: &[LeafPlace],
+        state: &ClusterState,
+    ) -> BTreeMap<String, LeafFact> {
         let mut facts = BTreeMap::new();
-        for place in places {
-            let [Ok(cert), Ok(key)] = [&place.cert, &place.key].map(std::fs::metadata) else {
+        for location in locations {
+            let [Ok(cert), Ok(key)] = [&location.cert, &location.key].map(std::fs::metadata) else {
                 continue;
             };
             let stamps = [stamp(&cert), stamp(&key)];
             if self
                 .leaves
-                .get(&place.cert)
+                .get(&location.cert)
                 .is_none_or(|(known, _)| *known != stamps)
             {
-                let read = read_leaf(place, state).inspect_err(|cause| {
-                    tracing::warn!("{}: {cause}; a new certificate will be issued", place.cert);
+                let read = read_certificate(location, state).inspect_err(|cause| {
+                    tracing::warn!(
+                        "{}: {cause}; a new certificate will be issued",
+                        location.cert
+                    );
                 });
-                self.leaves.insert(place.cert.clone(), (stamps, read.ok()));
+                self.leaves
+                    .insert(location.cert.clone(), (stamps, read.ok()));
             }
-            if let Some((_, Some(fact))) = self.leaves.get(&place.cert) {
-                facts.insert(place.leaf.to_owned(), fact.clone());
+            if let Some((_, Some(fact))) = self.leaves.get(&location.cert) {
+                facts.insert(location.leaf.to_owned(), fact.clone());
             }
         }
         facts
     }
 }
 
-/// Whether etcd's `member` directory was moved or changed after that boot time. An earlier exit says nothing about it.
+/// Whether etcd's `member` directory was moved or changed after the boot time `exit_ms`. If so, that exit concerned other data.
 fn is_replaced_since(paths: &Paths, exit_ms: u64) -> bool {
     let exit_wall_ms =
         time::wall_ms().saturating_sub_unsigned(time::boot_ms().saturating_sub(exit_ms));
@@ -323,20 +334,21 @@ fn is_replaced_since(paths: &Paths, exit_ms: u64) -> bool {
     member.is_ok_and(|found| found.ctime() * 1000 + found.ctime_nsec() / 1_000_000 > exit_wall_ms)
 }
 
-fn read_leaf(place: &LeafPlace, state: &ClusterState) -> Result<LeafFact, &'static str> {
+fn read_certificate(location: &LeafPlace, state: &ClusterState) -> Result<LeafFact, &'static str> {
     let read =
         |path: &str| zeroize::Zeroizing::new(std::fs::read_to_string(path).unwrap_or_default());
-    let pem = read(&place.cert);
-    let leaf = LeafFacts::from_pem(&pem).map_err(|_| "the certificate is damaged")?;
-    let key = LeafKey::from_pem(place.leaf, &read(&place.key)).map_err(|_| "its key is damaged")?;
-    if key.pin() != leaf.pin {
+    let pem = read(&location.cert);
+    let cert = LeafFacts::from_pem(&pem).map_err(|_| "the certificate is damaged")?;
+    let key =
+        LeafKey::from_pem(location.leaf, &read(&location.key)).map_err(|_| "its key is damaged")?;
+    if key.pin() != cert.pin {
         return Err("its key belongs to another certificate");
     }
     let authority = issue::issuer_of(state, &pem).ok_or("no CA of this cluster has signed it")?;
     Ok(LeafFact {
-        not_before_s: leaf.not_before_s,
-        not_after_s: leaf.not_after_s,
-        sans: leaf.sans,
+        not_before_s: cert.not_before_s,
+        not_after_s: cert.not_after_s,
+        sans: cert.sans,
         authority,
     })
 }

@@ -12,9 +12,8 @@ use crate::state::member::Contact;
 use crate::state::node::Node;
 use crate::time;
 
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Starts the loop.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let stopping = agent.tasks.stopping();
     let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
@@ -30,7 +29,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
 /// Has khad restart into quarantine once its Raft store is deleted or found to be rolled back.
 pub(crate) async fn await_store_loss(agent: &Agent) {
     while !khactl_raft::needs_rebuild(&agent.config.data("raft")) {
-        time::pause(LOOK_EVERY / 2).await;
+        time::pause(CHECK_INTERVAL / 2).await;
     }
     tracing::error!("the Raft store is lost or rolled back; khad restarts without it");
     agent.restart_asked.notify_one();
@@ -39,18 +38,18 @@ pub(crate) async fn await_store_loss(agent: &Agent) {
 async fn run(agent: &Agent, node: &Node) {
     let (mut applied, mut last_error) = (node.raft.applied(), None);
     while node.membership.removed().is_none() {
-        let error = look(agent, node).await.err();
+        let error = check_and_repair(agent, node).await.err();
         if let Some(refused) = error.as_ref().filter(|_| error != last_error) {
             tracing::warn!(%refused, "the agent's files were not checked");
         }
         last_error = error;
         // A new host has to reach the copy soon, but a busy log must not keep this loop busy.
-        time::pause(LOOK_EVERY / 4).await;
-        let _ = tokio::time::timeout(LOOK_EVERY, applied.changed()).await;
+        time::pause(CHECK_INTERVAL / 4).await;
+        let _ = tokio::time::timeout(CHECK_INTERVAL, applied.changed()).await;
     }
 }
 
-async fn look(agent: &Agent, node: &Node) -> Result<(), AgentError> {
+async fn check_and_repair(agent: &Agent, node: &Node) -> Result<(), AgentError> {
     let (store, state) = (&agent.store, node.state());
     store.restore_identity().await?;
     let raft = agent.config.data("raft");
@@ -78,7 +77,7 @@ async fn look(agent: &Agent, node: &Node) -> Result<(), AgentError> {
         return Ok(());
     }
     if known.is_none() {
-        // A new copy must not preserve damage. What the agent has in memory is right.
+        // A new copy must not preserve damage, so first rewrite the files from the agent's memory.
         let tls = store.tls().await?;
         if LiveCertificate::new(&tls).is_err() {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Checks the steps of this host's own init, join or recovery that only the host can tell about. The results go to the leader in
-//! its report. It has a task of its own because a check may take seconds, and a report must not.
+//! Checks the steps of this host's init, join or recovery that can only be verified locally. The results reach the leader in the host
+//! report. It is a separate task because a check may take seconds and must not delay reports.
 
 use khactl_model::command::OperationKind;
 use khactl_plan::Status;
@@ -14,10 +14,9 @@ use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
 
-/// Nothing announces that a bundle has arrived or an API server answers.
-const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// Polling is needed because no event signals that a bundle has arrived or an API server responds.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts the task.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let node = Arc::clone(node);
     let stopping = agent.tasks.stopping();
@@ -32,7 +31,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
                     node.changed.notify_one();
                 }
                 if !idle {
-                    time::pause(CHECK_EVERY).await;
+                    time::pause(CHECK_INTERVAL).await;
                 } else if applied.changed().await.is_err() {
                     return;
                 }

@@ -1,5 +1,5 @@
-//! The leader's care for where the VIP is: looks at the hosts' reports and has the holder hand it over where another
-//! host should have it. On the other hosts it rests.
+//! VIP placement on the leader: evaluates the host reports and has the holder transfer the VIP if another host should hold it. It is
+//! idle on other hosts.
 
 use khactl_plan::{Move, PlacementCx, Steadiness, place};
 use std::sync::Arc;
@@ -12,9 +12,8 @@ use crate::time;
 use crate::vip::transfer;
 
 /// Reports come once a second and at every change.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Starts the loop.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let placement = PlacementLoop {
         node: Arc::clone(node),
@@ -33,23 +32,23 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
 
 struct PlacementLoop {
     node: Arc<Node>,
-    /// The spec in force, parsed once per revision.
+    /// The active spec, parsed once per revision.
     spec: CurrentSpec,
     steadiness: Steadiness,
-    /// The term in which all of it was seen.
+    /// The Raft term in which the hosts were observed.
     term: Option<u64>,
 }
 
 impl PlacementLoop {
     async fn run(mut self) {
         loop {
-            time::pause(LOOK_EVERY).await;
-            let Some(wanted) = self.look() else { continue };
-            self.carry_out(&wanted).await;
+            time::pause(CHECK_INTERVAL).await;
+            let Some(wanted) = self.plan() else { continue };
+            self.execute(&wanted).await;
         }
     }
 
-    fn look(&mut self) -> Option<Move> {
+    fn plan(&mut self) -> Option<Move> {
         let (term, leads) = {
             let status = self.node.raft.status();
             let status = status.borrow();
@@ -79,12 +78,12 @@ impl PlacementLoop {
         })
     }
 
-    async fn carry_out(&mut self, wanted: &Move) {
+    async fn execute(&mut self, wanted: &Move) {
         let state = self.node.state();
         let Some(holder) = state.host_by_id(wanted.from) else {
             return;
         };
-        // Also where it fails: it is not asked for again at once.
+        // Record the attempt even if it fails, so that it is not retried immediately.
         self.steadiness.moves(time::boot_ms());
         match transfer::hand_over(&self.node, holder, wanted.to).await {
             Ok(true) => {

@@ -1,5 +1,5 @@
-//! Asks this host's components their probes, each in a task of its own: one that hangs holds up no other, nor the
-//! host's loop. What the answers come to is decided by [`Probing`]; this file only asks, at the times it names.
+//! Probes this host's components, each in its own task so that a hung one delays neither the others nor the host loop. [`Probing`]
+//! schedules the probes and evaluates the results; this module only runs them.
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -21,8 +21,8 @@ use super::etcd_peers;
 use crate::tasks::Tasks;
 use crate::time;
 
-/// Where the components other than the apiserver answer: plain for etcd, over TLS with a certificate of their own
-/// making for the others. The same ports are rendered into their arguments.
+/// The health ports of the components other than kube-apiserver. etcd serves plain HTTP, the others TLS with a self-signed certificate.
+/// The same ports are rendered into their arguments.
 const PORTS: [(ComponentName, u16); 3] = [
     (ComponentName::Etcd, 2381),
     (ComponentName::KubeControllerManager, 10257),
@@ -41,31 +41,31 @@ pub(crate) struct Prober {
 #[derive(Debug)]
 struct Slot {
     target: watch::Sender<Option<Target>>,
-    found: Arc<Mutex<Option<Found>>>,
+    found: Arc<Mutex<Option<ProbeState>>>,
 }
 
-/// What is known of the process that has this id.
+/// The probe state of the process with this PID.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Found {
+struct ProbeState {
     pid: u32,
     fact: ProbeFact,
 }
 
-/// Whom to ask, and how.
+/// A process and its probe settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Target {
     component: ComponentName,
     pid: u32,
     started_at_ms: u64,
-    /// Its own port.
+    /// The component's own health endpoint.
     address: SocketAddr,
     probes: Probes,
-    /// Who signed the apiserver's certificate.
+    /// The CA of kube-apiserver's certificate.
     ca_pem: String,
 }
 
 impl Prober {
-    /// Starts its tasks; they ask nothing until [`Self::aim`].
+    /// Starts the probe tasks, which are idle until [`Self::set_targets`] is called.
     pub(crate) fn spawn(tasks: &Tasks) -> Self {
         let changed = Arc::new(Notify::new());
         let names = [
@@ -80,13 +80,14 @@ impl Prober {
         let slots = names
             .into_iter()
             .map(|(component, task)| {
-                let (target, aimed) = watch::channel(None);
+                let (target, target_rx) = watch::channel(None);
                 let found = Arc::default();
-                let ask = ask(aimed, Arc::clone(&found), Arc::clone(&changed));
+                let probe_component =
+                    probe_component(target_rx, Arc::clone(&found), Arc::clone(&changed));
                 let stopping = tasks.stopping();
                 tasks.spawn(task, async move {
                     tokio::select! {
-                        () = ask => {}
+                        () = probe_component => {}
                         () = stopping => {}
                     }
                 });
@@ -100,8 +101,8 @@ impl Prober {
         }
     }
 
-    /// From now on asks the processes that run.
-    pub(crate) fn aim(
+    /// Directs the probes at the running processes.
+    pub(crate) fn set_targets(
         &self,
         spec: &ValidSpec,
         state: &ClusterState,
@@ -124,7 +125,7 @@ impl Prober {
                     started_at_ms: process.started_at_ms,
                     address: address(component, spec, host),
                     probes: khactl_plan::upgrade::probes(spec, state, component),
-                    ca_pem: authority(component, state),
+                    ca_pem: trusted_ca(component, state),
                 });
             slot.target.send_if_modified(|before| {
                 let differs = *before != target;
@@ -134,15 +135,15 @@ impl Prober {
         }
     }
 
-    /// Asks nobody any more.
-    pub(crate) fn rest(&self) {
+    /// Stops all probing.
+    pub(crate) fn clear_targets(&self) {
         self.etcd_peers.send_replace(None);
         for slot in self.slots.values() {
             slot.target.send_replace(None);
         }
     }
 
-    /// What is known of the processes that run.
+    /// The probe results of the running processes.
     pub(crate) fn facts(
         &self,
         processes: &BTreeMap<ComponentName, ProcessFact>,
@@ -158,7 +159,7 @@ impl Prober {
             .collect()
     }
 
-    /// Ends when something has become known since the last time.
+    /// Waits until a result has changed since the last call.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -172,31 +173,31 @@ fn address(component: ComponentName, spec: &ValidSpec, host: &Host) -> SocketAdd
     }
 }
 
-fn authority(component: ComponentName, state: &ClusterState) -> String {
+fn trusted_ca(component: ComponentName, state: &ClusterState) -> String {
     let trusted = state.trusted_pem(Key::Kubernetes);
     trusted
         .filter(|_| component == ComponentName::KubeApiserver)
         .unwrap_or_default()
 }
 
-/// One kind of question to one process, or why it cannot be asked. A process has questions of its own, so that none is
-/// judged by a connection to its predecessor.
-type Question = Result<RepeatedProbe, String>;
+/// One kind of probe for one process, or why it cannot be built. Each process gets new probes, so that a connection to its predecessor
+/// cannot affect the result.
+type PreparedProbe = Result<RepeatedProbe, String>;
 
-/// What was answered, and what it was asked with.
-type Answer = (ProbeKind, Readiness, Question);
+/// A probe's result, along with the probe for reuse.
+type ProbeOutcome = (ProbeKind, Readiness, PreparedProbe);
 
-/// Asks one component for as long as it has a process.
-async fn ask(
-    mut aimed: watch::Receiver<Option<Target>>,
-    found: Arc<Mutex<Option<Found>>>,
+/// Probes one component whenever it has a process.
+async fn probe_component(
+    mut target_rx: watch::Receiver<Option<Target>>,
+    found: Arc<Mutex<Option<ProbeState>>>,
     changed: Arc<Notify>,
 ) {
     loop {
-        let target = aimed.borrow_and_update().clone();
+        let target = target_rx.borrow_and_update().clone();
         let Some(target) = target else {
             *found.lock().unwrap_or_else(PoisonError::into_inner) = None;
-            if aimed.changed().await.is_err() {
+            if target_rx.changed().await.is_err() {
                 return;
             }
             continue;
@@ -204,40 +205,40 @@ async fn ask(
         let served = {
             let found = found.lock().unwrap_or_else(PoisonError::into_inner);
             let same = found.as_ref().filter(|found| found.pid == target.pid);
-            // One that hangs does so whatever it is asked.
+            // A hung process stays hung when the probe settings change.
             let same = same.filter(|found| found.fact.hung.is_none());
             same.is_some_and(|found| found.fact.ready || found.fact.failing)
         };
-        let course = course(&target, served, |fact| {
-            let news = Some(Found {
+        let probe_process = probe_process(&target, served, |fact| {
+            let updated = Some(ProbeState {
                 pid: target.pid,
                 fact,
             });
             let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
-            if *found != news {
-                *found = news;
+            if *found != updated {
+                *found = updated;
                 changed.notify_one();
             }
         });
         tokio::select! {
-            // Another process, or other settings: what was on its way is of no interest any more.
-            ended = aimed.changed() => if ended.is_err() { return },
-            () = course => {}
+            // The process or the settings changed, so drop the probes in flight.
+            result = target_rx.changed() => if result.is_err() { return },
+            () = probe_process => {}
         }
     }
 }
 
-/// Asks one process for ever, and tells what is known after every answer. `served`: it was seen to serve, when it was asked
-/// with other settings.
-async fn course(target: &Target, served: bool, tell: impl Fn(ProbeFact)) {
+/// Probes one process forever and calls `publish` after every result. `served` means that the process has been ready under previous
+/// probe settings.
+async fn probe_process(target: &Target, served: bool, publish: impl Fn(ProbeFact)) {
     let mut probing = Probing::new(target.probes.clone(), target.started_at_ms, time::boot_ms());
     if served {
         probing.has_served();
     }
-    // Those that are not on their way.
-    let mut questions: BTreeMap<ProbeKind, Question> = BTreeMap::new();
-    let mut answers: FuturesUnordered<BoxFuture<'static, Answer>> = FuturesUnordered::new();
-    tell(probing.fact());
+    // The probes that are not in flight.
+    let mut idle: BTreeMap<ProbeKind, PreparedProbe> = BTreeMap::new();
+    let mut in_flight: FuturesUnordered<BoxFuture<'static, ProbeOutcome>> = FuturesUnordered::new();
+    publish(probing.fact());
     loop {
         let now_ms = time::boot_ms();
         let next = probing.next();
@@ -245,42 +246,41 @@ async fn course(target: &Target, served: bool, tell: impl Fn(ProbeFact)) {
             && due_ms <= now_ms
             && let Some(spec) = probing.spec(kind)
         {
-            let mut asked = questions
+            let mut prepared = idle
                 .remove(&kind)
-                .unwrap_or_else(|| question(target, &spec.action).map(RepeatedProbe::new));
+                .unwrap_or_else(|| build_probe(target, &spec.action).map(RepeatedProbe::new));
             let timeout = Duration::from_millis(u64::from(spec.timeout_ms));
-            answers.push(Box::pin(async move {
-                let answer = match &mut asked {
+            in_flight.push(Box::pin(async move {
+                let outcome = match &mut prepared {
                     Ok(probe) => probe.run(timeout).await,
                     Err(reason) => Readiness::NotReady {
                         reason: reason.clone(),
                     },
                 };
-                (kind, answer, asked)
+                (kind, outcome, prepared)
             }));
             probing.asked(kind, now_ms);
             continue;
         }
-        let rest = next.map_or(Duration::from_mins(1), |(_, due_ms)| {
+        let delay = next.map_or(Duration::from_mins(1), |(_, due_ms)| {
             Duration::from_millis(due_ms.saturating_sub(now_ms))
         });
         tokio::select! {
-            Some((kind, answer, asked)) = answers.next() => {
-                questions.insert(kind, asked);
-                let answer = match answer {
+            Some((kind, outcome, prepared)) = in_flight.next() => {
+                idle.insert(kind, prepared);
+                let outcome = match outcome {
                     Readiness::Ready => Ok(()),
                     Readiness::NotReady { reason } => Err(reason),
                 };
-                probing.answered(kind, time::boot_ms(), answer);
-                tell(probing.fact());
+                probing.answered(kind, time::boot_ms(), outcome);
+                publish(probing.fact());
             }
-            () = time::pause(rest) => {}
+            () = time::pause(delay) => {}
         }
     }
 }
 
-/// What is asked of whom, as the host asks it.
-fn question(target: &Target, action: &ProbeAction) -> Result<Probe, String> {
+fn build_probe(target: &Target, action: &ProbeAction) -> Result<Probe, String> {
     let at = |port: Option<u16>| {
         SocketAddr::new(
             target.address.ip(),
@@ -306,7 +306,7 @@ fn question(target: &Target, action: &ProbeAction) -> Result<Probe, String> {
                     .map_err(unusable)?;
                 Ok(Probe::https(at(None), &get.path, tls))
             }
-            // Whether somebody answers is all that is asked; the certificate is of the component's own making.
+            // Only responsiveness matters, and the certificate is self-signed.
             HealthScheme::Https => Probe::https_unjudged(at(get.port), &get.path).map_err(unusable),
         },
     }

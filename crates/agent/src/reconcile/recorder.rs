@@ -11,7 +11,7 @@ use crate::state::node::Node;
 use crate::time;
 use crate::vip::client::VipClient;
 
-/// Events that come together are saved together, and not while etcd elects a leader.
+/// Batches events into one write, and keeps that write out of an etcd leader election.
 const SAVE_AFTER: Duration = Duration::from_secs(2);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
@@ -21,7 +21,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
         let started = format!("khad {} started", env!("CARGO_PKG_VERSION"));
         node.monitoring.record(Event {
             cause: format!("the host has been up for {} s", time::boot_ms() / 1_000),
-            ..here(&node, event::AGENT_STARTED, started)
+            ..local_event(&node, event::AGENT_STARTED, started)
         });
         let watch = async { tokio::join!(components(&node), vip(&node), leadership(&node)) };
         tokio::pin!(watch, stopping);
@@ -42,7 +42,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     });
 }
 
-fn here(node: &Node, kind: &str, message: impl Into<String>) -> Event {
+fn local_event(node: &Node, kind: &str, message: impl Into<String>) -> Event {
     Event::new(time::wall_ms(), &node.member.host_name, kind, message)
 }
 
@@ -76,7 +76,7 @@ async fn vip(node: &Node) {
             continue;
         };
         if acquired_at_ms > recorded_ms
-            && let Some(last) = khavip.ask().await.and_then(|status| status.takeover)
+            && let Some(last) = khavip.raw_status().await.and_then(|status| status.takeover)
         {
             (held, recorded_ms) = (true, last.at_boottime_ms);
             let age_ms =
@@ -109,7 +109,7 @@ async fn vip(node: &Node) {
             let message = format!("{} no longer holds the VIP", node.member.host_name);
             node.monitoring.record(Event {
                 cause,
-                ..here(node, event::VIP_RELEASED, message)
+                ..local_event(node, event::VIP_RELEASED, message)
             });
         }
         held = holding;
@@ -141,7 +141,7 @@ async fn leadership(node: &Node) {
             let message = format!("{} leads the agents in term {term}", node.member.host_name);
             node.monitoring.record(Event {
                 cause,
-                ..here(node, event::LEADER_ELECTED, message)
+                ..local_event(node, event::LEADER_ELECTED, message)
             });
         }
         leader = now.or(leader);

@@ -1,4 +1,4 @@
-//! The steps of a rotation that need keys or the API, which the leader's agent carries out. Each can be repeated from its beginning.
+//! Executes, on the leader, the rotation steps that need keys or the Kubernetes API. Each step can be restarted from its beginning.
 
 use futures::{StreamExt, stream};
 use khactl_kube::rotation;
@@ -23,17 +23,16 @@ use crate::state::node::Node;
 use crate::status::encryption;
 use crate::time;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-const RETRY_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// A task that fails for this long pauses the rotation.
-const FAILING_MS: u64 = 120_000;
-/// The same where an admission webhook is the cause, which waiting rarely fixes.
-const WEBHOOK_MS: u64 = 10_000;
-const REWRITES_AT_ONCE: usize = 8;
-/// So many Secrets are named in a message.
+const FAILURE_TIMEOUT_MS: u64 = 120_000;
+/// The shorter limit for failures caused by an admission webhook, which waiting rarely fixes.
+const WEBHOOK_FAILURE_TIMEOUT_MS: u64 = 10_000;
+const CONCURRENT_REWRITES: usize = 8;
+/// The maximum number of Secrets listed in a message.
 const SECRETS_NAMED: usize = 20;
 
-/// Starts the loop.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
     agent.tasks.spawn("rotation", async move {
@@ -48,15 +47,15 @@ async fn run(node: &Node) {
     let mut spec = CurrentSpec::default();
     let actor = format!("host:{}", node.member.host_name);
     loop {
-        time::pause(LOOK_EVERY).await;
+        time::pause(POLL_INTERVAL).await;
         let command = if let Some(due) = due(node) {
             let superseded = async {
                 while self::due(node).as_ref() == Some(&due) {
-                    time::pause(LOOK_EVERY).await;
+                    time::pause(POLL_INTERVAL).await;
                 }
             };
             tokio::select! {
-                command = persist(node, &actor, &due) => Some(command),
+                command = run_with_retries(node, &actor, &due) => Some(command),
                 () = superseded => None,
             }
         } else {
@@ -71,7 +70,7 @@ async fn run(node: &Node) {
     }
 }
 
-/// The task that this host has to carry out now.
+/// The task that this host has to execute now.
 fn due(node: &Node) -> Option<(u64, Operation, RotationTask)> {
     let state = node.state();
     let (id, record) = state
@@ -95,7 +94,7 @@ fn delete_secret(name: &str) -> Command {
     })
 }
 
-/// Takes up a rotation that a recovery or a restore has interrupted, or turns encryption on.
+/// Resumes a rotation that a recovery or a restore has interrupted, or enables encryption.
 fn begin(node: &Node, spec: &mut CurrentSpec) -> Option<Command> {
     let state = node.state();
     if !node.raft_view().leading || state.running_operations().next().is_some() {
@@ -117,8 +116,8 @@ fn begin(node: &Node, spec: &mut CurrentSpec) -> Option<Command> {
     Some(Command::Keys(KeyCommand::Begin { next: vec![key] }))
 }
 
-/// Repeats a task until it succeeds or has failed for too long. Gives the entry that records the outcome.
-async fn persist(
+/// Retries a task until it succeeds or has failed for too long. Returns the command that records the outcome.
+async fn run_with_retries(
     node: &Node,
     actor: &str,
     (id, record, task): &(u64, Operation, RotationTask),
@@ -152,12 +151,12 @@ async fn persist(
             }
             Err(why) => why,
         };
-        let patience_ms = if why.contains("webhook") {
-            WEBHOOK_MS
+        let timeout_ms = if why.contains("webhook") {
+            WEBHOOK_FAILURE_TIMEOUT_MS
         } else {
-            FAILING_MS
+            FAILURE_TIMEOUT_MS
         };
-        if time::boot_ms() >= *failing_since_ms.get_or_insert_with(time::boot_ms) + patience_ms {
+        if time::boot_ms() >= *failing_since_ms.get_or_insert_with(time::boot_ms) + timeout_ms {
             return halt(
                 "",
                 format!(
@@ -167,11 +166,11 @@ async fn persist(
             );
         }
         node.rotation_task.send_replace(format!("retrying: {why}"));
-        time::pause(RETRY_EVERY).await;
+        time::pause(RETRY_INTERVAL).await;
     }
 }
 
-/// Ends when a pass finds nothing that another key than the active one has sealed.
+/// Repeats until a pass finds everything sealed with the active key.
 async fn reseal(node: &Node, actor: &str) -> Result<(), AgentError> {
     loop {
         node.barrier().await?;
@@ -228,7 +227,7 @@ fn reseal_secrets(
     Ok(commands)
 }
 
-/// Ends when etcd itself holds no Secret under another key than the active one.
+/// Repeats until a scan of etcd finds every Secret encrypted with the active key.
 async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
     let active = node
         .state()
@@ -257,7 +256,7 @@ async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
             let (namespace, name) = secret.split_once('/').unwrap_or_default();
             match rotation::rewrite_secret(api, namespace, name).await {
                 Ok(()) => Ok(None),
-                // Usually it was deleted meanwhile. The next scan tells.
+                // Usually the Secret was deleted meanwhile. The next scan confirms that.
                 Err(error) if error.code() == Some(404) => Ok(Some((secret, error.to_string()))),
                 Err(error) => Err(format!(
                     "Secret {secret}, stored under the key {key}, cannot be rewritten: {error}"
@@ -266,7 +265,7 @@ async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
         };
         let mut outcomes = stream::iter(stale)
             .map(rewrite)
-            .buffer_unordered(REWRITES_AT_ONCE)
+            .buffer_unordered(CONCURRENT_REWRITES)
             .enumerate();
         while let Some((done, outcome)) = outcomes.next().await {
             not_found.extend(outcome?);
@@ -299,7 +298,7 @@ async fn forget_read_keys(node: &Node, actor: &str, scanned: &ClusterState) -> R
     Ok(())
 }
 
-/// Gives what the operator has to do before the old key is dropped.
+/// Returns what the operator has to do before the old key is dropped.
 async fn list_tokens(node: &Node, record: &Operation) -> Result<String, String> {
     let api = api(node).await.map_err(|refused| refused.wrong)?;
     let mut secrets = rotation::token_secrets(&api)

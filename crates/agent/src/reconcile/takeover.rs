@@ -1,6 +1,6 @@
-//! Lets another kube-controller-manager or kube-scheduler lead before the Lease of a dead one has run out: `own` for the
-//! processes of this host, `lost` for those of a host that went. Both look, judge by `khactl_plan::takeover`, and clear at
-//! the most; nobody waits for them, a start least of all.
+//! Lets another kube-controller-manager or kube-scheduler become leader before the Lease of a dead one expires. `own` handles this
+//! host's processes, and `lost` those of a lost host. Both observe the Lease, let `khactl_plan::takeover` decide, and at most clear it.
+//! Nothing waits for them, in particular no component start.
 
 mod lost;
 mod own;
@@ -20,12 +20,11 @@ use std::time::Duration;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 
-/// Of one call to the API. The balancer gives up a dead API server sooner.
+/// The timeout of one API call. The balancer gives up on a dead API server sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Of a certificate or a key.
+/// The size limit for a certificate or key file.
 const PEM_BYTES_MAX: u64 = 256 * 1024;
 
-/// Starts the tasks.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     for component in ELECTING {
         own::spawn(agent, node, component);
@@ -33,7 +32,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     lost::spawn(agent, node);
 }
 
-/// What this machine calls itself, as the components that run here see it.
+/// The kernel's hostname, as the local components see it.
 pub(crate) fn machine() -> String {
     rustix::system::uname()
         .nodename()
@@ -41,13 +40,13 @@ pub(crate) fn machine() -> String {
         .into_owned()
 }
 
-/// A client of a component's Lease by that component's own certificate, through this host's balancer.
+/// A client for a component's Lease. It uses that component's certificate and connects through this host's balancer.
 async fn client(
     node: &Node,
     component: ComponentName,
     port: u16,
 ) -> Result<LeaseClient, HostError> {
-    let leaf = match component {
+    let cert = match component {
         ComponentName::KubeControllerManager => "controller-manager",
         _ => "scheduler",
     };
@@ -64,8 +63,8 @@ async fn client(
             .unwrap_or_default()
             .into(),
         identity: Some((
-            read(format!("{leaf}.crt")).await?,
-            read(format!("{leaf}.key")).await?,
+            read(format!("{cert}.crt")).await?,
+            read(format!("{cert}.key")).await?,
         )),
     };
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));

@@ -1,15 +1,14 @@
-//! khavip's loop: starts it, tells it what to work with, and gives up what a dead one held. It waits for nothing else
-//! of the host, neither for a disk that a component's start waits for nor for the leader, because the VIP does not
-//! come back before.
+//! Starts khavip, pushes its configuration, and releases what a dead khavip held. VIP recovery depends on this loop, so it waits for
+//! nothing else: neither for the leader nor for a disk that blocks another component's start.
 //!
 //! ```text
-//!          started                fed                    ended (pidfd)
-//! absent ──────────▶ starting ──────────▶ works ──────────────────────▶ dead
+//!          started             configured          exited (pidfd)
+//! absent ──────────▶ starting ──────────▶ running ────────────────────▶ dead
 //!    ▲                                                                   │ khavip release (K2 to K5)
 //!    └───────────────────── and only then (K6) ──────────────────────────┘
 //! ```
 //!
-//! One that lives and does not answer is ended ([`Silence`]); from then on it is a dead one like any other.
+//! An unresponsive khavip is killed ([`Silence`]) and then handled like any other exit.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, ProcessFact, VipFact, VipMeasured};
@@ -38,33 +37,33 @@ use crate::state::views::VipView;
 use crate::time;
 use crate::vip::client::{LeaseKeys, VipClient, request};
 use crate::vip::health_ca::HealthCa;
-use crate::vip::release::{LastWill, Outcome};
+use crate::vip::release::{ExitCleanup, Outcome};
 use crate::vip::spare_sockets::SpareSockets;
 
-/// While khavip does not work with what it should.
+/// The interval while khavip does not have its desired configuration.
 const UNSETTLED: Duration = Duration::from_millis(100);
-/// While it does.
+/// The interval in steady state.
 const SETTLED: Duration = Duration::from_secs(1);
-/// What effects brought about is looked at after so long.
+/// The delay before observing the result of effects.
 const AFTER_EFFECTS: Duration = Duration::from_millis(10);
-/// A failed effect is tried again after so long.
+/// The delay before retrying a failed effect.
 const AFTER_FAILURE: Duration = Duration::from_millis(500);
 
-/// Answers of a majority come within a fifth of a second.
+/// How long to poll quickly for arming. A majority normally responds within 200 ms.
 const ARMING_MS_MAX: u64 = 3_000;
 
-/// So long after khavip killed a component the end of that comes to be on record.
-const EXCUSED_FOR_MS: u64 = 5_000;
+/// A component that khavip killed shows up as exited in the registry within this time.
+const FENCED_EXIT_WINDOW_MS: u64 = 5_000;
 
-/// Since when khavip guards less than it was told to. A majority's answer arms it: until that is told, nobody may clear the
-/// Lease of a controller here when this host is lost.
+/// Since when khavip has been fencing fewer components than configured. A response from a majority arms the fence. Until that is
+/// reported, no other host may clear a local controller's Lease if this host is lost.
 #[derive(Debug, Default)]
 struct Arming(Option<u64>);
 
 impl Arming {
-    /// Whether its end is to be looked for; without a majority it does not come.
-    fn goes_on(&mut self, lacks: bool, now_ms: u64) -> bool {
-        if !lacks {
+    /// Whether to keep polling quickly. This is limited in time, because arming never completes without a majority.
+    fn in_progress(&mut self, incomplete: bool, now_ms: u64) -> bool {
+        if !incomplete {
             self.0 = None;
             return false;
         }
@@ -72,23 +71,22 @@ impl Arming {
     }
 }
 
-/// The release for one khavip, which a thread does once that has ended.
+/// The cleanup for one khavip process, which a thread runs once that process exits.
 #[derive(Debug)]
 struct Release {
-    /// The process' id and when it was started.
+    /// The PID and start time.
     of: (u32, u64),
-    /// `None`: it is done.
+    /// `None` once the cleanup has finished.
     outcome: Option<oneshot::Receiver<Outcome>>,
 }
 
 impl Release {
-    /// Whether it is still to be done, or to be heard of.
-    fn is_due(&self) -> bool {
+    /// Whether the cleanup's result is still outstanding.
+    fn is_pending(&self) -> bool {
         self.outcome.is_some()
     }
 }
 
-/// Starts the loop.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, paths: Paths, jitter: u64) {
     let vip = VipLoop {
         agent: Arc::clone(agent),
@@ -100,11 +98,11 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, paths: Paths, jitter: 
         jitter,
         health_ca: HealthCa::default(),
         health_client: HealthClient::default(),
-        last_will: LastWill::new(beside_khad("khavip"), agent.config.run_dir.clone()),
+        exit_cleanup: ExitCleanup::new(beside_khad("khavip"), agent.config.run_dir.clone()),
         spare: SpareSockets::default(),
         silence: Silence::default(),
         release: None,
-        resumed: false,
+        draining_adopted: false,
         arming: Arming::default(),
     };
     let stopping = agent.tasks.stopping();
@@ -122,21 +120,21 @@ struct VipLoop {
     executor: EffectExecutor,
     client: VipClient,
     paths: Arc<Paths>,
-    /// The spec in force, parsed once per revision.
+    /// The active spec, parsed once per revision.
     spec: CurrentSpec,
     jitter: u64,
     health_ca: HealthCa,
     health_client: HealthClient,
-    /// Made from this host's own copy of the state, so that an agent which has just started can release too.
-    last_will: Arc<LastWill>,
-    /// Of the khavip that runs.
+    /// Built from the local copy of the state, so that a freshly started agent can release too.
+    exit_cleanup: Arc<ExitCleanup>,
+    /// Duplicates of the running khavip's sockets.
     spare: SpareSockets,
-    /// Of the same.
+    /// Tracks whether the running khavip responds.
     silence: Silence,
-    /// Of the khavip that runs, or of the last one.
+    /// The cleanup for the running or most recent khavip.
     release: Option<Release>,
-    /// What khavip knew when this khad began has been taken over.
-    resumed: bool,
+    /// Whether this khad has adopted khavip's set of draining hosts.
+    draining_adopted: bool,
     arming: Arming,
 }
 
@@ -146,7 +144,7 @@ impl VipLoop {
         let node = Arc::clone(&self.node);
         loop {
             processes.borrow_and_update();
-            let pause = self.turn().await;
+            let pause = self.reconcile().await;
             tokio::select! {
                 () = self.released() => {}
                 _ = processes.changed() => {}
@@ -156,32 +154,32 @@ impl VipLoop {
         }
     }
 
-    /// Has the khavip that runs released as soon as it ends, whatever this loop does then.
-    fn await_end(&mut self, process: &ProcessFact) {
+    /// Arranges for the cleanup to run as soon as khavip exits, whatever this loop is doing at the time.
+    fn release_on_exit(&mut self, process: &ProcessFact) {
         let of = (process.pid, process.started_at_ms);
         if self.release.as_ref().is_some_and(|known| known.of == of) {
             return;
         }
         let descriptor = self.agent.processes.descriptor(ComponentName::Khavip);
-        if let Some((_, end)) = descriptor.filter(|(pid, _)| *pid == process.pid) {
-            let outcome = Some(self.last_will.at_end(Some(end)));
+        if let Some((_, pidfd)) = descriptor.filter(|(pid, _)| *pid == process.pid) {
+            let outcome = Some(self.exit_cleanup.on_exit(Some(pidfd)));
             self.release = Some(Release { of, outcome });
         }
     }
 
-    /// Once for each khavip that has ended, as is on record.
-    async fn release(&mut self, ended: &ProcessFact) {
-        let of = (ended.pid, ended.started_at_ms);
+    /// Runs the cleanup once for each khavip exit in the registry.
+    async fn release(&mut self, exited: &ProcessFact) {
+        let of = (exited.pid, exited.started_at_ms);
         if self.release.as_ref().is_none_or(|known| known.of != of) {
-            let outcome = Some(self.last_will.at_end(None));
+            let outcome = Some(self.exit_cleanup.on_exit(None));
             self.release = Some(Release { of, outcome });
         }
-        if self.release.as_ref().is_some_and(Release::is_due) {
+        if self.release.as_ref().is_some_and(Release::is_pending) {
             self.released().await;
         }
     }
 
-    /// Waits for the release of the khavip that ends; for ever if it is done.
+    /// Waits for the pending cleanup. Never returns if there is none.
     async fn released(&mut self) {
         let waited = self.release.as_mut();
         let Some((pid, outcome)) =
@@ -199,16 +197,16 @@ impl VipLoop {
         if let Some(release) = &mut self.release {
             release.outcome = None;
         }
-        // The next khavip need not wait for it.
+        // Close in the background, so that the next khavip starts without delay.
         close(std::mem::take(&mut self.spare));
     }
 
-    /// One look, plan and its effects. Returns how long it may rest.
-    async fn turn(&mut self) -> Duration {
+    /// Observes, plans and executes once. Returns the maximum delay until the next pass.
+    async fn reconcile(&mut self) -> Duration {
         if self.node.membership.removed().is_some() {
             return SETTLED;
         }
-        // Before the state is copied: an epoch older than the confirmed read must not pass for confirmed (A8).
+        // Read this before the state, so that an epoch older than the confirming read is not treated as confirmed (A8).
         let confirmed = self.node.confirmed.load(Ordering::Acquire);
         let state = self.node.state();
         let Some(host) = state.host_by_id(self.node.member.host_id).cloned() else {
@@ -228,8 +226,8 @@ impl VipLoop {
         let hung = running
             .and_then(|process| self.silence.asked(process, fact.is_some(), time::boot_ms()));
         if let Some(fact) = &fact {
-            self.resume(&state, fact);
-            self.excuse(fact.fenced_at_ms).await;
+            self.adopt_draining(&state, fact);
+            self.ignore_fenced_exits(fact.fenced_at_ms).await;
         }
         let khavip_outdated = running
             .zip(fact.as_ref())
@@ -242,7 +240,7 @@ impl VipLoop {
                 .into_iter()
                 .collect(),
             vip: fact.clone(),
-            health_ca: self.health_ca.look(&spec),
+            health_ca: self.health_ca.reload(&spec),
             confirmed,
             unready: self.node.unready.hosts(time::boot_ms()),
             ..Facts::default()
@@ -258,17 +256,17 @@ impl VipLoop {
             wall_s: time::wall_ms() / 1000,
             jitter: self.jitter,
         };
-        let feed = vip_feed(&cx);
-        self.prepare_last_will(&state, &feed);
+        let config = vip_feed(&cx);
+        self.prepare_exit_cleanup(&state, &config);
         if let Some(process) = running {
-            self.await_end(process);
+            self.release_on_exit(process);
         }
         self.follow_sockets().await;
-        // K6: before the next one is started, which is planned below.
-        if let Some(process) = process.as_ref().filter(|process| has_ended(process)) {
+        // K6: release before the plan below starts the next khavip.
+        if let Some(process) = process.as_ref().filter(|process| has_exited(process)) {
             self.release(process).await;
         }
-        // This host goes down: khavip goes on with what it was told until it is ended, and no other follows it.
+        // The host is shutting down. khavip keeps its configuration until it is stopped, and is not restarted.
         if self.agent.processes.is_closed() {
             return SETTLED;
         }
@@ -277,8 +275,8 @@ impl VipLoop {
         let had_effects = !plan.effects.is_empty();
         for effect in plan.effects {
             let outcome = match effect {
-                Effect::FeedVip(feed) => self
-                    .feed(&state, &feed)
+                Effect::FeedVip(config) => self
+                    .push_config(&state, &config)
                     .await
                     .map_err(|refused| problem(&host.name, &refused)),
                 effect => self.executor.execute(effect).await,
@@ -292,13 +290,13 @@ impl VipLoop {
         let armed = fact.as_ref().map_or(0, |fact| fact.fenced_components.len());
         let arming = self
             .arming
-            .goes_on(armed < feed.fenced.len(), time::boot_ms());
+            .in_progress(armed < config.fenced.len(), time::boot_ms());
         let settled = !arming && fact.as_ref().is_some_and(|fact| !fact.fed.is_empty());
         let current = fact
             .as_ref()
-            .is_some_and(|fact| fact.fed == feed_digest(&feed));
+            .is_some_and(|fact| fact.fed == feed_digest(&config));
         self.publish(VipView {
-            keys_revision: if current { feed.keys_revision } else { 0 },
+            keys_revision: if current { config.keys_revision } else { 0 },
             fact,
             health_ca: facts.health_ca.clone(),
             failures,
@@ -317,10 +315,9 @@ impl VipLoop {
         }
     }
 
-    /// Once: whom khavip keeps new connections from, a khad that was started anew does not give back to it before it has heard
-    /// from the leader itself.
-    fn resume(&mut self, state: &ClusterState, fact: &VipFact) {
-        if std::mem::replace(&mut self.resumed, true) {
+    /// Adopts khavip's draining hosts once, so that a restarted khad keeps them out of service until it gets an update from the leader.
+    fn adopt_draining(&mut self, state: &ClusterState, fact: &VipFact) {
+        if std::mem::replace(&mut self.draining_adopted, true) {
             return;
         }
         let hosts = state.hosts.values();
@@ -329,13 +326,17 @@ impl VipLoop {
         self.node.unready.learn(ids, time::boot_ms());
     }
 
-    async fn feed(&mut self, state: &ClusterState, feed: &VipFeed) -> Result<(), AgentError> {
+    async fn push_config(
+        &mut self,
+        state: &ClusterState,
+        config: &VipFeed,
+    ) -> Result<(), AgentError> {
         let keys = self.lease_keys(state)?;
         let identity = self
             .health_client
-            .pem(&self.node, feed.health.identity_day)?;
+            .pem(&self.node, config.health.identity_day)?;
         self.client
-            .feed(feed, &keys, identity)
+            .push_config(config, &keys, identity)
             .await
             .map_err(|error| {
                 AgentError::new(
@@ -357,20 +358,20 @@ impl VipLoop {
         })
     }
 
-    fn prepare_last_will(&self, state: &ClusterState, feed: &VipFeed) {
-        self.last_will.prepare(&feed_digest(feed), || {
+    fn prepare_exit_cleanup(&self, state: &ClusterState, config: &VipFeed) {
+        self.exit_cleanup.prepare(&feed_digest(config), || {
             let keys = self.lease_keys(state).ok()?;
-            let request = request(feed, &keys, "").ok()?;
+            let request = request(config, &keys, "").ok()?;
             Some(Zeroizing::new(request.encode_to_vec()))
         });
     }
 
-    /// So that the end of a killed khavip is not seen late.
+    /// Keeps duplicates of khavip's packet sockets, so that closing them does not delay the exit of a killed khavip.
     async fn follow_sockets(&mut self) {
         let Some((pid, pidfd)) = self.agent.processes.descriptor(ComponentName::Khavip) else {
             return;
         };
-        let released = |release: &Release| release.of.0 == pid && !release.is_due();
+        let released = |release: &Release| release.of.0 == pid && !release.is_pending();
         if self.release.as_ref().is_some_and(released) {
             return;
         }
@@ -381,31 +382,32 @@ impl VipLoop {
         });
         let (spare, closed) = followed.await.unwrap_or_default();
         self.spare = spare;
-        // Meanwhile this loop would not see khavip end.
+        // Closing them inline would keep this loop from noticing an exit of khavip.
         if !closed.is_empty() {
             close(closed);
         }
     }
 
-    /// Wakes the host's loop, which reports, at news; what is measured all the time is none.
+    /// Wakes the host loop to send a report if anything other than measurements has changed.
     fn publish(&self, view: VipView) {
-        let mut news = false;
+        let mut changed = false;
         self.node.vip_view.send_modify(|known| {
-            news = lasting(known.fact.as_ref()) != lasting(view.fact.as_ref())
+            changed = without_measurements(known.fact.as_ref())
+                != without_measurements(view.fact.as_ref())
                 || known.health_ca != view.health_ca
                 || known.keys_revision != view.keys_revision
                 || known.failures != view.failures;
             *known = view;
         });
-        if news {
+        if changed {
             self.node.changed.notify_one();
         }
     }
 
-    /// What khavip has killed did not fail.
-    async fn excuse(&self, fenced_at_ms: u64) {
-        let lately = fenced_at_ms > 0 && time::boot_ms() < fenced_at_ms + EXCUSED_FOR_MS;
-        if !lately {
+    /// Exits caused by khavip's fencing do not count as component failures.
+    async fn ignore_fenced_exits(&self, fenced_at_ms: u64) {
+        let recent = fenced_at_ms > 0 && time::boot_ms() < fenced_at_ms + FENCED_EXIT_WINDOW_MS;
+        if !recent {
             return;
         }
         for name in [
@@ -417,12 +419,12 @@ impl VipLoop {
     }
 }
 
-/// Packet sockets, on a thread that nobody waits for: the kernel takes its time.
+/// Closes packet sockets on a detached thread, because the kernel is slow to release them.
 fn close(sockets: impl Send + 'static) {
     drop(tokio::task::spawn_blocking(move || drop(sockets)));
 }
 
-fn lasting(fact: Option<&VipFact>) -> Option<VipFact> {
+fn without_measurements(fact: Option<&VipFact>) -> Option<VipFact> {
     fact.map(|fact| VipFact {
         measured: VipMeasured::default(),
         reason: String::new(),
@@ -430,13 +432,13 @@ fn lasting(fact: Option<&VipFact>) -> Option<VipFact> {
     })
 }
 
-/// The registry has waited for the process' end, or has found none alive that carries its marks.
-fn has_ended(process: &ProcessFact) -> bool {
+/// Whether the registry has reaped the process, or has found no live process with its markers.
+fn has_exited(process: &ProcessFact) -> bool {
     !process.running && process.exit.is_some()
 }
 
-/// Whether a restart would replace a khavip of another version than khad's. If the installed binary is the one that runs, it
-/// would not, and restarts would never end.
+/// Whether khavip's version differs from khad's and a restart would change that. If the installed binary is already the running one,
+/// restarting would loop forever.
 fn is_outdated(pid: u32, version: &str) -> bool {
     let inode = |path: PathBuf| {
         std::fs::metadata(path)
@@ -454,11 +456,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_being_armed_is_looked_at_soon_and_not_for_ever() {
+    fn arming_is_polled_quickly_for_a_limited_time() {
         let mut arming = Arming::default();
-        assert!(!arming.goes_on(false, 10));
-        assert!(arming.goes_on(true, 20) && arming.goes_on(true, 3_019));
-        assert!(!arming.goes_on(true, 3_020));
-        assert!(!arming.goes_on(false, 4_000) && arming.goes_on(true, 5_000));
+        assert!(!arming.in_progress(false, 10));
+        assert!(arming.in_progress(true, 20) && arming.in_progress(true, 3_019));
+        assert!(!arming.in_progress(true, 3_020));
+        assert!(!arming.in_progress(false, 4_000) && arming.in_progress(true, 5_000));
     }
 }

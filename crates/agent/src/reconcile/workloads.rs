@@ -12,9 +12,8 @@ use crate::state::node::Node;
 use crate::state::workloads::WorkloadView;
 use crate::time;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Starts the loops.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let node = Arc::clone(node);
     let stopping = agent.tasks.stopping();
@@ -34,14 +33,14 @@ async fn follow_leadership(node: &Node) {
         (raft.leading && node.state().runs_etcd()).then_some(raft.term)
     };
     loop {
-        time::pause(LOOK_EVERY).await;
+        time::pause(POLL_INTERVAL).await;
         let Some(led) = term() else { continue };
         if node.barrier().await.is_err() {
             continue;
         }
         let deposed = async {
             while term() == Some(led) {
-                time::pause(LOOK_EVERY).await;
+                time::pause(POLL_INTERVAL).await;
             }
         };
         tokio::select! {
@@ -65,7 +64,7 @@ fn revisions(node: &Node) -> (u64, u64, u64) {
     )
 }
 
-/// Ends when [`revisions`] are no longer these.
+/// Waits until [`revisions`] differs from `seen`.
 async fn changed(node: &Node, seen: (u64, u64, u64)) {
     let mut applied = node.raft.applied();
     while revisions(node) == seen {

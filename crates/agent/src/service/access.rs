@@ -140,7 +140,7 @@ pub(super) fn require(agent: &Agent, caller: &Caller, level: Level) -> Result<()
     Err(net::denied(&caller.identity, &needed, advice))
 }
 
-/// What to apply to text for this caller; `None` for an admin, who may see secrets.
+/// The redactor for text sent to this caller. `None` for an admin, who may see secrets.
 pub(super) fn redactor(agent: &Agent, caller: &Caller) -> Option<Arc<Redactor>> {
     let of_cluster = || {
         agent
@@ -157,8 +157,8 @@ pub(super) fn actor(agent: &Agent, caller: &Caller) -> String {
     format!("{name}@{}", agent.config.host_name)
 }
 
-/// Checks a call, and records it unless it is only a reader's. A host that is cut off may have missed a revocation, so it serves no
-/// remote admin.
+/// Authorizes a call, and records it unless it is an allowed reader-level call. A partitioned host may have missed a revocation, so it
+/// rejects remote admin calls.
 async fn check(agent: &Agent, caller: &Caller, call: &str, level: Level) -> Result<(), Status> {
     let mut outcome = require(agent, caller, level);
     let Some(node) = agent.node() else {

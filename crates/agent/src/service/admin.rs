@@ -1,4 +1,4 @@
-//! What people ask, over the Unix socket or port 9443. `access` has checked their role.
+//! Serves user requests over the Unix socket or port 9443. `access` has already checked the caller's role.
 
 use khactl_model::command::{AddToken, Command};
 use khactl_model::state::Role;
@@ -27,12 +27,12 @@ use crate::time;
 use crate::vip::client::VipClient;
 use crate::vip::transfer;
 
-/// A token lives a week at the most: one that is forgotten opens nothing for long.
+/// One week, to limit the exposure from a forgotten token.
 const TTL_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
-/// Hosts that one token may admit.
+/// The maximum number of hosts that one token may admit.
 const USES_MAX: u32 = 16;
 
-/// Answers people.
+/// Implements all user-facing gRPC services.
 #[derive(Debug)]
 pub(crate) struct AdminService {
     pub(super) agent: Arc<Agent>,
@@ -41,7 +41,6 @@ pub(crate) struct AdminService {
 pub(super) type ProgressStream = Pin<Box<dyn Stream<Item = Result<v1::Progress, Status>> + Send>>;
 
 impl AdminService {
-    /// For that agent.
     pub(crate) fn new(agent: Arc<Agent>) -> Self {
         Self { agent }
     }
@@ -62,8 +61,8 @@ impl AdminService {
         })
     }
 
-    /// Carries an operation out to its end, whether or not whoever asked listens to what it tells.
-    pub(super) fn carry_out<F>(
+    /// Runs an operation to completion and streams its progress. The operation continues if the caller disconnects.
+    pub(super) fn spawn_operation<F>(
         &self,
         name: &'static str,
         run: impl FnOnce(Arc<Agent>, ProgressSender) -> F,
@@ -86,13 +85,13 @@ impl AdminService {
         Response::new(Box::pin(ReceiverStream::new(receiver)))
     }
 
-    /// The person who asks, as the audit log names them.
+    /// The caller's name in the audit log.
     pub(super) fn actor<T>(&self, request: &Request<T>) -> String {
         access::actor(&self.agent, &net::caller(request))
     }
 
     /// A JSON document as this caller may see it.
-    pub(super) fn shown<T>(&self, request: &Request<T>, json: String) -> String {
+    pub(super) fn redacted_json<T>(&self, request: &Request<T>, json: String) -> String {
         match access::redactor(&self.agent, &net::caller(request)) {
             Some(redactor) => redactor.json(&json),
             None => json,
@@ -131,8 +130,8 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::PreflightRequest>,
     ) -> Result<Response<v1::PreflightResponse>, Status> {
-        let question = preflight::Question::try_from(request.into_inner())?;
-        let findings = preflight::findings(&self.agent, &question).await;
+        let options = preflight::Options::try_from(request.into_inner())?;
+        let findings = preflight::findings(&self.agent, &options).await;
         Ok(Response::new(v1::PreflightResponse { findings }))
     }
 
@@ -144,7 +143,7 @@ impl Admin for AdminService {
     ) -> Result<Response<Self::InitStream>, Status> {
         let actor = self.actor(&request);
         let request = request.into_inner();
-        Ok(self.carry_out("init", |agent, sender| async move {
+        Ok(self.spawn_operation("init", |agent, sender| async move {
             Box::pin(init::run(&agent, &actor, &request, &sender)).await
         }))
     }
@@ -156,7 +155,7 @@ impl Admin for AdminService {
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<Self::JoinStream>, Status> {
         let request = request.into_inner();
-        Ok(self.carry_out("join", |agent, sender| async move {
+        Ok(self.spawn_operation("join", |agent, sender| async move {
             join::run(&agent, &request, &sender).await
         }))
     }
@@ -169,7 +168,7 @@ impl Admin for AdminService {
     ) -> Result<Response<Self::RemoveStream>, Status> {
         let actor = self.actor(&request);
         let request = request.into_inner();
-        Ok(self.carry_out("remove", |agent, sender| async move {
+        Ok(self.spawn_operation("remove", |agent, sender| async move {
             remove::run(&agent, &actor, &request, &sender).await
         }))
     }
@@ -182,7 +181,7 @@ impl Admin for AdminService {
     ) -> Result<Response<Self::LeaveStream>, Status> {
         let actor = self.actor(&request);
         let request = request.into_inner();
-        Ok(self.carry_out("leave", |agent, sender| async move {
+        Ok(self.spawn_operation("leave", |agent, sender| async move {
             leave::run(&agent, &actor, &request, &sender).await
         }))
     }
@@ -194,7 +193,7 @@ impl Admin for AdminService {
         request: Request<v1::RecoverRequest>,
     ) -> Result<Response<Self::RecoverStream>, Status> {
         let actor = self.actor(&request);
-        Ok(self.carry_out("recover", |agent, sender| async move {
+        Ok(self.spawn_operation("recover", |agent, sender| async move {
             recover::run(&agent, &actor, &sender).await
         }))
     }
@@ -219,8 +218,8 @@ impl Admin for AdminService {
         tracing::info!(actor, "this host is shutting down; stopping its components");
         let (sender, mut receiver) = mpsc::channel(1);
         let agent = Arc::clone(&self.agent);
-        // Seen through, also where whoever asked is killed over it: a host that is drained and not ended, or half ended,
-        // would stay so, since nothing is started any more.
+        // Use a separate task, so that the shutdown completes even if the caller is killed. Nothing is restarted from here on, so a
+        // drained or partly stopped host would stay that way.
         self.agent
             .tasks
             .spawn("stop this host's components", async move {
@@ -250,7 +249,7 @@ impl Admin for AdminService {
             .collect();
         let json = serde_json::to_string(&entries)
             .map_err(|error| AgentError::new("KHA3051", doing, error, "report this as a bug"))?;
-        let json = self.shown(&request, json);
+        let json = self.redacted_json(&request, json);
         Ok(Response::new(v1::ReadJournalResponse { json }))
     }
 
@@ -299,7 +298,7 @@ impl Admin for AdminService {
         let (caller, node) = (net::caller(&request), self.node(restart::DOING)?);
         let request = request.into_inner();
         Ok(
-            self.carry_out_for(&caller, "restart", |_, sender| async move {
+            self.spawn_operation_for(&caller, "restart", |_, sender| async move {
                 restart::run(&node, &actor, &request, &sender).await
             }),
         )
@@ -457,7 +456,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::StatusRequest>,
     ) -> Result<Response<v1::StatusResponse>, Status> {
-        let json = self.shown(&request, self.status_json().await?);
+        let json = self.redacted_json(&request, self.status_json().await?);
         Ok(Response::new(v1::StatusResponse { json }))
     }
 
@@ -467,7 +466,7 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::KubeconfigResponse>, Status> {
         let actor = self.actor(&request);
         let node = self.node(kubeconfig::DOING)?;
-        Ok(Response::new(kubeconfig::for_person(
+        Ok(Response::new(kubeconfig::for_user(
             &node,
             &actor,
             request.get_ref(),
@@ -577,14 +576,14 @@ mod tests {
     use crate::net::{Caller, Identity};
 
     #[tokio::test]
-    async fn a_host_is_ended_though_whoever_asked_for_it_is_gone() {
+    async fn shutdown_completes_after_the_caller_disconnects() {
         let directory = tempfile::tempdir().unwrap();
         let below = |name: &str| directory.path().join(name);
-        let (log, said) = (below("log"), below("said"));
+        let (log, stop_order) = (below("log"), below("said"));
         let processes = Processes::open(&below("state"), &log).await.unwrap();
         processes.adopt_all("c").await.unwrap();
         for name in [ComponentName::KubeApiserver, ComponentName::Etcd] {
-            processes.ensure(stand_in(name, &said)).await.unwrap();
+            processes.ensure(stand_in(name, &stop_order)).await.unwrap();
             until_up(&log, name).await;
         }
         let config = Config {
@@ -604,16 +603,19 @@ mod tests {
             ..Caller::default()
         });
         let service = AdminService::new(Arc::clone(&agent));
-        let mut asking = JoinSet::new();
-        asking.spawn(async move { service.end_components(request).await });
+        let mut call = JoinSet::new();
+        call.spawn(async move { service.end_components(request).await });
         until("it has begun", || processes.is_closed()).await;
-        // While the API server, for which etcd waits, still takes its time.
-        asking.shutdown().await;
+        // Cancel the call while the API server, which must stop before etcd, is still stopping.
+        call.shutdown().await;
 
         until("etcd has ended too", || {
             !processes.facts()[&ComponentName::Etcd].running
         })
         .await;
-        assert_eq!(fs::read_to_string(&said).unwrap(), "kube-apiserver\netcd\n");
+        assert_eq!(
+            fs::read_to_string(&stop_order).unwrap(),
+            "kube-apiserver\netcd\n"
+        );
     }
 }

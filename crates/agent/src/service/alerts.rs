@@ -21,7 +21,7 @@ use crate::status::{cluster_status, overview};
 use crate::time;
 use receivers::Receivers;
 
-const LOOK_EVERY: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
@@ -34,7 +34,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     });
 }
 
-/// Who sends the alerts now.
+/// Which host currently sends the alerts.
 #[derive(PartialEq, Eq)]
 enum Sender {
     ThisHost,
@@ -49,7 +49,7 @@ async fn run(node: &Node) {
         .send_modify(|ledger| ledger.resume(time::wall_ms()));
     let mut saved = node.monitoring.alerts.borrow().clone();
     loop {
-        time::pause(LOOK_EVERY).await;
+        time::pause(CHECK_INTERVAL).await;
         let state = node.state();
         let Some(spec) = spec
             .of(&state)
@@ -115,12 +115,12 @@ async fn follow_sender(node: &Node) -> Sender {
     let firing = node.monitoring.alerts.borrow().firing();
     for host in candidates {
         // The leader's ledger is the newest. Another host's may be from before its downtime.
-        let news = if firing.unreported || Some(host.id) != leader {
+        let update = if firing.unreported || Some(host.id) != leader {
             &firing
         } else {
             &Ledger::default()
         };
-        let json = serde_json::to_string(news).expect("it has only text keys");
+        let json = serde_json::to_string(update).expect("it has only text keys");
         let request = v1::SyncAlertsRequest { json };
         match tokio::time::timeout(
             SYNC_TIMEOUT,

@@ -1,4 +1,4 @@
-//! What operators ask about backups.
+//! The `Backups` service.
 
 use khactl_proto::v1::{self, backups_server::Backups};
 use std::sync::Arc;
@@ -47,7 +47,7 @@ impl Backups for AdminService {
         let listings = backup::list(&*self.node("list the backups")?).await?;
         let json = serde_json::to_string(&listings)
             .map_err(|error| Status::internal(error.to_string()))?;
-        let json = self.shown(&request, json);
+        let json = self.redacted_json(&request, json);
         Ok(Response::new(v1::ListBackupsResponse { json }))
     }
 
@@ -58,7 +58,7 @@ impl Backups for AdminService {
         request: Request<v1::RestoreRequest>,
     ) -> Result<Response<Self::RestoreStream>, Status> {
         let (actor, request) = (self.actor(&request), request.into_inner());
-        Ok(self.carry_out("restore", |agent, sender| async move {
+        Ok(self.spawn_operation("restore", |agent, sender| async move {
             restore::run(&agent, &actor, &request, false, &sender).await
         }))
     }
@@ -70,7 +70,7 @@ impl Backups for AdminService {
         request: Request<v1::RestoreRequest>,
     ) -> Result<Response<Self::RehearseStream>, Status> {
         let (actor, request) = (self.actor(&request), request.into_inner());
-        Ok(self.carry_out("restore", |agent, sender| async move {
+        Ok(self.spawn_operation("restore", |agent, sender| async move {
             restore::run(&agent, &actor, &request, true, &sender).await
         }))
     }
@@ -84,7 +84,7 @@ impl Backups for AdminService {
         let caller = net::caller(&request);
         let (node, target) = (self.node(drill::DOING)?, request.into_inner().target);
         Ok(
-            self.carry_out_for(&caller, "drill", |agent: Arc<_>, sender| async move {
+            self.spawn_operation_for(&caller, "drill", |agent: Arc<_>, sender| async move {
                 backup::drill(&agent, &node, &target, &sender).await
             }),
         )

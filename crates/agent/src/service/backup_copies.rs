@@ -18,7 +18,6 @@ const CHUNKS_QUEUED: usize = 4;
 const NAMES_PER_PAGE: usize = 5_000;
 const STALL: Duration = Duration::from_mins(1);
 
-/// Answers the other agents.
 #[derive(Debug)]
 pub(crate) struct BackupCopiesService {
     node: Arc<Node>,

@@ -1,4 +1,4 @@
-//! Gives this host's bundle to the others: that of the spec or of the upgrade in progress, and no other file.
+//! Serves this host's bundles to other hosts. Only the files of the spec's bundle or of an upgrade in progress are accessible.
 
 use khactl_host::bundle::Manifest;
 use khactl_host::digest;
@@ -18,17 +18,15 @@ use crate::lifecycle::membership::require_member;
 use crate::state::node::Node;
 
 const DOING: &str = "send a bundle to another host";
-/// Far below what a message may have, and enough that a program takes some hundred.
+/// Well below the message size limit. A binary takes a few hundred chunks.
 const CHUNK: usize = 256 * 1024;
 
-/// Answers the other agents.
 #[derive(Debug)]
 pub(crate) struct BundleService {
     node: Arc<Node>,
 }
 
 impl BundleService {
-    /// For that member.
     pub(crate) fn new(node: Arc<Node>) -> Self {
         Self { node }
     }
@@ -74,16 +72,16 @@ impl Bundle for BundleService {
             .find(|_, text| digest::of_bytes(text) == request.digest)
             .await;
         let (wanted, text) =
-            found.ok_or_else(|| gone("this host's bundle has changed or was removed"))?;
-        let manifest = Manifest::parse(&text).map_err(gone)?;
+            found.ok_or_else(|| unavailable("this host's bundle has changed or was removed"))?;
+        let manifest = Manifest::parse(&text).map_err(unavailable)?;
         let entry = manifest
             .programs
             .get(&request.program)
-            .ok_or_else(|| gone("the bundle's manifest does not list that binary"))?;
+            .ok_or_else(|| unavailable("the bundle's manifest does not list that binary"))?;
         let path = wanted.directory.join(&entry.file);
         let file = open(&path, request.offset)
             .await
-            .map_err(|error| gone(chain(&error)))?;
+            .map_err(|error| unavailable(chain(&error)))?;
         tracing::info!(
             caller,
             program = request.program,
@@ -113,16 +111,16 @@ fn chunks(file: File) -> impl Stream<Item = Result<v1::ProgramChunk, Status>> + 
                 };
                 Some((Ok(chunk), Some(file)))
             }
-            Err(error) => Some((Err(gone(chain(&error)).into()), None)),
+            Err(error) => Some((Err(unavailable(chain(&error)).into()), None)),
         }
     })
 }
 
-fn gone(wrong: impl std::fmt::Display) -> AgentError {
+fn unavailable(cause: impl std::fmt::Display) -> AgentError {
     AgentError::new(
         "KHA3070",
         DOING,
-        wrong,
+        cause,
         "the requesting host tries another host automatically",
     )
 }

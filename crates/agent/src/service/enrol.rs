@@ -1,4 +1,4 @@
-//! Admits hosts. On the leader it decides; elsewhere it passes the request on.
+//! Admits joining hosts. The leader decides; other hosts forward the request to it.
 
 use khactl_model::command::{AdmitHost, Command, OperationKind};
 use khactl_model::rehearsal::is_rehearsal;
@@ -20,17 +20,15 @@ use crate::state::node::Node;
 use crate::time;
 
 const DOING: &str = "admit a host";
-/// Leases and certificates stand two clocks that differ by no more.
+/// The maximum clock skew that leases and certificates tolerate.
 const CLOCK_SKEW_MAX_MS: u64 = 2_000;
 
-/// Answers hosts that join.
 #[derive(Debug)]
 pub(crate) struct EnrolService {
     node: Arc<Node>,
 }
 
 impl EnrolService {
-    /// For that member.
     pub(crate) fn new(node: Arc<Node>) -> Self {
         Self { node }
     }
@@ -99,9 +97,9 @@ impl EnrolService {
             address,
             key_pin: key_pin.clone(),
         };
-        // What the state would refuse is refused before the host is asked back.
-        let mut rehearsal = ClusterState::clone(&state);
-        rehearsal
+        // Dry-run the command, so that an invalid join is rejected before connecting back to the host.
+        let mut dry_run = ClusterState::clone(&state);
+        dry_run
             .apply(&khactl_model::command::Entry {
                 actor: String::new(),
                 at_ms: received_ms,
@@ -123,7 +121,7 @@ impl EnrolService {
             })?;
         }
         if request.rehearse {
-            let role = rehearsal.hosts[&request.host_name].role;
+            let role = dry_run.hosts[&request.host_name].role;
             let files = JoinCheck::prepare(&self.node, &state, &request.host_name, role).await;
             return Ok(v1::AdmitResponse {
                 cluster_name: self.node.member.cluster_name.clone(),
@@ -196,7 +194,7 @@ impl EnrolService {
 /// Refuses a join, or a token for one, in a rehearsal copy.
 ///
 /// # Errors
-/// That refusal.
+/// The cluster is a rehearsal copy.
 pub(super) fn refuse_in_rehearsal(doing: &str, state: &ClusterState) -> Result<(), AgentError> {
     if !is_rehearsal(state) {
         return Ok(());
@@ -209,7 +207,7 @@ pub(super) fn refuse_in_rehearsal(doing: &str, state: &ClusterState) -> Result<(
     ))
 }
 
-/// A state without a cluster admits nobody; a member knows its cluster's name all the same.
+/// A fallback from the member record. It is unreachable in practice, because a state without a cluster admits no host.
 fn unreachable_cluster(node: &Node) -> khactl_model::state::Cluster {
     khactl_model::state::Cluster {
         id: node.member.cluster_id.clone(),
@@ -224,10 +222,10 @@ impl Enrol for EnrolService {
         &self,
         request: Request<v1::AdmitRequest>,
     ) -> Result<Response<v1::AdmitResponse>, Status> {
-        // Passed on once: two agents that each take the other for the leader end it here.
-        let passed_on = matches!(net::identity(&request), net::Identity::Host { .. });
+        // Forward at most once, to avoid a loop between two agents that each consider the other the leader.
+        let forwarded = matches!(net::identity(&request), net::Identity::Host { .. });
         if let Some(leader) = self.node.leader_address()
-            && !passed_on
+            && !forwarded
         {
             let mut client = EnrolClient::new(self.node.peers.channel(leader));
             return client

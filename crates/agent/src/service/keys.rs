@@ -1,4 +1,4 @@
-//! What operators ask about certificates and keys.
+//! The `Keys` service: certificate renewal, key rotation and encryption status.
 
 use khactl_proto::v1::{self, keys_server::Keys};
 use tonic::{Request, Response, Status};
@@ -16,7 +16,7 @@ impl Keys for AdminService {
         request: Request<v1::RotateRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, node) = (self.actor(&request), self.node(DOING)?);
-        Ok(self.carry_out("rotate", |agent, sender| async move {
+        Ok(self.spawn_operation("rotate", |agent, sender| async move {
             rotate::run(&agent, &node, &actor, request.get_ref(), &sender).await
         }))
     }
@@ -28,7 +28,7 @@ impl Keys for AdminService {
         request: Request<v1::ResumeRotationRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, node) = (self.actor(&request), self.node(DOING)?);
-        Ok(self.carry_out("resume", |_, sender| async move {
+        Ok(self.spawn_operation("resume", |_, sender| async move {
             rotate::resume(&node, &actor, request.get_ref().drop, &sender).await
         }))
     }
@@ -40,7 +40,7 @@ impl Keys for AdminService {
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, node) = (self.actor(&request), self.node(DOING)?);
-        Ok(self.carry_out_for(
+        Ok(self.spawn_operation_for(
             &crate::net::caller(&request),
             "renew",
             |_, sender| async move { rotate::renew(&node, &actor, &sender).await },

@@ -1,4 +1,4 @@
-//! What operators ask about repairs and etcd.
+//! The `Maintenance` service: repairs and etcd maintenance.
 
 use khactl_proto::v1::{self, begin_maintenance_request::Work, maintenance_server::Maintenance};
 use tonic::{Request, Response, Status};
@@ -14,7 +14,7 @@ impl AdminService {
         let (doing, kind, _) = maintenance::describe(&work);
         let (actor, node) = (access::actor(&self.agent, caller), self.node(doing)?);
         Ok(
-            self.carry_out_for(caller, kind.as_str(), |_, sender| async move {
+            self.spawn_operation_for(caller, kind.as_str(), |_, sender| async move {
                 maintenance::run(&node, &actor, &work, &sender).await
             }),
         )

@@ -30,8 +30,8 @@ use crate::status::metrics;
 use crate::time;
 use crate::vip::client::VipClient;
 
-const RETRY_EVERY: Duration = Duration::from_secs(2);
-/// Scrapes at one time on each listener; more are refused.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// The limit on concurrent scrapes per listener.
 const SCRAPES_MAX: usize = 16;
 const TEXT_FORMAT: [(header::HeaderName, &str); 1] = [(
     header::CONTENT_TYPE,
@@ -107,7 +107,7 @@ async fn admit(State(endpoint): State<Arc<Endpoint>>, request: Request, next: Ne
 async fn own(State(endpoint): State<Arc<Endpoint>>) -> Response {
     let node = endpoint.agent.node();
     let spec = node.as_ref().and_then(|node| endpoint.spec(node));
-    let khavip = endpoint.khavip.ask().await;
+    let khavip = endpoint.khavip.raw_status().await;
     match metrics::render(node.as_deref(), spec.as_deref(), khavip.as_ref()) {
         Ok(text) => (TEXT_FORMAT, text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")).into_response(),
@@ -199,7 +199,7 @@ async fn bind<T, F: Future<Output = Result<T, NetError>>>(
                 }
             }),
         }
-        time::pause(RETRY_EVERY).await;
+        time::pause(RETRY_INTERVAL).await;
     }
 }
 
@@ -240,7 +240,7 @@ pub(crate) fn serve_remote(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveC
                 };
                 if let Err(error) = listener.with_http1().serve(Endpoint::routes(&agent, true), await_remote(&node, false)).await {
                     tracing::error!(error = %chain(&error), "serving the metrics failed");
-                    time::pause(RETRY_EVERY).await;
+                    time::pause(RETRY_INTERVAL).await;
                 }
             }
         };

@@ -18,7 +18,7 @@ use crate::status::logs::{self, LogStream};
 use crate::status::{events, support};
 use crate::time;
 
-/// A longer line is not held back until its end.
+/// The limit for buffering an incomplete line.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
 #[tonic::async_trait]
@@ -28,7 +28,7 @@ impl Monitoring for AdminService {
         request: Request<v1::EventsRequest>,
     ) -> Result<Response<v1::EventsResponse>, Status> {
         let history = events::of_cluster(&*self.node("list the events")?, request.get_ref()).await;
-        let json = self.shown(&request, events::to_json(&history));
+        let json = self.redacted_json(&request, events::to_json(&history));
         Ok(Response::new(v1::EventsResponse { json }))
     }
 
@@ -43,8 +43,8 @@ impl Monitoring for AdminService {
 }
 
 impl AdminService {
-    /// Like `carry_out`, for a call that is open to operators: its progress and its error can quote a component.
-    pub(super) fn carry_out_for<F>(
+    /// Like `spawn_operation`, for a call that is open to operators: its progress and its error can quote a component.
+    pub(super) fn spawn_operation_for<F>(
         &self,
         caller: &Caller,
         name: &'static str,
@@ -53,7 +53,7 @@ impl AdminService {
     where
         F: Future<Output = Result<(), AgentError>> + Send + 'static,
     {
-        let response = self.carry_out(name, run);
+        let response = self.spawn_operation(name, run);
         let Some(redactor) = access::redactor(&self.agent, caller) else {
             return response;
         };
@@ -102,7 +102,7 @@ impl AdminService {
     }
 }
 
-/// Ends a followed log when its reader's access does, and removes secrets from whole lines unless the reader is an admin.
+/// Stops a followed log when the caller loses access. Redacts secrets line by line unless the caller is an admin.
 pub(super) fn guard_log(agent: &Arc<Agent>, caller: Caller, stream: LogStream) -> LogStream {
     let (agent, mut held) = (Arc::clone(agent), Vec::new());
     Box::pin(stream.map(move |chunk| {
@@ -127,7 +127,7 @@ pub(super) fn guard_log(agent: &Arc<Agent>, caller: Caller, stream: LogStream) -
     }))
 }
 
-/// So that the history names who moved it.
+/// Records an event that names the user who requested the transfer.
 pub(super) fn record_transfer(node: &Node, actor: String, what: &str, host: &str) {
     let to = if host.is_empty() {
         "another host"

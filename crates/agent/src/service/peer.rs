@@ -1,4 +1,4 @@
-//! What the other agents ask.
+//! The `Peer` service, which the other agents call.
 
 use khactl_model::facts::HostReport;
 use khactl_model::spec::ClusterSpec;
@@ -26,7 +26,6 @@ use crate::time;
 use crate::vip::client::VipClient;
 use crate::vip::transfer;
 
-/// Answers the other agents.
 #[derive(Debug)]
 pub(crate) struct PeerService {
     node: Arc<Node>,
@@ -34,17 +33,16 @@ pub(crate) struct PeerService {
 }
 
 impl PeerService {
-    /// For that member.
     pub(crate) fn new(node: Arc<Node>) -> Self {
         let khavip = VipClient::new(&node.config.vip_socket());
         Self { node, khavip }
     }
 
-    /// The caller's record; its certificate says who it is.
+    /// Authenticates the caller by its certificate, and returns its host name.
     fn caller<T>(&self, request: &Request<T>) -> Result<String, Status> {
         let name = require_member(&self.node, request)?;
         let key_pin = net::caller(request).key_pin;
-        // The name alone may be that of a host which was removed and joined anew.
+        // Compare the key too, because a removed host's name may have been reused by a later join.
         let known = self.node.machine.read(|machine| {
             let host = machine.state().hosts.get(&name);
             host.map(|host| Some(&host.key_pin) == key_pin.as_ref())
@@ -124,7 +122,7 @@ impl Peer for PeerService {
         }
         let now_ms = time::boot_ms();
         self.node.fences.reported(&report, now_ms);
-        let unready = self.node.heard(report, now_ms);
+        let unready = self.node.record_report(report, now_ms);
         Ok(Response::new(v1::ReportResponse {
             fences: self.node.fences.to_json(now_ms),
             unready: unready.into_iter().collect(),
@@ -301,7 +299,7 @@ impl Peer for PeerService {
         request: Request<v1::SealingKeysRequest>,
     ) -> Result<Response<v1::SealingKeysResponse>, Status> {
         let name = self.caller(&request)?;
-        // Whoever has stolen the agents' CA can claim any name, but has no remaining host's own key.
+        // An attacker with the agents' CA key can claim any name, but lacks the private key of any current host.
         let key_pin = net::caller(&request).key_pin;
         let state = self.node.state();
         if state
@@ -412,7 +410,7 @@ impl Peer for PeerService {
     }
 }
 
-/// A host speaks for itself and for the people on it, and for no other host.
+/// A host may act as itself or as one of its local users, but never as another host.
 fn actor_of(caller: &str, claimed: String) -> String {
     if claimed.ends_with(&format!("@{caller}")) {
         claimed

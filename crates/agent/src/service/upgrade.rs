@@ -1,4 +1,4 @@
-//! What operators ask about upgrades.
+//! The `Upgrades` service.
 
 use khactl_proto::v1::{self, upgrades_server::Upgrades};
 use tonic::{Request, Response, Status};
@@ -24,7 +24,7 @@ impl Upgrades for AdminService {
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, node) = (self.actor(&request), self.node(DOING)?);
-        Ok(self.carry_out("apply", |agent, sender| async move {
+        Ok(self.spawn_operation("apply", |agent, sender| async move {
             Box::pin(upgrade::apply(
                 &agent,
                 &node,
@@ -43,7 +43,7 @@ impl Upgrades for AdminService {
         request: Request<v1::RollBackUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, node) = (self.actor(&request), self.node(DOING)?);
-        Ok(self.carry_out("roll_back", |_, sender| async move {
+        Ok(self.spawn_operation("roll_back", |_, sender| async move {
             upgrade::roll_back(&node, &actor, &sender).await
         }))
     }
@@ -55,7 +55,7 @@ impl Upgrades for AdminService {
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
         let (actor, node) = (self.actor(&request), self.node(DOING)?);
-        Ok(self.carry_out("finalize", |_, sender| async move {
+        Ok(self.spawn_operation("finalize", |_, sender| async move {
             upgrade::finalize(&node, &actor, &sender).await
         }))
     }

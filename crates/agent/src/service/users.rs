@@ -17,7 +17,7 @@ const NAME_BYTES_MAX: usize = 63;
 
 /// `root` is the Unix socket's name in the audit trail.
 fn validate(request: &v1::AddUserRequest) -> Result<(UserRole, Duration), AgentError> {
-    let invalid = |wrong: &str, advice: &str| AgentError::new("KHA2800", ADD, wrong, advice);
+    let invalid = |cause: &str, advice: &str| AgentError::new("KHA2800", ADD, cause, advice);
     let name = &request.name;
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     if name.len() > NAME_BYTES_MAX
@@ -67,7 +67,8 @@ impl Users for AdminService {
         node.propose(&actor, Command::AddUser(user))
             .await
             .map_err(|refused| refused.while_doing(ADD))?;
-        // So that the identity works on this host at once. It is stored, and must be returned in any case.
+        // Catch up so that the identity works on this host immediately. Ignore errors: the user is stored, so the identity must be
+        // returned.
         let _behind = node.barrier().await;
         let identity_pem = format!(
             "{}{}",

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::time;
 
-/// An announcement counts this long. A host repeats it until the cluster has recorded its address.
+/// How long an announcement is valid. A host repeats it until the cluster has recorded its address.
 const ANNOUNCED_MS: u64 = 10_000;
 
 /// New addresses that are not in the cluster state yet, by host id. Without them a quorum that needs the moved host could not
@@ -17,13 +17,13 @@ const ANNOUNCED_MS: u64 = 10_000;
 pub struct Announced(Mutex<BTreeMap<u64, (SocketAddr, u64)>>);
 
 impl Announced {
-    /// Notes a verified announcement.
+    /// Records a verified announcement.
     pub(crate) fn insert(&self, host_id: u64, address: SocketAddr) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.insert(host_id, (address, time::boot_ms() + ANNOUNCED_MS));
     }
 
-    /// The present address of a Raft member.
+    /// The current address of a Raft member.
     pub(crate) fn resolve(&self, state: &ClusterState, peer: &Peer) -> Option<SocketAddr> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let fresh = known

@@ -1,4 +1,4 @@
-//! khad: idle until it is told, then a member of one cluster.
+//! khad is idle until an init or a join makes it a member of one cluster.
 //!
 //! ```text
 //! idle ──init / join──► member ──(next start)──► member
@@ -21,31 +21,29 @@ use crate::state::node::Node;
 use crate::state::removal::PostRemoval;
 use crate::tasks::Tasks;
 
-/// Asks the daemon to start as that member, and says where to answer.
+/// A request for the daemon to start as the given member, with the channel for the result.
 pub(crate) type StartRequest = (Member, oneshot::Sender<Result<Arc<Node>, AgentError>>);
 
 /// The agent of this host.
 #[derive(Debug)]
 pub struct Agent {
-    /// How it was started.
     pub config: Arc<Config>,
-    /// What it keeps on the disk for itself.
+    /// The agent's own files on disk.
     pub store: LocalStore,
     /// The supervised processes.
     pub processes: Processes,
-    /// The digests of the bundle's programs: checks and starts read some hundred megabytes once between them.
+    /// Cached digests of the bundle's binaries, so that checks and starts read those hundreds of megabytes only once.
     pub digests: DigestCache,
-    /// Its tasks.
     pub tasks: Tasks,
     /// Whether this host left its cluster.
     pub post_removal: PostRemoval,
-    /// `khactl reset` may clean this host: khad ends, cleans and starts anew.
+    /// Signals an accepted `khactl reset`: khad stops, cleans the host and restarts.
     pub reset_asked: Notify,
     /// The Raft store cannot be used any more: khad executes itself again, and starts in quarantine.
     pub restart_asked: Notify,
-    /// Why this host, which is a member, does not run as one.
+    /// The damage that keeps this member from starting.
     pub damage: watch::Sender<Option<AgentError>>,
-    /// The host goes down: its API server is to get nothing new.
+    /// The host is shutting down, so its API server must get no new connections.
     pub shutting_down: AtomicBool,
     /// One init or join at a time.
     pub operation: Mutex<()>,
@@ -86,7 +84,7 @@ impl Agent {
         self.node.borrow().clone()
     }
 
-    /// The daemon has started this member.
+    /// Called by the daemon once it has started the member.
     pub fn set_node(&self, node: &Arc<Node>) {
         self.node.send_replace(Some(Arc::clone(node)));
         self.damage.send_replace(None);
@@ -95,7 +93,7 @@ impl Agent {
     /// A damaged member must not be taken for an idle host.
     ///
     /// # Errors
-    /// The damage.
+    /// The member's local state is damaged.
     pub fn refuse_if_damaged(&self, doing: &str) -> Result<(), AgentError> {
         let damage = self.damage.borrow().clone();
         damage.map_or(Ok(()), |damage| Err(damage.while_doing(doing)))
@@ -107,7 +105,7 @@ impl Agent {
     /// The store, the certificate or the port cannot be used, or khad is shutting down.
     pub async fn start_member(&self, member: Member) -> Result<Arc<Node>, AgentError> {
         let (answer, answered) = oneshot::channel();
-        // A request that is not taken drops its sender, which is noticed below.
+        // If sending fails, the reply sender is dropped, which is handled below.
         let _ = self.start.send((member, answer)).await;
         answered.await.unwrap_or_else(|_| {
             Err(AgentError::new(

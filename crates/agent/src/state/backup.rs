@@ -4,8 +4,8 @@ use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// How long a host keeps taking the backups without hearing from a leader: longer than an election.
-const TOLD_VALID_MS: u64 = 10_000;
+/// How long a host keeps taking backups without confirmation from a leader. Longer than an election.
+const ASSIGNMENT_TTL_MS: u64 = 10_000;
 
 /// What a problem is about. Each is cleared by the next success of the same activity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,7 +16,7 @@ pub enum Activity {
     Full,
     /// Listing a target.
     List,
-    /// Checking that a target responds and has room.
+    /// Checking that a target responds and has free space.
     Probe,
     /// Deleting old backups.
     Prune,
@@ -26,20 +26,19 @@ pub enum Activity {
     Ship,
 }
 
-/// The shared part.
 #[derive(Debug, Default)]
 pub struct BackupView {
     /// Held while this host takes a full backup for the targets.
     pub full: tokio::sync::Mutex<()>,
     /// Held during a drill.
     pub drill: tokio::sync::Mutex<()>,
-    memory: Mutex<Memory>,
+    inner: Mutex<Inner>,
 }
 
 #[derive(Debug, Default)]
-struct Memory {
+struct Inner {
     /// The backup host's id, and when the leader last named it.
-    told: Option<(u64, u64)>,
+    assignment: Option<(u64, u64)>,
     shipped_until_ms: Option<i64>,
     /// By target, or under the empty name.
     problems: BTreeMap<(String, Activity), Problem>,
@@ -47,76 +46,75 @@ struct Memory {
 }
 
 impl BackupView {
-    fn memory(&self) -> MutexGuard<'_, Memory> {
-        self.memory.lock().unwrap_or_else(PoisonError::into_inner)
+    fn inner(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The leader has named the host that takes the backups.
     pub fn learn_host(&self, host_id: Option<u64>, now_ms: u64) {
-        self.memory().told = host_id.map(|id| (id, now_ms));
+        self.inner().assignment = host_id.map(|id| (id, now_ms));
     }
 
-    /// That host, as the leader told lately.
+    /// The backup host, if the leader has confirmed it recently.
     pub fn host(&self, now_ms: u64) -> Option<u64> {
-        let (id, at_ms) = self.memory().told?;
-        (now_ms.saturating_sub(at_ms) <= TOLD_VALID_MS).then_some(id)
+        let (id, at_ms) = self.inner().assignment?;
+        (now_ms.saturating_sub(at_ms) <= ASSIGNMENT_TTL_MS).then_some(id)
     }
 
     /// Changes up to that time have reached a target.
     pub fn shipped(&self, until_ms: i64) {
-        let mut memory = self.memory();
-        memory.shipped_until_ms = memory.shipped_until_ms.max(Some(until_ms));
+        let mut inner = self.inner();
+        inner.shipped_until_ms = inner.shipped_until_ms.max(Some(until_ms));
     }
 
-    /// The latest such time.
+    /// The time up to which changes have reached a target.
     pub fn shipped_until_ms(&self) -> Option<i64> {
-        self.memory().shipped_until_ms
+        self.inner().shipped_until_ms
     }
 
     /// Sets or clears the problem of an activity.
     pub fn note(&self, target: &str, activity: Activity, problem: Option<Problem>) {
-        let (key, mut memory) = ((target.to_owned(), activity), self.memory());
+        let (key, mut inner) = ((target.to_owned(), activity), self.inner());
         let Some(problem) = problem else {
-            memory.problems.remove(&key);
+            inner.problems.remove(&key);
             return;
         };
-        if !memory.problems.contains_key(&key) {
+        if !inner.problems.contains_key(&key) {
             tracing::warn!(code = problem.code, "{}", problem.text);
         }
-        memory.problems.insert(key, problem);
+        inner.problems.insert(key, problem);
     }
 
     /// Whether an activity has a problem in a target.
     pub fn is_failing(&self, target: &str, activity: Activity) -> bool {
         let key = (target.to_owned(), activity);
-        self.memory().problems.contains_key(&key)
+        self.inner().problems.contains_key(&key)
     }
 
     /// Clears the problems of the activities that have stopped.
     pub fn forget(&self, stopped: impl Fn(Activity) -> bool) {
-        let mut memory = self.memory();
-        memory
+        let mut inner = self.inner();
+        inner
             .problems
             .retain(|(_, activity), _| !stopped(*activity));
         if stopped(Activity::Full) {
-            memory.advisories.clear();
+            inner.advisories.clear();
         }
     }
 
     /// Replaces the advisories about what full backups lack.
     pub fn advise(&self, advisories: Vec<Problem>) {
-        self.memory().advisories = advisories;
+        self.inner().advisories = advisories;
     }
 
-    /// Those advisories.
     pub fn advisories(&self) -> Vec<Problem> {
-        self.memory().advisories.clone()
+        self.inner().advisories.clone()
     }
 
     /// One problem for each target and code.
     pub fn problems(&self) -> Vec<Problem> {
-        let memory = self.memory();
-        let all = memory.problems.iter().rev();
+        let inner = self.inner();
+        let all = inner.problems.iter().rev();
         let unique: BTreeMap<_, _> = all
             .map(|((target, _), found)| ((target, &found.code), found))
             .collect();

@@ -1,6 +1,6 @@
-//! The active spec, parsed once per revision: every loop looks at it at each turn.
+//! Caches the parsed spec per revision, because every loop reads it on each pass.
 //!
-//! An agent that cannot read the active spec goes by the newest revision that it can read.
+//! An agent that cannot parse the active spec uses the newest revision that it can parse.
 
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::ClusterState;
@@ -8,21 +8,20 @@ use khactl_model::status::Problem;
 use khactl_plan::with_arguments_of;
 use std::sync::Arc;
 
-/// The parsed form of the revisions that were last looked at.
 #[derive(Debug, Default)]
 pub(crate) struct CurrentSpec {
     /// The active revision; 0 before the first.
     active: u64,
     /// The newest readable spec.
     readable: Option<Revision>,
-    /// Under the active revision and the one whose arguments the host is to have.
+    /// The result of `on_host`, keyed by the active revision and the host's assigned argument revision.
     on_host: Option<((u64, u64), Revision)>,
 }
 
-/// A spec and the number of a revision.
+/// A revision number and its spec.
 type Revision = (u64, Arc<ValidSpec>);
 
-/// Those before the newest whose arguments components may run with still: hosts take them in turn.
+/// The earlier specs whose arguments may still be in use, because a rollout updates one host at a time.
 pub(crate) fn still_run_with(state: &ClusterState) -> impl Iterator<Item = ValidSpec> {
     let revisions = state.arguments.revisions();
     revisions
@@ -54,13 +53,13 @@ impl CurrentSpec {
         self.of(state).filter(|_| self.fallback().is_none())
     }
 
-    /// The older revision that [`Self::of`] last gave in place of an unreadable active one.
+    /// The older revision that [`Self::of`] last returned instead of an unreadable active one.
     fn fallback(&self) -> Option<u64> {
         let (revision, _) = self.readable.as_ref()?;
         (*revision != self.active).then_some(*revision)
     }
 
-    /// What `status` says of a host that went by an older revision at the last look.
+    /// The problem to report if this host has fallen back to an older revision.
     pub(crate) fn problem(&self, host: &str) -> Option<Problem> {
         Some(Problem {
             code: khactl_plan::problem::SPEC_UNREADABLE.to_owned(),
@@ -75,8 +74,8 @@ impl CurrentSpec {
         })
     }
 
-    /// The spec as one host goes by it: with the components' arguments that the host has, until it is its turn to take the
-    /// newest. The number is the revision of those arguments; 0 while no rollout is in progress.
+    /// A host's effective spec: the newest one, but with the host's current component arguments until the rollout reaches it. The
+    /// number is the revision of those arguments, or 0 if no rollout is in progress.
     pub(crate) fn on_host(&mut self, state: &ClusterState, host_id: u64) -> Option<Revision> {
         let newest = self.of(state)?;
         let Some(assigned) = state.arguments_of(host_id) else {
@@ -89,7 +88,7 @@ impl CurrentSpec {
             return Some(merged.clone());
         }
         let merged = match state.readable_up_to(assigned) {
-            // Where the two do not go together it stays as it is: all such hosts would take the newest at the same time.
+            // If the two cannot be merged, keep the host's spec. Using the newest would update all such hosts at once.
             Some((revision, own)) => (
                 revision,
                 Arc::new(with_arguments_of(&newest, &own).unwrap_or(own)),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::config::Config;
 use crate::error::{AgentError, host_refused};
 
-/// Of one call to etcd.
+/// The timeout of one etcd call.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The endpoints of the members with a vote, this host's own first. A host may lead the agents before its own member has a vote.
@@ -34,7 +34,7 @@ pub(crate) fn connect(
     connect_within(config, endpoints, doing, TIMEOUT)
 }
 
-/// The same with another limit for each call.
+/// Like `connect`, with a custom timeout for each call.
 ///
 /// # Errors
 /// As [`connect`].

@@ -1,4 +1,4 @@
-//! Keeps out of the log what some agent of the cluster could not read, and raises the feature level.
+//! Keeps commands that some agent could not decode out of the Raft log, and raises the feature level.
 
 use khactl_model::command::Command;
 use khactl_model::status::{ClusterStatus, HostStatus};

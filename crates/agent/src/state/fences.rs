@@ -1,5 +1,5 @@
-//! What hosts told of their fences. Reports go to the leader alone, which tells everybody with its answer: whoever leads
-//! after it, because it was the one to be lost, must know.
+//! The fencing state that hosts have reported. Reports go only to the leader, which shares this state in its responses, because its
+//! successor needs it if the leader itself is lost.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::HostReport;
@@ -8,20 +8,20 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// By host id; nothing of it outlives this khad.
+/// Keyed by host ID, and kept only in memory.
 #[derive(Debug, Default)]
 pub struct Fences(Mutex<BTreeMap<u64, Armed>>);
 
-/// The same to be told, with ages for times: every host has a clock of its own.
+/// The wire form of one entry. It has ages instead of timestamps, because boot clocks differ between hosts.
 #[derive(Debug, Serialize, Deserialize)]
-struct Told {
+struct WireEntry {
     components: BTreeMap<ComponentName, Fenced>,
     machine: String,
     age_ms: u64,
 }
 
 impl Fences {
-    /// A host has reported, at that boot time.
+    /// Records a report received at boot time `now_ms`.
     pub fn reported(&self, report: &HostReport, now_ms: u64) {
         let mut armed = Armed {
             machine: report.machine.clone(),
@@ -48,42 +48,42 @@ impl Fences {
         known.insert(report.host_id, armed);
     }
 
-    /// All of it, for the others.
+    /// Serializes all entries for the other hosts.
     pub fn to_json(&self, now_ms: u64) -> String {
-        let told: BTreeMap<u64, Told> = self
+        let wire: BTreeMap<u64, WireEntry> = self
             .known()
             .iter()
             .map(|(id, armed)| {
-                let told = Told {
-                    components: moved(&armed.components, now_ms),
+                let wire = WireEntry {
+                    components: convert_times(&armed.components, now_ms),
                     machine: armed.machine.clone(),
                     age_ms: now_ms.saturating_sub(armed.told_ms),
                 };
-                (*id, told)
+                (*id, wire)
             })
             .collect();
-        serde_json::to_string(&told).unwrap_or_default()
+        serde_json::to_string(&wire).unwrap_or_default()
     }
 
-    /// The leader has told what it knows, at that boot time or later. What cannot be read is as if it was not told.
+    /// Merges the leader's entries, which it serialized at boot time `now_ms` or later. Malformed input is ignored.
     pub fn learn(&self, json: &str, now_ms: u64) {
-        let told: BTreeMap<u64, Told> = serde_json::from_str(json).unwrap_or_default();
+        let wire: BTreeMap<u64, WireEntry> = serde_json::from_str(json).unwrap_or_default();
         let mut known = self.known();
-        for (id, told) in told {
-            let told_ms = now_ms.saturating_sub(told.age_ms);
+        for (id, wire) in wire {
+            let told_ms = now_ms.saturating_sub(wire.age_ms);
             if known.get(&id).is_some_and(|known| known.told_ms > told_ms) {
                 continue;
             }
             let armed = Armed {
-                components: moved(&told.components, now_ms),
-                machine: told.machine,
+                components: convert_times(&wire.components, now_ms),
+                machine: wire.machine,
                 told_ms,
             };
             known.insert(id, armed);
         }
     }
 
-    /// What is known.
+    /// A copy of all entries.
     pub fn armed(&self) -> BTreeMap<u64, Armed> {
         self.known().clone()
     }
@@ -93,16 +93,16 @@ impl Fences {
     }
 }
 
-/// Times for ages, or ages for times.
-fn moved(
+/// Converts timestamps to ages, or ages to timestamps.
+fn convert_times(
     components: &BTreeMap<ComponentName, Fenced>,
     now_ms: u64,
 ) -> BTreeMap<ComponentName, Fenced> {
-    let mut moved = components.clone();
-    for fenced in moved.values_mut() {
+    let mut converted = components.clone();
+    for fenced in converted.values_mut() {
         fenced.told_ms = now_ms.saturating_sub(fenced.told_ms);
     }
-    moved
+    converted
 }
 
 #[cfg(test)]
@@ -125,13 +125,13 @@ mod tests {
     }
 
     #[test]
-    fn what_the_leader_tells_is_as_old_here_as_it_was_there() {
+    fn entries_from_the_leader_keep_their_age() {
         let leader = Fences::default();
         leader.known().insert(2, armed(3, 1_000));
         let follower = Fences::default();
         follower.learn(&leader.to_json(1_400), 90_000);
         assert_eq!(follower.armed()[&2], armed(3, 89_600));
-        // What is older than what is known says nothing.
+        // An entry older than the known one is ignored.
         leader.known().insert(2, armed(2, 0));
         follower.learn(&leader.to_json(1_400), 90_000);
         assert_eq!(follower.armed()[&2], armed(3, 89_600));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_as_if_it_was_not_told() {
+    fn malformed_input_is_ignored() {
         let fences = Fences::default();
         for json in ["", "{", r#"{"1": {"components": ["x"]}}"#, "[]"] {
             fences.learn(json, 5);

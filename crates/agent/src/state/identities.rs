@@ -1,26 +1,26 @@
-//! Whose identity the Lease of a component of this host named while a certain process of it ran. With the report of the
-//! fence it tells the others whose death they may count on: a process that was started later has another identity.
+//! Maps local component processes to the Lease holder identity observed while they ran. Reported along with the fence, it shows other
+//! hosts which holder self-fencing will kill. A later process has a different identity.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{FencedComponent, ProcessFact};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The newest of each component; nothing of it outlives this khad.
+/// The latest observation per component, kept only in memory.
 #[derive(Debug, Default)]
-pub struct Identities(Mutex<BTreeMap<ComponentName, Seen>>);
+pub struct Identities(Mutex<BTreeMap<ComponentName, Observation>>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Seen {
+struct Observation {
     pid: u32,
     start_ticks: u64,
     holder: String,
 }
 
 impl Identities {
-    /// `holder` had the Lease at some time before `process` was found running, and is of this machine.
+    /// Records that `holder`, an identity of this machine, held the Lease before `process` was confirmed to be running.
     pub fn seen(&self, component: ComponentName, process: &ProcessFact, holder: &str) {
-        let seen = Seen {
+        let seen = Observation {
             pid: process.pid,
             start_ticks: process.start_ticks,
             holder: holder.to_owned(),
@@ -28,7 +28,7 @@ impl Identities {
         self.known().insert(component, seen);
     }
 
-    /// Puts the identities to the processes that they were seen of.
+    /// Fills in the observed identity of each process.
     pub fn complete(&self, fenced: &mut [FencedComponent]) {
         let known = self.known();
         for process in fenced {
@@ -39,7 +39,7 @@ impl Identities {
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, BTreeMap<ComponentName, Seen>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<ComponentName, Observation>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_told_only_of_the_process_that_ran_when_it_was_seen() {
+    fn identity_is_reported_only_for_the_process_it_was_observed_with() {
         let identities = Identities::default();
         let process = ProcessFact {
             pid: 70,
@@ -76,9 +76,9 @@ mod tests {
         identities.seen(NAME, &process, "cp1_a");
         for (pid, start_ticks, identity) in [(70, 9, Some("cp1_a")), (71, 9, None), (70, 10, None)]
         {
-            let mut told = [fenced(pid, start_ticks)];
-            identities.complete(&mut told);
-            assert_eq!(told[0].identity.as_deref(), identity);
+            let mut reported = [fenced(pid, start_ticks)];
+            identities.complete(&mut reported);
+            assert_eq!(reported[0].identity.as_deref(), identity);
         }
         let mut other = [FencedComponent {
             name: ComponentName::KubeControllerManager,

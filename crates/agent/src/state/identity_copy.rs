@@ -1,4 +1,4 @@
-//! A checksummed second copy of the files with which a host proves who it is, and the list of the hosts to prove it to.
+//! A checksummed second copy of this host's identity files, plus the list of its peers.
 //!
 //! Every write goes to the copy first. An intact copy is therefore right, and a file that differs from it is damaged.
 
@@ -23,7 +23,7 @@ pub(super) const FILES: [(&str, u32); 6] = [
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct IdentityCopy {
     pub(super) files: BTreeMap<String, Vec<u8>>,
-    /// The other hosts. A host that has lost its Raft store knows them from nowhere else.
+    /// The other hosts. This is the only record of them if the Raft store is lost.
     pub(super) peers: Vec<Contact>,
 }
 

@@ -15,7 +15,7 @@ pub(crate) async fn read(node: &Node) -> Option<ClusterStatus> {
     serde_json::from_str(&json(node).await?).ok()
 }
 
-/// The same as JSON, with the fields that only a newer leader knows.
+/// Like `read`, but as raw JSON, which preserves the fields that only a newer leader knows.
 pub(crate) async fn json(node: &Node) -> Option<String> {
     let mut leader = node.peer(node.leader_address()?);
     let request = time::within(LEADER_TIMEOUT, v1::StatusRequest {});

@@ -1,11 +1,11 @@
-//! What the agent keeps on the disk for itself: its membership, its leaf, the sealing key.
+//! The agent's own files on disk: its membership, its certificate and the sealing keys.
 //!
 //! ```text
-//! state/member.json       written last: what it stands on is complete when it exists
-//! state/has-store         the consensus store was made: it is never made anew
-//! state/departed.json     this host is none of its cluster's any more
+//! state/member.json       written last, so its presence implies that the other files are complete
+//! state/has-store         the Raft store was created and must never be initialized again
+//! state/departed.json     this host was removed from its cluster
 //! pki/khad/ca.crt         khactl-ca
-//! pki/khad/tls.crt .key   this host's leaf
+//! pki/khad/tls.crt .key   this host's certificate and key
 //! pki/khad/sealing.key    32 bytes for each sealing key that the cluster has had
 //! identity/copy           from feature level 1 on: a second copy of all these but departed.json
 //! ```
@@ -25,24 +25,23 @@ use crate::state::member::{Contact, Member};
 use crate::state::removal::RemovalRecord;
 use khactl_pki::SealingKey;
 
-/// The codes of a host that cannot prove who it is.
+/// The error codes for a lost or damaged host identity.
 pub(crate) const IDENTITY_LOST: [&str; 2] = ["KHA3041", "KHA3043"];
 /// The directory of the identity's copy.
 pub(crate) const IDENTITY: &str = "identity";
 /// The directory of the unencrypted backup that an upgrade takes if the spec has no backup targets.
 pub(crate) const SAFETY_BACKUP: &str = "safety-backup";
 const COPY: &str = "identity/copy";
-const REJOIN: &str = "restore the file; or run `khactl remove HOST --force` for this host on another one, and only once that has \
+const REJOIN_ADVICE: &str = "restore the file; or run `khactl remove HOST --force` for this host on another one, and only once that has \
  succeeded, `khactl reset --force` and `khactl join` here. Without another host, copy /var/lib/khactl/etcd to a safe place before you \
  restore a backup";
-/// Empty; it is there once the consensus store is.
+/// An empty marker file, written once the Raft store exists.
 const HAS_STORE: &str = "state/has-store";
 /// The kind of this host's own operation, from its start until a command has reported its end.
 const UNREPORTED: &str = "state/unreported";
-/// None of these files comes near it.
+/// A read limit far above the size of any of these files.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The files.
 #[derive(Debug, Clone)]
 pub struct LocalStore {
     data: PathBuf,
@@ -52,7 +51,6 @@ pub struct LocalStore {
 }
 
 impl LocalStore {
-    /// Below the agent's data directory.
     pub fn new(config: &Config) -> Self {
         Self {
             data: config.data_dir.clone(),
@@ -61,27 +59,27 @@ impl LocalStore {
         }
     }
 
-    fn at(&self, below: &str) -> PathBuf {
-        self.data.join(below)
+    fn at(&self, relative: &str) -> PathBuf {
+        self.data.join(relative)
     }
 
-    /// Makes the directories. The data directory lets others through to their own parts of it.
+    /// Creates the directories. Other users may traverse the data directory to reach their own subdirectories.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn prepare(&self) -> Result<(), AgentError> {
         files::ensure_dir(&self.run, Attributes::mode(0o755))
             .await
-            .map_err(|error| kept("create khactl's directories", &error))?;
-        for (below, mode) in [
+            .map_err(|error| store_error("create khactl's directories", &error))?;
+        for (relative, mode) in [
             ("", 0o711),
             ("state", 0o700),
             ("pki", 0o711),
             ("pki/khad", 0o700),
         ] {
-            files::ensure_dir(self.at(below), Attributes::owned(mode, own_user()))
+            files::ensure_dir(self.at(relative), Attributes::owned(mode, own_user()))
                 .await
-                .map_err(|error| kept("create khactl's directories", &error))?;
+                .map_err(|error| store_error("create khactl's directories", &error))?;
         }
         Ok(())
     }
@@ -95,7 +93,7 @@ impl LocalStore {
         let path = self.at("state/member.json");
         let Some(bytes) = files::read(&path, BYTES_MAX)
             .await
-            .map_err(|error| kept(doing, &error))?
+            .map_err(|error| store_error(doing, &error))?
         else {
             // Only a member has a store.
             let was_member = self.has_store().await? || self.at("raft/CURRENT").exists();
@@ -110,7 +108,7 @@ impl LocalStore {
                 IDENTITY_LOST[0],
                 doing,
                 format!("{} is damaged: {error}", path.display()),
-                REJOIN,
+                REJOIN_ADVICE,
             )
         })
     }
@@ -118,29 +116,29 @@ impl LocalStore {
     /// Writes this host's membership.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn save_member(&self, member: &Member) -> Result<(), AgentError> {
         let text = serde_json::to_vec_pretty(member).expect("a member has no foreign types");
         self.write("state/member.json", text, 0o600).await
     }
 
-    /// Whether this host's consensus store was made.
+    /// Whether this host's Raft store was ever created.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn has_store(&self) -> Result<bool, AgentError> {
         Ok(self.read(HAS_STORE).await?.is_some())
     }
 
-    /// Writes that it was: from now on it is never made anew.
+    /// Records that the Raft store exists, so that it is never initialized again.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn save_has_store(&self) -> Result<(), AgentError> {
         self.write(HAS_STORE, Vec::new(), 0o600).await
     }
 
-    /// That this host left its cluster, if it did.
+    /// The record of this host's removal from its cluster, if any.
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
@@ -153,28 +151,28 @@ impl LocalStore {
             .map_err(|_| missing(&self.at("state/departed.json")))
     }
 
-    /// Writes that this host left its cluster: from now on it is started as no member.
+    /// Records the removal, so that khad no longer starts as a member.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn save_removal(&self, removal: &RemovalRecord) -> Result<(), AgentError> {
         let text = serde_json::to_vec_pretty(removal).expect("a departure holds texts alone");
         self.write("state/departed.json", text, 0o600).await
     }
 
-    /// Whether this host began such an operation, and no command has reported its end.
+    /// Whether this host began an operation of that kind whose result no command has reported yet.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub(crate) async fn is_unreported(&self, kind: OperationKind) -> Result<bool, AgentError> {
         let found = self.read(UNREPORTED).await?;
         Ok(found.is_some_and(|found| found == kind.as_str().as_bytes()))
     }
 
-    /// Notes such an operation, or that there is none.
+    /// Sets or clears the unreported operation.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub(crate) async fn set_unreported(
         &self,
         kind: Option<OperationKind>,
@@ -183,20 +181,20 @@ impl LocalStore {
             Some(kind) => self.write(UNREPORTED, kind.as_str().into(), 0o600).await,
             None => files::remove(self.at(UNREPORTED))
                 .await
-                .map_err(|error| kept("record the end of an operation", &error)),
+                .map_err(|error| store_error("record the end of an operation", &error)),
         }
     }
 
     /// Removes every key and certificate, the components' too.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn forget_keys(&self) -> Result<(), AgentError> {
         let _writing = self.writing.lock().await;
-        for below in [IDENTITY, "pki", SAFETY_BACKUP] {
-            let removed = files::remove_tree(self.at(below)).await;
+        for relative in [IDENTITY, "pki", SAFETY_BACKUP] {
+            let removed = files::remove_tree(self.at(relative)).await;
             let doing = "remove the keys of a cluster that this host has left";
-            removed.map_err(|error| kept(doing, &error))?;
+            removed.map_err(|error| store_error(doing, &error))?;
         }
         Ok(())
     }
@@ -206,19 +204,19 @@ impl LocalStore {
         Some(self.copy().await?.peers.clone())
     }
 
-    /// Notes the other hosts in the identity's copy, which is made from the files if there is no intact one.
+    /// Records the other hosts in the identity copy. Without an intact copy, one is created from the files.
     ///
     /// # Errors
-    /// A file is missing, or the file system's.
+    /// A file is missing, or a file system operation fails.
     pub(crate) async fn copy_identity(&self, peers: Vec<Contact>) -> Result<(), AgentError> {
         let _writing = self.writing.lock().await;
         let mut copy = self.copy().await.unwrap_or_default();
         copy.peers = peers;
-        for (below, _) in FILES {
-            if !copy.files.contains_key(below) {
-                let bytes = self.read(below).await?;
-                let bytes = bytes.ok_or_else(|| missing(&self.at(below)))?;
-                copy.files.insert(below.to_owned(), bytes);
+        for (relative, _) in FILES {
+            if !copy.files.contains_key(relative) {
+                let bytes = self.read(relative).await?;
+                let bytes = bytes.ok_or_else(|| missing(&self.at(relative)))?;
+                copy.files.insert(relative.to_owned(), bytes);
             }
         }
         self.save_copy(&copy).await
@@ -227,23 +225,23 @@ impl LocalStore {
     /// Rewrites each file that differs from the identity's copy. Other content is kept beside it as `NAME.damaged`.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub(crate) async fn restore_identity(&self) -> Result<(), AgentError> {
         let _writing = self.writing.lock().await;
         let Some(copy) = self.copy().await else {
             return Ok(());
         };
         self.prepare().await?;
-        for (below, mode) in FILES {
-            let Some(bytes) = copy.files.get(below) else {
+        for (relative, mode) in FILES {
+            let Some(bytes) = copy.files.get(relative) else {
                 continue;
             };
-            let path = self.at(below);
+            let path = self.at(relative);
             let cause = match files::facts(&path).await.ok().flatten() {
                 None => "was missing",
                 Some(found) if found.sha256 != khactl_plan::sha256_hex(bytes) => {
-                    let aside = files::rename(&path, self.at(&format!("{below}.damaged"))).await;
-                    aside.map_err(|error| kept("quarantine a damaged file", &error))?;
+                    let aside = files::rename(&path, self.at(&format!("{relative}.damaged"))).await;
+                    aside.map_err(|error| store_error("quarantine a damaged file", &error))?;
                     "was damaged"
                 }
                 Some(found) if found.mode != mode || found.owner.uid != own_user().uid => {
@@ -251,7 +249,7 @@ impl LocalStore {
                 }
                 Some(_) => continue,
             };
-            self.write_file(below, bytes.clone(), mode).await?;
+            self.write_file(relative, bytes.clone(), mode).await?;
             tracing::warn!("{} {cause}; it was restored from its copy", path.display());
         }
         Ok(())
@@ -263,14 +261,14 @@ impl LocalStore {
 
     async fn save_copy(&self, copy: &IdentityCopy) -> Result<(), AgentError> {
         let made = files::ensure_dir(self.at(IDENTITY), Attributes::owned(0o700, own_user())).await;
-        made.map_err(|error| kept("create khactl's directories", &error))?;
+        made.map_err(|error| store_error("create khactl's directories", &error))?;
         self.write_file(COPY, copy.encode(), 0o600).await
     }
 
-    /// Writes the agent's leaf, its authority and the sealing key.
+    /// Writes the agent's certificate, key and CA, and the sealing keys.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn save_identity(
         &self,
         tls: &TlsFiles,
@@ -292,19 +290,19 @@ impl LocalStore {
         self.write("pki/khad/ca.crt", ca_pem.into(), 0o644).await
     }
 
-    /// Writes the agent's leaf alone, with its chain: a renewed one belongs to the same key.
+    /// Writes only the agent's certificate chain, because a renewal keeps the key.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn save_certificate(&self, cert_pem: &str) -> Result<(), AgentError> {
         self.write("pki/khad/tls.crt", cert_pem.as_bytes().to_vec(), 0o644)
             .await
     }
 
-    /// Writes the agent's key alone: a join that is interrupted goes on with the same one.
+    /// Writes only the agent's key, so that an interrupted join resumes with the same one.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn save_key(&self, key_pem: &str) -> Result<(), AgentError> {
         self.write("pki/khad/tls.key", key_pem.as_bytes().to_vec(), 0o600)
             .await
@@ -313,7 +311,7 @@ impl LocalStore {
     /// The agent's key, if there is one.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub async fn key(&self) -> Result<Option<String>, AgentError> {
         Ok(self
             .read("pki/khad/tls.key")
@@ -321,7 +319,7 @@ impl LocalStore {
             .map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
     }
 
-    /// The agent's leaf, key and authority.
+    /// The agent's certificate, key and CA.
     ///
     /// # Errors
     /// One of them is missing.
@@ -344,34 +342,43 @@ impl LocalStore {
             .ok_or_else(|| missing(&self.at("pki/khad/sealing.key")))
     }
 
-    async fn text(&self, below: &str) -> Result<String, AgentError> {
-        let bytes = self.read(below).await?;
+    async fn text(&self, relative: &str) -> Result<String, AgentError> {
+        let bytes = self.read(relative).await?;
         bytes
             .and_then(|bytes| String::from_utf8(bytes).ok())
-            .ok_or_else(|| missing(&self.at(below)))
+            .ok_or_else(|| missing(&self.at(relative)))
     }
 
-    async fn read(&self, below: &str) -> Result<Option<Vec<u8>>, AgentError> {
-        files::read(self.at(below), BYTES_MAX)
+    async fn read(&self, relative: &str) -> Result<Option<Vec<u8>>, AgentError> {
+        files::read(self.at(relative), BYTES_MAX)
             .await
-            .map_err(|error| kept("read this host's local state", &error))
+            .map_err(|error| store_error("read this host's local state", &error))
     }
 
-    async fn write(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), AgentError> {
+    async fn write(&self, relative: &str, bytes: Vec<u8>, mode: u32) -> Result<(), AgentError> {
         let _writing = self.writing.lock().await;
         if let Some(mut copy) = self.copy().await
-            && let Some(copied) = copy.files.get_mut(below)
+            && let Some(copied) = copy.files.get_mut(relative)
         {
             copied.clone_from(&bytes);
             self.save_copy(&copy).await?;
         }
-        self.write_file(below, bytes, mode).await
+        self.write_file(relative, bytes, mode).await
     }
 
-    async fn write_file(&self, below: &str, bytes: Vec<u8>, mode: u32) -> Result<(), AgentError> {
-        files::write(self.at(below), bytes, Attributes::owned(mode, own_user()))
-            .await
-            .map_err(|error| kept("write this host's local state", &error))
+    async fn write_file(
+        &self,
+        relative: &str,
+        bytes: Vec<u8>,
+        mode: u32,
+    ) -> Result<(), AgentError> {
+        files::write(
+            self.at(relative),
+            bytes,
+            Attributes::owned(mode, own_user()),
+        )
+        .await
+        .map_err(|error| store_error("write this host's local state", &error))
     }
 }
 
@@ -383,7 +390,7 @@ pub(crate) fn own_user() -> Owner {
     }
 }
 
-fn kept(doing: &str, error: &khactl_host::HostError) -> AgentError {
+fn store_error(doing: &str, error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
         "KHA3042",
         doing,
@@ -396,7 +403,12 @@ fn missing(path: &std::path::Path) -> AgentError {
     identity_lost(&format!("{} is missing or damaged", path.display()))
 }
 
-/// The error of a host that cannot prove who it is.
-pub(crate) fn identity_lost(wrong: &str) -> AgentError {
-    AgentError::new(IDENTITY_LOST[1], "read this host's identity", wrong, REJOIN)
+/// The error for a lost or damaged host identity.
+pub(crate) fn identity_lost(cause: &str) -> AgentError {
+    AgentError::new(
+        IDENTITY_LOST[1],
+        "read this host's identity",
+        cause,
+        REJOIN_ADVICE,
+    )
 }

@@ -5,11 +5,11 @@ use khactl_proto::entry;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// The newest form of snapshot that this agent reads; it reads every older one too.
+/// The newest snapshot version that this agent reads. It reads all older ones too.
 const SNAPSHOT_VERSION: u32 = 2;
 
-/// The form that is written at a feature level. An agent of level 0 would accept a snapshot of version 1 and drop the state that
-/// it does not know, so a higher level writes a version that it refuses.
+/// The snapshot version to write at a feature level. A level 0 agent would accept version 1 and drop the state that it does not know,
+/// so higher levels write a version that it rejects.
 fn snapshot_version(feature_level: u32) -> u32 {
     if feature_level == 0 {
         1
@@ -30,7 +30,6 @@ struct SnapshotIn {
     state: ClusterState,
 }
 
-/// A state as a snapshot.
 pub(crate) fn snapshot_of(state: &ClusterState) -> Vec<u8> {
     let version = snapshot_version(state.feature_level);
     serde_json::to_vec(&SnapshotOut { version, state })
@@ -40,7 +39,7 @@ pub(crate) fn snapshot_of(state: &ClusterState) -> Vec<u8> {
 /// Applies the log to the cluster state.
 #[derive(Debug, Default)]
 pub struct ClusterMachine {
-    /// Shared with whoever looks: it is read many times a second, and changed a few times a day.
+    /// Shared with readers, because it is read many times a second but changes only a few times a day.
     state: Arc<ClusterState>,
 }
 
@@ -52,8 +51,7 @@ impl ClusterMachine {
 }
 
 impl khactl_raft::Machine for ClusterMachine {
-    /// A host that starts applies what came after its newest snapshot once more, and tells of it once
-    /// more, with the same index.
+    /// After a restart, entries newer than the last snapshot are applied and logged again, with the same index.
     fn apply(&mut self, index: u64, command: &[u8]) -> Vec<u8> {
         let outcome = match entry::decode(command) {
             Ok(entry) => {
@@ -117,11 +115,11 @@ mod tests {
     use khactl_raft::Machine;
     use proptest::prelude::*;
 
-    /// Where the log of a test goes.
+    /// Captures log output.
     #[derive(Clone, Default)]
-    struct Told(Arc<Mutex<Vec<u8>>>);
+    struct LogCapture(Arc<Mutex<Vec<u8>>>);
 
-    impl io::Write for Told {
+    impl io::Write for LogCapture {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             self.0.lock().unwrap().write(bytes)
         }
@@ -132,9 +130,9 @@ mod tests {
     }
 
     #[test]
-    fn the_log_tells_who_did_what_with_which_outcome() {
-        let told = Told::default();
-        let writer = told.clone();
+    fn audit_log_records_actor_action_and_outcome() {
+        let captured = LogCapture::default();
+        let writer = captured.clone();
         let log = tracing_subscriber::fmt()
             .with_ansi(false)
             .with_writer(move || writer.clone())
@@ -149,7 +147,7 @@ mod tests {
         tracing::subscriber::with_default(log, || {
             let mut machine = ClusterMachine::default();
             let _ = machine.apply(7, &entry(Command::DropToken { id: "none".into() }));
-            // The journal tells the steps.
+            // Steps go to the journal, not the audit log.
             let _ = machine.apply(
                 8,
                 &entry(Command::RecordStep {
@@ -161,7 +159,7 @@ mod tests {
             );
             assert_eq!(machine.state().audit.len(), 1);
         });
-        let bytes = told.0.lock().unwrap().clone();
+        let bytes = captured.0.lock().unwrap().clone();
         let text = String::from_utf8(bytes).unwrap();
         assert_eq!(text.lines().count(), 1, "{text}");
         for part in [

@@ -53,8 +53,8 @@ pub(crate) async fn store(
     })
 }
 
-/// Proposes a set that is sealed for this cluster id and name, and gives its new revision. It needs feature level 1, but no
-/// cluster in the state yet.
+/// Proposes a set that is sealed for this cluster ID and name, and returns its new revision. It requires feature level 1, but the
+/// cluster need not exist in the state yet.
 ///
 /// # Errors
 /// As [`store`].
@@ -67,7 +67,7 @@ pub(crate) async fn store_sealed(
     activate(node, actor, name, set, 0).await
 }
 
-/// Seals a set with the active sealing key, unless that has sealed it. Gives whether it had not. `nonce` is random.
+/// Reseals a set with the active sealing key if another key sealed it, and returns whether it did so. `nonce` must be random.
 ///
 /// # Errors
 /// The set has changed meanwhile, or there is no quorum.

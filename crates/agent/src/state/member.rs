@@ -1,4 +1,4 @@
-//! What makes this host a member: a small file that is written once and read at every start.
+//! This host's membership record, a small file that is written once and read at every start.
 
 use serde::{Deserialize, Serialize};
 use std::net::{IpAddr, SocketAddr};
@@ -9,28 +9,26 @@ use std::net::{IpAddr, SocketAddr};
 pub struct Member {
     /// 32 hexadecimal digits.
     pub cluster_id: String,
-    /// The cluster's name.
     pub cluster_name: String,
-    /// This host's id.
     pub host_id: u64,
     /// This host's name when it became a member.
     pub host_name: String,
     /// This host's own address.
     pub address: IpAddr,
-    /// Raft's times, as the spec had them when this host became a member.
+    /// The Raft timing from the spec at the time this host became a member.
     pub raft: RaftTimes,
-    /// Members to ask while the log has not reached this host yet.
+    /// Members to contact until the Raft log has reached this host.
     pub contacts: Vec<Contact>,
 }
 
 impl Member {
-    /// Whether this host founded its cluster: it had nobody to ask.
+    /// Whether this host bootstrapped its cluster, and therefore has no contacts.
     pub fn is_founder(&self) -> bool {
         self.host_id == 1 && self.contacts.is_empty()
     }
 }
 
-/// Raft's times in milliseconds.
+/// Raft timing in milliseconds.
 #[expect(
     clippy::struct_field_names,
     reason = "the names are keys of `member.json`"
@@ -38,11 +36,11 @@ impl Member {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RaftTimes {
-    /// Between a leader's messages.
+    /// The leader's heartbeat interval.
     pub heartbeat_ms: u64,
-    /// Least silence before a follower campaigns.
+    /// The minimum election timeout.
     pub election_min_ms: u64,
-    /// Most silence before a follower campaigns; also Raft's lease.
+    /// The maximum election timeout, which is also Raft's leader lease.
     pub election_max_ms: u64,
 }
 
@@ -50,16 +48,13 @@ pub struct RaftTimes {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Contact {
-    /// Its id.
     pub id: u64,
-    /// Its name.
     pub name: String,
     /// Where its agent listens.
     pub address: SocketAddr,
 }
 
 impl RaftTimes {
-    /// As a spec says.
     pub fn of(spec: &khactl_model::spec::ClusterSpec) -> Self {
         Self {
             heartbeat_ms: spec.raft.heartbeat_ms.into(),

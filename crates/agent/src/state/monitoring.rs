@@ -15,11 +15,10 @@ use tokio::sync::watch;
 use crate::config::Config;
 use crate::error::chain;
 
-/// Below the data directory.
+/// Relative to the data directory.
 pub(crate) const EVENTS_FILE: &str = "state/events.json";
 pub(crate) const ALERTS_FILE: &str = "state/alerts.json";
 
-/// A part of the running member.
 #[derive(Debug)]
 pub struct Monitoring {
     /// This host's history, oldest first.
@@ -30,12 +29,12 @@ pub struct Monitoring {
     pub problems: watch::Sender<Vec<Problem>>,
     /// Why receivers do not get this host's alerts.
     pub undelivered: watch::Sender<Vec<Problem>>,
-    /// With the revision of the spec that it knows.
+    /// Cached with the spec revision that it was built from.
     redactor: Mutex<(u64, Arc<Redactor>)>,
 }
 
 impl Monitoring {
-    /// With what the previous khad has saved.
+    /// Loads the events and alerts that the previous khad saved.
     pub fn load(config: &Config) -> Self {
         Self {
             events: watch::Sender::new(load(config, EVENTS_FILE)),
@@ -52,7 +51,7 @@ impl Monitoring {
             .send_modify(|history| khactl_plan::events::append(history, event));
     }
 
-    /// Knows the secrets of that state.
+    /// A redactor for the secrets in `state`.
     pub fn redactor(&self, state: &ClusterState) -> Arc<Redactor> {
         let revision = state.specs.last().map_or(0, |spec| spec.revision);
         let mut cached = self.redactor.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,7 +1,6 @@
-//! A running member: consensus, the way to the other agents, and what the leader remembers.
+//! A running member: Raft, the connections to the other agents, and the leader's in-memory state.
 //!
-//! Everything that changes the replicated state goes through [`Node::propose`]; on a host
-//! that does not lead it is passed to the leader.
+//! Every change to the replicated state goes through [`Node::propose`], which forwards it if another host is the leader.
 
 use khactl_model::command::{Command, Entry};
 use khactl_model::facts::HostReport;
@@ -45,41 +44,40 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct Node {
     /// The agent's configuration.
     pub config: Arc<Config>,
-    /// Who this host is.
+    /// This host's membership record.
     pub member: Member,
-    /// Consensus.
     pub raft: Raft,
-    /// What it replicates, as this host has it.
+    /// The local replica of the cluster state.
     pub machine: Arc<Replica<ClusterMachine>>,
-    /// The other agents.
+    /// Connections to the other agents.
     pub peers: Arc<Peers>,
-    /// Opens the authorities' keys.
+    /// The keys that unseal the CA keys and other secrets.
     pub sealing_keys: SealingKeys,
-    /// What the hosts told this leader.
+    /// The host reports that this leader has received.
     reports: Mutex<Reports>,
-    /// What the hosts told of their fences.
+    /// The fencing state that the hosts have reported.
     pub fences: Fences,
-    /// Whose API server fails its own readiness probe, as the leader tells.
+    /// The hosts whose API server fails its readiness probe, according to the leader.
     pub unready: Unready,
-    /// Whose identity this host's processes were seen with.
+    /// The Lease holder identities of the local processes.
     pub identities: Identities,
-    /// The client of the Kubernetes API, and what was last seen there.
+    /// The Kubernetes API client, and the latest observations made with it.
     pub workloads: Workloads,
-    /// What the host loop last saw.
+    /// The host loop's latest observation.
     pub host_view: watch::Sender<HostView>,
-    /// What the leader's loop last saw.
+    /// The leader loop's latest observation.
     pub leader_view: watch::Sender<LeaderView>,
-    /// What etcd's loop last saw.
+    /// The etcd loop's latest observation.
     pub etcd_view: watch::Sender<EtcdView>,
-    /// What khavip's loop last saw.
+    /// The VIP loop's latest observation.
     pub vip_view: watch::Sender<VipView>,
-    /// The ids of the hosts that khavip has not heard for most of a second.
+    /// The IDs of the hosts from which khavip has received nothing for most of a second.
     pub silent_hosts: watch::Sender<BTreeSet<u64>>,
     /// Why the bundle that the spec names is not on this host yet; none while it is there.
     pub bundle_problem: watch::Sender<Option<Problem>>,
     /// The directory of the bundle of the upgrade in progress, once this host has verified it.
     pub next_bundle: watch::Sender<String>,
-    /// How far the leader's task in a rotation is; empty without one.
+    /// The progress of the leader's rotation task; empty if there is none.
     pub rotation_task: watch::Sender<String>,
     /// The steps of this host's own operation that only it can check, each with what it waits for.
     pub own_steps: watch::Sender<BTreeMap<String, Option<String>>>,
@@ -89,28 +87,27 @@ pub struct Node {
     pub announced: Arc<Announced>,
     /// The agent's own certificate.
     pub leaf: watch::Sender<AgentCertificate>,
-    /// Something happened: plan again.
+    /// Wakes the host loop.
     pub changed: Notify,
-    /// Something happened that concerns khavip's loop.
+    /// Wakes the VIP loop.
     pub vip_changed: Notify,
-    /// Something happened that concerns the leader's loop.
+    /// Wakes the leader loop.
     pub cluster_changed: Notify,
     /// A linearizable read has succeeded since this start (docs/lease.md, A8).
     pub confirmed: AtomicBool,
-    /// Whether this host is still one of the cluster.
+    /// Whether this host is still a member of the cluster.
     pub membership: MembershipStatus,
-    /// Held while a removal is judged and begun: the next one is judged with this one already leaving.
+    /// Held while a removal is validated and started, so that the next validation accounts for it.
     pub removing: tokio::sync::Mutex<()>,
-    /// What this host knows of backups.
     pub backup: BackupView,
     /// Events, alerts and problems.
     pub monitoring: Monitoring,
-    /// When the cluster was restored on a clean host, as this agent's certificate says; 0: never.
+    /// When the cluster was restored on a clean host, according to this agent's certificate; 0 if never.
     pub restored_at_ms: i64,
 }
 
 impl Node {
-    /// Puts a node together around a started consensus.
+    /// `raft` must already be running.
     pub fn new(
         config: Arc<Config>,
         member: Member,
@@ -161,7 +158,7 @@ impl Node {
         self.machine.read(|machine| Arc::clone(machine.state()))
     }
 
-    /// The sealing keys, with the cluster's present one active.
+    /// The sealing keys, with the cluster's current one active.
     pub fn sealing(&self) -> SealingKey {
         self.sealing_keys.of(&self.state())
     }
@@ -172,13 +169,12 @@ impl Node {
             .read(|machine| machine.state().host_by_id(self.member.host_id).cloned())
     }
 
-    /// The leader's memory.
     pub fn reports(&self) -> MutexGuard<'_, Reports> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As the leader: a host has reported, at that boot time. Gives the hosts whose API servers are not to get anything new.
-    pub fn heard(&self, report: HostReport, now_ms: u64) -> BTreeSet<u64> {
+    /// On the leader, records a report received at boot time `now_ms`. Returns the hosts whose API servers must get no new connections.
+    pub fn record_report(&self, report: HostReport, now_ms: u64) -> BTreeSet<u64> {
         let mut reports = self.reports();
         if reports.insert(report, now_ms) {
             self.cluster_changed.notify_one();
@@ -186,7 +182,7 @@ impl Node {
         reports.unready(now_ms)
     }
 
-    /// As the leader: the host that takes the backups.
+    /// On the leader, selects the host that takes the backups.
     pub fn choose_backup_host(&self, now_ms: u64) -> Option<u64> {
         let reports = self.reports().aged(now_ms);
         let leading = self.raft_view().leading;
@@ -194,16 +190,16 @@ impl Node {
             .filter(|_| leading)
     }
 
-    /// Up to when changes have reached a backup target. The leader learns it from the reports, and tells the others.
+    /// The time up to which changes have reached a backup target. The leader collects it from the reports and distributes it.
     pub fn shipped_until_ms(&self) -> Option<i64> {
         self.reports()
             .shipped_until_ms()
             .max(self.backup.shipped_until_ms())
     }
 
-    /// The leader has told whose API server fails its readiness probe, at that boot time or later.
-    pub fn learn_unready(&self, hosts: BTreeSet<u64>, told_ms: u64) {
-        if self.unready.learn(hosts, told_ms) {
+    /// Records the leader's set of hosts with an unready API server, which is current as of boot time `as_of_ms` or later.
+    pub fn learn_unready(&self, hosts: BTreeSet<u64>, as_of_ms: u64) {
+        if self.unready.learn(hosts, as_of_ms) {
             self.vip_changed.notify_one();
         }
     }
@@ -211,7 +207,7 @@ impl Node {
     /// Raft as this host sees it.
     pub fn raft_view(&self) -> RaftView {
         let status = self.raft.status().borrow().clone();
-        // A leader that was cut off is not told so: it knows by the silence of its quorum.
+        // A partitioned leader is not notified, so check when a quorum last acknowledged it.
         let lease = Duration::from_millis(self.member.raft.election_max_ms);
         let leading = status.is_leader
             && self
@@ -231,7 +227,7 @@ impl Node {
         }
     }
 
-    /// The leader's agent, where it is another host.
+    /// The leader's agent address, if another host is the leader.
     pub fn leader_address(&self) -> Option<SocketAddr> {
         let leader = self.raft.leader()?;
         (leader.id != self.member.host_id)
@@ -244,17 +240,16 @@ impl Node {
         PeerClient::new(self.peers.channel(address))
     }
 
-    /// Puts a command into the log and returns the number that applying it gave. Waits for a
-    /// leader; tries again only where the command has certainly not been taken.
+    /// Appends a command to the log and returns the number that applying it produced. Waits for a leader. Retries only if the command
+    /// is idempotent or was certainly not accepted.
     ///
     /// # Errors
-    /// The state's refusal, or that no quorum answered.
+    /// The state machine rejects the command, or there is no quorum.
     pub async fn propose(&self, actor: &str, command: Command) -> Result<u64, AgentError> {
         let doing = "change the cluster's state";
         features::check(self, doing, &command).await?;
-        // These do no harm when they are applied twice, so that an answer that was lost with a
-        // leader is asked for again.
-        let repeatable = matches!(
+        // These commands are idempotent, so they can be retried if the response is lost along with the leader.
+        let idempotent = matches!(
             command,
             Command::RecordStep { .. }
                 | Command::Manifests(_)
@@ -292,29 +287,29 @@ impl Node {
                     .map(|r| r.into_inner().answer.to_vec())
                     .map_err(|s| {
                         // The other agent is not the leader any more, or was not reached at all.
-                        let untaken = s.code() == tonic::Code::Aborted;
-                        (untaken, AgentError::of_call(doing, &s))
+                        let not_accepted = s.code() == tonic::Code::Aborted;
+                        (not_accepted, AgentError::of_call(doing, &s))
                     }),
                 None => self.raft.propose(bytes.clone()).await.map_err(|error| {
-                    let untaken = matches!(error, khactl_raft::Error::NotLeader { .. });
-                    (untaken, self.not_proposed(doing, &error))
+                    let not_accepted = matches!(error, khactl_raft::Error::NotLeader { .. });
+                    (not_accepted, self.not_proposed(doing, &error))
                 }),
             };
             match outcome {
                 Ok(answer) => break answer,
-                Err((untaken, _)) if !late && (untaken || repeatable) => {
+                Err((not_accepted, _)) if !late && (not_accepted || idempotent) => {
                     time::pause(Duration::from_millis(50)).await;
                 }
                 Err((_, refused)) => return Err(refused),
             }
         };
-        answered(doing, &answer)
+        decode_result(doing, &answer)
     }
 
-    /// The same on this host alone: nothing is passed on, and nothing is tried again.
+    /// Like `propose`, but without forwarding or retries.
     ///
     /// # Errors
-    /// The state's refusal, or that this host does not lead, or that no quorum answered.
+    /// The state machine rejects the command, this host is not the leader, or there is no quorum.
     pub async fn propose_here(&self, actor: &str, command: Command) -> Result<u64, AgentError> {
         let doing = "change the cluster's state";
         features::check(self, doing, &command).await?;
@@ -328,14 +323,14 @@ impl Node {
             .propose(bytes)
             .await
             .map_err(|error| self.not_proposed(doing, &error))?;
-        answered(doing, &answer)
+        decode_result(doing, &answer)
     }
 
-    /// Why this host, which was asked to, has not put a change into the log.
+    /// Converts the error of a proposal that failed on this host.
     pub fn not_proposed(&self, doing: &str, error: &khactl_raft::Error) -> AgentError {
         let refused = raft_refused(doing, error);
         match error {
-            // Whoever asked would look at his own host's disk.
+            // Name this host, or the user would check the disk of the host that forwarded the request.
             khactl_raft::Error::DiskFull { .. } => AgentError {
                 wrong: format!("on {}: {}", self.member.host_name, refused.wrong),
                 ..refused
@@ -344,7 +339,7 @@ impl Node {
         }
     }
 
-    /// Waits until this host has applied all that a quorum had agreed on when this was called.
+    /// Waits until this host has applied every entry that was committed before the call.
     ///
     /// # Errors
     /// No quorum answered.
@@ -382,8 +377,8 @@ impl Node {
     }
 }
 
-/// What applying an entry gave.
-fn answered(doing: &str, answer: &[u8]) -> Result<u64, AgentError> {
+/// Decodes the result of applying an entry.
+fn decode_result(doing: &str, answer: &[u8]) -> Result<u64, AgentError> {
     match entry::decode_answer(answer) {
         Ok(Ok(number)) => Ok(number),
         Ok(Err(rejected)) => Err(AgentError::new(
@@ -401,7 +396,7 @@ fn answered(doing: &str, answer: &[u8]) -> Result<u64, AgentError> {
     }
 }
 
-/// Consensus' own words as a refusal.
+/// Maps a Raft error to an error code and a gRPC status code.
 pub(crate) fn raft_refused(doing: &str, error: &khactl_raft::Error) -> AgentError {
     use khactl_raft::Error;
     let (kind, code) = match error {

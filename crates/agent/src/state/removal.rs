@@ -10,43 +10,43 @@ use crate::error::AgentError;
 use crate::net;
 use crate::state::member::Member;
 
-/// The refusal that a removed host gets, and the problem that its status shows.
+/// The error code that a removed host receives from its peers and shows in its status.
 pub(crate) const REMOVED: &str = "KHA3021";
-/// How a removed machine becomes a host again.
+/// Advice on adding a removed host again.
 pub(crate) const AGAIN: &str = "to add the host again, run `khactl reset` on it, then join it with a new token. If a recovery or a restore removed it, it may \
      have newer data than the cluster: first copy /var/lib/khactl/etcd to a safe place";
 
-/// Whether this host is still one of the cluster, as far as it was told.
+/// Whether this host is still a member, according to its peers' responses.
 #[derive(Debug, Default)]
 pub struct MembershipStatus {
-    /// The leader took this host's last report.
+    /// The leader accepted this host's last report.
     in_touch: AtomicBool,
-    /// Another host's words.
+    /// The removal message from a peer.
     removed: OnceLock<String>,
 }
 
 impl MembershipStatus {
-    /// What another host said of this one's removal; none while it is a host of the cluster.
+    /// A peer's message about this host's removal. `None` while this host is a member.
     pub fn removed(&self) -> Option<&str> {
         self.removed.get().map(String::as_str)
     }
 
-    /// The leader took a report of this host, or this host leads.
-    pub fn heard(&self) {
+    /// Records that the leader accepted this host's report, or that this host is the leader.
+    pub fn record_contact(&self) {
         self.in_touch.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the leader took this host's last report.
+    /// Whether the leader accepted this host's last report.
     pub fn is_in_touch(&self) -> bool {
         self.in_touch.load(Ordering::Relaxed)
     }
 
-    /// Somebody wants to know: one of the others is asked soon.
+    /// Triggers a membership check with a peer.
     pub fn doubt(&self) {
         self.in_touch.store(false, Ordering::Relaxed);
     }
 
-    /// Another host refused a call, or did not answer.
+    /// Records that a peer rejected a call or did not respond.
     pub fn missed(&self, status: &Status) {
         self.in_touch.store(false, Ordering::Relaxed);
         let Some(refusal) = net::refusal(status).filter(|refusal| refusal.code == REMOVED) else {
@@ -70,23 +70,23 @@ pub struct RemovalRecord {
     cluster_id: String,
     cluster_name: String,
     host_name: String,
-    /// Another host's words.
+    /// The removal message from a peer.
     why: String,
 }
 
-/// Whether this host has left its cluster, and how far it is with that.
+/// Whether this host has left its cluster, and the progress of the cleanup.
 #[derive(Debug, Default)]
 pub struct PostRemoval(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
     removal: Option<RemovalRecord>,
-    concluded: bool,
+    complete: bool,
     hindered: String,
 }
 
 impl RemovalRecord {
-    /// Of that member, in another host's words.
+    /// `why` is the removal message from a peer.
     pub fn of(member: &Member, why: &str) -> Self {
         Self {
             cluster_id: member.cluster_id.clone(),
@@ -96,17 +96,14 @@ impl RemovalRecord {
         }
     }
 
-    /// The cluster that this host was one of.
     pub fn cluster_name(&self) -> &str {
         &self.cluster_name
     }
 
-    /// The id of that cluster.
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
     }
 
-    /// For the status.
     pub fn problem(&self) -> Problem {
         Problem {
             code: REMOVED.to_owned(),
@@ -116,7 +113,7 @@ impl RemovalRecord {
         }
     }
 
-    /// The status of a host that is none of its cluster's any more.
+    /// The status to show on a removed host.
     pub fn status(&self) -> ClusterStatus {
         ClusterStatus {
             cluster: self.cluster_name.clone(),
@@ -133,22 +130,22 @@ impl PostRemoval {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is known of it; `None` on a host of a cluster, and on one that never was.
+    /// `None` if this host is a member or never was one.
     pub fn known(&self) -> Option<RemovalRecord> {
         self.state().removal.clone()
     }
 
-    /// This host has left.
+    /// Records that this host has left. The first record wins.
     pub fn set(&self, removal: RemovalRecord) {
         self.state().removal.get_or_insert(removal);
     }
 
-    /// Nothing of the cluster runs here, and its keys are gone.
+    /// Whether all components have stopped and the cluster's keys are deleted.
     pub fn is_concluded(&self) -> bool {
-        self.state().concluded
+        self.state().complete
     }
 
-    /// What keeps it from that, for people.
+    /// A user-facing description of what blocks the cleanup.
     pub fn hindered(&self) -> String {
         let state = self.state();
         if state.hindered.is_empty() {
@@ -157,15 +154,15 @@ impl PostRemoval {
         state.hindered.clone()
     }
 
-    /// Notes how a try ended; true if that is news.
+    /// Records the outcome of a cleanup attempt. Returns whether it differs from the previous one.
     pub fn tried(&self, outcome: &Result<(), AgentError>) -> bool {
         let mut state = self.state();
         let text = outcome.as_ref().err().map(ToString::to_string);
         let text = text.unwrap_or_default();
-        let news = state.concluded != outcome.is_ok() || state.hindered != text;
-        state.concluded = outcome.is_ok();
+        let changed = state.complete != outcome.is_ok() || state.hindered != text;
+        state.complete = outcome.is_ok();
         state.hindered = text;
-        news
+        changed
     }
 }
 
@@ -174,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_hinders_is_news_once_and_a_success_ends_it() {
+    fn blocker_is_reported_once_and_cleared_by_success() {
         let post_removal = PostRemoval::default();
         assert_eq!(post_removal.hindered(), "the components are stopping");
         let failed = || Err(AgentError::new("KHA3022", "try", "it is stuck", "wait"));

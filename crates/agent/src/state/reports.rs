@@ -1,11 +1,10 @@
-//! What the hosts last told the leader. The leader's memory only: a new one collects afresh
-//! (docs/lease.md, M2).
+//! The latest report from each host. They exist only in the leader's memory, so a new leader collects them again (docs/lease.md, M2).
 
 use khactl_model::facts::{HostReport, VipMeasured};
 use khactl_plan::REPORT_FRESH_MS;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A follower that reports and lacks entries is stuck when it has taken none for this long.
+/// A lagging follower that still sends reports is stuck if its log has not advanced for this long.
 const STUCK_MS: u64 = 10_000;
 
 /// A follower that lacks entries of the leader's log.
@@ -23,13 +22,13 @@ struct Lag {
 #[derive(Debug, Default)]
 pub struct Reports {
     by_host: BTreeMap<u64, (HostReport, u64)>,
-    /// The hosts whose Raft store is damaged, with the cause and the time of their last word.
+    /// The hosts whose Raft store is damaged, with the cause and the time of their last message.
     quarantined: BTreeMap<u64, (String, u64)>,
-    /// The term of the present leadership, and since when.
+    /// The term in which this agent is the leader, and its start time.
     leading: Option<(u64, u64)>,
-    /// Which leadership's and epoch's majority, and since when.
+    /// The term and epoch for which a majority is fenced, and since when.
     fence_majority: Option<((u64, u64), u64)>,
-    /// Whose turn it is to take other arguments, and since when.
+    /// The host that the rollout is updating, and since when.
     turn: Option<(u64, u64)>,
     /// The hosts that have never reported to this leader, and since when it has known of them.
     unheard: BTreeMap<u64, u64>,
@@ -38,12 +37,12 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// A report came in at that boot time. Whether it tells anything new but measurements.
+    /// Stores a report received at boot time `now_ms`. Returns whether anything other than measurements has changed.
     pub fn insert(&mut self, report: HostReport, now_ms: u64) -> bool {
-        let told = told(&report);
+        let stable = without_measurements(&report);
         self.quarantined.remove(&report.host_id);
         let before = self.by_host.insert(report.host_id, (report, now_ms));
-        before.is_none_or(|(before, _)| self::told(&before) != told)
+        before.is_none_or(|(before, _)| self::without_measurements(&before) != stable)
     }
 
     /// A host has no usable store, so its last report no longer holds. Without a cause it is about to rebuild the store.
@@ -63,8 +62,8 @@ impl Reports {
             .collect()
     }
 
-    /// The term that this agent leads, if it does. What was collected under another leadership is
-    /// dropped, also if it ended and began again unseen (M2).
+    /// Sets the term in which this agent is the leader, if any. Data from another term is dropped, even if the loss of leadership in
+    /// between was never observed (M2).
     pub fn lead(&mut self, term: Option<u64>, now_ms: u64) {
         if term != self.leading.map(|(known, _)| known) {
             *self = Self {
@@ -74,8 +73,8 @@ impl Reports {
         }
     }
 
-    /// Whether a majority reports the present epoch as its fence; remembers since when. Another
-    /// term or epoch begins anew: what was seen before says nothing of it.
+    /// Tracks since when a majority has reported the current epoch as its fence. A new term or epoch restarts the timer, because
+    /// earlier observations do not apply to it.
     pub fn fenced(&mut self, majority: bool, (term, epoch): (u64, u64), now_ms: u64) {
         self.fence_majority = match (majority, self.fence_majority) {
             (true, Some((of, since))) if of == (term, epoch) => Some((of, since)),
@@ -84,14 +83,14 @@ impl Reports {
         };
     }
 
-    /// Whose turn it is to take other arguments; remembers since when.
+    /// Tracks which host the rollout is updating, and since when.
     pub fn in_turn(&mut self, host_id: Option<u64>, now_ms: u64) {
         let known = self.turn.filter(|(known, _)| Some(*known) == host_id);
         self.turn = known.or(host_id.map(|host_id| (host_id, now_ms)));
     }
 
-    /// Notes how much of a log that ends at `last_log` each member holds. Time counts only while a host reports and has room:
-    /// a host that is down or full is reported as such.
+    /// Records each member's replication progress toward `last_log`. Lag time counts only while a host sends reports and has disk
+    /// space, because a host that is down or full is reported separately.
     pub fn replicated(&mut self, matched: &BTreeMap<u64, u64>, last_log: u64, now_ms: u64) {
         let able = |id: &u64| {
             self.by_host.get(id).is_some_and(|(report, at_ms)| {
@@ -134,12 +133,12 @@ impl Reports {
             .collect()
     }
 
-    /// Since when it has been that host's turn.
+    /// When the rollout reached the host that it is updating.
     pub fn turn_since_ms(&self) -> Option<u64> {
         self.turn.map(|(_, since)| since)
     }
 
-    /// Since when this agent leads.
+    /// When this agent became the leader.
     pub fn leading_since_ms(&self) -> Option<u64> {
         self.leading.map(|(_, since_ms)| since_ms)
     }
@@ -149,7 +148,7 @@ impl Reports {
         self.fence_majority.map(|(_, since)| since)
     }
 
-    /// Hosts whose API server fails its own readiness probe, as they told lately.
+    /// The hosts that recently reported that their API server fails its readiness probe.
     pub fn unready(&self, now_ms: u64) -> BTreeSet<u64> {
         self.by_host
             .iter()
@@ -176,23 +175,23 @@ impl Reports {
     }
 }
 
-/// The report without what is another in each.
-fn told(report: &HostReport) -> HostReport {
-    let mut told = report.clone();
-    told.shipped_until_ms = None;
-    (told.etcd_free_bytes, told.etcd_data_bytes) = (None, None);
-    if let Some(etcd) = &mut told.etcd {
+/// The report without the fields that change every time.
+fn without_measurements(report: &HostReport) -> HostReport {
+    let mut stable = report.clone();
+    stable.shipped_until_ms = None;
+    (stable.etcd_free_bytes, stable.etcd_data_bytes) = (None, None);
+    if let Some(etcd) = &mut stable.etcd {
         (etcd.index, etcd.db_bytes, etcd.used_bytes, etcd.free_bytes) = (0, 0, 0, 0);
         etcd.fsync_p99_us = None;
     }
-    for component in &mut told.components {
+    for component in &mut stable.components {
         component.ran_ms = 0;
     }
-    if let Some(vip) = &mut told.vip {
+    if let Some(vip) = &mut stable.vip {
         vip.measured = VipMeasured::default();
         vip.reason.clear();
     }
-    told
+    stable
 }
 
 #[cfg(test)]
@@ -217,7 +216,7 @@ mod tests {
         reports.lead(Some(3), 15);
         assert_eq!(reports.aged(20)[&2].1, 8);
         assert_eq!(reports.leading_since_ms(), Some(10));
-        // Leadership was lost and won again before anybody looked.
+        // Leadership was lost and regained between two calls.
         reports.fenced(true, (3, 1), 25);
         reports.lead(Some(5), 28);
         assert!(reports.aged(30).is_empty());
@@ -228,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_unready_as_long_as_it_says_so_itself() {
+    fn host_is_unready_only_while_it_reports_so() {
         let mut reports = Reports::default();
         let unready = |host_id| HostReport {
             unready: true,
@@ -238,7 +237,7 @@ mod tests {
         reports.insert(unready(2), 1_000);
         reports.insert(report(3), 1_000);
         assert_eq!(reports.unready(1_000), BTreeSet::from([1, 2]));
-        // The first has fallen silent, which says nothing of its API server.
+        // Host 1's report is stale, so the state of its API server is unknown.
         assert_eq!(reports.unready(REPORT_FRESH_MS + 1), BTreeSet::from([2]));
         reports.insert(report(2), 2_000);
         assert_eq!(reports.unready(2_000), BTreeSet::from([1]));
@@ -263,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_turn_counts_from_when_it_was_first_seen_to_be_that_hosts() {
+    fn rollout_timer_starts_when_the_host_is_first_seen() {
         let mut reports = Reports::default();
         reports.lead(Some(1), 0);
         reports.in_turn(None, 5);
@@ -287,7 +286,7 @@ mod tests {
         reports.fenced(false, (1, 1), 30);
         reports.fenced(true, (1, 1), 40);
         assert_eq!(reports.fence_majority_since_ms(), Some(40));
-        // The next epoch's majority, although "no majority" was never seen between.
+        // A new epoch restarts the timer, even though the majority was never seen to be lost.
         reports.fenced(true, (1, 2), 50);
         assert_eq!(reports.fence_majority_since_ms(), Some(50));
         reports.fenced(true, (2, 2), 60);

@@ -1,4 +1,4 @@
-//! The sealing keys that this host has. A rotation adds one, and the cluster state says which one is active.
+//! The sealing keys on this host. A rotation adds one, and the cluster state determines which is active.
 
 use arc_swap::ArcSwap;
 use khactl_model::state::ClusterState;
@@ -9,7 +9,6 @@ use tokio::sync::Mutex;
 use crate::error::AgentError;
 use crate::state::local_store::LocalStore;
 
-/// A part of the running member.
 #[derive(Debug)]
 pub struct SealingKeys {
     known: ArcSwap<SealingKey>,
@@ -24,7 +23,7 @@ impl SealingKeys {
         }
     }
 
-    /// All keys, with the one active that is active in that state.
+    /// All keys, with the active one chosen by `state`.
     pub(crate) fn of(&self, state: &ClusterState) -> SealingKey {
         self.known.load().activate(state.sealing_fingerprint())
     }
@@ -32,7 +31,7 @@ impl SealingKeys {
     /// Adds a key. It is on the disk before anything can use it.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub(crate) async fn add(&self, store: &LocalStore, key: &[u8; 32]) -> Result<(), AgentError> {
         let _one = self.adding.lock().await;
         let all = self.known.load().with(key);

@@ -1,38 +1,38 @@
-//! Whose API server fails its own readiness probe: each host tells the leader, and the leader tells everybody with its
-//! answers, so that an operator's probe counts for every balancer. A host that goes down says the same.
+//! The hosts whose API server fails its readiness probe, or that are shutting down. Each host reports this to the leader, which
+//! distributes the set in its responses, so that an operator-defined probe affects every balancer.
 //!
-//! It only takes a host out of turn: balancers have checks of their own beside, and it ends no connection. It is
-//! forgotten where nobody repeats it, so that a khad that is dead or cut off takes nobody out of service; and not
-//! before, since a leader that has just begun has not heard everybody yet.
+//! An entry only stops new connections: it closes none, and the balancers keep their own health checks. Entries expire unless
+//! refreshed, so that a dead or partitioned khad keeps no host out of service. They are never removed earlier, because a new leader
+//! does not have all reports yet.
 
 use khactl_plan::REPORT_FRESH_MS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Which hosts, and at which boot time this was heard last.
+/// Maps each host ID to the boot time of its last refresh.
 #[derive(Debug, Default)]
 pub struct Unready(Mutex<BTreeMap<u64, u64>>);
 
 impl Unready {
-    /// The leader has told, at that boot time or later; true if a host is new among them.
+    /// Records the leader's set, which is current as of boot time `now_ms` or later. Returns whether it adds a host.
     pub fn learn(&self, hosts: BTreeSet<u64>, now_ms: u64) -> bool {
-        let mut told = self.told();
-        told.retain(|_, at_ms| is_fresh(*at_ms, now_ms));
-        let news = hosts.iter().any(|id| !told.contains_key(id));
-        told.extend(hosts.into_iter().map(|id| (id, now_ms)));
-        news
+        let mut entries = self.entries();
+        entries.retain(|_, at_ms| is_fresh(*at_ms, now_ms));
+        let added = hosts.iter().any(|id| !entries.contains_key(id));
+        entries.extend(hosts.into_iter().map(|id| (id, now_ms)));
+        added
     }
 
-    /// Ids of those of whom it was said lately.
+    /// The IDs of the hosts whose entry has not expired.
     pub fn hosts(&self, now_ms: u64) -> BTreeSet<u64> {
-        self.told()
+        self.entries()
             .iter()
             .filter(|(_, at_ms)| is_fresh(**at_ms, now_ms))
             .map(|(id, _)| *id)
             .collect()
     }
 
-    fn told(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
+    fn entries(&self) -> MutexGuard<'_, BTreeMap<u64, u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -46,13 +46,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_unready_until_nobody_has_said_so_for_a_while() {
+    fn host_stays_unready_until_its_entry_expires() {
         let unready = Unready::default();
         let two = || BTreeSet::from([2]);
         assert!(!unready.learn(BTreeSet::new(), 1_000));
         assert!(unready.learn(two(), 2_000));
         assert!(!unready.learn(two(), 3_000));
-        // Another leader, which has not heard of it yet.
+        // A new leader has no report from that host yet.
         assert!(!unready.learn(BTreeSet::new(), 3_500));
         assert_eq!(unready.hosts(3_500), two());
         assert!(!unready.learn(two(), 4_000));

@@ -1,4 +1,4 @@
-//! What the loops last saw, published for whoever reports it or waits on it.
+//! The latest observations of the reconcile loops, published for reporting and for tasks that wait on them.
 
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{Defragmented, EtcdHealth};
@@ -8,14 +8,14 @@ use khactl_plan::HostPlan;
 use khactl_plan::agreement::Comparison;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What the host loop last saw and planned.
+/// The host loop's latest observation and plan.
 #[derive(Debug, Clone, Default)]
 pub struct HostView {
     /// The plan, with each component's status.
     pub plan: HostPlan,
     /// The report as it goes to the leader.
     pub report: Option<HostReport>,
-    /// What went wrong in carrying effects out.
+    /// The effects that failed.
     pub failures: Vec<Problem>,
 }
 
@@ -30,7 +30,7 @@ impl HostView {
     }
 }
 
-/// What the cluster loop of a leader last saw.
+/// The leader loop's latest observation.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaderView {
     /// etcd's members as they were last listed.
@@ -39,42 +39,42 @@ pub struct LeaderView {
     pub waiting: String,
     /// What each running operation waits for, by its id.
     pub operations: BTreeMap<u64, String>,
-    /// What the plan, or carrying it out, found wrong.
+    /// Problems from planning or from executing effects.
     pub problems: Vec<Problem>,
 }
 
-/// What khavip's loop last saw.
+/// The VIP loop's latest observation.
 #[derive(Debug, Clone, Default)]
 pub struct VipView {
     /// khavip's own status; `None`: it does not answer.
     pub fact: Option<VipFact>,
-    /// The authorities that backends are judged by, where the spec names a file of them.
+    /// The CAs for verifying backends, if the spec names a CA file.
     pub health_ca: Option<HealthCaFact>,
-    /// The revision of the keys that khavip works with; 0 while it has not taken its feed.
+    /// The key revision that khavip uses; 0 until it has accepted the current configuration.
     pub keys_revision: u64,
-    /// What went wrong in carrying effects out.
+    /// The effects that failed.
     pub failures: Vec<Problem>,
 }
 
-/// What etcd's loop last saw.
+/// The etcd loop's latest observation.
 #[derive(Debug, Clone, Default)]
 pub struct EtcdView {
     /// The member's status; `None`: it does not answer.
     pub health: Option<EtcdHealth>,
     /// The process that has not answered reads from its own database for ten minutes.
     pub stalled: Option<u32>,
-    /// How this host's last turn in a defragmentation ended.
+    /// The result of this host's last defragmentation.
     pub defragmented: Option<Defragmented>,
     /// The last comparison of all members' hashes, while it is needed or shows a difference.
     pub comparison: Option<Comparison>,
 }
 
-/// What is known of the agent's own certificate.
+/// The state of the agent's own certificate.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AgentCertificate {
-    /// When it ends, in seconds since the Unix epoch.
+    /// The expiry, in seconds since the Unix epoch.
     pub not_after_s: Option<i64>,
-    /// Why it was not renewed, although it should be.
+    /// Why a due renewal has failed.
     pub problem: Option<Problem>,
     /// The revision of the keys that the certificate, the trusted CAs and the sealing keys follow.
     pub keys_revision: u64,
@@ -85,12 +85,9 @@ pub struct AgentCertificate {
 pub struct RaftView {
     /// The leader's id.
     pub leader: Option<u64>,
-    /// The term.
     pub term: u64,
-    /// Ids with a vote.
     pub voters: BTreeSet<u64>,
-    /// Ids without one.
     pub learners: BTreeSet<u64>,
-    /// This host leads and a quorum has answered lately.
+    /// This host is the leader, and a quorum has acknowledged it recently.
     pub leading: bool,
 }

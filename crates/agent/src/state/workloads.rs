@@ -1,4 +1,4 @@
-//! What this agent remembers of the Kubernetes API: its client, and what its loops last saw there.
+//! The agent's Kubernetes API client, and the latest observations of the loops that use it.
 
 use khactl_kube::Api;
 use khactl_model::manifests::ObjectStatus;
@@ -6,10 +6,9 @@ use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 use tokio::sync::{Mutex, watch};
 
-/// A part of the running member.
 #[derive(Debug, Default)]
 pub struct Workloads {
-    /// With the time at which its certificate was signed, in seconds since the Unix epoch, and the revision of the keys.
+    /// The cached client, with its certificate's issue time (seconds since the Unix epoch) and the key revision.
     pub client: Mutex<Option<(i64, u64, Api)>>,
     /// Empty unless this host leads.
     pub leader: watch::Sender<WorkloadView>,
@@ -17,10 +16,10 @@ pub struct Workloads {
     pub host_problems: watch::Sender<Vec<Problem>>,
 }
 
-/// What the leader last saw.
+/// The leader's latest observations.
 #[derive(Debug, Default)]
 pub struct WorkloadView {
-    /// Each set's revision and objects, also of the sets that were deleted last.
+    /// Each set's revision and objects, including recently deleted sets.
     pub sets: BTreeMap<String, (u64, Vec<ObjectStatus>)>,
     /// By the loop that found them.
     pub problems: BTreeMap<&'static str, Vec<Problem>>,

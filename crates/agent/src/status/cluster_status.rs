@@ -145,8 +145,6 @@ pub(crate) async fn json_of_cluster(node: &Node) -> Result<String, AgentError> {
     }
 }
 
-/// The status as it is sent.
-///
 /// # Errors
 /// None in practice: the status has no foreign types.
 pub(crate) fn to_json(status: &ClusterStatus) -> Result<String, AgentError> {

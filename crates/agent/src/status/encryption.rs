@@ -11,7 +11,7 @@ use crate::state::node::Node;
 
 pub(crate) const DOING: &str = "check the encryption of Secrets";
 
-/// Calls `visit` with each Secret's `NAMESPACE/NAME` and the name of its key. etcd is read directly: the API does not tell.
+/// Calls `visit` with each Secret's `NAMESPACE/NAME` and key name. Reads etcd directly, because the API does not expose the key.
 ///
 /// # Errors
 /// The Secrets are not in khactl's etcd, or it does not answer.
@@ -22,11 +22,11 @@ pub(crate) async fn scan(
     let state = node.state();
     let spec = state.readable_spec().filter(|_| state.runs_etcd());
     let prefix = spec.and_then(|spec| storage_prefix(&spec)).ok_or_else(|| {
-        let wrong = "the API servers keep their data in an etcd that khactl does not run";
+        let cause = "the API servers keep their data in an etcd that khactl does not run";
         AgentError::new(
             "KHA2715",
             DOING,
-            wrong,
+            cause,
             "use an encryption configuration of your own; see docs/encryption.md",
         )
     })?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::state::node::Node;
 
-const ASK_TIMEOUT: Duration = Duration::from_millis(1_500);
+const PEER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 fn select(mut events: Vec<Event>, request: &v1::EventsRequest) -> Vec<Event> {
     events.retain(|event| event.is_audit() == request.audit && event.at_ms >= request.since_ms);
@@ -26,7 +26,7 @@ pub(crate) fn local(node: &Node, request: &v1::EventsRequest) -> History {
     }
 }
 
-/// The whole history, as far as hosts answer. It needs no quorum.
+/// The merged history of all hosts that respond. It needs no quorum.
 pub(crate) async fn of_cluster(node: &Node, request: &v1::EventsRequest) -> History {
     let state = node.state();
     let others = state
@@ -35,7 +35,7 @@ pub(crate) async fn of_cluster(node: &Node, request: &v1::EventsRequest) -> Hist
         .filter(|host| host.id != node.member.host_id);
     let answers = others.map(|host| async move {
         let answer = tokio::time::timeout(
-            ASK_TIMEOUT,
+            PEER_TIMEOUT,
             node.peer(host.agent_address()).events(*request),
         )
         .await;
@@ -62,7 +62,6 @@ pub(crate) async fn of_cluster(node: &Node, request: &v1::EventsRequest) -> Hist
     }
 }
 
-/// As it is sent.
 pub(crate) fn to_json(history: &History) -> String {
     serde_json::to_string(history).expect("it has only text keys")
 }

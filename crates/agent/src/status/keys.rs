@@ -5,7 +5,7 @@ use khactl_model::status::KeyStatus;
 use khactl_pki::LeafFacts;
 use khactl_plan::sha256_hex;
 
-/// So many digits of a digest tell keys apart.
+/// The length of the digest prefix that identifies a key.
 const DIGITS: usize = 16;
 
 pub(super) fn list(state: &ClusterState) -> Vec<KeyStatus> {

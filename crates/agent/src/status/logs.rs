@@ -15,9 +15,9 @@ use crate::error::{AgentError, chain};
 pub(crate) type LogStream = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;
 
 const DOING: &str = "read a component's log";
-/// What a call gets where it does not say how much.
+/// The number of lines if the request sets no limit.
 const LINES_DEFAULT: usize = 100;
-/// One message holds so many bytes at the most.
+/// The maximum size of one message.
 const CHUNK_BYTES: usize = 256 * 1024;
 
 /// Reads a component's log on this host.
@@ -41,7 +41,7 @@ pub(crate) async fn read(
     };
     let since = match request.since_ms {
         0 => None,
-        // Older than the clock's beginning is however old.
+        // An age beyond the clock's range means no limit.
         since_ms => khactl_sys::clock::wall().checked_sub(Duration::from_millis(since_ms)),
     };
     let lines = match (request.lines, since) {
@@ -49,7 +49,7 @@ pub(crate) async fn read(
         (0, Some(_)) => logs::LINES_MAX,
         (lines, _) => usize::try_from(lines).unwrap_or(logs::LINES_MAX),
     };
-    // Followed from before the tail is read: a line may come twice, none is lost.
+    // Start following before reading the tail, so that a line may be duplicated but is never lost.
     let follow = if request.follow {
         Some(logs::follow(&config.log_dir, component.as_str()).map_err(|e| unreadable(&e))?)
     } else {

@@ -14,17 +14,15 @@ use std::collections::BTreeMap;
 
 use crate::state::views::RaftView;
 
-/// A host that has not reported for so long is silent. Reports come about once a second.
+/// A host that has not reported for this long is silent. Reports arrive about once a second.
 pub(crate) const SILENT_MS: u64 = 4_000;
 
-/// Everything the overview is made of.
+/// The inputs to `overview`.
 #[derive(Debug)]
 pub(crate) struct View<'a> {
-    /// The replicated state.
     pub state: &'a ClusterState,
-    /// Raft.
     pub raft: &'a RaftView,
-    /// Reports with their age in milliseconds; only this host's own where it does not lead.
+    /// Reports with their age in milliseconds. A follower has only its own.
     pub reports: &'a BTreeMap<u64, (HostReport, u64)>,
     /// The followers whose replication is stuck, with the number of entries that each lacks.
     pub stuck: &'a BTreeMap<u64, u64>,
@@ -32,17 +30,16 @@ pub(crate) struct View<'a> {
     pub vip: (Vec<String>, u16),
     /// The lease time in the spec.
     pub lease_ms: u32,
-    /// Which host this is.
+    /// This host's name.
     pub seen_by: &'a str,
     /// What the leader's next change of membership waits for; empty if none is due.
     pub waiting: String,
     /// What each running operation waits for, by its id.
     pub operations: &'a BTreeMap<u64, String>,
-    /// What the leader's plan found wrong.
+    /// Problems from the leader's plan.
     pub problems: Vec<Problem>,
 }
 
-/// The status.
 pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
     let state = view.state;
     let cluster = state.cluster.as_ref();
@@ -115,7 +112,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
     if view.raft.leader.is_none() {
         problems.push(no_leader());
     }
-    if is_held_by_nobody(view) {
+    if has_no_holder(view) {
         problems.push(Problem {
             code: "KHA3023".into(),
             host: String::new(),
@@ -140,7 +137,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
             epoch: state.lease.epoch,
             fencing: vip::fencing(view),
             lease_ms: view.lease_ms,
-            bears: vip::bears(view),
+            bears: vip::supported_profile(view),
         },
         hosts,
         components,
@@ -222,7 +219,7 @@ fn replication_stuck(host: &Host, behind: u64) -> Problem {
     }
 }
 
-/// The host that says of itself that it holds; else the one most others believe in.
+/// The host that reports holding the VIP, or else the first holder that another host reports.
 fn holder(view: &View<'_>) -> Option<u64> {
     let fresh = || {
         view.reports
@@ -236,8 +233,8 @@ fn holder(view: &View<'_>) -> Option<u64> {
         .or_else(|| fresh().find_map(|(_, vip)| vip.holder))
 }
 
-/// Only the leader hears all hosts, and a khavip that does not answer says nothing.
-fn is_held_by_nobody(view: &View<'_>) -> bool {
+/// True only on the leader, which has all reports, and only if at least one khavip responds.
+fn has_no_holder(view: &View<'_>) -> bool {
     let mut fresh = view.reports.values().filter(|(_, age)| *age < SILENT_MS);
     view.raft.leading && holder(view).is_none() && fresh.any(|(report, _)| report.vip.is_some())
 }
@@ -382,7 +379,7 @@ mod tests {
         }
     }
 
-    fn seen(report: HostReport, age_ms: u64, leading: bool) -> ClusterStatus {
+    fn status_of(report: HostReport, age_ms: u64, leading: bool) -> ClusterStatus {
         let state = state();
         let raft = RaftView {
             leader: leading.then_some(1),
@@ -406,8 +403,8 @@ mod tests {
     }
 
     #[test]
-    fn a_host_whose_components_serve_is_ready_and_the_holder_is_who_says_so() {
-        let status = seen(report(ComponentState::Ready, true), 100, true);
+    fn healthy_host_is_ready_and_shown_as_holder() {
+        let status = status_of(report(ComponentState::Ready, true), 100, true);
         assert_eq!(status.hosts[0].state, "ready");
         assert_eq!(status.vip.holder.as_deref(), Some("cp1"));
         assert_eq!(status.leader.as_deref(), Some("cp1"));
@@ -417,12 +414,12 @@ mod tests {
 
     #[test]
     fn a_host_with_a_component_that_does_not_serve_is_degraded() {
-        let status = seen(report(ComponentState::BackOff, true), 100, true);
+        let status = status_of(report(ComponentState::BackOff, true), 100, true);
         assert_eq!(status.hosts[0].state, "degraded");
     }
 
-    /// The status of a host whose khavip says something else.
-    fn seen_with(vip: VipFact) -> ClusterStatus {
+    /// The status of a cluster whose only khavip reports `vip`.
+    fn status_with(vip: VipFact) -> ClusterStatus {
         let report = HostReport {
             vip: Some(VipFact {
                 holder: Some(1),
@@ -430,11 +427,11 @@ mod tests {
             }),
             ..report(ComponentState::Ready, true)
         };
-        seen(report, 100, true)
+        status_of(report, 100, true)
     }
 
-    fn seen_with_gate(kind: &str) -> ClusterStatus {
-        seen_with(VipFact {
+    fn status_with_gate(kind: &str) -> ClusterStatus {
+        status_with(VipFact {
             gate: GateFact {
                 kind: kind.into(),
                 reason: "khavip may not load BPF programs".into(),
@@ -444,8 +441,8 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_a_gate_is_weakly_fenced_and_it_is_said_why() {
-        let status = seen_with_gate("none");
+    fn missing_gate_is_reported_as_weak_fencing() {
+        let status = status_with_gate("none");
         assert_eq!(status.vip.fencing, "weak on cp1: no gate");
         let [problem] = &status.problems[..] else {
             panic!("{:?}", status.problems);
@@ -457,8 +454,8 @@ mod tests {
     }
 
     #[test]
-    fn a_host_with_a_gate_of_nftables_is_weakly_fenced_too_and_it_is_said_why() {
-        let status = seen_with_gate("nft");
+    fn nftables_gate_is_reported_as_weak_fencing() {
+        let status = status_with_gate("nft");
         assert_eq!(status.vip.fencing, "weak on cp1: nftables' timeout");
         let [problem] = &status.problems[..] else {
             panic!("{:?}", status.problems);
@@ -466,14 +463,14 @@ mod tests {
         assert_eq!(problem.code, "KHA3004");
         assert!(problem.text.starts_with("fencing is weak: nftables"));
         assert!(problem.text.ends_with("may not load BPF programs"));
-        let best = seen_with_gate("bpf");
+        let best = status_with_gate("bpf");
         assert_eq!(best.vip.fencing, "kernel gate");
         assert_eq!(best.problems, []);
     }
 
     #[test]
-    fn a_lease_that_is_too_short_for_a_host_is_told_with_the_profile_that_it_bears() {
-        let status = seen_with(VipFact {
+    fn too_short_lease_is_reported_with_the_supported_profile() {
+        let status = status_with(VipFact {
             measured: VipMeasured {
                 lateness_us_max: 100_000,
                 ..VipMeasured::default()
@@ -489,8 +486,8 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_that_a_host_did_not_believe_are_counted_in_its_status() {
-        let status = seen_with(VipFact {
+    fn rejected_datagrams_are_counted_in_the_host_status() {
+        let status = status_with(VipFact {
             measured: VipMeasured {
                 refused: 12,
                 replayed: 3,
@@ -504,10 +501,10 @@ mod tests {
 
     #[test]
     fn a_host_that_does_not_report_is_silent_to_the_leader_and_unknown_to_others() {
-        let status = seen(report(ComponentState::Ready, true), SILENT_MS, true);
+        let status = status_of(report(ComponentState::Ready, true), SILENT_MS, true);
         assert_eq!(status.hosts[0].state, "silent");
         assert_eq!(status.problems[0].code, "KHA3001");
-        let status = seen(report(ComponentState::Ready, true), SILENT_MS, false);
+        let status = status_of(report(ComponentState::Ready, true), SILENT_MS, false);
         assert_eq!(status.hosts[0].state, "unknown");
         assert_eq!(status.problems[0].code, "KHA3003");
     }

@@ -17,10 +17,10 @@ use crate::state::node::Node;
 const LINES: usize = 2_000;
 /// Six logs from each of nine hosts and five other files stay below 20 MiB.
 const FILE_BYTES_MAX: usize = 340 * 1024;
-/// So many of the newest events and operations fit into a file.
+/// How many of the newest events and operations fit into a file.
 const EVENTS: u32 = 250;
 const OPERATIONS: usize = 20;
-const ASK_TIMEOUT: Duration = Duration::from_secs(20);
+const PEER_TIMEOUT: Duration = Duration::from_secs(20);
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn add(bundle: &mut v1::SupportFilesResponse, path: String, text: &str) {
@@ -114,7 +114,7 @@ pub(crate) async fn of_cluster(agent: &Agent) -> v1::SupportFilesResponse {
         async move {
             (
                 host,
-                tokio::time::timeout(ASK_TIMEOUT, peer.support_files(v1::SupportFilesRequest {}))
+                tokio::time::timeout(PEER_TIMEOUT, peer.support_files(v1::SupportFilesRequest {}))
                     .await,
             )
         }

@@ -1,4 +1,4 @@
-//! What became of the manifests, and what `status` says about workloads.
+//! The state of the manifest sets, and the workload part of `status`.
 
 use khactl_kube::health;
 use khactl_model::manifests::{ManifestSet, ObjectState, ObjectStatus, RESERVED_PREFIX, SetStatus};
@@ -37,7 +37,7 @@ pub(crate) async fn list(node: &Node, name: &str) -> Result<v1::ListManifestsRes
     }
 }
 
-/// The same from this host's memory.
+/// Like `list`, from this host's own view.
 ///
 /// # Errors
 /// As [`list`].
@@ -67,11 +67,11 @@ pub(crate) async fn list_here(
 
 /// The error for a name that no set has.
 pub(crate) fn no_such_set(doing: &str, name: &str) -> AgentError {
-    let wrong = format!("there is no manifest set {name}");
+    let cause = format!("there is no manifest set {name}");
     AgentError::new(
         "KHA2405",
         doing,
-        wrong,
+        cause,
         "`khactl manifests list` shows the sets",
     )
 }
@@ -147,7 +147,7 @@ pub(super) fn complete(status: &mut ClusterStatus, node: &Node, spec: &ClusterSp
     status
         .advisories
         .extend(health::node_restriction_dropped(spec));
-    // Below level 1 the field cannot be set, and another advisory says so.
+    // Below level 1 the field cannot be set, which another advisory covers.
     status
         .advisories
         .extend(health::no_addons(spec).filter(|_| state.feature_level > 0));

@@ -1,4 +1,4 @@
-//! The way to khavip: tells it what to work with and asks how it is.
+//! The client that pushes configuration to khavip and queries its status.
 
 use hyper_util::rt::TokioIo;
 use khactl_host::ports::{self, Protocol};
@@ -19,40 +19,39 @@ use zeroize::Zeroizing;
 
 use crate::time;
 
-/// khavip answers from memory; one that takes longer is as good as away.
+/// khavip responds from memory, so a slower one counts as unavailable.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// khavip waits 3 s at the most until the VIP is gone.
+/// khavip waits up to 3 s for the VIP to be released.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A client of khavip's Unix socket.
 #[derive(Debug)]
 pub(crate) struct VipClient {
     channel: Channel,
-    /// Digest that khavip gives for the last feed, and the plan's digest of the same.
-    fed: Option<(Vec<u8>, String)>,
+    /// The digests of the last pushed configuration: as khavip reports it, and as the plan computes it.
+    pushed: Option<(Vec<u8>, String)>,
 }
 
-/// What authenticates the lease's datagrams.
+/// The keys that authenticate lease datagrams.
 pub(crate) struct LeaseKeys {
     pub active: Zeroizing<Vec<u8>>,
     /// Accepted too during a rotation; otherwise empty.
     pub second: Zeroizing<Vec<u8>>,
 }
 
-/// Why khavip was not fed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum FeedError {
-    /// A field of the feed does not convert.
+pub(crate) enum VipClientError {
+    /// A configuration field cannot be converted.
     #[error("configuring khavip: the {0} is not valid")]
     Field(&'static str),
-    /// khavip did not take it.
+    /// The call to khavip failed.
     #[error("configuring khavip through its socket: {}", .0.message())]
     Call(#[source] Box<tonic::Status>),
 }
 
 impl VipClient {
-    /// For the khavip of that socket; connects when it is first used, and again when needed.
+    /// Connects on first use, and reconnects when necessary.
     pub(crate) fn new(socket: &Path) -> Self {
         let path: PathBuf = socket.to_owned();
         let connector = tower::service_fn(move |_: Uri| {
@@ -63,7 +62,10 @@ impl VipClient {
         let channel = Endpoint::from_static("http://khavip")
             .connect_timeout(TIMEOUT)
             .connect_with_connector_lazy(connector);
-        Self { channel, fed: None }
+        Self {
+            channel,
+            pushed: None,
+        }
     }
 
     /// The service for the VIP's clients.
@@ -71,27 +73,27 @@ impl VipClient {
         v1::vip_clients_client::VipClientsClient::new(self.channel.clone())
     }
 
-    /// Its own words; `None`: it does not answer.
-    pub(crate) async fn ask(&self) -> Option<v1::VipStatusResponse> {
+    /// The unconverted status. `None` if khavip does not respond.
+    pub(crate) async fn raw_status(&self) -> Option<v1::VipStatusResponse> {
         let mut client = Client::new(self.channel.clone());
-        let asked = client.status(time::within(TIMEOUT, v1::VipStatusRequest {}));
-        // The request's own time is over when an answer begins, and khavip may stand still in the middle of one.
-        let answer = tokio::time::timeout(TIMEOUT, asked).await.ok()?;
+        let call = client.status(time::within(TIMEOUT, v1::VipStatusRequest {}));
+        // The request's deadline applies only until the response starts, and khavip could stall in the middle of it.
+        let answer = tokio::time::timeout(TIMEOUT, call).await.ok()?;
         Some(answer.ok()?.into_inner())
     }
 
-    /// Its status; `None`: it does not answer.
+    /// `None` if khavip does not respond.
     pub(crate) async fn status(&mut self) -> Option<VipFact> {
-        let status = self.ask().await?;
+        let status = self.raw_status().await?;
         let mut problems = Vec::with_capacity(status.problems.len());
         for problem in status.problems {
             problems.push(VipProblem {
                 code: problem.code,
-                text: with_stranger(problem.text).await,
+                text: with_port_holder(problem.text).await,
             });
         }
         let lease = status.lease.unwrap_or_default();
-        let fed = match &self.fed {
+        let fed = match &self.pushed {
             Some((theirs, ours))
                 if !theirs.is_empty() && *theirs == status.feed_digest.to_vec() =>
             {
@@ -152,9 +154,9 @@ impl VipClient {
         })
     }
 
-    /// What its balancer does now; `None`: it does not answer.
+    /// The balancer's current state. `None` if khavip does not respond.
     pub(crate) async fn balancer(&self) -> Option<v1::BackendsResponse> {
-        let status = self.ask().await?;
+        let status = self.raw_status().await?;
         Some(v1::BackendsResponse {
             backends: status.backends,
             connections: status.connections,
@@ -164,12 +166,12 @@ impl VipClient {
         })
     }
 
-    /// Asks it to give the VIP up in favour of that host; `None`: whoever comes first. True if it held it; returns
-    /// once it does not.
+    /// Has khavip release the VIP to `successor`, or to any host if that is `None`. Waits for the release, and returns whether khavip
+    /// held the VIP.
     ///
     /// # Errors
-    /// It does not answer.
-    pub(crate) async fn hand_over(&self, successor: Option<u64>) -> Result<bool, FeedError> {
+    /// khavip does not respond.
+    pub(crate) async fn hand_over(&self, successor: Option<u64>) -> Result<bool, VipClientError> {
         let request = v1::VipHandOverRequest {
             successor_id: successor.unwrap_or(0),
             ..Default::default()
@@ -178,33 +180,33 @@ impl VipClient {
             .hand_over(time::within(HAND_OVER_TIMEOUT, request))
             .await
             .map(|response| response.into_inner().held)
-            .map_err(|status| FeedError::Call(Box::new(status)))
+            .map_err(|status| VipClientError::Call(Box::new(status)))
     }
 
-    /// Tells it the whole desired state. The lease's key stays out of plans and comes here.
+    /// Pushes the complete desired state. The lease keys are added here, to keep them out of plans.
     ///
     /// # Errors
-    /// A field does not convert, or khavip does not take it.
-    pub(crate) async fn feed(
+    /// A field cannot be converted, or khavip does not accept the configuration.
+    pub(crate) async fn push_config(
         &mut self,
-        feed: &VipFeed,
+        config: &VipFeed,
         keys: &LeaseKeys,
         identity_pem: &str,
-    ) -> Result<(), FeedError> {
-        let mut request = request(feed, keys, identity_pem)?;
+    ) -> Result<(), VipClientError> {
+        let mut request = request(config, keys, identity_pem)?;
         let encoded = request.encode_to_vec();
         let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &encoded);
         request.digest = digest.as_ref().to_vec().into();
         Client::new(self.channel.clone())
             .feed(time::within(TIMEOUT, request))
             .await
-            .map_err(|status| FeedError::Call(Box::new(status)))?;
-        self.fed = Some((digest.as_ref().to_vec(), feed_digest(feed)));
+            .map_err(|status| VipClientError::Call(Box::new(status)))?;
+        self.pushed = Some((digest.as_ref().to_vec(), feed_digest(config)));
         Ok(())
     }
 }
 
-/// What khavip has confirmed to kill; what it does not know by a component's name is nobody's to rely on.
+/// The processes for which khavip has armed the fence. Entries with an unknown component name are ignored.
 fn armed(fence: v1::VipFence) -> Vec<FencedComponent> {
     let processes = fence.processes.into_iter();
     processes
@@ -221,37 +223,38 @@ fn armed(fence: v1::VipFence) -> Vec<FencedComponent> {
         .collect()
 }
 
-/// What khavip says, with the name of who has the port that it wants: its own process is not to look through others'.
-async fn with_stranger(said: String) -> String {
-    let Some(address) = taken_address(&said) else {
-        return said;
+/// Adds the process that holds a conflicting port to khavip's message, because khavip must not inspect other processes.
+async fn with_port_holder(message: String) -> String {
+    let Some(address) = taken_address(&message) else {
+        return message;
     };
     match ports::holder(Protocol::Tcp, address).await {
-        Ok(Some(holder)) => format!("{said}: it is in use by {holder}"),
-        _ => said,
+        Ok(Some(holder)) => format!("{message}: it is in use by {holder}"),
+        _ => message,
     }
 }
 
-/// The feed as khavip reads it.
+/// Converts the configuration to khavip's wire format.
 ///
 /// # Errors
-/// A field does not convert.
+/// A field cannot be converted.
 pub(crate) fn request(
-    feed: &VipFeed,
+    config: &VipFeed,
     keys: &LeaseKeys,
     identity_pem: &str,
-) -> Result<v1::VipFeedRequest, FeedError> {
-    let cluster_id = hex::decode(&feed.cluster_id).map_err(|_| FeedError::Field("cluster id"))?;
+) -> Result<v1::VipFeedRequest, VipClientError> {
+    let cluster_id =
+        hex::decode(&config.cluster_id).map_err(|_| VipClientError::Field("cluster id"))?;
     Ok(v1::VipFeedRequest {
         digest: prost::bytes::Bytes::new(),
         cluster_id: cluster_id.into(),
-        host_id: feed.host_id,
-        bind: std::net::SocketAddr::new(feed.address, khactl_model::AGENT_PORT).to_string(),
+        host_id: config.host_id,
+        bind: std::net::SocketAddr::new(config.address, khactl_model::AGENT_PORT).to_string(),
         lease_key: keys.active.to_vec().into(),
         second_lease_key: keys.second.to_vec().into(),
-        epoch: feed.epoch,
-        confirmed: feed.confirmed,
-        members: feed
+        epoch: config.epoch,
+        confirmed: config.confirmed,
+        members: config
             .members
             .iter()
             .map(|member| v1::VipMember {
@@ -262,29 +265,29 @@ pub(crate) fn request(
                 proposer: member.proposer,
             })
             .collect(),
-        lease_ms: feed.lease_ms,
-        addresses: feed
+        lease_ms: config.lease_ms,
+        addresses: config
             .vips
             .iter()
             .map(|cidr| v1::VipAddress {
                 cidr: cidr.clone(),
-                interface: feed.interface.clone(),
+                interface: config.interface.clone(),
             })
             .collect(),
         balancer: Some(v1::VipBalancer {
-            port: feed.port.into(),
-            method: feed.method.clone(),
+            port: config.port.into(),
+            method: config.method.clone(),
             health: Some(v1::VipHealth {
-                scheme: feed.health.scheme.clone(),
-                path: feed.health.path.clone(),
-                ca_pem: feed.health.ca_pem.clone().into_bytes().into(),
-                period_ms: feed.health.period_ms,
-                timeout_ms: feed.health.timeout_ms,
-                rise: feed.health.rise,
-                fall: feed.health.fall,
+                scheme: config.health.scheme.clone(),
+                path: config.health.path.clone(),
+                ca_pem: config.health.ca_pem.clone().into_bytes().into(),
+                period_ms: config.health.period_ms,
+                timeout_ms: config.health.timeout_ms,
+                rise: config.health.rise,
+                fall: config.health.fall,
                 identity_pem: identity_pem.as_bytes().to_vec().into(),
             }),
-            backends: feed
+            backends: config
                 .backends
                 .iter()
                 .map(|backend| v1::VipBackend {
@@ -294,15 +297,15 @@ pub(crate) fn request(
                     draining: backend.draining,
                 })
                 .collect(),
-            proxy_protocol: feed.proxy_protocol,
-            no_replay: !feed.replay_handshake,
+            proxy_protocol: config.proxy_protocol,
+            no_replay: !config.replay_handshake,
             limits: Some(v1::VipLimits {
-                connections: feed.limits.connections,
-                half_open: feed.limits.half_open,
-                half_open_ms: feed.limits.half_open_ms,
+                connections: config.limits.connections,
+                half_open: config.limits.half_open,
+                half_open_ms: config.limits.half_open_ms,
             }),
         }),
-        fenced: feed
+        fenced: config
             .fenced
             .iter()
             .map(|process| v1::VipFenced {
@@ -320,15 +323,23 @@ mod tests {
     use std::net::TcpListener;
 
     #[tokio::test]
-    async fn who_has_the_balancers_port_is_named() {
-        let stranger = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = stranger.local_addr().unwrap();
-        let said = format!("listening on {address} failed: Address already in use (os error 98)");
-        let told = with_stranger(said.clone()).await;
+    async fn holder_of_the_balancer_port_is_named() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let message =
+            format!("listening on {address} failed: Address already in use (os error 98)");
+        let extended = with_port_holder(message.clone()).await;
         let own = format!("(pid {}) at {address}", std::process::id());
-        assert!(told.starts_with(&said) && told.ends_with(&own), "{told}");
-        drop(stranger);
-        assert_eq!(with_stranger(said.clone()).await, said, "it is free by now");
-        assert_eq!(with_stranger("no route".to_owned()).await, "no route");
+        assert!(
+            extended.starts_with(&message) && extended.ends_with(&own),
+            "{extended}"
+        );
+        drop(listener);
+        assert_eq!(
+            with_port_holder(message.clone()).await,
+            message,
+            "it is free by now"
+        );
+        assert_eq!(with_port_holder("no route".to_owned()).await, "no route");
     }
 }

@@ -14,15 +14,15 @@ use crate::state::node::Node;
 use crate::time;
 
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
-const RECONNECT_EVERY: Duration = Duration::from_millis(500);
+const RECONNECT_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let (node, stopping) = (Arc::clone(node), agent.tasks.stopping());
     agent.tasks.spawn("share the VIP's clients", async move {
         let latest = watch::Sender::default();
-        // One sender for each place in the list of hosts, so that a lost host does not delay the others.
+        // One sender per index in the host list, so that a lost host does not delay the others.
         let senders =
-            (0..khactl_model::state::HOSTS_MAX).map(|place| send(&node, place, latest.subscribe()));
+            (0..khactl_model::state::HOSTS_MAX).map(|index| send(&node, index, latest.subscribe()));
         tokio::select! {
             () = follow(&node, &latest) => {}
             _ = join_all(senders) => {}
@@ -40,14 +40,14 @@ async fn follow(node: &Node, latest: &watch::Sender<v1::VipClientList>) {
                 latest.send_replace(list);
             }
         }
-        time::pause(RECONNECT_EVERY).await;
+        time::pause(RECONNECT_INTERVAL).await;
     }
 }
 
-async fn send(node: &Node, place: usize, mut latest: watch::Receiver<v1::VipClientList>) {
+async fn send(node: &Node, index: usize, mut latest: watch::Receiver<v1::VipClientList>) {
     while latest.changed().await.is_ok() {
         let state = node.state();
-        let host = state.hosts.values().nth(place);
+        let host = state.hosts.values().nth(index);
         if let Some(host) =
             host.filter(|host| host.id != node.member.host_id && host.role != Role::Witness)
         {

@@ -1,5 +1,5 @@
-//! Reads the file of `balancer.health.caFile` on this host. What was good once is kept while the file is not: an
-//! operator who replaces it must not take every backend out.
+//! Reads `balancer.health.caFile` on this host. The last valid content stays in use while the file is invalid, so that replacing it
+//! cannot take every backend out of service.
 
 use khactl_model::facts::HealthCaFact;
 use khactl_model::spec::ClusterSpec;
@@ -7,18 +7,18 @@ use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use std::io::Read;
 
-/// What khavip takes (some dozens of certificates).
+/// khavip's size limit, enough for a few dozen certificates.
 const BYTES_MAX: u64 = 256 * 1024;
 
-/// The file as it was last good.
+/// Caches the file's last valid content.
 #[derive(Debug, Default)]
 pub(crate) struct HealthCa {
     good: Option<(String, String)>,
 }
 
 impl HealthCa {
-    /// Looks at the file; `None`: the spec names none.
-    pub(crate) fn look(&mut self, spec: &ClusterSpec) -> Option<HealthCaFact> {
+    /// Rereads the file. `None` if the spec names none.
+    pub(crate) fn reload(&mut self, spec: &ClusterSpec) -> Option<HealthCaFact> {
         let path = &spec.balancer.health.ca_file;
         if path.is_empty() {
             self.good = None;
@@ -42,9 +42,9 @@ impl HealthCa {
 /// The certificates in a file.
 ///
 /// # Errors
-/// For people: it cannot be read, is too large, or holds no certificate.
+/// A user-facing message if the file is unreadable, too large, or has no certificate.
 pub(crate) fn read(path: &str) -> Result<String, String> {
-    // Opening something else, a pipe for example, could wait for ever.
+    // Opening anything else, such as a pipe, could block forever.
     if std::fs::metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(format!("{path} is not a file"));
     }
@@ -72,14 +72,14 @@ mod tests {
         controlPlane: {mode: external}\n";
 
     #[test]
-    fn a_file_that_turns_bad_is_told_and_what_was_good_stays_in_use() {
+    fn invalid_file_is_reported_and_the_last_valid_content_stays_in_use() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("ca.crt");
         let text = SPEC.replace("PATH", &path.to_string_lossy());
         let spec = ClusterSpec::parse(&text).unwrap_or_else(|problems| panic!("{problems}"));
         let mut file = HealthCa::default();
 
-        let absent = file.look(&spec).unwrap();
+        let absent = file.reload(&spec).unwrap();
         assert!(absent.pem.is_empty() && absent.wrong.contains("ca.crt"));
 
         let key = rcgen::KeyPair::generate().unwrap();
@@ -88,11 +88,11 @@ mod tests {
             .unwrap()
             .pem();
         std::fs::write(&path, &pem).unwrap();
-        let good = file.look(&spec).unwrap();
+        let good = file.reload(&spec).unwrap();
         assert_eq!((good.pem.as_str(), good.wrong.as_str()), (pem.as_str(), ""));
 
         std::fs::write(&path, "no certificate").unwrap();
-        let bad = file.look(&spec).unwrap();
+        let bad = file.reload(&spec).unwrap();
         assert_eq!(bad.pem, pem);
         assert!(bad.wrong.contains("no certificate"));
     }

@@ -1,8 +1,8 @@
-//! Gives up, for a khavip that is proven dead, what it held: the gate is closed, the address removed and the lease
-//! released, so that the others need not wait it out (docs/lease.md, K1 to K5). The one-shot `khavip release` does it.
+//! Cleans up after a khavip that is confirmed dead. The one-shot `khavip release` closes the gate, removes the address and releases the
+//! lease, so that the other hosts need not wait for it to expire (docs/lease.md, K1 to K5).
 //!
-//! Whoever waits for the end, and the one-shot that follows, have real-time priority: on a busy host either would wait for
-//! tens of milliseconds among all that wants the processor, and nobody has the VIP meanwhile.
+//! The thread that waits for the exit and the one-shot both have real-time priority. On a busy host either could otherwise wait tens of
+//! milliseconds for a CPU while no host holds the VIP.
 
 use khactl_sys::readable::readable;
 use khactl_sys::realtime::{Permit, fifo_thread_and_started};
@@ -23,89 +23,88 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// Below the lease threads of this host and of others on the same machine.
 const PRIORITY: i32 = 49;
 
-/// How a release ended.
 pub(crate) type Outcome = io::Result<()>;
 
-/// As it is encoded.
-type Feed = Arc<Zeroizing<Vec<u8>>>;
+/// khavip's configuration in protobuf encoding.
+type EncodedConfig = Arc<Zeroizing<Vec<u8>>>;
 
-/// With what a dead khavip is released, ready to be sent. Not `Debug`: it has the lease's key.
-pub(crate) struct LastWill {
+/// The prepared input for cleaning up after khavip. Not `Debug`, because it contains the lease key.
+pub(crate) struct ExitCleanup {
     khavip: PathBuf,
     run_dir: PathBuf,
-    /// Under the plan's digest of the same.
-    feed: Mutex<Option<(String, Feed)>>,
+    /// Keyed by the plan's digest of the configuration.
+    config: Mutex<Option<(String, EncodedConfig)>>,
 }
 
-impl LastWill {
-    /// Of the khavip that has its records in `run_dir`; `khavip` is the program that releases for it.
+impl ExitCleanup {
+    /// `run_dir` holds khavip's records, and `khavip` is the binary that performs the release.
     pub(crate) fn new(khavip: PathBuf, run_dir: PathBuf) -> Arc<Self> {
         Arc::new(Self {
             khavip,
             run_dir,
-            feed: Mutex::default(),
+            config: Mutex::default(),
         })
     }
 
-    /// Takes over what `encode` makes, if what is there is of another digest. It gives `None` where there is no key to
-    /// release with: then the lease of a dead khavip runs out.
+    /// Stores the result of `encode` if `digest` has changed. `encode` returns `None` if the lease key is unavailable; the lease of a
+    /// dead khavip then has to expire.
     pub(crate) fn prepare(
         &self,
         digest: &str,
         encode: impl FnOnce() -> Option<Zeroizing<Vec<u8>>>,
     ) {
-        if self.feed().is_some_and(|(known, _)| known == digest) {
+        if self.config().is_some_and(|(known, _)| known == digest) {
             return;
         }
-        // Not under the lock, for which whoever releases would wait.
+        // Encode outside the lock, so that a release is not delayed.
         if let Some(encoded) = encode() {
-            let feed = Some((digest.to_owned(), Arc::new(encoded)));
-            *self.feed.lock().unwrap_or_else(PoisonError::into_inner) = feed;
+            let config = Some((digest.to_owned(), Arc::new(encoded)));
+            *self.config.lock().unwrap_or_else(PoisonError::into_inner) = config;
         }
     }
 
-    /// Releases as soon as `end` is readable, a descriptor of khavip's process; at once without one, which takes another
-    /// proof of its death (K1).
-    pub(crate) fn at_end(self: &Arc<Self>, end: Option<OwnedFd>) -> oneshot::Receiver<Outcome> {
-        let (tell, told) = oneshot::channel();
-        let will = Arc::clone(self);
-        // A thread that cannot be started drops the sender, which the receiver tells.
+    /// Releases as soon as khavip's `pidfd` becomes readable. Without a pidfd it releases immediately, so the caller must have other
+    /// proof that khavip is dead (K1).
+    pub(crate) fn on_exit(self: &Arc<Self>, pidfd: Option<OwnedFd>) -> oneshot::Receiver<Outcome> {
+        let (sender, receiver) = oneshot::channel();
+        let cleanup = Arc::clone(self);
+        // If the thread cannot start, the sender is dropped and the receiver gets an error.
         let _started = std::thread::Builder::new()
             .name("khavip's exit".to_owned())
             .spawn(move || {
                 if let Permit::Refused(reason) = fifo_thread_and_started(PRIORITY) {
                     tracing::debug!(%reason, "cleanup after khavip exits will run without real-time priority");
                 }
-                let _unheard = tell.send(will.carry_out(end));
+                let _unsent = sender.send(cleanup.run(pidfd));
             });
-        told
+        receiver
     }
 
-    fn carry_out(&self, end: Option<OwnedFd>) -> Outcome {
+    fn run(&self, pidfd: Option<OwnedFd>) -> Outcome {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
         runtime.block_on(async {
-            if let Some(end) = end {
-                let _ended = readable(end)?.readable().await?;
+            if let Some(pidfd) = pidfd {
+                let _exited = readable(pidfd)?.readable().await?;
             }
-            match self.feed() {
-                Some((_, feed)) => release_dead(&self.khavip, &self.run_dir, &feed).await,
+            match self.config() {
+                Some((_, config)) => release_dead(&self.khavip, &self.run_dir, &config).await,
                 None => Ok(()),
             }
         })
     }
 
-    fn feed(&self) -> Option<(String, Feed)> {
-        let feed = self.feed.lock().unwrap_or_else(PoisonError::into_inner);
-        feed.clone()
+    fn config(&self) -> Option<(String, EncodedConfig)> {
+        let config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
+        config.clone()
     }
 }
 
-/// Runs `khavip release` with the encoded feed that says who the others are. It needs not be the one that the dead
-/// process worked with: a release names the ballot that the record in `run_dir` has, and no other.
-/// If the one-shot cannot be run or fails, nothing was released, and the lease runs out.
-async fn release_dead(khavip: &Path, run_dir: &Path, feed: &[u8]) -> Outcome {
+/// Runs `khavip release` with an encoded configuration that lists the peers. It need not be the one that the dead process used, because
+/// a release only ever names the ballot recorded in `run_dir`. If the one-shot fails or cannot start, nothing is released and the lease
+/// expires.
+async fn release_dead(khavip: &Path, run_dir: &Path, config: &[u8]) -> Outcome {
     let mut child = Command::new(khavip)
         .arg("release")
         .arg("--run-dir")
@@ -115,14 +114,14 @@ async fn release_dead(khavip: &Path, run_dir: &Path, feed: &[u8]) -> Outcome {
         .kill_on_drop(true)
         .spawn()?;
     let stdin = child.stdin.take();
-    // One that stands still before it reads takes no more than a pipe holds.
-    let ended = async {
+    // The timeout covers the write too, which blocks on a full pipe if the child stalls before reading.
+    let exited = async {
         if let Some(mut stdin) = stdin {
-            stdin.write_all(feed).await?;
+            stdin.write_all(config).await?;
         }
         child.wait().await
     };
-    match tokio::time::timeout(TIMEOUT, ended).await {
+    match tokio::time::timeout(TIMEOUT, exited).await {
         Ok(Ok(status)) if status.success() => Ok(()),
         Ok(Ok(status)) => Err(io::Error::other(format!("it exited with {status}"))),
         Ok(Err(error)) => Err(error),
@@ -135,39 +134,39 @@ mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt;
 
-    /// A program in khavip's place.
-    fn program(directory: &Path, script: &str) -> PathBuf {
-        let program = directory.join("khavip");
-        std::fs::write(&program, format!("#!/bin/sh\n{script}\n")).unwrap();
-        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-        program
+    /// Writes a script that stands in for khavip.
+    fn fake_khavip(directory: &Path, script: &str) -> PathBuf {
+        let fake_khavip = directory.join("khavip");
+        std::fs::write(&fake_khavip, format!("#!/bin/sh\n{script}\n")).unwrap();
+        std::fs::set_permissions(&fake_khavip, std::fs::Permissions::from_mode(0o755)).unwrap();
+        fake_khavip
     }
 
     #[tokio::test]
-    async fn the_end_is_followed_by_a_release_with_what_was_prepared_last() {
+    async fn exit_triggers_a_release_with_the_latest_config() {
         let directory = tempfile::tempdir().unwrap();
-        let khavip = program(directory.path(), "cat >\"$3/released\"");
+        let khavip = fake_khavip(directory.path(), "cat >\"$3/released\"");
         let released = directory.path().join("released");
-        let will = LastWill::new(khavip, directory.path().to_owned());
-        let (end, alive) = io::pipe().unwrap();
-        let told = will.at_end(Some(end.into()));
-        for feed in ["first", "second"] {
-            will.prepare(feed, || Some(Zeroizing::new(feed.into())));
+        let cleanup = ExitCleanup::new(khavip, directory.path().to_owned());
+        let (pidfd, alive) = io::pipe().unwrap();
+        let receiver = cleanup.on_exit(Some(pidfd.into()));
+        for config in ["first", "second"] {
+            cleanup.prepare(config, || Some(Zeroizing::new(config.into())));
         }
-        will.prepare("second", || panic!("it is there"));
+        cleanup.prepare("second", || panic!("it is there"));
         assert!(!released.exists());
         drop(alive);
-        told.await.unwrap().unwrap();
+        receiver.await.unwrap().unwrap();
         assert_eq!(std::fs::read_to_string(released).unwrap(), "second");
     }
 
     #[tokio::test]
     async fn a_one_shot_that_reads_nothing_is_not_waited_for() {
         let directory = tempfile::tempdir().unwrap();
-        let program = program(directory.path(), "exec sleep 60");
+        let fake_khavip = fake_khavip(directory.path(), "exec sleep 60");
         // More than a pipe holds.
-        let feed = vec![0; 1 << 20];
-        let error = release_dead(&program, directory.path(), &feed)
+        let config = vec![0; 1 << 20];
+        let error = release_dead(&fake_khavip, directory.path(), &config)
             .await
             .unwrap_err();
         assert_eq!(error.to_string(), "it did not finish in time");

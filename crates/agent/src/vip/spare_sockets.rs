@@ -1,10 +1,10 @@
-//! Second descriptors of khavip's packet sockets. The kernel waits out a grace period of RCU for every packet socket
-//! whose last descriptor is closed, one after the other and before the end of a killed process can be seen: some
-//! fifty milliseconds for four of them, in which nobody may give up what the dead one held (docs/lease.md, K1). With a
-//! second descriptor here the end shows at once, and the sockets are closed after the release, where nobody waits.
+//! Holds duplicate descriptors of khavip's packet sockets. Closing the last descriptor of a packet socket waits for an RCU grace
+//! period. For a killed process these waits run in sequence before its exit is visible: about 50 ms for four sockets, during which its
+//! VIP must not be released (docs/lease.md, K1). With duplicates here, the exit is visible at once, and the sockets are closed in the
+//! background after the release.
 //!
-//! Nothing is ever read from them nor sent by them. What they hear between the end and the release stays in their
-//! queues, which the kernel bounds, and goes with them.
+//! The duplicates are never read or written. Packets that arrive between the exit and the release stay in the bounded kernel queues and
+//! are discarded on close.
 
 use rustix::fs::fstat;
 use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
@@ -12,19 +12,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::path::Path;
 
-/// The second descriptors, by the sockets' inodes.
+/// The duplicate descriptors, by socket inode.
 #[derive(Debug, Default)]
 pub struct SpareSockets {
     pid: u32,
-    /// All packet sockets of the process' network when it was last looked at: khavip may have thousands of other
-    /// descriptors, so they are gone through at a change alone.
+    /// All packet sockets in the process's network namespace at the last check. khavip may have thousands of descriptors, so they are
+    /// scanned only when this set changes.
     listed: BTreeSet<u64>,
     held: BTreeMap<u64, OwnedFd>,
 }
 
 impl SpareSockets {
-    /// Follows what that process has open now. Where khad may not look at it nothing is held, and its end shows later. Gives
-    /// back what it has closed since: who drops that waits for the kernel.
+    /// Updates the duplicates to match the process's open packet sockets. If khad may not inspect the process, nothing is held and its
+    /// exit is visible later. Returns the sockets that it has closed since the last call; dropping them blocks.
     pub fn follow(&mut self, pid: u32, pidfd: impl AsFd) -> Vec<OwnedFd> {
         let process = Path::new("/proc").join(pid.to_string());
         let listed = std::fs::read_to_string(process.join("net/packet")).unwrap_or_default();
@@ -42,7 +42,6 @@ impl SpareSockets {
         self.held.len()
     }
 
-    /// True if none is.
     pub fn is_empty(&self) -> bool {
         self.held.is_empty()
     }
@@ -63,7 +62,7 @@ impl SpareSockets {
             let Ok(spare) = pidfd_getfd(&pidfd, number, PidfdGetfdFlags::empty()) else {
                 continue;
             };
-            // The number may have come to mean another file since it was listed.
+            // The descriptor number may have been reused since it was listed.
             if fstat(&spare).is_ok_and(|found| found.st_ino == inode) {
                 self.held.insert(inode, spare);
             }

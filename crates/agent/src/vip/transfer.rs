@@ -1,5 +1,5 @@
-//! Handing over on purpose: the VIP and the agents' leadership, each to a host that was named. Both end when that host
-//! has it, and neither says anything of how long it took.
+//! Planned transfers of the VIP or the agents' leadership to a named host. Each returns once that host has taken over, and does not
+//! report a duration.
 
 use futures::future::join_all;
 use khactl_model::facts::VipFact;
@@ -18,16 +18,15 @@ use crate::vip::client::VipClient;
 const VIP: &str = "transfer the VIP";
 const LEADER: &str = "transfer leadership";
 
-/// Of one question to another agent about its khavip.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// The timeout for querying another host's khavip status.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A hand-over takes milliseconds; at the longest lease the others need two seconds to find a new holder, should the
 /// successor fail in the middle.
 const VIP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A VIP that changes hands just now is on no host.
+/// How long to wait for a holder, because no host holds the VIP during a handover.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two questions while waiting.
-const ASK_EVERY: Duration = Duration::from_millis(20);
-/// The target's election, and one more after it should that fail; longer than the leader itself waits.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Covers the target's election and one more if that fails. Longer than the leader's own timeout.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most handovers that one transfer requests. Each resets the clients' connections.
 const TRIES: u32 = 4;
@@ -35,7 +34,7 @@ const TRIES: u32 = 4;
 /// Hands the VIP over to that host. Needs no leader.
 ///
 /// # Errors
-/// Why that host cannot have it, or that it did not come to hold it.
+/// The host cannot hold the VIP, or did not acquire it.
 pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResponse, AgentError> {
     let state = node.state();
     if state
@@ -66,7 +65,7 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
             "wait until `khactl status` shows it as a member of the lease",
         ));
     }
-    // The lease gives a named successor only a head start, so another host can win, and is then asked in its turn.
+    // A named successor only gets a head start, so another host can win the lease. That host is then asked to hand over too.
     let mut released_by: Option<String> = None;
     let mut tries = 0..TRIES;
     let (mut holder, mut views) = await_holder(node, &state, HOLDER_TIMEOUT)
@@ -138,7 +137,7 @@ fn not_acquired(target: &Host) -> AgentError {
     .late()
 }
 
-/// What this host's own khavip says.
+/// The local khavip's status.
 pub(crate) async fn own_view(node: &Node) -> Option<VipFact> {
     VipClient::new(&node.config.vip_socket()).status().await
 }
@@ -204,30 +203,30 @@ async fn await_holder(
         if khactl_sys::clock::boottime() >= deadline {
             return None;
         }
-        time::pause(ASK_EVERY).await;
+        time::pause(POLL_INTERVAL).await;
     }
 }
 
-/// What the khavips of these hosts say, by host id; those that do not answer are not in it.
+/// The khavip status of each of these hosts that responds, by host ID.
 pub(crate) async fn views(node: &Node, members: &[Host]) -> BTreeMap<u64, VipFact> {
-    let asked = members
+    let queries = members
         .iter()
         .map(|host| async move { (host.id, view(node, host).await) });
-    join_all(asked)
+    join_all(queries)
         .await
         .into_iter()
         .filter_map(|(id, view)| Some((id, view?)))
         .collect()
 }
 
-/// What a host's khavip says; `None`: it, or its agent, does not answer.
+/// A host's khavip status. `None` if its khavip or its agent does not respond.
 async fn view(node: &Node, host: &Host) -> Option<VipFact> {
     if host.id == node.member.host_id {
         return own_view(node).await;
     }
     let answer = node
         .peer(host.agent_address())
-        .vip_view(time::within(ASK_TIMEOUT, v1::VipViewRequest {}))
+        .vip_view(time::within(PEER_TIMEOUT, v1::VipViewRequest {}))
         .await
         .ok()?;
     serde_json::from_str(&answer.into_inner().json).ok()
@@ -258,7 +257,7 @@ pub(crate) async fn hand_over(
 /// Has this host's khavip hand the VIP over; true if it held it.
 ///
 /// # Errors
-/// It does not answer.
+/// khavip does not respond.
 pub(crate) async fn own_hand_over(node: &Node, successor_id: u64) -> Result<bool, AgentError> {
     VipClient::new(&node.config.vip_socket())
         .hand_over(Some(successor_id).filter(|id| *id != 0))
@@ -273,10 +272,10 @@ pub(crate) async fn own_hand_over(node: &Node, successor_id: u64) -> Result<bool
         })
 }
 
-/// Lets that host lead the agents.
+/// Transfers the agents' leadership to the named host.
 ///
 /// # Errors
-/// Why it cannot, or that it did not come to lead.
+/// The host is not eligible, or did not become the leader.
 pub(crate) async fn leader(
     node: &Node,
     host_name: &str,
@@ -297,10 +296,10 @@ pub(crate) async fn leader(
     }
 }
 
-/// The same on the host that leads.
+/// Performs the leadership transfer on the current leader.
 ///
 /// # Errors
-/// This host does not lead, or one of [`leader`]'s.
+/// This host is not the leader, or as for [`leader`].
 pub(crate) async fn leader_here(
     node: &Node,
     host_name: &str,
@@ -337,7 +336,7 @@ pub(crate) async fn leader_here(
     }
 }
 
-/// Hands the leadership to a voter that has everything, if there is one.
+/// Transfers the leadership to a fully caught-up voter, if there is one.
 pub(crate) async fn hand_leadership_over(node: &Node) {
     let status = node.raft.status().borrow().clone();
     if !status.is_leader {
@@ -345,21 +344,21 @@ pub(crate) async fn hand_leadership_over(node: &Node) {
     }
     let own = node.member.host_id;
     let now_ms = time::boot_ms();
-    let heard = node.reports().aged(now_ms);
-    // Right after an election nobody has reported yet.
-    let nobody_yet = heard.keys().all(|id| *id == own);
-    let lives = |id: u64| {
-        nobody_yet
-            || heard
+    let reports = node.reports().aged(now_ms);
+    // Right after an election, no other host has reported yet.
+    let no_reports_yet = reports.keys().all(|id| *id == own);
+    let is_alive = |id: u64| {
+        no_reports_yet
+            || reports
                 .get(&id)
                 .is_some_and(|(_, age_ms)| *age_ms <= REPORT_FRESH_MS)
     };
-    // Only to a voter that has everything: a transfer to a lagging one once cost seconds. One that is dead has everything too as long as
-    // nobody writes. In a ring, so that each has its turn where several hand it on.
+    // The voter must be caught up, because a transfer to a lagging one can take seconds. It must also be reporting, because a dead
+    // voter appears caught up while there are no writes. Ring order by ID makes successive transfers reach every voter.
     let successor = status
         .voters
         .iter()
-        .filter(|peer| peer.id != own && status.behind(peer.id) == 0 && lives(peer.id))
+        .filter(|peer| peer.id != own && status.behind(peer.id) == 0 && is_alive(peer.id))
         .min_by_key(|peer| (peer.id < own, peer.id));
     if let Some(successor) = successor
         && let Err(error) = node.raft.transfer_leader(successor.id).await

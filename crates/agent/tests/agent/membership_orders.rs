@@ -1,6 +1,5 @@
-//! The leader's plan for the lease's membership under random orders of events: leaders change at any moment,
-//! hosts die and return, reports come late. Real are the plan, the leader's memory and the replicated
-//! state; hosts, Raft and time are pretended.
+//! Tests the leader's plan for lease membership under random event orders: leaders change at any moment, hosts crash and return, and
+//! reports arrive late. The plan, `Reports` and the replicated state are real; hosts, Raft and time are simulated.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +15,7 @@ use khactl_plan::{
 
 const SEEDS: u64 = 400;
 const EVENTS: usize = 600;
-/// From learning an epoch to fencing it.
+/// The delay between learning an epoch and fencing it.
 const GRACE_MS: u64 = 1_000;
 const SPEC: &str = "apiVersion: khactl.io/v1alpha1\n\
                     kind: Cluster\n\
@@ -35,7 +34,7 @@ struct Host {
     /// The epoch that becomes the fence, and when.
     next: Option<(u64, u64)>,
     silent_until_ms: u64,
-    /// When each epoch was first fenced here, in this life or an earlier one.
+    /// When each epoch was first fenced on this host, across restarts.
     fenced_ms: BTreeMap<u64, u64>,
 }
 
@@ -97,7 +96,7 @@ impl World {
         world
     }
 
-    fn below(&mut self, limit: usize) -> usize {
+    fn random_below(&mut self, limit: usize) -> usize {
         self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.seed;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -106,7 +105,7 @@ impl World {
     }
 
     fn pick(&mut self, of: &[u64]) -> Option<u64> {
-        (!of.is_empty()).then(|| of[self.below(of.len())])
+        (!of.is_empty()).then(|| of[self.random_below(of.len())])
     }
 
     fn propose(&mut self, command: Command) {
@@ -118,12 +117,12 @@ impl World {
         };
         self.state.apply(&entry).unwrap();
         if self.state.lease != before && before.epoch > 0 {
-            self.judge_change(before.epoch, &before.members);
+            self.check_change(before.epoch, &before.members);
         }
     }
 
-    /// M1 and M2, by what really was, not by what the leader was told.
-    fn judge_change(&mut self, epoch: u64, members: &[u64]) {
+    /// Checks M1 and M2 (docs/lease.md) against the actual history instead of the leader's reports.
+    fn check_change(&mut self, epoch: u64, members: &[u64]) {
         let after: BTreeSet<u64> = self.state.lease.members.iter().copied().collect();
         let before: BTreeSet<u64> = members.iter().copied().collect();
         assert_eq!(after.symmetric_difference(&before).count(), 1, "M1");
@@ -162,7 +161,7 @@ impl World {
         self.boot(id);
     }
 
-    /// Without the record: silent for S, and nothing is fenced.
+    /// Boots without a lease record, so the host is silent for S and has no fence.
     fn boot(&mut self, id: u64) {
         let now_ms = self.now_ms;
         let host = self.hosts.entry(id).or_default();
@@ -175,7 +174,7 @@ impl World {
         };
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn advance(&mut self, ms: u64) {
         self.now_ms += ms;
         let now_ms = self.now_ms;
         for host in self.hosts.values_mut().filter(|host| host.up) {
@@ -187,8 +186,8 @@ impl World {
         }
     }
 
-    /// The newest log reaches a host, and its khavip is fed.
-    fn feed(&mut self, id: u64) {
+    /// Replicates the log to a host and pushes the configuration to its khavip.
+    fn push_config(&mut self, id: u64) {
         let (epoch, now_ms) = (self.state.lease.epoch, self.now_ms);
         let host = self.hosts.get_mut(&id).unwrap();
         if host.up && epoch > host.epoch {
@@ -242,7 +241,7 @@ impl World {
     }
 
     /// A majority of the voters is up, and the leader among them.
-    fn decides(&self) -> bool {
+    fn has_quorum(&self) -> bool {
         let up = |id: &u64| self.hosts[id].up;
         let voters = &self.raft.voters;
         up(&self.leader_id) && voters.iter().filter(|id| up(id)).count() > voters.len() / 2
@@ -258,21 +257,21 @@ impl World {
             self.leader_id = id;
             self.term += 1;
             self.led_since_ms = self.now_ms;
-            // A host that came to lead has no memory; one that led before may not have looked since.
-            if self.below(2) == 0 {
+            // A new leader has no reports, but a re-elected one may still have those of its earlier term.
+            if self.random_below(2) == 0 {
                 self.reports = Reports::default();
             }
         }
     }
 
-    fn with_cx<T>(&mut self, look: impl FnOnce(&ClusterCx<'_>) -> T) -> T {
+    fn with_cx<T>(&mut self, evaluate: impl FnOnce(&ClusterCx<'_>) -> T) -> T {
         let now_ms = self.now_ms;
         self.reports.lead(Some(self.term), now_ms);
         let reports = self.reports.aged(now_ms);
         let majority = fence_majority(&self.state, &reports);
         self.reports
             .fenced(majority, (self.term, self.state.lease.epoch), now_ms);
-        look(&ClusterCx {
+        evaluate(&ClusterCx {
             quarantined: &BTreeMap::new(),
             wall_ms: 0,
             spec: &self.spec,
@@ -290,12 +289,12 @@ impl World {
         })
     }
 
-    /// One turn of the leader's loop; what it wants may be lost with it.
-    fn turn(&mut self, lost: bool) {
-        if !self.decides() {
+    /// One pass of the leader loop. If `lost` is set, its effect is dropped, as when the leader fails.
+    fn reconcile(&mut self, lost: bool) {
+        if !self.has_quorum() {
             return;
         }
-        self.feed(self.leader_id);
+        self.push_config(self.leader_id);
         self.report(self.leader_id);
         let plan = self.with_cx(plan_cluster);
         assert!(plan.effects.len() <= 1, "{:?}", plan.effects);
@@ -329,9 +328,9 @@ impl World {
         }
     }
 
-    /// As an operator does it: the leader judges first.
+    /// Removes a host as an operator would, with the leader's validation first.
     fn remove(&mut self, id: u64) {
-        if !self.decides() || self.state.staying().count() < 2 {
+        if !self.has_quorum() || self.state.staying().count() < 2 {
             return;
         }
         if matches!(self.with_cx(|cx| judge_removal(cx, id)), Verdict::Stops(_)) {
@@ -346,7 +345,7 @@ impl World {
         }
     }
 
-    /// Somebody thinks better of it, in time or too late.
+    /// Tries to abort a removal, which may be too late.
     fn abort(&mut self, id: u64) {
         let host = self.state.host_by_id(id);
         let Some(removal) = host.and_then(|host| host.removal.clone()) else {
@@ -369,16 +368,16 @@ impl World {
     fn event(&mut self) {
         let ids: Vec<u64> = self.state.hosts.values().map(|host| host.id).collect();
         let Some(id) = self.pick(&ids) else { return };
-        match self.below(100) {
+        match self.random_below(100) {
             0..25 => {
-                let ms = self.below(700) as u64;
-                self.pass(ms);
+                let ms = self.random_below(700) as u64;
+                self.advance(ms);
             }
-            25..45 => self.feed(id),
+            25..45 => self.push_config(id),
             45..70 => self.report(id),
             70..88 => {
-                let lost = self.below(4) == 0;
-                self.turn(lost);
+                let lost = self.random_below(4) == 0;
+                self.reconcile(lost);
             }
             88..91 => self.elect(),
             91..93 => self.hosts.get_mut(&id).unwrap().up = false,
@@ -390,7 +389,7 @@ impl World {
         }
     }
 
-    /// From here on all is well: whatever was asked for comes to its end.
+    /// Heals all faults and checks that every requested change completes.
     fn settle(&mut self) {
         let ids: Vec<u64> = self.state.hosts.values().map(|host| host.id).collect();
         for id in ids {
@@ -398,17 +397,17 @@ impl World {
                 self.boot(id);
             }
         }
-        if !self.decides() {
+        if !self.has_quorum() {
             self.elect();
         }
         for _ in 0..400 {
-            self.pass(200);
+            self.advance(200);
             let ids: Vec<u64> = self.state.hosts.values().map(|host| host.id).collect();
             for id in ids {
-                self.feed(id);
+                self.push_config(id);
                 self.report(id);
             }
-            self.turn(false);
+            self.reconcile(false);
         }
         let staying: BTreeSet<u64> = self.state.staying().map(|host| host.id).collect();
         assert_eq!(
@@ -429,7 +428,7 @@ impl World {
 }
 
 #[test]
-fn whatever_happens_the_lease_changes_by_its_rules_and_every_removal_ends() {
+fn lease_invariants_hold_and_removals_complete_in_any_event_order() {
     let (mut changes, mut removed, mut aborted) = (0, 0, 0);
     for seed in 0..SEEDS {
         let mut world = World::new(seed);

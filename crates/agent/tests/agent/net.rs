@@ -1,4 +1,4 @@
-//! The agents' channel over real sockets: who is let in, and what each failure is called.
+//! Tests authentication and error classification of the agents' channel over real sockets.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,8 +28,7 @@ use zeroize::Zeroizing;
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// An authority made for one test.
-struct Authority {
+struct TestCa {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
     pin: [u8; 32],
@@ -55,7 +54,7 @@ fn validity(params: &mut CertificateParams, from: i64, to: i64) {
     params.not_after = at(to).into();
 }
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let key = KeyPair::generate().unwrap();
         let pin = pin(&key);
@@ -73,7 +72,7 @@ impl Authority {
         }
     }
 
-    fn leaf(&self, organisation: &str, name: &str, days: (i64, i64)) -> TlsFiles {
+    fn issue(&self, organisation: &str, name: &str, days: (i64, i64)) -> TlsFiles {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
@@ -97,19 +96,19 @@ impl Authority {
 
     fn host(&self, name: &str) -> Arc<LiveCertificate> {
         let name = format!("khactl:host:{name}");
-        LiveCertificate::new(&self.leaf("khactl:hosts", &name, (-1, 5))).unwrap()
+        LiveCertificate::new(&self.issue("khactl:hosts", &name, (-1, 5))).unwrap()
     }
 
     fn admin(&self) -> Arc<LiveCertificate> {
-        LiveCertificate::new(&self.leaf("khactl:admins", "ann", (-1, 5))).unwrap()
+        LiveCertificate::new(&self.issue("khactl:admins", "ann", (-1, 5))).unwrap()
     }
 }
 
-/// Feed asks for no role, Status for a host, HandOver for an admin. Feed tells who called.
-struct Doors;
+/// `Feed` requires no role and returns the caller's identity. `Status` requires a host, and `HandOver` an admin.
+struct TestService;
 
 #[tonic::async_trait]
-impl Vip for Doors {
+impl Vip for TestService {
     async fn feed(
         &self,
         request: Request<VipFeedRequest>,
@@ -143,7 +142,7 @@ impl Vip for Doors {
 }
 
 fn routes() -> Routes {
-    Routes::new(VipServer::new(Doors))
+    Routes::new(VipServer::new(TestService))
 }
 
 /// A served port, stopped by `stop`.
@@ -186,10 +185,10 @@ async fn who(client: &mut VipClient<tonic::transport::Channel>) -> Result<String
 
 #[tokio::test]
 async fn certificates_give_hosts_and_admins_their_roles() {
-    let authority = Authority::new();
-    let served = Served::anywhere(&authority.host("cp1")).await;
+    let ca = TestCa::new();
+    let served = Served::anywhere(&ca.host("cp1")).await;
 
-    let mut host = VipClient::new(Peers::new(authority.host("cp2")).channel(served.address));
+    let mut host = VipClient::new(Peers::new(ca.host("cp2")).channel(served.address));
     assert_eq!(who(&mut host).await.unwrap(), "host:cp2");
     let answer = host.status(VipStatusRequest::default()).await.unwrap();
     assert_eq!(answer.into_inner().version, "cp2");
@@ -203,7 +202,7 @@ async fn certificates_give_hosts_and_admins_their_roles() {
         "{refused}"
     );
 
-    let mut admin = VipClient::new(Peers::new(authority.admin()).channel(served.address));
+    let mut admin = VipClient::new(Peers::new(ca.admin()).channel(served.address));
     assert_eq!(who(&mut admin).await.unwrap(), "admin:ann");
     assert!(
         admin
@@ -225,9 +224,9 @@ async fn certificates_give_hosts_and_admins_their_roles() {
 
 #[tokio::test]
 async fn right_pin_lets_the_anonymous_joiner_call_what_needs_no_role() {
-    let authority = Authority::new();
-    let served = Served::anywhere(&authority.host("cp1")).await;
-    let channel = connect_pinned(&served.address.to_string(), authority.pin)
+    let ca = TestCa::new();
+    let served = Served::anywhere(&ca.host("cp1")).await;
+    let channel = connect_pinned(&served.address.to_string(), ca.pin)
         .await
         .unwrap();
     let mut joiner = VipClient::new(channel);
@@ -249,19 +248,19 @@ async fn right_pin_lets_the_anonymous_joiner_call_what_needs_no_role() {
 }
 
 #[tokio::test]
-async fn pin_of_another_authority_is_refused_before_anything_is_sent() {
-    let authority = Authority::new();
-    let served = Served::anywhere(&authority.host("cp1")).await;
-    let error = connect_pinned(&served.address.to_string(), Authority::new().pin)
+async fn pin_of_another_ca_is_refused_before_anything_is_sent() {
+    let ca = TestCa::new();
+    let served = Served::anywhere(&ca.host("cp1")).await;
+    let error = connect_pinned(&served.address.to_string(), TestCa::new().pin)
         .await
         .unwrap_err();
     assert!(matches!(error, DialError::WrongPin { .. }), "{error}");
 }
 
 #[tokio::test]
-async fn pinned_authority_beside_a_leaf_it_never_signed_is_refused() {
-    let (pinned, foreign) = (Authority::new(), Authority::new());
-    let mut files = foreign.leaf("khactl:hosts", "khactl:host:cp1", (-1, 5));
+async fn certificate_not_signed_by_the_pinned_ca_is_refused() {
+    let (pinned, foreign) = (TestCa::new(), TestCa::new());
+    let mut files = foreign.issue("khactl:hosts", "khactl:host:cp1", (-1, 5));
     files.ca_pem = pinned.pem.clone();
     let served = Served::anywhere(&LiveCertificate::new(&files).unwrap()).await;
     let error = connect_pinned(&served.address.to_string(), pinned.pin)
@@ -271,12 +270,12 @@ async fn pinned_authority_beside_a_leaf_it_never_signed_is_refused() {
 }
 
 #[tokio::test]
-async fn certificate_out_of_its_dates_is_told_from_a_wrong_pin() {
-    let authority = Authority::new();
+async fn invalid_dates_are_distinguished_from_a_wrong_pin() {
+    let ca = TestCa::new();
     for days in [(-5, -1), (1, 5)] {
-        let files = authority.leaf("khactl:hosts", "khactl:host:cp1", days);
+        let files = ca.issue("khactl:hosts", "khactl:host:cp1", days);
         let served = Served::anywhere(&LiveCertificate::new(&files).unwrap()).await;
-        let error = connect_pinned(&served.address.to_string(), authority.pin)
+        let error = connect_pinned(&served.address.to_string(), ca.pin)
             .await
             .unwrap_err();
         assert!(matches!(error, DialError::Dates { .. }), "{error}");
@@ -284,7 +283,7 @@ async fn certificate_out_of_its_dates_is_told_from_a_wrong_pin() {
 }
 
 #[tokio::test]
-async fn pinned_connect_names_what_is_in_its_way() {
+async fn pinned_connect_classifies_failures() {
     let unused = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = unused.local_addr().unwrap();
     drop(unused);
@@ -317,14 +316,14 @@ async fn pinned_connect_names_what_is_in_its_way() {
 }
 
 #[tokio::test]
-async fn client_of_a_foreign_authority_is_refused() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+async fn client_of_a_foreign_ca_is_refused() {
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
     let served = Served::anywhere(&ours.host("cp1")).await;
-    // It trusts our authority, so that it is the server who has to refuse.
-    let mut files = theirs.leaf("khactl:admins", "mallory", (-1, 5));
+    // The client trusts our CA, so the rejection has to come from the server.
+    let mut files = theirs.issue("khactl:admins", "mallory", (-1, 5));
     files.ca_pem = ours.pem.clone();
-    let stranger = LiveCertificate::new(&files).unwrap();
-    let mut client = VipClient::new(Peers::new(stranger).channel(served.address));
+    let foreign = LiveCertificate::new(&files).unwrap();
+    let mut client = VipClient::new(Peers::new(foreign).channel(served.address));
     assert!(who(&mut client).await.is_err());
     // The port still serves others.
     let mut host = VipClient::new(Peers::new(ours.host("cp2")).channel(served.address));
@@ -332,8 +331,8 @@ async fn client_of_a_foreign_authority_is_refused() {
 }
 
 #[tokio::test]
-async fn server_of_a_foreign_authority_gets_no_call() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+async fn server_of_a_foreign_ca_gets_no_call() {
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
     let served = Served::anywhere(&theirs.host("cp1")).await;
     let mut client = VipClient::new(Peers::new(ours.host("cp2")).channel(served.address));
     assert_eq!(
@@ -344,9 +343,9 @@ async fn server_of_a_foreign_authority_gets_no_call() {
 
 #[tokio::test]
 async fn peer_must_be_the_host_that_is_known_for_the_address() {
-    let authority = Authority::new();
-    let served = Served::anywhere(&authority.host("cp1")).await;
-    let peers = Peers::new(authority.host("cp2"));
+    let ca = TestCa::new();
+    let served = Served::anywhere(&ca.host("cp1")).await;
+    let peers = Peers::new(ca.host("cp2"));
 
     peers.set_members([(served.address, "cp3".to_owned())]);
     let mut wrong = VipClient::new(peers.channel(served.address));
@@ -359,9 +358,9 @@ async fn peer_must_be_the_host_that_is_known_for_the_address() {
 
 #[tokio::test]
 async fn admin_certificate_does_not_pass_for_a_peer() {
-    let authority = Authority::new();
-    let served = Served::anywhere(&authority.admin()).await;
-    let mut client = VipClient::new(Peers::new(authority.host("cp2")).channel(served.address));
+    let ca = TestCa::new();
+    let served = Served::anywhere(&ca.admin()).await;
+    let mut client = VipClient::new(Peers::new(ca.host("cp2")).channel(served.address));
     assert_eq!(
         who(&mut client).await.unwrap_err().code(),
         Code::Unavailable
@@ -369,17 +368,16 @@ async fn admin_certificate_does_not_pass_for_a_peer() {
 }
 
 #[tokio::test]
-async fn clients_that_never_finish_their_handshake_block_nobody() {
-    let authority = Authority::new();
-    let served = Served::anywhere(&authority.host("cp1")).await;
+async fn stalled_handshakes_do_not_block_other_clients() {
+    let ca = TestCa::new();
+    let served = Served::anywhere(&ca.host("cp1")).await;
     let mut silent = Vec::new();
     for _ in 0..200 {
         silent.push(TcpStream::connect(served.address).await.unwrap());
     }
-    let mut host = VipClient::new(Peers::new(authority.host("cp2")).channel(served.address));
+    let mut host = VipClient::new(Peers::new(ca.host("cp2")).channel(served.address));
     assert_eq!(who(&mut host).await.unwrap(), "host:cp2");
-    // More were silent than may shake hands at once: the first ones were let go at once,
-    // and nothing was sent to them.
+    // The idle connections exceed the limit on concurrent handshakes, so the oldest were closed without a response.
     let mut read = Vec::new();
     silent[0].read_to_end(&mut read).await.unwrap_or_default();
     assert_eq!(read, b"");
@@ -387,11 +385,11 @@ async fn clients_that_never_finish_their_handshake_block_nobody() {
 
 #[tokio::test]
 async fn channel_finds_the_restarted_server_again() {
-    let authority = Authority::new();
-    let live = authority.host("cp1");
+    let ca = TestCa::new();
+    let live = ca.host("cp1");
     let served = Served::anywhere(&live).await;
     let address = served.address;
-    let mut host = VipClient::new(Peers::new(authority.host("cp2")).channel(address));
+    let mut host = VipClient::new(Peers::new(ca.host("cp2")).channel(address));
     assert_eq!(who(&mut host).await.unwrap(), "host:cp2");
     served.stop().await;
     let gone = who(&mut host).await.unwrap_err();
@@ -409,29 +407,29 @@ async fn channel_finds_the_restarted_server_again() {
 
 #[tokio::test]
 async fn replaced_certificate_is_shown_from_the_next_connection_on() {
-    let authority = Authority::new();
-    let live = authority.host("cp1");
+    let ca = TestCa::new();
+    let live = ca.host("cp1");
     let served = Served::anywhere(&live).await;
-    let before = Peers::new(authority.host("cp2"));
+    let before = Peers::new(ca.host("cp2"));
     before.set_members([(served.address, "cp1".to_owned())]);
     let mut before = VipClient::new(before.channel(served.address));
     who(&mut before).await.unwrap();
 
-    live.replace(&authority.leaf("khactl:hosts", "khactl:host:cp9", (-1, 5)))
+    live.replace(&ca.issue("khactl:hosts", "khactl:host:cp9", (-1, 5)))
         .unwrap();
-    let after = Peers::new(authority.host("cp2"));
+    let after = Peers::new(ca.host("cp2"));
     after.set_members([(served.address, "cp9".to_owned())]);
     who(&mut VipClient::new(after.channel(served.address)))
         .await
         .unwrap();
-    // The open connection goes on.
+    // The existing connection keeps working.
     who(&mut before).await.unwrap();
 }
 
 #[tokio::test]
 async fn key_of_another_certificate_is_not_taken_into_service() {
-    let authority = Authority::new();
-    let mut files = authority.leaf("khactl:admins", "ann", (-1, 5));
+    let ca = TestCa::new();
+    let mut files = ca.issue("khactl:admins", "ann", (-1, 5));
     files.key_pem = Zeroizing::new(KeyPair::generate().unwrap().serialize_pem());
     assert!(matches!(
         LiveCertificate::new(&files).unwrap_err(),
@@ -440,7 +438,7 @@ async fn key_of_another_certificate_is_not_taken_into_service() {
 }
 
 #[tokio::test]
-async fn probe_back_wants_the_very_key_the_joiner_asked_with() {
+async fn probe_back_requires_the_key_from_the_join_request() {
     let key = KeyPair::generate().unwrap();
     let answer = ProbeAnswer::start("127.0.0.1:0".parse().unwrap(), &key.serialize_pem())
         .await

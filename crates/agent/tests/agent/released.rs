@@ -1,4 +1,4 @@
-//! What the released versions stored opens whole. `released/README.md` says how the files were made.
+//! Data stored by released versions must load without loss. `released/README.md` describes how the fixtures were made.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -31,9 +31,9 @@ const V0_1: &str = "7028f28";
 const V0_2: &str = "f91fb41";
 
 /// The stored host is the only member.
-struct Nobody;
+struct NoPeers;
 
-impl Dial for Nobody {
+impl Dial for NoPeers {
     fn channel(&self, _: &Peer) -> Channel {
         Endpoint::from_static("http://127.0.0.1:9").connect_lazy()
     }
@@ -84,13 +84,13 @@ fn assert_keeps(now: &Value, then: &Value, at: &str) {
 }
 
 #[track_caller]
-fn assert_read_whole(read: &impl Serialize, file: &Path) {
+fn assert_lossless(read: &impl Serialize, file: &Path) {
     let now = serde_json::to_value(read).unwrap();
     assert_keeps(&now, &json_in(file), &file.display().to_string());
 }
 
 /// Starts consensus on a stored data directory, and compares the state with the one that the released version reaches.
-async fn opens_whole(commit: &str, name: &str, has_snapshot: bool) {
+async fn assert_replays(commit: &str, name: &str, has_snapshot: bool) {
     let fixture = unpack(commit);
     let data = fixture.path().join(name);
     let store = store_in(&data);
@@ -105,7 +105,7 @@ async fn opens_whole(commit: &str, name: &str, has_snapshot: bool) {
     config.has_store = store.has_store().await.unwrap();
     assert!(config.has_store);
     let machine = Arc::new(Replica::new(ClusterMachine::default()));
-    let raft = Raft::start(config, &machine, Arc::new(Nobody))
+    let raft = Raft::start(config, &machine, Arc::new(NoPeers))
         .await
         .unwrap();
     let mut status = raft.status();
@@ -117,7 +117,7 @@ async fn opens_whole(commit: &str, name: &str, has_snapshot: bool) {
 
     // The snapshot's version is compared too: the released version must be able to read it.
     let snapshot: Value = serde_json::from_slice(&machine.read(Machine::snapshot)).unwrap();
-    assert_read_whole(&snapshot, &fixture.path().join(format!("{name}.json")));
+    assert_lossless(&snapshot, &fixture.path().join(format!("{name}.json")));
     let state = machine.read(|machine| Arc::clone(machine.state()));
     let then = json_in(&fixture.path().join(format!("{name}.json")));
     for list in ["hosts", "removed", "tokens", "operations"] {
@@ -230,17 +230,17 @@ async fn a_target_from_a_rotation_restores_each_secret_with_its_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_with_an_upgrade_and_a_rotation_replays_to_the_same_state() {
-    opens_whole(V0_2, "log", false).await;
+    assert_replays(V0_2, "log", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_with_every_kind_of_entry_replays_to_the_same_state() {
-    opens_whole(V0_1, "log", false).await;
+    assert_replays(V0_1, "log", false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_and_the_entries_after_it_give_the_same_state() {
-    opens_whole(V0_1, "snapshot", true).await;
+    assert_replays(V0_1, "snapshot", true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -249,17 +249,17 @@ async fn state_files_are_read_whole() {
     let at = |path: &str| fixture.path().join(path);
     let store = store_in(&at("log"));
     let member = store.member().await.unwrap().unwrap();
-    assert_read_whole(&member, &at("log/state/member.json"));
+    assert_lossless(&member, &at("log/state/member.json"));
 
     fs::copy(at("departed.json"), at("log/state/departed.json")).unwrap();
     let removal = store.removal().await.unwrap().unwrap();
-    assert_read_whole(&removal, &at("departed.json"));
+    assert_lossless(&removal, &at("departed.json"));
 
     let bootstrap: Bootstrap = serde_json::from_value(json_in(&at("founding.json"))).unwrap();
-    assert_read_whole(&bootstrap, &at("founding.json"));
+    assert_lossless(&bootstrap, &at("founding.json"));
 
     let manifest = khactl_bundle::Manifest::parse(&fs::read(at("manifest.json")).unwrap()).unwrap();
-    assert_read_whole(&manifest, &at("manifest.json"));
+    assert_lossless(&manifest, &at("manifest.json"));
 
     let record = |name: ComponentName| json_in(&at(&format!("log/state/processes/{name}.json")));
     let records = ComponentName::ALL.map(record);

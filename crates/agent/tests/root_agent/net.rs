@@ -1,4 +1,4 @@
-//! The Unix socket's callers: needs root, because only root is let in.
+//! Tests authentication on the Unix socket, which accepts only root.
 
 use hyper_util::rt::TokioIo;
 use khactl_agent::net::{UnixSocket, caller};
@@ -17,10 +17,10 @@ use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status};
 use tower::service_fn;
 
-struct Doors;
+struct TestService;
 
 #[tonic::async_trait]
-impl Vip for Doors {
+impl Vip for TestService {
     async fn feed(
         &self,
         request: Request<VipFeedRequest>,
@@ -50,13 +50,13 @@ impl Vip for Doors {
 }
 
 #[tokio::test]
-async fn root_is_admin_on_the_unix_socket_and_nobody_else_is_served() {
+async fn root_is_admin_on_the_unix_socket_and_other_users_are_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("khad.sock");
     let socket = UnixSocket::bind(&path).unwrap();
     let mut tasks = JoinSet::new();
     tasks.spawn(socket.serve(
-        Routes::new(VipServer::new(Doors)),
+        Routes::new(VipServer::new(TestService)),
         std::future::pending::<()>(),
     ));
 
@@ -74,21 +74,21 @@ async fn root_is_admin_on_the_unix_socket_and_nobody_else_is_served() {
         .unwrap();
     assert_eq!(answer.into_inner().problems, ["root None"]);
 
-    // Even where the file's mode lets another user in, the credentials do not.
+    // The peer credential check rejects other users even if the file mode admits them.
     let open = |path: &std::path::Path, mode| {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode)).unwrap();
     };
     open(directory.path(), 0o755);
     open(&path, 0o666);
     let read = tokio::task::spawn_blocking(move || {
-        // This changes the one thread alone, which ends with the closure.
+        // The UID change affects only this short-lived thread.
         std::thread::spawn(move || {
             let nobody = rustix::process::Uid::from_raw(65534);
             rustix::thread::set_thread_res_uid(nobody, nobody, nobody).unwrap();
             let mut stream = std::os::unix::net::UnixStream::connect(&path).unwrap();
             let mut read = Vec::new();
-            let ended = stream.read_to_end(&mut read);
-            (ended.is_ok(), read)
+            let result = stream.read_to_end(&mut read);
+            (result.is_ok(), read)
         })
         .join()
         .unwrap()

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// Runs `prepare` and then `khad reset` in `root`; gives what khad printed.
+/// Runs `prepare` and then `khad reset` in `root`. Returns khad's output.
 fn reset_after(root: &Path, prepare: &str) -> String {
     let script = format!(
         "set -e; mkdir -p data/etcd data/pki data/raft run share; touch data/raft/own; echo kept >share/monday.db; {prepare}

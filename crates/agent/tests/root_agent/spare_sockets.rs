@@ -1,4 +1,4 @@
-//! Second descriptors of another process' packet sockets: found, followed, and let go of.
+//! Tests that another process's packet sockets are duplicated, tracked and released.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
@@ -7,20 +7,20 @@ use khactl_agent::SpareSockets;
 use khactl_sys::packet::frame_socket;
 use khactl_sys::pidfd::PidFd;
 
-/// Tells this program that it is the other process.
+/// Makes the test binary run as the helper process.
 const ROLE: &str = "KHACTL_TEST_HAS_PACKET_SOCKETS";
 const TEST: &str =
     "spare_sockets::the_packet_sockets_of_another_process_are_held_as_long_as_it_has_them";
 const LOOPBACK: u32 = 1;
 
-/// Another process, which does its next step when it is told.
-struct Other {
+/// A helper process that performs one step per line on its stdin.
+struct Helper {
     child: Child,
     stdin: ChildStdin,
     stdout: BufReader<ChildStdout>,
 }
 
-impl Other {
+impl Helper {
     fn start() -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", TEST, "--nocapture"])
@@ -37,7 +37,7 @@ impl Other {
         }
     }
 
-    /// Waits until it says that its step is done.
+    /// Waits until the helper has finished its step.
     fn done(&mut self) {
         let mut line = String::new();
         while !line.trim_end().ends_with("done") {
@@ -52,48 +52,48 @@ impl Other {
     }
 }
 
-impl Drop for Other {
+impl Drop for Helper {
     fn drop(&mut self) {
         let _gone = self.child.kill();
         let _gone = self.child.wait();
     }
 }
 
-/// What the test below does when it is started as the other process.
-fn the_other_process() {
-    let told = || {
+/// The body of the helper process.
+fn run_helper() {
+    let finish_step = || {
         println!("done");
         std::io::stdin().read_line(&mut String::new()).unwrap();
     };
     let first = frame_socket(LOOPBACK).unwrap();
     let _second = frame_socket(LOOPBACK).unwrap();
-    told();
+    finish_step();
     drop(first);
-    told();
+    finish_step();
     let _third = frame_socket(LOOPBACK).unwrap();
-    told();
+    finish_step();
 }
 
 #[test]
 fn the_packet_sockets_of_another_process_are_held_as_long_as_it_has_them() {
     if std::env::var_os(ROLE).is_some() {
-        return the_other_process();
+        return run_helper();
     }
-    let mut other = Other::start();
-    other.done();
-    let pid = other.child.id();
+    let mut helper = Helper::start();
+    helper.done();
+    let pid = helper.child.id();
     let pidfd = PidFd::open(pid).unwrap();
     let mut spare = SpareSockets::default();
     spare.follow(pid, &pidfd);
     assert_eq!(spare.len(), 2, "and nothing else of what it has open");
     spare.follow(pid, &pidfd);
     assert_eq!(spare.len(), 2, "nothing has changed");
-    // The one that was closed is still there by its second descriptor; a change shows it.
-    other.next();
-    other.next();
+    // The duplicate keeps the closed socket listed, so the close is noticed only at the next change to the list.
+    helper.next();
+    helper.next();
     spare.follow(pid, &pidfd);
     assert_eq!(spare.len(), 2, "one of them is another one");
-    drop(other);
+    drop(helper);
     spare.follow(pid, &pidfd);
     assert!(spare.is_empty(), "it has ended");
 }

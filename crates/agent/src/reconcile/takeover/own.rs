@@ -1,12 +1,9 @@
-//! The Lease of this host's own kube-controller-manager or kube-scheduler, cleared when its process has ended.
+//! Clears the Lease of this host's kube-controller-manager or kube-scheduler when its process exits.
 //!
-//! ```text
-//! running ── pidfd, or its end on record ──▶ dead ── read, judge, clear ──▶ seen to
-//!    │ read now and then: whose identity was there before the next start        │
-//!    ◀────────────────────────── the next one was started ──────────────────────┘
-//! ```
+//! While the process runs, the Lease is read periodically, so that its holder is known before the next process starts. When the pidfd
+//! or the process registry shows an exit, the Lease is read, evaluated and cleared, once per process.
 //!
-//! A process that leads no more, and does not know it, is ended.
+//! A process that has lost the leadership without noticing is killed.
 
 use khactl_host::leader_lease::Cleared;
 use khactl_model::component::ComponentName;
@@ -24,36 +21,36 @@ use crate::state::current_spec::CurrentSpec;
 use crate::state::node::Node;
 use crate::time;
 
-/// So often the Lease is looked at while the process leads, or may: until its identity is known, nobody may clear its Lease when its
-/// host is lost; and as long two may act where one has been replaced unnoticed.
-const LEARN_EVERY: Duration = Duration::from_secs(1);
-/// The same while another host's process leads: the one here may take over at any time, and whoever is lost sooner after that
-/// than it was seen to lead leaves a Lease that runs out.
-const LEARN_LATER: Duration = Duration::from_secs(3);
-/// After an API server that did not answer.
-const AGAIN: Duration = Duration::from_millis(100);
-/// Later than this it has nearly run out.
+/// How often the Lease is read while the local process is or may be the leader. Until its identity is known, no other host can clear
+/// its Lease if this host is lost. This also bounds how long a stale leader acts alongside its successor.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval while another host's process is the leader. The local one may take over at any time. If this host is lost before that
+/// is observed, the Lease has to expire.
+const STANDBY_POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// The delay after an API server did not respond.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// After this long, the Lease has almost expired anyway.
 const GIVE_UP_MS: u64 = 10_000;
 
-/// A process: its id and when it was started.
-type Key = (u32, u64);
+/// Identifies a process by PID and start time.
+type ProcessKey = (u32, u64);
 
 /// Starts the task of one component.
 pub(super) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, component: ComponentName) {
-    let mut own = Own {
+    let mut watcher = OwnLeaseWatcher {
         agent: Arc::clone(agent),
         node: Arc::clone(node),
         component,
         machine: machine(),
         spec: CurrentSpec::default(),
         lease: WatchedLease::of(component),
-        living: None,
-        reign: Reign::default(),
+        current: None,
+        stale_leader: Reign::default(),
         led_elsewhere: false,
-        done: None,
+        handled: None,
     };
-    // Before anything else starts the next one: what ended while there was no khad is still on record.
-    let ended_before = own.dead();
+    // Check before the component can be restarted: an exit that happened while khad was down is still in the registry.
+    let earlier_exit = watcher.dead();
     let stopping = agent.tasks.stopping();
     let name = match component {
         ComponentName::KubeControllerManager => "own controller-manager's Lease",
@@ -61,33 +58,33 @@ pub(super) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, component: ComponentNa
     };
     agent.tasks.spawn(name, async move {
         tokio::select! {
-            () = own.run(ended_before) => {}
+            () = watcher.run(earlier_exit) => {}
             () = stopping => {}
         }
     });
 }
 
-struct Own {
+struct OwnLeaseWatcher {
     agent: Arc<Agent>,
     node: Arc<Node>,
     component: ComponentName,
     machine: String,
-    /// The spec in force, parsed once per revision.
+    /// The active spec, parsed once per revision.
     spec: CurrentSpec,
     lease: WatchedLease,
-    /// The process that runs.
-    living: Option<Key>,
-    /// Whether that leads.
-    reign: Reign<Key>,
-    /// Another machine's process had the Lease when it was read last.
+    /// The running process.
+    current: Option<ProcessKey>,
+    /// Detects that the running process has lost the leadership.
+    stale_leader: Reign<ProcessKey>,
+    /// Another machine's process held the Lease at the last read.
     led_elsewhere: bool,
-    /// The dead one that was seen to last.
-    done: Option<Key>,
+    /// The last process whose exit was handled.
+    handled: Option<ProcessKey>,
 }
 
-impl Own {
-    async fn run(mut self, ended_before: Option<Key>) {
-        if let Some(dead) = ended_before {
+impl OwnLeaseWatcher {
+    async fn run(mut self, earlier_exit: Option<ProcessKey>) {
+        if let Some(dead) = earlier_exit {
             self.release(dead).await;
         }
         let mut changes = self.agent.processes.changes();
@@ -98,15 +95,15 @@ impl Own {
                 continue;
             }
             let pause = if self.led_elsewhere {
-                LEARN_LATER
+                STANDBY_POLL_INTERVAL
             } else {
-                LEARN_EVERY
+                POLL_INTERVAL
             };
             let dead = tokio::select! {
-                dead = self.end() => Some(dead),
+                dead = self.wait_for_exit() => Some(dead),
                 _ = changes.changed() => None,
                 () = time::pause(pause) => {
-                    self.learn().await;
+                    self.poll_lease().await;
                     None
                 }
             };
@@ -120,45 +117,46 @@ impl Own {
         self.agent.processes.facts().remove(&self.component)
     }
 
-    /// A process that has ended and was not seen to yet; keeps which one runs.
-    fn dead(&mut self) -> Option<Key> {
+    /// Returns a process whose exit has not been handled yet, and updates `current`.
+    fn dead(&mut self) -> Option<ProcessKey> {
         let process = self.process()?;
         let key = key(&process);
-        if process.running && self.done != Some(key) {
-            let before = self.living.replace(key);
-            return before.filter(|before| *before != key && self.done != Some(*before));
+        if process.running && self.handled != Some(key) {
+            let before = self.current.replace(key);
+            return before.filter(|before| *before != key && self.handled != Some(*before));
         }
-        self.living = None;
-        (process.exit.is_some() && self.done != Some(key)).then_some(key)
+        self.current = None;
+        (process.exit.is_some() && self.handled != Some(key)).then_some(key)
     }
 
-    /// Waits for the end of the process that runs: its pidfd tells before its end is on record. For ever if none does.
-    async fn end(&self) -> Key {
+    /// Waits for the running process to exit, using its pidfd, which signals before the registry does. Never returns if none is
+    /// running.
+    async fn wait_for_exit(&self) -> ProcessKey {
         let running = self.process().filter(|process| process.running);
         let watched = running.and_then(|process| {
             let (pid, descriptor) = self.agent.processes.descriptor(self.component)?;
             let key = key(&process);
-            (pid == process.pid && self.done != Some(key)).then_some((key, descriptor))
+            (pid == process.pid && self.handled != Some(key)).then_some((key, descriptor))
         });
         let Some((key, descriptor)) = watched else {
             return std::future::pending().await;
         };
         match khactl_sys::readable::readable(descriptor) {
             Ok(readable) => {
-                // An error would be the runtime's end, in which this task ends as well.
+                // An error means that the runtime is shutting down, which stops this task too.
                 let _ = readable.readable().await;
                 key
             }
-            // Its end will be on record.
+            // The registry will report the exit.
             Err(_) => std::future::pending().await,
         }
     }
 
-    /// So that a holder is known from before the next process was started, and as which one this process leads.
-    async fn learn(&mut self) {
-        let Some(living) = self.living else { return };
+    /// Reads the Lease, to know its holder before the next process starts and to learn the running process's holder identity.
+    async fn poll_lease(&mut self) {
+        let Some(current) = self.current else { return };
         let Some(spec) = self.spec() else { return };
-        let read = match self.lease.recall(&self.node, spec.balancer.port).await {
+        let read = match self.lease.read_cached(&self.node, spec.balancer.port).await {
             Ok(Some(read)) => read,
             Ok(None) => return,
             Err(error) => {
@@ -167,42 +165,46 @@ impl Own {
             }
         };
         let machine = read.lease.holder_host();
-        let is_over = self.reign.is_over(living, &read.lease, &self.machine);
-        // As long as it lives it is looked at soon again.
+        let is_over = self
+            .stale_leader
+            .is_over(current, &read.lease, &self.machine);
+        // Keep the short interval while a stale leader is alive.
         self.led_elsewhere = !is_over && machine.is_some_and(|machine| machine != self.machine);
         if is_over {
-            return self.depose(living, &spec).await;
+            return self.kill_stale_leader(current, &spec).await;
         }
         if machine != Some(self.machine.as_str()) {
             return;
         }
-        // After the answer: it still runs, hence no process that was started after it can have been seen.
+        // Check after the read: if the process is still running, the holder cannot be a later process.
         let process = self.process();
-        if let Some(process) = process.filter(|found| found.running && key(found) == living) {
+        if let Some(process) = process.filter(|found| found.running && key(found) == current) {
             let identities = &self.node.identities;
             identities.seen(self.component, &process, &read.lease.holder);
         }
     }
 
-    /// Ends the process that runs if another machine's leads in its place: it would act beside that one until its renewals have
-    /// failed for long enough.
-    async fn depose(&mut self, living: Key, spec: &ValidSpec) {
+    /// Kills the running process if another machine's has taken over. Otherwise both would act until its renew deadline passes.
+    async fn kill_stale_leader(&mut self, current: ProcessKey, spec: &ValidSpec) {
         let state = self.node.state();
         let Some(host) = state.host_by_id(self.node.member.host_id) else {
             return;
         };
-        let told = self.node.fences.armed();
-        if doubt(spec, self.component, host, &self.machine, &state, &told).is_some() {
+        let armed = self.node.fences.armed();
+        if doubt(spec, self.component, host, &self.machine, &state, &armed).is_some() {
             return;
         }
-        // The API server's memory may be older than this process' own Lease.
-        let Ok(Some(read)) = self.lease.look(&self.node, spec.balancer.port).await else {
+        // The API server's cache may predate this process's acquisition of the Lease.
+        let Ok(Some(read)) = self.lease.read(&self.node, spec.balancer.port).await else {
             return;
         };
-        if !self.reign.is_over(living, &read.lease, &self.machine) {
+        if !self
+            .stale_leader
+            .is_over(current, &read.lease, &self.machine)
+        {
             return;
         }
-        let (component, pid) = (self.component, living.0);
+        let (component, pid) = (self.component, current.0);
         let why = format!("{} has taken over as leader", read.lease.holder);
         tracing::warn!(%component, pid, "{why}, and the component has not noticed; killing it");
         let processes = &self.agent.processes;
@@ -214,16 +216,16 @@ impl Own {
         }
     }
 
-    /// The caller has the proof of death.
-    async fn release(&mut self, dead: Key) {
-        self.done = Some(dead);
-        self.living = None;
+    /// Clears the Lease of `dead`. The caller must have confirmed that the process has exited.
+    async fn release(&mut self, dead: ProcessKey) {
+        self.handled = Some(dead);
+        self.current = None;
         let component = self.component;
         let give_up_ms = time::boot_ms() + GIVE_UP_MS;
         loop {
             let attempt = match self.spec() {
                 Some(spec) => self.attempt(&spec, dead).await,
-                // Right after khad's start it may not have come yet.
+                // The spec may not be available right after khad starts.
                 None => Err("this host's spec is not known".to_owned()),
             };
             match attempt {
@@ -246,16 +248,16 @@ impl Own {
                 }
                 Err(error) => {
                     tracing::debug!(%component, error, "the component's Lease was not cleared yet");
-                    time::pause(AGAIN).await;
+                    time::pause(RETRY_DELAY).await;
                 }
             }
         }
     }
 
-    async fn attempt(&mut self, spec: &ValidSpec, dead: Key) -> Result<Outcome, String> {
-        let read = self.lease.look(&self.node, spec.balancer.port).await?;
-        // After the look: whatever took the Lease before it is seen here, or has ended too. One that is being started may
-        // run already; it is asked for first, since it becomes one that runs.
+    async fn attempt(&mut self, spec: &ValidSpec, dead: ProcessKey) -> Result<Outcome, String> {
+        let read = self.lease.read(&self.node, spec.balancer.port).await?;
+        // Check after the read, so that any process that acquired the Lease earlier is either seen here or has exited too. A starting
+        // process may already be running. Query it first, because processes move from starting to running.
         let starting = self.agent.processes.starting(self.component);
         let next = self
             .process()
@@ -274,7 +276,7 @@ impl Own {
             sightings: self.lease.sightings(),
             next_started_ms: starting.or(next.map(|process| process.started_at_ms)),
         });
-        let judged = match verdict {
+        let expected_version = match verdict {
             Verdict::Clear { resource_version } => resource_version,
             Verdict::Wait(refusal) => return Err(refusal.to_string()),
             Verdict::Leave(refusal) => return Ok(Outcome::Left(refusal)),
@@ -282,13 +284,13 @@ impl Own {
         let Some(read) = read else {
             return Ok(Outcome::Changed);
         };
-        match self.lease.clear(&read, &judged).await? {
+        match self.lease.clear(&read, &expected_version).await? {
             Cleared::Done => Ok(Outcome::Cleared(read.lease.holder)),
             Cleared::Conflict => Ok(Outcome::Changed),
         }
     }
 
-    /// The spec as this host goes by it, while it runs such components.
+    /// This host's effective spec. `None` unless it is a member of a cluster in managed mode.
     fn spec(&mut self) -> Option<Arc<ValidSpec>> {
         if self.node.membership.removed().is_some() {
             return None;
@@ -301,16 +303,16 @@ impl Own {
     }
 }
 
-/// How an attempt ended.
+/// The result of one attempt to clear the Lease.
 enum Outcome {
-    /// Of this holder.
+    /// Cleared; contains the former holder.
     Cleared(String),
-    /// It is not to be cleared.
+    /// The Lease must not be cleared.
     Left(Refusal),
-    /// Somebody wrote to it meanwhile.
+    /// The Lease was modified concurrently.
     Changed,
 }
 
-fn key(process: &ProcessFact) -> Key {
+fn key(process: &ProcessFact) -> ProcessKey {
     (process.pid, process.started_at_ms)
 }

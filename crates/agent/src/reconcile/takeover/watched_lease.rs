@@ -1,5 +1,4 @@
-//! The Lease of one component as this host sees it: read and cleared with the component's own certificate. Whether it may
-//! be cleared is not decided here.
+//! Reads and clears one component's Lease with that component's own certificate. Callers decide whether it may be cleared.
 
 use khactl_host::leader_lease::{Cleared, LeaseClient, ReadLease};
 use khactl_model::component::ComponentName;
@@ -10,7 +9,7 @@ use crate::error::chain;
 use crate::state::node::Node;
 use crate::time;
 
-/// What was seen of it, and the way to it.
+/// A Lease's client and observation history.
 #[derive(Debug)]
 pub(super) struct WatchedLease {
     component: ComponentName,
@@ -31,44 +30,44 @@ impl WatchedLease {
         &self.sightings
     }
 
-    /// Nothing was seen yet.
+    /// Discards the observation history.
     pub(super) fn forget(&mut self) {
         self.sightings = Sightings::default();
     }
 
-    /// Reads it by the balancer at that port, and keeps what was seen; `None`: there is none.
-    pub(super) async fn look(
+    /// Reads the Lease through the balancer on `port`, and records the observation. `None` if the Lease does not exist.
+    pub(super) async fn read(
         &mut self,
         node: &Node,
         port: u16,
     ) -> Result<Option<ReadLease>, String> {
-        self.read(node, port, false).await
+        self.fetch(node, port, false).await
     }
 
-    /// The same as the API server remembers it, for who only wants to know a name: it may be seen later than it was written, and never
-    /// earlier.
-    pub(super) async fn recall(
+    /// Like `read`, but from the API server's cache, for callers that only need the holder's name. A write may be observed late, but
+    /// never early.
+    pub(super) async fn read_cached(
         &mut self,
         node: &Node,
         port: u16,
     ) -> Result<Option<ReadLease>, String> {
-        self.read(node, port, true).await
+        self.fetch(node, port, true).await
     }
 
-    async fn read(
+    async fn fetch(
         &mut self,
         node: &Node,
         port: u16,
-        from_memory: bool,
+        cached: bool,
     ) -> Result<Option<ReadLease>, String> {
-        // One that failed is made anew: its certificate may have been renewed.
+        // A client that failed is recreated, because its certificate may have been renewed.
         let mut client = match self.client.take() {
             Some(client) => client,
             None => client(node, self.component, port)
                 .await
                 .map_err(|error| chain(&error))?,
         };
-        let read = if from_memory {
+        let read = if cached {
             client.recall().await
         } else {
             client.read().await
@@ -81,13 +80,13 @@ impl WatchedLease {
         Ok(read)
     }
 
-    /// Clears it as it was read, if that is what was judged and nobody has written to it since.
+    /// Clears the Lease if `read` has `expected_version` and the Lease has not been modified since.
     pub(super) async fn clear(
         &mut self,
         read: &ReadLease,
-        judged: &str,
+        expected_version: &str,
     ) -> Result<Cleared, String> {
-        if read.lease.resource_version != judged {
+        if read.lease.resource_version != expected_version {
             return Ok(Cleared::Conflict);
         }
         let Some(mut client) = self.client.take() else {

@@ -15,14 +15,14 @@ use crate::state::current_spec::CurrentSpec;
 use crate::state::manifests;
 use crate::state::node::Node;
 
-const LOOK_EVERY: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(node: &Node) {
     let mut current = CurrentSpec::default();
     let mut stored = None;
     loop {
         let seen = revisions(node);
-        let mut rest = LOOK_EVERY;
+        let mut delay = POLL_INTERVAL;
         if let Some(spec) = current.active(&node.state()) {
             let has_dns = spec
                 .addons
@@ -35,14 +35,14 @@ pub(super) async fn run(node: &Node) {
                 Some(0)
             };
             if let Some(count @ 2..) = nodes {
-                rest = checks::survey_interval(count);
+                delay = checks::survey_interval(count);
             }
             let inputs = Some((seen, nodes.map(|count| count.min(2))));
             if stored != inputs && store_all(node, &spec, nodes).await {
                 stored = inputs;
             }
         }
-        let _ = tokio::time::timeout(rest, changed(node, seen)).await;
+        let _ = tokio::time::timeout(delay, changed(node, seen)).await;
     }
 }
 
@@ -52,7 +52,7 @@ async fn count_nodes(node: &Node) -> Option<usize> {
     Some(nodes.iter().filter(|node| node.counts_for_spread()).count())
 }
 
-/// Whether all are stored.
+/// Returns whether every set was stored.
 async fn store_all(node: &Node, spec: &ClusterSpec, nodes: Option<usize>) -> bool {
     let (mut problems, mut advisories) = (Vec::new(), Vec::new());
     for name in [KUBEADM, KUBE_PROXY, COREDNS] {
@@ -79,10 +79,10 @@ async fn store_all(node: &Node, spec: &ClusterSpec, nodes: Option<usize>) -> boo
     complete
 }
 
-/// Renders one set and stores it if it differs. Gives an advisory if a user's set declares some of its objects.
+/// Renders one set and stores it if it differs. Returns an advisory if a user's set declares some of its objects.
 ///
 /// # Errors
-/// The state refuses it, or there is no quorum.
+/// The state machine rejects the set, or there is no quorum.
 pub(crate) async fn store(
     node: &Node,
     actor: &str,

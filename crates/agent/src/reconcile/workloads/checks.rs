@@ -12,21 +12,21 @@ use crate::state::current_spec::CurrentSpec;
 use crate::state::node::Node;
 use crate::time;
 
-const APPROVE_EVERY: Duration = Duration::from_secs(2);
-const REACH_EVERY: Duration = Duration::from_secs(15);
-/// After a failed connection, so that a problem appears and clears soon.
-const REACH_AGAIN: Duration = Duration::from_secs(5);
+const APPROVE_INTERVAL: Duration = Duration::from_secs(2);
+const REACH_INTERVAL: Duration = Duration::from_secs(15);
+/// The interval after a failed connection, so that a problem appears and clears quickly.
+const REACH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A list of all Nodes costs the API servers more in a large cluster.
 pub(super) fn survey_interval(nodes: usize) -> Duration {
     Duration::from_secs(10 + nodes as u64 / 10)
 }
 
-/// From the first worker token on. Until then the cluster's certificate requests are someone else's business.
+/// Active once the first worker token has been created. Until then khactl leaves certificate requests alone.
 pub(super) async fn approve_certificates(node: &Node) {
     let (mut approver, mut current) = (Approver::default(), CurrentSpec::default());
     loop {
-        time::pause(APPROVE_EVERY).await;
+        time::pause(APPROVE_INTERVAL).await;
         let state = node.state();
         let spec = current
             .active(&state)
@@ -73,7 +73,7 @@ pub(super) async fn survey(node: &Node) {
 /// Runs on every host with an API server.
 pub(super) async fn reach_services(node: &Node) {
     let (mut debounce, mut current) = (Debounce::default(), CurrentSpec::default());
-    let mut interval = REACH_EVERY;
+    let mut interval = REACH_INTERVAL;
     loop {
         time::pause(interval).await;
         let state = node.state();
@@ -89,9 +89,9 @@ pub(super) async fn reach_services(node: &Node) {
             findings = checked.await.unwrap_or_default();
         }
         interval = if findings.is_empty() {
-            REACH_EVERY
+            REACH_INTERVAL
         } else {
-            REACH_AGAIN
+            REACH_RETRY_INTERVAL
         };
         node.workloads
             .host_problems

@@ -18,7 +18,7 @@ use crate::state::manifests;
 use crate::state::node::Node;
 use crate::time;
 
-/// Between two checks for drift.
+/// The interval between drift checks.
 const DRIFT_MS: u64 = 15_000;
 /// The first delay before a retry. It grows to [`DRIFT_MS`].
 const RETRY_MS: u64 = 200;
@@ -41,7 +41,7 @@ pub(super) async fn run(node: &Node) {
     }
 }
 
-/// Gives the name back when the set is gone.
+/// Returns `name` once the set is deleted.
 async fn keep_applied(node: &Node, name: String) -> String {
     let (mut reconciler, mut spec) = (Reconciler::default(), CurrentSpec::default());
     let (mut drift_at_ms, mut retry_ms) = (0, RETRY_MS);
@@ -54,33 +54,33 @@ async fn keep_applied(node: &Node, name: String) -> String {
         let take_over = spec
             .active(&state)
             .is_some_and(|spec| spec.addons.take_over);
-        let turn = async {
+        let cycle = async {
             let check_drift = time::boot_ms() >= drift_at_ms;
             let settled = pass(node, state, &name, &mut reconciler, take_over, check_drift).await;
             if check_drift {
                 drift_at_ms = time::boot_ms() + DRIFT_MS;
             }
-            let mut rest_ms = drift_at_ms.saturating_sub(time::boot_ms());
+            let mut delay_ms = drift_at_ms.saturating_sub(time::boot_ms());
             if let Err(refused) = &settled {
                 tracing::debug!(set = name, %refused, "a manifest set was not reconciled");
             }
             if settled == Ok(true) {
                 retry_ms = RETRY_MS;
             } else {
-                rest_ms = rest_ms.min(retry_ms);
+                delay_ms = delay_ms.min(retry_ms);
                 retry_ms = (retry_ms * 3 / 2).min(DRIFT_MS);
             }
-            time::pause(Duration::from_millis(rest_ms)).await;
+            time::pause(Duration::from_millis(delay_ms)).await;
         };
         tokio::select! {
-            () = turn => {}
-            // A pass must not go on with what was wanted before.
+            () = cycle => {}
+            // Cancel the pass, because its desired state is outdated.
             () = changed(node, seen) => (drift_at_ms, retry_ms) = (0, RETRY_MS),
         }
     }
 }
 
-/// Whether nothing is left to retry soon.
+/// Returns whether the set has settled, with nothing to retry soon.
 async fn pass(
     node: &Node,
     state: std::sync::Arc<ClusterState>,

@@ -22,7 +22,7 @@ const VALID_MS: i64 = 300_000;
 struct Receiver {
     /// The same on every host.
     id: String,
-    /// Its place in the spec.
+    /// The receiver's path in the spec.
     field: String,
     url: String,
     is_alertmanager: bool,

@@ -1,5 +1,4 @@
-//! What the status says of the VIP: how its holder is enforced, whether the hosts bear the lease, and why a host does
-//! not hold it.
+//! The VIP part of the status: how it is fenced, whether the hosts support the lease duration, and why a host does not hold it.
 
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::spec::Profile;
@@ -9,7 +8,7 @@ use khactl_plan::Delay;
 
 use super::{SILENT_MS, View};
 
-/// A host's own words.
+/// "holds", or khavip's reason for not holding the VIP.
 pub(super) fn membership(vip: &VipFact) -> String {
     if vip.holding {
         "holds".to_owned()
@@ -18,7 +17,7 @@ pub(super) fn membership(vip: &VipFact) -> String {
     }
 }
 
-/// The kernel's part on every host that tells.
+/// Summarizes the kernel gates of all reporting hosts.
 pub(super) fn fencing(view: &View<'_>) -> String {
     let gates: Vec<_> = fresh(view)
         .filter(|(_, vip)| !vip.gate.kind.is_empty())
@@ -31,21 +30,21 @@ pub(super) fn fencing(view: &View<'_>) -> String {
             .collect()
     };
     let (nft, none) = (weaker("nft"), weaker("none"));
-    let mut words = match gates.len() - nft.len() - none.len() {
+    let mut parts = match gates.len() - nft.len() - none.len() {
         0 => Vec::new(),
         _ => vec!["kernel gate".to_owned()],
     };
-    // Why there is no better one stands among the problems.
+    // The reason for a weaker gate is listed among the problems.
     for (hosts, instead) in [(nft, "nftables' timeout"), (none, "no gate")] {
         if !hosts.is_empty() {
-            words.push(format!("weak on {}: {instead}", hosts.join(", ")));
+            parts.push(format!("weak on {}: {instead}", hosts.join(", ")));
         }
     }
-    words.join("; ")
+    parts.join("; ")
 }
 
-/// The quickest profile that every host bears that tells.
-pub(super) fn bears(view: &View<'_>) -> String {
+/// The fastest profile that every reporting host supports.
+pub(super) fn supported_profile(view: &View<'_>) -> String {
     let delays: Vec<_> = fresh(view).filter_map(|(_, vip)| Delay::of(vip)).collect();
     let all = |profile: &Profile| delays.iter().all(|delay| delay.bears(profile.lease_ms()));
     [Profile::Fast, Profile::Lan, Profile::Wan]
@@ -55,7 +54,7 @@ pub(super) fn bears(view: &View<'_>) -> String {
         .unwrap_or_default()
 }
 
-/// What weakens the VIP on a host.
+/// Reports weak fencing, and a lease that is too short for the host.
 pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec<Problem> {
     let Some(vip) = &report.vip else {
         return Vec::new();
@@ -67,7 +66,7 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
             "if khavip hangs, the host keeps the VIP until the address lifetime expires; fix the cause above or install \
              nftables, then run `pkill khavip`: it restarts with the best available gate",
         )),
-        // G3
+        // See docs/lease.md, G3.
         "nft" => Some((
             "nftables blocks VIP traffic after a timeout instead of at a deadline",
             "if khavip stalls while setting the timeout, the host keeps the VIP that much longer; fix the cause above, \
@@ -85,7 +84,7 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
     }
     let delay = Delay::of(vip).filter(|delay| view.lease_ms > 0 && !delay.bears(view.lease_ms));
     if let Some(delay) = delay {
-        let bears = delay
+        let supported_profile = delay
             .profile()
             .map_or("no profile".to_owned(), |p| format!("profile {}", p.name()));
         problems.push(Problem {
@@ -93,7 +92,7 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
             host: host.name.clone(),
             text: format!(
                 "a lease of {} ms is too short for this host: a majority responds within {} and the lease thread wakes up \
-                 at most {} late; the host supports {bears}",
+                 at most {} late; the host supports {supported_profile}",
                 view.lease_ms,
                 millis(delay.round_trip_us),
                 millis(delay.lateness_us)

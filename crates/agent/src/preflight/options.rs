@@ -1,27 +1,26 @@
-//! What somebody wants to know of a host, read from the call.
+//! Validates a preflight request.
 
 use khactl_proto::v1::PreflightRequest;
 use std::net::IpAddr;
 
 use crate::error::AgentError;
 
-/// More hosts than a cluster has.
+/// An upper bound on the number of hosts in a cluster.
 const PEERS_MAX: usize = 16;
 
-/// What somebody wants to know of this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Question {
-    /// The spec's text; empty: the checks that need none.
+pub(crate) struct Options {
+    /// If empty, only the checks that need no spec are run.
     pub spec_yaml: String,
-    /// Its file's name, for messages.
+    /// The spec's file name, for messages.
     pub file: String,
-    /// Whether this host is to join a cluster: what comes from the members need not be here.
+    /// This host is about to join a cluster, so it may lack what it can fetch from the members.
     pub joins: bool,
-    /// Hosts that it must reach. A member knows its own.
+    /// The hosts that this one must reach. A member uses the cluster's hosts instead.
     pub peers: Vec<IpAddr>,
 }
 
-impl TryFrom<PreflightRequest> for Question {
+impl TryFrom<PreflightRequest> for Options {
     type Error = AgentError;
 
     fn try_from(request: PreflightRequest) -> Result<Self, AgentError> {
@@ -52,8 +51,8 @@ impl TryFrom<PreflightRequest> for Question {
 mod tests {
     use super::*;
 
-    fn of(peers: &[&str]) -> Result<Question, AgentError> {
-        Question::try_from(PreflightRequest {
+    fn of(peers: &[&str]) -> Result<Options, AgentError> {
+        Options::try_from(PreflightRequest {
             joins: true,
             peers: peers.iter().map(|peer| (*peer).to_owned()).collect(),
             ..PreflightRequest::default()
@@ -62,9 +61,9 @@ mod tests {
 
     #[test]
     fn peers_are_addresses_and_no_more_than_a_cluster_has() {
-        let question = of(&["10.77.0.12", "fd00::12"]).unwrap();
-        assert_eq!(question.peers.len(), 2);
-        assert!(question.joins);
+        let options = of(&["10.77.0.12", "fd00::12"]).unwrap();
+        assert_eq!(options.peers.len(), 2);
+        assert!(options.joins);
         let refused = of(&["cp2"]).unwrap_err();
         assert_eq!(refused.code, "KHA1118");
         assert!(refused.wrong.contains("cp2"), "{refused}");

@@ -1,4 +1,4 @@
-//! Whether another machine has an address: `khavip who-has` asks.
+//! Detects address conflicts with `khavip who-has`.
 
 use khactl_proto::v1::Finding;
 use std::net::IpAddr;
@@ -9,30 +9,32 @@ use tokio::process::Command;
 use super::blocking;
 use crate::config::beside_khad;
 
-/// It asks for a third of a second.
+/// The probe itself takes a third of a second.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The others' hardware addresses. None where nobody could ask: the address is of no network of this host, or khavip may not, which is told
-/// with the gate.
-pub(super) async fn has(address: IpAddr) -> Option<Vec<String>> {
-    let asked = Command::new(beside_khad("khavip"))
+/// Returns the MAC addresses of other machines that use `address`. `None` if probing is impossible: the address is outside this host's
+/// networks, or khavip lacks the privilege (which the gate check reports).
+pub(super) async fn other_owners(address: IpAddr) -> Option<Vec<String>> {
+    let probe = Command::new(beside_khad("khavip"))
         .args(["who-has", &address.to_string()])
         .stdin(Stdio::null())
         .stderr(Stdio::null())
         .kill_on_drop(true)
         .output();
-    let output = tokio::time::timeout(TIMEOUT, asked).await.ok()?.ok()?;
-    let told = String::from_utf8_lossy(&output.stdout);
+    let output = tokio::time::timeout(TIMEOUT, probe).await.ok()?.ok()?;
+    let stdout = String::from_utf8_lossy(&output.stdout);
     output
         .status
         .success()
-        .then(|| told.split_whitespace().map(str::to_owned).collect())
+        .then(|| stdout.split_whitespace().map(str::to_owned).collect())
 }
 
-/// Whether this host shares its own address.
+/// Checks whether another machine uses this host's address.
 pub(super) async fn finding(own: Option<IpAddr>) -> Option<Finding> {
     let address = own?;
-    let others = has(address).await.filter(|others| !others.is_empty())?;
+    let others = other_owners(address)
+        .await
+        .filter(|others| !others.is_empty())?;
     Some(blocking(
         "address",
         "KHA1138",
