@@ -45,6 +45,66 @@ impl Cluster {
         })
     }
 
+    /// Waits until the leader's status satisfies a condition, and returns that status. A single read is not enough: there is no
+    /// status during an election, and the hosts' reports arrive about once a second.
+    #[track_caller]
+    pub fn await_status(
+        &self,
+        what: &str,
+        holds: impl Fn(&ClusterStatus) -> bool,
+    ) -> ClusterStatus {
+        until(what, SOON, || self.leaders_status().filter(&holds))
+    }
+
+    /// Waits for any status from the leader. Use it only for replicated state, not for what the hosts report.
+    #[track_caller]
+    pub fn await_leaders_status(&self) -> ClusterStatus {
+        self.await_status("the leader gives a status", |_| true)
+    }
+
+    /// Waits until the leader's status has no problem with that code.
+    #[track_caller]
+    pub fn await_no_problem(&self, code: &str) {
+        self.await_status(&format!("{code} is gone"), |status| {
+            status.problems.iter().all(|found| found.code != code)
+        });
+    }
+
+    /// Waits for a problem with that code whose text contains `part`. Others with the same code may come first.
+    #[track_caller]
+    pub fn await_problem_about(&self, code: &str, part: &str) {
+        self.await_status(&format!("{code} mentions {part:?}"), |status| {
+            let mut problems = status.problems.iter();
+            problems.any(|found| found.code == code && found.text.contains(part))
+        });
+    }
+
+    /// Waits until a host's agent answers that it is not a member, as it does after a reset.
+    #[track_caller]
+    pub fn await_idle(&self, host: &str) {
+        until(&format!("the agent of {host} is idle"), SOON, || {
+            self.khactl(host, &["status"]).stderr.find("KHA3050")
+        });
+    }
+
+    /// Waits until every host could take the VIP over, which "ready" does not imply. Returns the holder.
+    #[track_caller]
+    pub fn await_whole_lease(&self, hosts: usize) -> String {
+        until("every host could hold the VIP", SOON, || {
+            self.whole_lease(hosts)
+        })
+    }
+
+    /// Waits until a host runs every component, and returns their PIDs. Also waits for khad's short-lived helper to exit, which is
+    /// named khavip too.
+    #[track_caller]
+    pub fn await_components(&self, host: &str) -> BTreeMap<String, Vec<u32>> {
+        until(&format!("{host} runs every component"), SOON, || {
+            let pids = self.component_pids(host);
+            (pids.len() == COMPONENTS.len() && pids["khavip"].len() == 1).then_some(pids)
+        })
+    }
+
     /// The leader's name; waits for one.
     #[track_caller]
     pub fn leader(&self) -> String {

@@ -9,6 +9,7 @@ use serde::Deserialize;
 
 use crate::cluster::Cluster;
 use crate::kube::KUBECONFIG;
+use crate::wait::try_until;
 use crate::{SOON, until};
 
 /// Where the client keeps the record while it is compared.
@@ -94,9 +95,15 @@ impl Writer {
         }
         cluster.write("client", RECORD, &record);
         let arguments = ["lab", "verify", "--kubeconfig", KUBECONFIG, RECORD];
-        let outcome = cluster.khactl("client", &arguments);
-        let Ok(verdict) = serde_json::from_str::<Verdict>(&outcome.stdout) else {
-            panic!("no verdict: {outcome}");
+        // Only a failed read is retried, for example during an etcd election. The first verdict is final.
+        let mut last = String::new();
+        let verdict = try_until(SOON, || {
+            let outcome = cluster.khactl("client", &arguments);
+            last = outcome.to_string();
+            serde_json::from_str::<Verdict>(&outcome.stdout).ok()
+        });
+        let Some(verdict) = verdict else {
+            panic!("no verdict: {last}");
         };
         assert_eq!(
             verdict.acknowledged, acknowledged,

@@ -48,13 +48,10 @@ fn conda_backups_survive_failures_and_bring_a_lost_cluster_back() {
     cluster.step("S3 is down, and catches up afterwards");
     let _minio = minio.outage(|| {
         cluster.put("while-s3-is-down");
-        let problem = until("a target fails", SOON, || cluster.problem("KHA3250"));
-        assert!(problem.text.contains("offsite"), "{problem:?}");
+        cluster.await_problem_about("KHA3250", "offsite");
     });
     site.await_shipped();
-    until("the problem is gone", SOON, || {
-        cluster.problem("KHA3250").is_none().then_some(())
-    });
+    cluster.await_no_problem("KHA3250");
     a_missing_share_is_not_created_again(&site);
     a_killed_writer_leaves_no_gap_and_no_files(&site);
     restores(&site, &["while-s3-is-down", "without-a-writer"]);
@@ -311,6 +308,10 @@ fn an_archive_opens_with_standard_tools(site: &Site) {
     );
     let names = cluster.sh("cp4", &open);
     assert!(names.contains("manifest.json"), "{names}");
+    until("cp3 has a copy of a full backup", SOON, || {
+        let find = ["/var/lib/khactl/backups", "-path", "*/full/*.age"];
+        (!cluster.run("cp3", "find", &find).stdout.is_empty()).then_some(())
+    });
     // cp4 is not a member, and the copies on cp3 came over the network.
     for (host, source) in [("cp4", &*archive), ("cp3", "/var/lib/khactl/backups")] {
         let verify = format!(
@@ -381,10 +382,7 @@ fn a_missing_share_is_not_created_again(site: &Site) {
     let [local, away] = ["local", "away"].map(|name| format!("{}/{name}", site.share));
     fs::rename(&local, &away).expect("a rename");
     cluster.put("without-the-share");
-    until("the share is reported", SOON, || {
-        let problem = cluster.problem("KHA3250")?;
-        problem.text.contains("may not be mounted").then_some(())
-    });
+    cluster.await_problem_about("KHA3250", "may not be mounted");
     assert!(!fs::exists(&local).expect("an answer"));
     fs::rename(&away, &local).expect("a rename");
 }
@@ -442,12 +440,12 @@ fn a_deleted_namespace_is_restored_to_the_second_before(site: &Site, random: &mu
     site.write_randomly(random);
     until("the Secret is gone", SOON, || {
         let left = cluster.kubectl(&["-n", "shop", "get", "secrets", "-o=name"]);
-        left.ok().is_empty().then_some(())
+        (left.is_ok() && left.stdout.is_empty()).then_some(())
     });
     site.await_shipped();
     let revision = cluster.revision();
     let membership = || {
-        let status = cluster.leaders_status().expect("a status");
+        let status = cluster.await_leaders_status();
         let hosts: Vec<_> = status.hosts.into_iter().map(|host| host.name).collect();
         (
             status.cluster_id,

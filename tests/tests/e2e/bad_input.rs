@@ -59,10 +59,8 @@ fn bad_input_is_refused_each_with_its_own_code_and_changes_nothing() {
     let refused = cluster.join("cp3", "cp1", &token);
     codes.note(&refused, "KHA2013");
     unchanged(&cluster, "cp3", &before, "a used token");
-    let members: Vec<_> = cluster
-        .leaders_status()
-        .map(|status| status.hosts.into_iter().map(|host| host.name).collect())
-        .unwrap_or_default();
+    let hosts = cluster.await_leaders_status().hosts;
+    let members: Vec<_> = hosts.into_iter().map(|host| host.name).collect();
     assert_eq!(members, ["cp1", "cp2"]);
 }
 

@@ -31,14 +31,10 @@ fn three_hosts_form_one_control_plane_that_survives_the_loss_of_any_host_and_of_
 fn status_has_the_promised_fields(cluster: &Cluster) {
     cluster.step("the status has the promised fields");
     for host in cluster.names() {
-        let status = until(&format!("{host} gives a status"), SOON, || {
-            cluster.status_json(&host)
+        let status = until(&format!("{host} shows leader and vip.holder"), SOON, || {
+            let status = cluster.status_json(&host)?;
+            (status["leader"].is_string() && status["vip"]["holder"].is_string()).then_some(status)
         });
-        assert!(status["leader"].is_string(), "leader in {status}");
-        assert!(
-            status["vip"]["holder"].is_string(),
-            "vip.holder in {status}"
-        );
         let list = |field: &str| -> Vec<Value> {
             match status[field].as_array() {
                 Some(list) => list.clone(),
@@ -60,11 +56,11 @@ fn status_has_the_promised_fields(cluster: &Cluster) {
         }
         list("problems");
     }
-    let Some(status) = cluster.leaders_status() else {
-        panic!("the leader gives no status");
-    };
+    let status = cluster.await_status("the status has the holder and all components", |status| {
+        status.vip.holder == Some(cluster.holder())
+            && status.components.len() >= HOSTS * COMPONENTS.len()
+    });
     assert_eq!(status.cluster, "e2ecluster");
-    assert_eq!(status.vip.holder, Some(cluster.holder()));
     for host in &status.hosts {
         assert_eq!(host.role, "control-plane");
         assert_eq!((host.raft.as_str(), host.etcd.as_str()), ("voter", "voter"));
@@ -90,7 +86,7 @@ fn status_has_the_promised_fields(cluster: &Cluster) {
 
 fn every_host_runs_every_component_once(cluster: &Cluster) {
     for host in cluster.names() {
-        let pids = cluster.component_pids(&host);
+        let pids = cluster.await_components(&host);
         for component in COMPONENTS {
             let count = pids.get(component).map_or(0, Vec::len);
             assert_eq!(count, 1, "{component} on {host}: {pids:?}");
@@ -188,7 +184,7 @@ fn a_revoked_token_is_listed_as_such(cluster: &Cluster) {
 }
 
 fn the_agent_alone_dies_and_nobody_else_notices(cluster: &Cluster) {
-    let holder = cluster.holder();
+    let holder = cluster.await_whole_lease(HOSTS);
     cluster.step(&format!("khad of {holder}, which holds the VIP, is killed"));
     let before = cluster.component_pids(&holder);
     cluster.kill_agent(&holder);
@@ -198,7 +194,7 @@ fn the_agent_alone_dies_and_nobody_else_notices(cluster: &Cluster) {
     cluster.start_agent(&holder);
     cluster.await_ready(HOSTS);
     assert_eq!(
-        cluster.component_pids(&holder),
+        cluster.await_components(&holder),
         before,
         "components changed"
     );

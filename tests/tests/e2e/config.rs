@@ -28,7 +28,7 @@ fn no_change_of_the_spec_loses_data_or_leaves_a_host_unsupervised() {
     cluster.join("cp2", "cp1", &cluster.token("cp1", &[])).ok();
     cluster.client_kubeconfig("cp1");
     cluster.await_ready(2);
-    assert_eq!(cluster.leaders_status().expect("a status").feature_level, 1);
+    assert_eq!(cluster.await_leaders_status().feature_level, 1);
 
     unusable_files_are_refused_before_any_restart(&cluster);
     a_failed_rollout_of_encryption_halts(&cluster);
@@ -180,7 +180,7 @@ fn a_spec_of_a_newer_agent_stops_no_supervision(cluster: &Cluster) {
         "{problem:?}"
     );
     cluster.restart_agent("cp2");
-    let before = cluster.component_pids("cp2");
+    let before = cluster.await_components("cp2");
     cluster.host("cp2").signal(NAME, Signal::KILL);
     until("the scheduler is started again", SOON, || {
         (*cluster.component_pids("cp2").get(NAME)? != before[NAME]).then_some(())
@@ -193,13 +193,7 @@ fn a_spec_of_a_newer_agent_stops_no_supervision(cluster: &Cluster) {
     );
     let based_on = revision + 1;
     cluster.propose_as("cp1", Command::SetSpec { based_on, yaml });
-    until("a readable spec ends it", SOON, || {
-        let problems = cluster.leaders_status()?.problems;
-        problems
-            .iter()
-            .all(|found| found.code != "KHA3140")
-            .then_some(())
-    });
+    cluster.await_no_problem("KHA3140");
 }
 
 fn a_follower_that_takes_no_entries_is_reported(cluster: &Cluster) {
@@ -224,7 +218,7 @@ fn a_reset_spares_a_mounted_share(cluster: &Cluster) {
     let mount =
         format!("mkdir {share} && mount -t tmpfs share {share} && echo kept >{share}/monday.db");
     cluster.run("cp3", "sh", &["-c", &mount]).ok();
-    let before = cluster.component_pids("cp3");
+    let before = cluster.await_components("cp3");
     let refusal = cluster
         .khactl("cp3", &["reset", "--yes", "--force"])
         .refused_with("KHA2098");

@@ -53,18 +53,13 @@ fn a_control_plane_of_somebody_else_gets_a_vip_that_survives_the_loss_of_an_api_
 
     let writer = Writer::start(&cluster);
     writer.await_writes(WRITES);
-    let holder = cluster.holder();
+    let holder = cluster.await_whole_lease(HOSTS);
 
     cluster.step(&format!("the API server of {holder}, the holder, dies"));
     let killed = cluster.host(&holder).signal("kube-apiserver", Signal::KILL);
     assert!(killed > 0, "{holder} runs no API server");
     writer.await_writes(WRITES);
-    until("the status tells which API server is away", SOON, || {
-        let problems = cluster.leaders_status()?.problems;
-        let told = problems.iter().find(|problem| problem.code == "KHA3108")?;
-        assert!(told.text.contains(&holder), "{}", told.text);
-        Some(())
-    });
+    cluster.await_problem_about("KHA3108", &holder);
     assert_eq!(
         cluster.holders(),
         std::slice::from_ref(&holder),
@@ -79,6 +74,7 @@ fn a_control_plane_of_somebody_else_gets_a_vip_that_survives_the_loss_of_an_api_
     writer.await_writes(WRITES);
     waiting.await_reset();
     assert_ne!(cluster.holder(), holder);
+    cluster.await_silent(&holder);
 
     cluster.step(&format!("{holder} comes back without its API server"));
     if let Err(error) = cluster.lab().start(&holder) {
@@ -86,7 +82,7 @@ fn a_control_plane_of_somebody_else_gets_a_vip_that_survives_the_loss_of_an_api_
     }
     cluster.await_ready(HOSTS);
     writer.await_writes(WRITES);
-    listed_api_servers_take_the_place_of_every_hosts_own(&cluster);
+    listed_api_servers_take_the_place_of_every_hosts_own(&cluster, &holder);
     writer.await_writes(WRITES);
     let (acknowledged, lost) = writer.verify(&cluster);
     cluster.step(&format!("{acknowledged} writes were acknowledged"));
@@ -208,9 +204,13 @@ fn what_the_mode_has_no_place_for_is_refused(cluster: &Cluster) {
 }
 
 /// They may be on other hosts than khactl's; here one of khactl's is left out.
-fn listed_api_servers_take_the_place_of_every_hosts_own(cluster: &Cluster) {
+fn listed_api_servers_take_the_place_of_every_hosts_own(cluster: &Cluster, left_out: &str) {
     const SPEC: &str = "/etc/khactl/listed.yaml";
-    let listed = ["cp2", "cp3"].map(|host| format!("{}:6443", cluster.host(host).address()));
+    let hosts = cluster.lab().hosts().iter();
+    let listed: Vec<_> = hosts
+        .filter(|host| host.name() != left_out)
+        .map(|host| format!("{}:6443", host.address()))
+        .collect();
     cluster.step(&format!("API servers are listed: {}", listed.join(", ")));
     let text = format!("    external: {{backends: ['{}']}}\n", listed.join("', '"));
     cluster.write("cp1", SPEC, &spec(cluster, PORT, FOREIGN_CA, &text));
@@ -252,7 +252,7 @@ fn nothing_but_khavip_is_khactls(cluster: &Cluster) {
             .problems
             .iter()
             .all(|problem| problem.code != "KHA3108");
-        all.then_some(status)
+        (all && status.components.len() >= HOSTS).then_some(status)
     });
     assert_eq!(status.etcd, []);
     assert_eq!(status.components.len(), HOSTS);

@@ -151,8 +151,10 @@ fn begin(cluster: &Cluster, host: &str, operation: &[&str], step: &str) -> Runni
 }
 
 fn the_first_host_leaves_while_it_holds_and_leads(cluster: &Cluster) {
+    cluster.await_whole_lease(3);
     cluster.khactl("cp1", &["vip", "transfer", "cp1"]).ok();
     cluster.khactl("cp1", &["leader", "transfer", "cp1"]).ok();
+    cluster.await_ready(3);
     // It goes on without this host, so that the last of these may come when all is over.
     let steps = if soak() {
         &STEPS[..]
@@ -174,23 +176,24 @@ fn the_first_host_leaves_while_it_holds_and_leads(cluster: &Cluster) {
     cluster.await_ready(2);
     let again = cluster.khactl("cp1", &LEAVE).ok();
     assert!(again.contains("cp1 has left"), "{again}");
-    let operations = operations(cluster, "cp2");
-    let left = operations
-        .iter()
-        .find(|operation| operation["kind"] == "leave" && operation["host_name"] == "cp1");
-    let Some(left) = left else {
-        panic!("not in the journal: {operations:?}");
-    };
+    let left = until("the journal has the end of the leave", SOON, || {
+        operations(cluster, "cp2")
+            .into_iter()
+            .find(|operation| operation["kind"] == "leave" && operation["host_name"] == "cp1")
+            .filter(|operation| operation["state"] != "running")
+    });
     assert_eq!(left["state"], "done", "{left}");
-    let Some(status) = cluster.leaders_status() else {
-        panic!("the leader gives no status");
-    };
+    let status = cluster.await_leaders_status();
     assert_eq!(status.etcd.len(), 2, "{:?}", status.etcd);
     cluster.put("without-cp1");
 }
 
+/// Waits until the host reaches a leader with a quorum, which reading the journal requires.
 fn operations(cluster: &Cluster, host: &str) -> Vec<Value> {
-    let printed = cluster.khactl(host, &["operation", "list"]).ok();
+    let printed = until(&format!("{host} reads the journal"), SOON, || {
+        let listed = cluster.khactl(host, &["operation", "list"]);
+        listed.is_ok().then_some(listed.stdout)
+    });
     match serde_json::from_str(&printed) {
         Ok(operations) => operations,
         Err(error) => panic!("`operation list` printed {printed:?}: {error}"),
@@ -235,6 +238,7 @@ fn a_host_that_left_is_cleaned_and_joins_again(cluster: &Cluster, idle: &Host) {
     cluster.step("cp1 is cleaned");
     let told = cluster.khactl("cp1", &["reset", "--yes"]).ok();
     assert!(told.contains("/var/log/khactl"), "{told}");
+    cluster.await_idle("cp1");
     idle.await_same(cluster, "cp1");
     cluster.khactl("cp1", &["status"]).refused_with("KHA3050");
     cluster.step("cp1 joins again");
@@ -250,18 +254,17 @@ fn a_reset_that_is_killed_goes_on_by_itself(cluster: &Cluster) {
     cluster.step(&format!(
         "{victim} is cleaned by force; khad is killed meanwhile"
     ));
-    let reset = cluster.start(victim, "khactl", &["reset", "--yes", "--force"]);
     let cgroups = Cgroups::of(cluster, victim);
+    let reset = cluster.start(victim, "khactl", &["reset", "--yes", "--force"]);
     let mark = cluster.host(victim).data_dir().join("state/reset");
     until("the reset has begun", SOON, || mark.exists().then_some(()));
     cluster.kill_agent(victim);
     reset.kill();
     cluster.start_agent(victim);
-    until(&format!("{victim} is no member"), SOON, || {
-        let status = cluster.khactl(victim, &["status"]);
-        status.stderr.contains("KHA3050").then_some(())
+    cluster.await_idle(victim);
+    until(&format!("{victim} runs no component"), SOON, || {
+        cluster.component_pids(victim).is_empty().then_some(())
     });
-    assert!(cluster.component_pids(victim).is_empty());
     assert_eq!(cgroups.left(), [""; 0]);
     cluster.await_silent(victim);
     a_removal_goes_on_without_who_began_it(cluster, &leader, victim);
@@ -277,7 +280,8 @@ fn a_removal_goes_on_without_who_began_it(cluster: &Cluster, leader: &str, victi
     cluster.kill_agent(leader);
     removing.kill();
     cluster.start_agent(leader);
-    cluster.leader();
+    // The restarted agent may name a leader before it reaches a quorum.
+    operations(cluster, leader);
     cluster.khactl(leader, &removal).ok();
     let removals = operations(cluster, leader)
         .into_iter()
@@ -290,12 +294,8 @@ fn a_removal_goes_on_without_who_began_it(cluster: &Cluster, leader: &str, victi
 fn a_host_without_an_agent_is_cleaned_too(cluster: &Cluster) {
     let leader = cluster.leader();
     let names = ["cp1", "cp2", "cp3"];
-    let members = cluster.leaders_status().map(|status| status.hosts);
-    let members: Vec<String> = members
-        .into_iter()
-        .flatten()
-        .map(|host| host.name)
-        .collect();
+    let hosts = cluster.await_leaders_status().hosts;
+    let members: Vec<String> = hosts.into_iter().map(|host| host.name).collect();
     let Some(victim) = members.iter().find(|name| **name != leader) else {
         panic!("{leader} is alone of {names:?}");
     };

@@ -466,13 +466,13 @@ fn a_rejected_object_does_not_stop_the_others(cluster: &Cluster) {
         states(&outcome.stdout),
         ["blue=pruning", "green=applied", "web=failed"]
     );
-    assert!(cluster.problem("KHA3203").is_some());
+    cluster.await_problem("KHA3203");
     let deleted = cluster.khactl("cp3", &["manifests", "delete", "web"]).ok();
     assert_eq!(
         states(&deleted),
         ["blue=pruned", "green=pruned", "web=pruned"]
     );
-    assert_eq!(cluster.problem("KHA3203"), None);
+    cluster.await_no_problem("KHA3203");
     cluster.step("an immutable field failed one object");
 }
 

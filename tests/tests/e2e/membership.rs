@@ -119,6 +119,7 @@ fn the_last_host_that_is_left_goes_on_alone_with_every_acknowledged_write() {
     }
     is_told_that_it_was_removed(&cluster, &lost);
     cluster.khactl(&lost, &["reset", "--yes"]).ok();
+    cluster.await_idle(&lost);
     let token = cluster.token(&left, &[]);
     cluster.join(&lost, &left, &token).ok();
     cluster.await_ready(2);
@@ -292,12 +293,10 @@ fn is_told_that_it_was_removed(cluster: &Cluster, host: &str) {
 }
 
 fn etcd_has(cluster: &Cluster, members: usize) {
-    let Some(status) = cluster.leaders_status() else {
-        panic!("the leader gives no status");
-    };
+    let status = cluster.await_leaders_status();
     assert_eq!(status.etcd.len(), members, "{:?}", status.etcd);
-    let foreign = status.problems.iter().find(|p| p.code == "KHA3105");
-    assert_eq!(foreign, None, "etcd has a member that was removed");
+    // KHA3105 reports an etcd member that belongs to no host.
+    cluster.await_no_problem("KHA3105");
 }
 
 #[track_caller]

@@ -67,11 +67,11 @@ fn a_restart_outlives_its_command_a_pause_and_its_leader(cluster: &Cluster) {
     cluster.await_silent(&leader);
     cluster.start_agent(&leader);
     cluster.await_ready(HOSTS);
-    let paused = newest(cluster, "restart");
-    assert!(
-        paused.paused && paused.waiting.contains("khactl operation resume"),
-        "{paused:?}"
-    );
+    until("the status says how to resume", SOON, || {
+        let restart = newest(cluster, "restart");
+        assert!(restart.paused, "{restart:?}");
+        restart.waiting.find("khactl operation resume")
+    });
     assert_eq!(pids(cluster, "etcd")[2], before[2], "it went on");
     cluster.khactl("cp1", &["operation", "resume", &id]).ok();
     await_done(cluster, "restart");
@@ -88,7 +88,9 @@ fn a_restart_outlives_its_command_a_pause_and_its_leader(cluster: &Cluster) {
 
 fn khavip_restarts_on_one_host(cluster: &Cluster) {
     cluster.step("khavip restarts on the VIP's holder alone");
-    let (before, holder) = (pids(cluster, "khavip"), cluster.holder());
+    cluster.await_ready(HOSTS);
+    let holder = cluster.await_whole_lease(HOSTS);
+    let before = pids(cluster, "khavip");
     cluster
         .khactl("cp2", &["restart", "khavip", "--host", &holder])
         .ok();

@@ -83,24 +83,24 @@ fn the_first_host_loses_its_store_and_its_etcd_pages(cluster: &Cluster) {
     );
     assert!(at(cluster, "cp1", "raft/damaged/CURRENT").exists());
     assert!(at(cluster, "cp1", "etcd/replaced-0/snap/db").exists());
-    let advisories = cluster.leaders_status().unwrap().advisories;
-    assert_eq!(
-        advisories
-            .iter()
-            .filter(|found| found.code == "KHA3258")
-            .count(),
-        2
-    );
+    cluster.await_status("both kept copies are reported", |status| {
+        let advisories = status.advisories.iter();
+        advisories.filter(|found| found.code == "KHA3258").count() == 2
+    });
 }
 
 /// Only a leader that has seen the lost entries can tell, so neither leader may be on that host.
 fn a_disk_is_rolled_back(cluster: &Cluster) {
-    cluster.khactl("cp1", &["leader", "transfer", "cp2"]).ok();
-    let members = cluster.leaders_status().unwrap().etcd;
-    let leads = |member: &&khactl_model::status::EtcdStatus| {
-        member.health.as_ref().is_some_and(|h| h.is_leader)
+    let transfer_to_cp2 = || {
+        cluster.khactl("cp1", &["leader", "transfer", "cp2"]).ok();
+        cluster.await_ready(HOSTS);
     };
-    let etcd_leader = &members.iter().find(leads).unwrap().host;
+    transfer_to_cp2();
+    let etcd_leader = until("exactly one etcd member leads", SOON, || {
+        let mut members = cluster.leaders_status()?.etcd;
+        members.retain(|member| member.health.as_ref().is_some_and(|h| h.is_leader));
+        (members.len() == 1).then(|| members.remove(0).host)
+    });
     let host = if etcd_leader == "cp3" { "cp1" } else { "cp3" };
     let (data, old) = (
         at(cluster, host, ""),
@@ -110,6 +110,9 @@ fn a_disk_is_rolled_back(cluster: &Cluster) {
     let copied = Command::new("cp").arg("-a").args([&data, &old]).status();
     cluster.host(host).resume().unwrap();
     assert!(copied.unwrap().success());
+    // The pause may have caused an election.
+    cluster.await_ready(HOSTS);
+    transfer_to_cp2();
     // Each waits until that host has applied the change.
     cluster.token(host, &[]);
     cluster.khactl(host, &["operation", "list"]).ok();
@@ -168,7 +171,7 @@ fn keys_and_certificates_are_damaged_while_they_are_in_use(cluster: &Cluster) {
 }
 
 fn a_dead_webhook_is_a_problem(cluster: &Cluster) {
-    assert_eq!(cluster.problem("KHA3297"), None);
+    cluster.await_no_problem("KHA3297");
     cluster.create(&serde_json::json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration", "metadata": {"name": "policy"},
         "webhooks": [{
@@ -177,12 +180,7 @@ fn a_dead_webhook_is_a_problem(cluster: &Cluster) {
             "admissionReviewVersions": ["v1"],
         }],
     }));
-    assert!(
-        cluster
-            .await_problem("KHA3297")
-            .text
-            .contains("policy.example.test")
-    );
+    cluster.await_problem_about("KHA3297", "policy.example.test");
 }
 
 #[test]
@@ -208,7 +206,7 @@ fn data_is_deleted_while_it_is_in_use(cluster: &Cluster) {
 }
 
 fn a_member_is_removed_by_hand(cluster: &Cluster) {
-    let members = cluster.leaders_status().unwrap().etcd;
+    let members = cluster.await_leaders_status().etcd;
     let remove = format!(
         "until etcdctl member remove {}; do sleep 0.5; done",
         members[2].member_id
@@ -353,7 +351,7 @@ fn two_damaged_hosts_are_not_repaired(cluster: &Cluster) {
 
 /// Makes the member of cp3 etcd's leader, and changes the value in its file as a faulty disk would.
 fn corrupt_the_leader(cluster: &Cluster) {
-    let members = cluster.leaders_status().unwrap().etcd;
+    let members = cluster.await_leaders_status().etcd;
     let urls =
         ["cp1", "cp2", "cp3"].map(|host| format!("https://{}:2379", cluster.host(host).address()));
     let (urls, id) = (urls.join(","), &members[2].member_id);

@@ -179,9 +179,10 @@ fn was_done(outcome: &Outcome) -> bool {
 }
 
 fn operation_is_done(cluster: &Cluster, kind: &str, host: &str) {
-    let Some(status) = cluster.leaders_status() else {
-        panic!("the leader gives no status");
-    };
+    let status = cluster.await_status(&format!("no {kind} is running"), |status| {
+        let mut operations = status.operations.iter();
+        operations.all(|operation| operation.kind != kind || operation.state != "running")
+    });
     let found: Vec<_> = status
         .operations
         .iter()

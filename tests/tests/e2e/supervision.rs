@@ -96,10 +96,11 @@ fn a_component_that_ends_again_and_again_is_told_with_its_cause(cluster: &Cluste
     assert!((1..=20).contains(&crash.last_lines.len()), "{crash:?}");
     let cause = crash.cause.map(|cause| cause.code).unwrap_or_default();
     assert_eq!(cause, "KHA3121");
-    let status = cluster.run(HOST, "khactl", &["status"]).ok();
+    let status = until("`khactl status` shows the crash loop", SOON, || {
+        Some(cluster.run(HOST, "khactl", &["status"]).ok()).filter(|text| text.contains("KHA3121"))
+    });
     // The stranger is of another process namespace: only that it is there can be told.
     for shown in [
-        "KHA3121",
         "its port is in use by an unknown process at 127.0.0.1:10259",
         "address already in use",
         "ss -ltnp",
@@ -124,7 +125,7 @@ fn arguments_go_from_host_to_host_and_bad_ones_no_further_than_the_first(cluster
         cluster.write(HOST, SPEC, &changed);
         cluster.khactl(HOST, &["config", "apply", "-f", SPEC])
     };
-    let pids = |host: &str| cluster.component_pids(host);
+    let pids = |host: &str| cluster.await_components(host);
     let before = [pids(FIRST), pids(HOST)];
 
     cluster.step(&format!("an argument that {NAME} does not know is refused"));
@@ -172,14 +173,7 @@ fn arguments_go_from_host_to_host_and_bad_ones_no_further_than_the_first(cluster
             assert_eq!(same, name != NAME, "{name} on {host}");
         }
     }
-    let problems = cluster.leaders_status().map(|status| status.problems);
-    assert!(
-        problems
-            .iter()
-            .flatten()
-            .all(|problem| problem.code != "KHA3130"),
-        "{problems:?}"
-    );
+    cluster.await_no_problem("KHA3130");
 }
 
 fn has_argument(pid: u32, wanted: &str) -> bool {
@@ -231,7 +225,7 @@ fn an_operators_own_readiness_probe_counts_for_every_balancer(cluster: &Cluster)
     const MARK: &str = "/opt/khactl/unready";
     const PROBE: &str = r#"      probes: {readiness: {exec: {command: [/usr/bin/test, "!", -e, /opt/khactl/unready]}, periodMs: 1000}}"#;
     cluster.await_ready(HOSTS);
-    let before = ["cp1", HOST].map(|host| cluster.component_pids(host));
+    let before = ["cp1", HOST].map(|host| cluster.await_components(host));
     let shown = cluster.khactl(HOST, &["config", "show"]).ok();
     let shown: Value = serde_json::from_str(&shown).unwrap_or_default();
     let text = shown["spec"].as_str().unwrap_or_default();
@@ -262,7 +256,7 @@ fn an_operators_own_readiness_probe_counts_for_every_balancer(cluster: &Cluster)
     await_state("healthy");
     apply(text);
     cluster.await_ready(HOSTS);
-    let after = ["cp1", HOST].map(|host| cluster.component_pids(host));
+    let after = ["cp1", HOST].map(|host| cluster.await_components(host));
     assert_eq!(after, before, "a probe restarts nothing");
 }
 
@@ -293,9 +287,9 @@ fn the_supervisor_comes_and_goes_and_no_request_fails(cluster: &Cluster) {
     cluster.await_ready(HOSTS);
     // One of them holds the VIP.
     let hosts = cluster.names();
-    let holder = cluster.holder();
+    let holder = cluster.await_whole_lease(HOSTS);
     let pids = || -> Vec<_> {
-        let each = hosts.iter().map(|host| cluster.component_pids(host));
+        let each = hosts.iter().map(|host| cluster.await_components(host));
         each.collect()
     };
     let before = pids();

@@ -45,6 +45,9 @@ fn the_vip_and_the_leadership_go_where_they_are_sent_and_a_killed_khavip_comes_b
         a_host_on_its_way_down_hands_over_and_stands_back,
     ];
     for part in parts {
+        // The previous part may have caused an election, or left a khavip in its quiet period.
+        cluster.await_ready(HOSTS);
+        cluster.await_whole_lease(HOSTS);
         part(&cluster);
         one_holder_at_any_time(&oracle);
     }
@@ -195,6 +198,8 @@ fn the_leadership_goes_to_every_host(cluster: &Cluster) {
         });
         let again = printed(cluster, &leads, &["leader", "transfer", &to]);
         assert_eq!(again["moved"], false, "{again}");
+        // A host forwards the next request correctly only once it knows the new leader.
+        cluster.await_ready(HOSTS);
     }
 }
 
@@ -346,7 +351,8 @@ fn told(cluster: &Cluster, host: &str, what: &str) -> usize {
 
 fn a_killed_khavip_is_released_and_started_again(cluster: &Cluster) {
     for round in 1..=3 {
-        let holder = cluster.holder();
+        // While the previous victim is in its quiet period, this one could win the lease again.
+        let holder = cluster.await_whole_lease(HOSTS);
         let before = khavip(cluster, &holder);
         let released = releases(cluster, &holder);
         cluster.step(&format!(
@@ -451,6 +457,7 @@ fn a_host_on_its_way_down_hands_over_and_stands_back(cluster: &Cluster) {
     cluster.step("it is taken back");
     let back = cluster.run(&holder, "khavip", &["hand-over", "--rest", "0"]);
     assert!(back.is_ok(), "{back}");
+    cluster.await_whole_lease(HOSTS);
     printed(cluster, &asked, &["vip", "transfer", &holder]);
     assert_eq!(cluster.holders(), [holder.as_str()]);
 }

@@ -32,7 +32,7 @@ fn kubectl(cluster: &Cluster, line: &str) -> String {
 
 /// The command line of a host's component.
 fn arguments(cluster: &Cluster, host: &str, component: &str) -> String {
-    let pid = cluster.component_pids(host)[component][0];
+    let pid = cluster.await_components(host)[component][0];
     let line = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap();
     line.replace('\0', " ")
 }

@@ -93,12 +93,7 @@ fn a_hardened_host_is_upgraded_and_keeps_its_secrets_through_a_rotation_and_a_re
     )
     .ok();
     khactl(&cluster, "cp1", "reset --force --yes").ok();
-    until("the agent is idle", SOON, || {
-        khactl(&cluster, "cp1", "status")
-            .stderr
-            .contains("KHA3050")
-            .then_some(())
-    });
+    cluster.await_idle("cp1");
     khactl(
         &cluster,
         "cp1",

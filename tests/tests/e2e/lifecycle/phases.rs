@@ -315,12 +315,7 @@ fn secrets(cluster: &Cluster) -> BTreeMap<String, Value> {
 
 fn reset(cluster: &Cluster) {
     khactl(cluster, "cp2", "reset --force --yes").ok();
-    until("the agent is idle", SOON, || {
-        khactl(cluster, "cp2", "status")
-            .stderr
-            .contains("KHA3050")
-            .then_some(())
-    });
+    cluster.await_idle("cp2");
 }
 
 fn now_ms() -> i64 {

@@ -43,11 +43,12 @@ fn kubernetes_and_etcd_are_upgraded_under_traffic() {
         assert_runs(&cluster, &patched.path(), false);
     }
 
+    cluster.await_ready(3);
     traffic.during("upgrade", || apply(&cluster, NEW).ok());
     assert_runs(&cluster, NEW, true);
     await_new_etcd(&cluster);
     assert_eq!(
-        cluster.leaders_status().unwrap().upgrade.unwrap().state,
+        cluster.await_leaders_status().upgrade.unwrap().state,
         "awaiting-finalize"
     );
     assert_nodes_get(&cluster, OLD);
@@ -63,6 +64,7 @@ fn kubernetes_and_etcd_are_upgraded_under_traffic() {
         assert_runs(&cluster, NEW, true);
     }
 
+    cluster.await_ready(3);
     traffic.during("finalize", || {
         khactl(&cluster, "cp3", "upgrade finalize --yes").ok()
     });
@@ -162,10 +164,7 @@ fn assert_runs(cluster: &Cluster, bundle: &str, emulates: bool) {
 }
 
 fn assert_nodes_get(cluster: &Cluster, version: &str) {
-    assert_eq!(
-        cluster.leaders_status().unwrap().kubernetes_version,
-        version
-    );
+    assert_eq!(cluster.await_leaders_status().kubernetes_version, version);
     let object = ["-n", "kube-system", "configmap/kubeadm-config"];
     cluster.await_object("kubeadm-config", &object, |found| {
         found.to_string().contains(version)
@@ -184,13 +183,19 @@ fn assert_nodes_get(cluster: &Cluster, version: &str) {
 fn a_skipped_minor_is_refused(cluster: &Cluster) {
     let far = BundleCopy::make();
     far.edit_manifest(|manifest| manifest["kubernetes"] = json!("v1.35.0"));
-    let before = cluster.operations("upgrade").unwrap().len();
+    let count = || {
+        until("the journal is read", SOON, || {
+            cluster.operations("upgrade")
+        })
+        .len()
+    };
+    let before = count();
     let refused = apply(cluster, &far.path());
     assert!(
         refused.stderr.contains("skips a minor version"),
         "{refused}"
     );
-    assert_eq!(cluster.operations("upgrade").unwrap().len(), before);
+    assert_eq!(count(), before);
 }
 
 fn a_broken_api_server_is_rolled_back(cluster: &Cluster) {
@@ -226,10 +231,10 @@ fn an_upgrade_is_paused_and_loses_its_leader(cluster: &Cluster) {
         &["upgrade", "apply", "--yes", "--bundle", NEW],
     );
     assert!(command.shows(LONG, |line| line.contains("restart-kube-apiserver")));
-    let id = cluster.leaders_status().unwrap().operations[0].id;
+    let id = cluster.await_leaders_status().operations[0].id;
     khactl(cluster, "cp1", &format!("operation pause {id}")).ok();
     assert_eq!(
-        cluster.leaders_status().unwrap().upgrade.unwrap().state,
+        cluster.await_leaders_status().upgrade.unwrap().state,
         "paused"
     );
     let leader = cluster.leader();

@@ -17,7 +17,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 use tower::ServiceExt;
 
-use super::events;
+use super::await_events;
 
 const READER: &str = "Admin/Status Admin/Backends Admin/ReadJournal Backups/List Monitoring/Events";
 const OPERATOR: &str = "Admin/Logs Admin/Restart Admin/TransferVip Admin/TransferLeader Admin/ListTokens Admin/RevokeToken Backups/Create \
@@ -212,17 +212,15 @@ pub(crate) fn check(cluster: &Cluster) {
     assert!(log("admin").contains("c4nary-argument"));
     assert!(log("operator").contains("--external-hostname=[redacted]"));
     remote("admin", &["user", "revoke", "revoked"]).ok();
-    let audit = events(cluster, "cp3", &["--audit"]);
     for (kind, actor, message) in [
         ("denied", "reader@cp1", "Admin/Kubeconfig"),
         ("call", "operator@cp1", "Backups/Create"),
         ("write", "admin@cp1", "revoke user"),
     ] {
-        assert!(
-            audit.iter().any(|event| event.kind == kind
-                && event.actor == actor
-                && event.message.starts_with(message)),
-            "{message}: {audit:#?}"
-        );
+        await_events(cluster, "cp3", &["--audit"], message, |audit| {
+            audit.iter().any(|event| {
+                event.kind == kind && event.actor == actor && event.message.starts_with(message)
+            })
+        });
     }
 }

@@ -27,11 +27,20 @@ fn curl(cluster: &Cluster, host: &str, arguments: &str) -> (u16, String) {
     (code.parse().unwrap_or(0), body.to_owned())
 }
 
-fn events(cluster: &Cluster, host: &str, arguments: &[&str]) -> Vec<Event> {
-    let printed = cluster
-        .khactl(host, &[&["events", "--limit=0"], arguments].concat())
-        .ok();
-    serde_json::from_str::<History>(&printed).unwrap().events
+/// Waits until every host has contributed its events and they satisfy a condition.
+#[track_caller]
+fn await_events(
+    cluster: &Cluster,
+    host: &str,
+    arguments: &[&str],
+    what: &str,
+    holds: impl Fn(&[Event]) -> bool,
+) -> Vec<Event> {
+    let command = [&["events", "--limit=0"], arguments].concat();
+    until(&format!("the events show {what}"), SOON, || {
+        let history: History = serde_json::from_str(&cluster.khactl(host, &command).ok()).unwrap();
+        (history.unreachable.is_empty() && holds(&history.events)).then_some(history.events)
+    })
 }
 
 fn form(cluster: &Cluster) {
@@ -63,6 +72,9 @@ fn form(cluster: &Cluster) {
 fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
     let cluster = Cluster::boot("e2emonitor", 3);
     let local = |host, path| curl(&cluster, host, &format!("127.0.0.1:9440/{path}")).0;
+    until("cp1 serves its port", SOON, || {
+        (local("cp1", "healthz") != 0).then_some(())
+    });
     assert_eq!(
         [
             local("cp1", "healthz"),
@@ -82,13 +94,10 @@ fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
     form(&cluster);
 
     cluster.step("a taken port is reported, and stops nothing else");
-    let advisories = cluster.leaders_status().unwrap().advisories;
-    assert!(
-        advisories
-            .iter()
-            .any(|found| found.code == "KHA3401" && found.host == "cp3"),
-        "{advisories:?}"
-    );
+    cluster.await_status("cp3 reports the taken port", |status| {
+        let mut advisories = status.advisories.iter();
+        advisories.any(|found| found.code == "KHA3401" && found.host == "cp3")
+    });
     drop(taken);
     until("cp3 serves its port", SOON, || {
         (local("cp3", "readyz") == 200).then_some(())
@@ -103,7 +112,7 @@ fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
     cluster.step("the support bundle");
     support::check(&cluster, "cp2", &[]);
 
-    let lost = cluster.holder();
+    let lost = cluster.await_whole_lease(3);
     let mut others = cluster.names();
     others.retain(|host| *host != lost);
     let (second, third) = (&others[0], &others[1]);
@@ -180,7 +189,10 @@ fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
             "{fingerprint}: {statuses:?}"
         );
     }
-    let history = events(&cluster, &lost, &[]);
+    let history = await_events(&cluster, &lost, &[], "a resolved problem", |events| {
+        let resolved = |event: &Event| event.kind == "resolved" && event.host == lost;
+        events.iter().any(resolved)
+    });
     let count = |kind: &str, host: &str| {
         history
             .iter()
@@ -203,9 +215,6 @@ fn a_lost_host_and_a_lost_quorum_reach_clients_and_every_kind_of_monitoring() {
         1,
         "{history:#?}"
     );
-    assert!(
-        count("resolved", &lost) > 0 && count("operation", "cp2") > 0,
-        "{history:#?}"
-    );
+    assert!(count("operation", "cp2") > 0, "{history:#?}");
     cluster.step(&cluster.run(&lost, "khactl", &["events"]).ok());
 }

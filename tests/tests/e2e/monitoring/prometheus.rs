@@ -98,11 +98,12 @@ impl<'a> Prometheus<'a> {
                 ),
             )
         };
-        let (code, text) = remote("--http1.1 --cert /etc/khactl/reader.pem");
+        let (code, text) = until("cp2 reports khactl_ready 1 to a reader", SOON, || {
+            Some(remote("--http1.1 --cert /etc/khactl/reader.pem"))
+                .filter(|(_, text)| text.contains("\nkhactl_ready 1"))
+        });
         assert!(
-            code == 200
-                && text.contains("text/plain; version=0.0.4")
-                && text.contains("\nkhactl_ready 1"),
+            code == 200 && text.contains("text/plain; version=0.0.4"),
             "{code} {text}"
         );
         assert_eq!(
@@ -121,7 +122,9 @@ impl<'a> Prometheus<'a> {
             "scheduler_pending_pods",
             "leader_election_master_status{job=\"khactl-kube-controller-manager\"}",
         ] {
-            assert!(!self.query(metric).is_empty(), "{metric}");
+            until(&format!("{metric} is scraped"), SOON, || {
+                self.query(metric).pop()
+            });
         }
         self.check_backup_age(&self.cluster.names());
     }

@@ -4,7 +4,7 @@ use std::fs;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use khactl_tests::{Cluster, SOON, programs_dir, until};
+use khactl_tests::{Cluster, LONG, SOON, programs_dir, until};
 use serde_json::Value;
 
 use super::{LATE, apply, list};
@@ -122,7 +122,8 @@ pub(crate) fn status_reports_what_is_unreachable(cluster: &Cluster) {
 }
 
 pub(crate) fn status_becomes_clear(cluster: &Cluster) {
-    until("status reports no problem", SOON, || {
+    // A single scheduling delay is reported as KHA3005 for longer than `SOON`.
+    until("status reports no problem", LONG, || {
         let healthy = cluster.leaders_status()?.problems.is_empty();
         (healthy && findings(cluster)? == [false; 3]).then_some(())
     });
