@@ -1,6 +1,7 @@
-//! Holds the documents against the program: codes, command lines, links, paths, the reference. It reads the
-//! repository, and runs nothing but a shell that only reads.
+//! Checks the documentation against the code: error codes, command lines, links, paths and the generated reference. No documented
+//! command is executed.
 
+mod printed_paths;
 mod reference;
 mod schema;
 
@@ -57,34 +58,35 @@ fn every_row_of_a_code_says_what_it_means_and_what_to_do() {
 }
 
 #[test]
-fn every_command_line_of_the_documents_parses() {
+fn documented_command_lines_parse() {
     let mut seen = 0;
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for file in documents() {
         let text = Markdown::read(&read(&file));
         for line in text.command_lines() {
             seen += 1;
-            let parsed = program(&line).try_get_matches_from(words(&line));
+            let parsed = parser_for(&line).try_get_matches_from(words(&line));
             if let Err(error) = parsed
-                && !(error.kind() == ErrorKind::MissingRequiredArgument && names_a_command(&line))
+                && !(error.kind() == ErrorKind::MissingRequiredArgument
+                    && is_bare_command_name(&line))
                 && !matches!(
                     error.kind(),
                     ErrorKind::DisplayHelp
                         | ErrorKind::DisplayVersion
-                        // A group's name alone, such as "khactl lab".
+                        // A command group without a subcommand, such as "khactl lab".
                         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
                 )
             {
-                wrong.push(format!("{}: `{line}`: {error}", file.display()));
+                failures.push(format!("{}: `{line}`: {error}", file.display()));
             }
         }
     }
     assert!(seen > 20, "only {seen} command lines found");
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn every_block_of_commands_is_one_that_a_shell_reads() {
+fn shell_blocks_have_valid_syntax() {
     let mut seen = 0;
     for file in documents() {
         let text = read(&file);
@@ -100,13 +102,13 @@ fn every_block_of_commands_is_one_that_a_shell_reads() {
             let mut to_shell = shell.stdin.take().expect("its input");
             to_shell
                 .write_all(script.as_bytes())
-                .expect("a shell that reads");
+                .expect("write to bash");
             drop(to_shell);
-            let output = shell.wait_with_output().expect("a shell that ends");
-            let said = String::from_utf8_lossy(&output.stderr);
+            let output = shell.wait_with_output().expect("wait for bash");
+            let stderr = String::from_utf8_lossy(&output.stderr);
             assert!(
                 output.status.success(),
-                "{}: {said}\n{script}",
+                "{}: {stderr}\n{script}",
                 file.display()
             );
         }
@@ -137,12 +139,14 @@ fn every_relative_link_leads_to_a_file() {
         for target in links(&Markdown::read(&read(&file)).prose) {
             seen += 1;
             let (path, anchor) = target.split_once('#').unwrap_or((&target, ""));
-            let leads_to = if path.is_empty() {
+            let target_file = if path.is_empty() {
                 file.clone()
             } else {
                 directory.join(path)
             };
-            if !leads_to.exists() || !(anchor.is_empty() || anchors(&leads_to).contains(anchor)) {
+            if !target_file.exists()
+                || !(anchor.is_empty() || anchors(&target_file).contains(anchor))
+            {
                 broken.push(format!("{}: {target}", file.display()));
             }
         }
@@ -152,7 +156,7 @@ fn every_relative_link_leads_to_a_file() {
 }
 
 #[test]
-fn every_whole_spec_of_the_documents_is_valid() {
+fn documented_specs_are_valid() {
     let mut seen = 0;
     for document in documents() {
         let text = read(&document);
@@ -192,7 +196,7 @@ fn every_path_in_the_invariants_table_exists() {
 }
 
 #[test]
-fn a_document_is_taken_apart_as_people_read_it() {
+fn markdown_is_split_into_commands_and_links() {
     let text = Markdown::read(concat!(
         "Run `khactl\nstatus`, then [look](a.md#b) at `khactl nonsense`.\n",
         "```sh\n$ khactl kubeconfig > file   # for kubectl\nkhactl token \\\n  create\nls\n```\n",
@@ -212,7 +216,7 @@ fn a_document_is_taken_apart_as_people_read_it() {
         ]
     );
     assert_eq!(links(&text.prose), ["a.md#b"]);
-    let parses = |line: &str| program(line).try_get_matches_from(words(line)).is_ok();
+    let parses = |line: &str| parser_for(line).try_get_matches_from(words(line)).is_ok();
     assert!(parses("khavip gate check") && parses("khad reset --force"));
     assert!(!parses("khactl nonsense") && !parses("khad nonsense"));
     assert_eq!(
@@ -221,26 +225,26 @@ fn a_document_is_taken_apart_as_people_read_it() {
     );
 }
 
-/// A document's parts that are checked, each apart from the others.
+/// A document, split into the parts that are checked separately.
 struct Markdown {
-    /// Lines of fenced blocks that are for a shell; the others show drawings and what programs print.
-    typed: Vec<String>,
+    /// Lines of `sh` blocks. Other fenced blocks hold diagrams, files and output.
+    shell_lines: Vec<String>,
     /// Inline code, on one line each.
     code: Vec<String>,
-    /// The rest, on one line.
+    /// The remaining text, joined into one line.
     prose: String,
 }
 
 impl Markdown {
     fn read(text: &str) -> Self {
-        let (mut typed, mut outside) = (Vec::new(), String::new());
-        // What the block is that the line is in.
+        let (mut shell_lines, mut outside) = (Vec::new(), String::new());
+        // The language of the enclosing fenced block, if any.
         let mut inside = None;
         for line in text.lines() {
             match (line.trim_start().strip_prefix("```"), inside) {
                 (Some(kind), None) => inside = Some(kind),
                 (Some(_), Some(_)) => inside = None,
-                (None, Some("sh")) => typed.push(line.to_owned()),
+                (None, Some("sh")) => shell_lines.push(line.to_owned()),
                 (None, Some(_)) => {}
                 (None, None) => {
                     outside.push_str(line);
@@ -256,13 +260,17 @@ impl Markdown {
                 prose.push_str(part);
             }
         }
-        Self { typed, code, prose }
+        Self {
+            shell_lines,
+            code,
+            prose,
+        }
     }
 
-    /// What a reader would type that begins with one of the programs' names, without comment, pipe and redirection.
+    /// Returns the invocations of khactl, khad and khavip, without comments, pipes and redirections.
     fn command_lines(&self) -> Vec<String> {
-        let typed = self.typed.join("\n").replace("\\\n", " ");
-        let typed = typed.lines().map(|line| {
+        let shell_lines = self.shell_lines.join("\n").replace("\\\n", " ");
+        let shell_lines = shell_lines.lines().map(|line| {
             line.trim()
                 .trim_start_matches("$ ")
                 .trim_start_matches("sudo ")
@@ -270,10 +278,10 @@ impl Markdown {
         self.code
             .iter()
             .map(String::as_str)
-            .chain(typed)
+            .chain(shell_lines)
             .filter(|line| {
-                let program = line.split(' ').next().unwrap_or_default();
-                line.len() > program.len() && matches!(program, "khactl" | "khad" | "khavip")
+                let binary = line.split(' ').next().unwrap_or_default();
+                line.len() > binary.len() && matches!(binary, "khactl" | "khad" | "khavip")
             })
             .map(|line| {
                 let plain = line.split_whitespace();
@@ -284,18 +292,18 @@ impl Markdown {
     }
 }
 
-/// Is a command only spoken of, by its name alone?
-fn names_a_command(line: &str) -> bool {
+/// Whether the line only mentions a command by name, without arguments.
+fn is_bare_command_name(line: &str) -> bool {
     let named = words(line)
         .skip(1)
-        .try_fold(program(line), |command, word| {
+        .try_fold(parser_for(line), |command, word| {
             command.find_subcommand(word).cloned()
         });
     named.is_some()
 }
 
-/// Whose command line it is.
-fn program(line: &str) -> CommandLine {
+/// Returns the argument parser of the binary that the line invokes.
+fn parser_for(line: &str) -> CommandLine {
     match line.split(' ').next() {
         Some("khad") => khad::Arguments::command(),
         Some("khavip") => khavip::Arguments::command(),
@@ -318,7 +326,7 @@ fn links(prose: &str) -> Vec<String> {
         .collect()
 }
 
-/// What a document's headings are called in links.
+/// Returns the link anchors of a document's headings.
 fn anchors(file: &Path) -> BTreeSet<String> {
     read(file)
         .lines()
@@ -362,14 +370,14 @@ fn codes(text: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// README.md, the collection's, and everything below docs.
+/// Returns the READMEs of the project and the Ansible collection, and every page under docs.
 fn documents() -> Vec<PathBuf> {
     let mut all = files(&root().join("docs"), "md");
     all.extend(["README.md", "ansible/README.md"].map(|page| root().join(page)));
     all
 }
 
-/// Files with that extension, in all directories below.
+/// Recursively lists the files with the given extension.
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in entries(directory) {
@@ -398,6 +406,6 @@ fn read(file: &Path) -> String {
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
-        .expect("the repository is around the tests")
+        .expect("the repository root")
         .to_owned()
 }

@@ -1,5 +1,5 @@
-//! The reference: pages that are written from the program itself, held here against what is in docs/reference.
-//! With KHACTL_WRITE_REFERENCE set (`make fix`) they are written instead.
+//! Generates the reference pages from the code and compares them with docs/reference. With KHACTL_WRITE_REFERENCE set (`make fix`), the
+//! pages are written instead.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -14,13 +14,12 @@ use khactl_model::spec::{API_PORT, ProbeAction, ProbeSpec, Probes, json_schema};
 use khactl_plan::operation::conflicts::{During, Outcome, RULES, Wanted};
 use serde_json::Value;
 
-use super::schema::Place;
+use super::schema::SpecField;
 
-/// Set: the pages are written, not compared.
 const WRITE: &str = "KHACTL_WRITE_REFERENCE";
 
 #[test]
-fn the_reference_of_commands_is_what_the_command_line_says_of_itself() {
+fn command_reference_is_current() {
     let mut page = String::from(concat!(
         "# Commands\n\n",
         "This page is generated from the `khactl` command line, like `khactl help` and the man pages. A duration is a number with a unit, ",
@@ -29,17 +28,19 @@ fn the_reference_of_commands_is_what_the_command_line_says_of_itself() {
     ));
     let mut cli = Cli::command().term_width(0);
     cli.build();
-    let global: Vec<_> = shown(&cli).filter(|arg| arg.is_global_set()).collect();
+    let global: Vec<_> = visible_arguments(&cli)
+        .filter(|arg| arg.is_global_set())
+        .collect();
     page += &table(&global);
     for command in cli.get_subcommands() {
         describe(command, "khactl", &mut page);
     }
     assert!(page.matches("\n## ").count() > 25, "commands are missing");
-    holds("commands.md", &page);
+    check_or_write("commands.md", &page);
 }
 
 #[test]
-fn the_reference_of_metrics_is_generated_from_their_list() {
+fn metrics_reference_is_current() {
     let mut page = String::from(concat!(
         "# Metrics\n\n",
         "khad serves these at `/metrics` on port 9440; see [monitoring](../monitoring.md). A metric is absent while its source does not ",
@@ -60,11 +61,11 @@ fn the_reference_of_metrics_is_generated_from_their_list() {
             metric.help
         );
     }
-    holds("metrics.md", &page);
+    check_or_write("metrics.md", &page);
 }
 
 #[test]
-fn the_reference_of_conflicts_is_generated_from_their_table() {
+fn conflicts_reference_is_current() {
     let mut page = String::from(concat!(
         "# Conflicts between operations\n\n",
         "This page is generated from the code. The first row that matches applies, and operations without a row run side by side. ",
@@ -106,16 +107,16 @@ fn the_reference_of_conflicts_is_generated_from_their_table() {
         };
         let _ = writeln!(page, "| {wanted} | {running}{during} | {result} |");
     }
-    holds("conflicts.md", &page);
+    check_or_write("conflicts.md", &page);
 }
 
 #[test]
-fn the_reference_schema_is_generated_from_the_spec_types() {
-    holds("cluster.schema.json", &format!("{:#}\n", json_schema()));
+fn reference_schema_is_current() {
+    check_or_write("cluster.schema.json", &format!("{:#}\n", json_schema()));
 }
 
 #[test]
-fn the_reference_of_the_spec_is_what_its_schema_says() {
+fn spec_reference_is_current() {
     let schema = json_schema();
     let mut page = String::from(concat!(
         "# The spec\n\n",
@@ -125,16 +126,16 @@ fn the_reference_of_the_spec_is_what_its_schema_says() {
         "Unknown fields are errors. `khactl preflight -f cluster.yaml` reports all errors in a file, each with its line and column. For the fields that can change ",
         "in a running cluster, see [operations](../operations.md#changing-the-spec).\n",
     ));
-    // What several sections have is told once.
+    // All probes have the same fields, so they are documented once.
     let mut probe = None;
-    for place in Place::root(&schema).all() {
-        if !place.is_section() {
+    for spec_field in SpecField::root(&schema).all() {
+        if !spec_field.is_section() {
             continue;
         }
-        let last = place.path.last().map_or("", String::as_str);
-        if place.path.iter().any(|key| key == "probes") && last != "probes" {
-            if place.path.ends_with(&["readiness".to_owned()]) && probe.is_none() {
-                probe = Some(place);
+        let last = spec_field.path.last().map_or("", String::as_str);
+        if spec_field.path.iter().any(|key| key == "probes") && last != "probes" {
+            if spec_field.path.ends_with(&["readiness".to_owned()]) && probe.is_none() {
+                probe = Some(spec_field);
             }
             continue;
         }
@@ -144,14 +145,14 @@ fn the_reference_of_the_spec_is_what_its_schema_says() {
         let title = if last.is_empty() {
             "Top-level fields".into()
         } else {
-            format!("`{}`", place.name())
+            format!("`{}`", spec_field.name())
         };
         let _ = write!(
             page,
             "\n## {title}\n\n{}\n\n",
-            text(&place.schema, "description")
+            text(&spec_field.schema, "description")
         );
-        page += &fields(&place);
+        page += &fields(&spec_field);
     }
     page += "\n## Probes\n\nA component's `probes` can contain `startup`, `liveness` and `readiness`. Each has these fields:\n\n";
     let probe = probe.expect("readiness");
@@ -166,53 +167,55 @@ fn the_reference_of_the_spec_is_what_its_schema_says() {
     }
     page += "\nThe default probes are:\n\n";
     page += &default_probes();
-    holds("spec.md", &page);
+    check_or_write("spec.md", &page);
 }
 
 #[test]
-fn the_reference_of_ports_has_those_that_a_spec_may_not_take_and_no_other() {
+fn port_reference_lists_exactly_the_reserved_ports() {
     let page = super::read(&super::root().join("docs/reference/ports.md"));
     let rows = page.lines().filter_map(|line| line.strip_prefix("| "));
     let named: BTreeSet<u16> = rows
         .filter_map(|row| row.split('/').next().and_then(|port| port.parse().ok()))
         .collect();
     let mut used: BTreeSet<u16> = (1..=u16::MAX)
-        .filter(|port| super::schema::is_taken(*port))
+        .filter(|port| super::schema::is_reserved_port(*port))
         .collect();
     assert!(used.contains(&AGENT_PORT), "{used:?}");
     used.insert(API_PORT);
     assert_eq!(named, used);
 }
 
-/// One command and those below it.
-fn describe(command: &Command, above: &str, page: &mut String) {
+/// Appends the section for a command, or those for its subcommands.
+fn describe(command: &Command, parent: &str, page: &mut String) {
     if command.is_hide_set() || command.get_name() == "help" {
         return;
     }
-    let name = format!("{above} {}", command.get_name());
+    let name = format!("{parent} {}", command.get_name());
     let about = command
         .get_about()
         .map(ToString::to_string)
         .unwrap_or_default();
     let about = about.trim_end_matches('.');
     if command.has_subcommands() {
-        for below in command.get_subcommands() {
-            describe(below, &name, page);
+        for subcommand in command.get_subcommands() {
+            describe(subcommand, &name, page);
         }
         return;
     }
     let usage = command.clone().render_usage().to_string();
     let _ = write!(page, "\n## {name}\n\n{about}.\n\n```text\n{usage}\n```\n\n");
-    let own: Vec<_> = shown(command).filter(|arg| !arg.is_global_set()).collect();
+    let own: Vec<_> = visible_arguments(command)
+        .filter(|arg| !arg.is_global_set())
+        .collect();
     if own.is_empty() {
-        // The blank line before a table that is not there.
+        // Without a table, drop the blank line that would precede it.
         page.pop();
     }
     *page += &table(&own);
 }
 
-/// The arguments that are the program's, not clap's.
-fn shown(command: &Command) -> impl Iterator<Item = &Arg> {
+/// Returns the visible arguments, except clap's built-in ones.
+fn visible_arguments(command: &Command) -> impl Iterator<Item = &Arg> {
     let own =
         |arg: &&Arg| !arg.is_hide_set() && !matches!(arg.get_id().as_str(), "help" | "version");
     command.get_arguments().filter(own)
@@ -236,18 +239,18 @@ fn table(arguments: &[&Arg]) -> String {
             (None, Some(long)) => format!("--{long}{value}"),
             _ => value.trim_start().to_owned(),
         };
-        let mut what = arg.get_help().map(ToString::to_string).unwrap_or_default();
+        let mut description = arg.get_help().map(ToString::to_string).unwrap_or_default();
         let words: Vec<_> = arg
             .get_possible_values()
             .iter()
             .map(|word| format!("`{}`", word.get_name()))
             .collect();
         if !words.is_empty() && arg.get_action().takes_values() {
-            let _ = write!(what, ": {}", words.join(", "));
+            let _ = write!(description, ": {}", words.join(", "));
         }
         if let Some(variable) = arg.get_env() {
             let _ = write!(
-                what,
+                description,
                 "; environment variable: `{}`",
                 variable.to_string_lossy()
             );
@@ -261,15 +264,15 @@ fn table(arguments: &[&Arg]) -> String {
         let _ = writeln!(
             table,
             "| `{names}` | {} | {} |",
-            cell(&what),
+            cell(&description),
             default.join(" ")
         );
     }
     table
 }
 
-/// The fields of a section that are no sections themselves, and where the others are.
-fn fields(section: &Place<'_>) -> String {
+/// Renders the table of a section's fields.
+fn fields(section: &SpecField<'_>) -> String {
     let required = &section.schema["required"];
     let mut table = String::from("| Field | Description | Values | Default |\n|---|---|---|---|\n");
     for field in section.fields() {
@@ -282,19 +285,19 @@ fn fields(section: &Place<'_>) -> String {
             Value::Null => String::new(),
             value => format!("`{}`", plain(value)),
         };
-        let what = text(&field.schema, "description");
+        let description = text(&field.schema, "description");
         let _ = writeln!(
             table,
             "| `{name}` | {} | {} | {default} |",
-            cell(&what),
+            cell(&description),
             values(&field)
         );
     }
     table
 }
 
-/// What may stand in a field.
-fn values(field: &Place<'_>) -> String {
+/// Describes the values that a field accepts.
+fn values(field: &SpecField<'_>) -> String {
     if field.is_section() {
         return "object".to_owned();
     }
@@ -369,7 +372,7 @@ fn text(schema: &Value, key: &str) -> String {
     schema[key].as_str().unwrap_or_default().to_owned()
 }
 
-/// As it is written in YAML.
+/// Formats a value as it is written in YAML.
 fn plain(value: &Value) -> String {
     match value {
         Value::String(text) if text.is_empty() => "\"\"".to_owned(),
@@ -378,13 +381,13 @@ fn plain(value: &Value) -> String {
     }
 }
 
-/// A table's cell holds no line break and no bar.
+/// Escapes text for a table cell, which cannot contain a line break or a bare `|`.
 fn cell(text: &str) -> String {
     text.replace('\n', " ").replace('|', "\\|")
 }
 
 /// Compares a page with the one in the repository, or writes it.
-fn holds(name: &str, page: &str) {
+fn check_or_write(name: &str, page: &str) {
     let path = super::root().join("docs/reference").join(name);
     if std::env::var_os(WRITE).is_some() {
         fs::write(&path, page).unwrap_or_else(|error| panic!("{}: {error}", path.display()));

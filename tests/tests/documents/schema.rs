@@ -1,27 +1,27 @@
-//! Holds the generated JSON schema against the program that reads specs: the same fields, limits, words
-//! and defaults. The program is asked, by specs that are wrong at one place; its source is not looked at.
+//! Checks that the JSON schema and the spec parser agree on fields, limits, allowed values and defaults. The parser is treated as a
+//! black box, and probed with specs that have one invalid field.
 
 use std::collections::BTreeSet;
 
 use khactl_model::spec::{ClusterSpec, Code, Problem, json_schema};
 use serde_json::{Value, json};
 
-/// No field's name, and like none.
-const NO_FIELD: &str = "qqqqqqqqqqqqqqqq";
-/// How the program begins the list of a section's fields.
-const FIELDS_ARE: &str = "Valid fields are ";
+/// A name that resembles no field, so that the parser lists the valid ones instead of suggesting one.
+const UNKNOWN_FIELD: &str = "qqqqqqqqqqqqqqqq";
+/// The prefix of the parser's list of valid fields.
+const FIELD_LIST_PREFIX: &str = "Valid fields are ";
 
-/// A place in a spec and what the schema says of it.
-pub(crate) struct Place<'s> {
+/// A field or section of the spec, with its schema.
+pub(crate) struct SpecField<'s> {
     /// Keys from the root.
     pub(crate) path: Vec<String>,
-    /// With what it refers to put in.
+    /// The field's schema, with `$ref` resolved.
     pub(crate) schema: Value,
-    /// The sections around it, outermost first.
+    /// The whole schema, for resolving references.
     root: &'s Value,
 }
 
-impl<'s> Place<'s> {
+impl<'s> SpecField<'s> {
     pub(crate) fn root(schema: &'s Value) -> Self {
         Self {
             path: Vec::new(),
@@ -30,7 +30,7 @@ impl<'s> Place<'s> {
         }
     }
 
-    /// The fields below it, in the order in which the program names them.
+    /// Returns the child fields, in the parser's order.
     pub(crate) fn fields(&self) -> Vec<Self> {
         let Some(properties) = self.schema["properties"].as_object() else {
             return Vec::new();
@@ -50,13 +50,13 @@ impl<'s> Place<'s> {
         known.into_iter().map(field).collect()
     }
 
-    /// Itself and everything below it.
+    /// Returns this field and all its descendants.
     pub(crate) fn all(self) -> Vec<Self> {
         let below: Vec<_> = self.fields().into_iter().flat_map(Self::all).collect();
         std::iter::once(self).chain(below).collect()
     }
 
-    /// As the program writes it.
+    /// Returns the dotted path, as error messages show it.
     pub(crate) fn name(&self) -> String {
         self.path.join(".")
     }
@@ -65,82 +65,88 @@ impl<'s> Place<'s> {
         self.schema["properties"].is_object()
     }
 
-    /// The fields that the program knows here.
+    /// Returns the names of the child fields that the parser accepts.
     fn known(&self) -> Vec<String> {
-        let spec = with(
-            &[self.path.as_slice(), &[NO_FIELD.to_owned()]].concat(),
+        let spec = spec_with(
+            &[self.path.as_slice(), &[UNKNOWN_FIELD.to_owned()]].concat(),
             json!(1),
         );
         let problems = problems(&spec);
         let unknown = problems.iter().find(|p| p.code == Code::UnknownField);
-        let cure = unknown.map(|problem| problem.cure.trim_end_matches('.'));
-        let list = cure.and_then(|cure| cure.strip_prefix(FIELDS_ARE));
+        let advice = unknown.map(|problem| problem.cure.trim_end_matches('.'));
+        let list = advice.and_then(|advice| advice.strip_prefix(FIELD_LIST_PREFIX));
         list.unwrap_or_else(|| panic!("{}: {problems:?}", self.name()))
             .split(", ")
             .map(str::to_owned)
             .collect()
     }
 
-    /// Does the program refuse this very value?
+    /// Whether the parser rejects this value for this field.
     fn refuses(&self, value: Value) -> bool {
         let name = self.name();
-        problems(&with(&self.path, value)).iter().any(|problem| {
-            let inside = problem.path.strip_prefix(&name);
-            inside.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
-                && matches!(
-                    problem.code,
-                    Code::Malformed | Code::OutOfRange | Code::WrongKind
-                )
-        })
+        problems(&spec_with(&self.path, value))
+            .iter()
+            .any(|problem| {
+                let inside = problem.path.strip_prefix(&name);
+                inside.is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
+                    && matches!(
+                        problem.code,
+                        Code::Malformed | Code::OutOfRange | Code::WrongKind
+                    )
+            })
     }
 }
 
 #[test]
-fn the_schema_has_the_fields_that_the_program_reads() {
+fn schema_fields_match_the_parser() {
     let schema = json_schema();
     let mut seen = 0;
-    for place in Place::root(&schema).all() {
-        if let Some(properties) = place.schema["properties"].as_object() {
+    for field in SpecField::root(&schema).all() {
+        if let Some(properties) = field.schema["properties"].as_object() {
             seen += properties.len();
             let described: BTreeSet<_> = properties.keys().cloned().collect();
-            let read: BTreeSet<_> = place.known().into_iter().collect();
-            assert_eq!(described, read, "below {:?}", place.name());
+            let read: BTreeSet<_> = field.known().into_iter().collect();
+            assert_eq!(described, read, "below {:?}", field.name());
             assert_eq!(
-                place.schema["additionalProperties"],
+                field.schema["additionalProperties"],
                 false,
                 "{}",
-                place.name()
+                field.name()
             );
         }
-        let said = place.schema["description"].as_str().unwrap_or_default();
-        assert!(said.ends_with(['.', '?']), "{}: {said:?}", place.name());
+        let description = field.schema["description"].as_str().unwrap_or_default();
+        assert!(
+            description.ends_with(['.', '?']),
+            "{}: {description:?}",
+            field.name()
+        );
     }
     assert!(seen > 150, "only {seen} fields");
 }
 
 #[test]
-fn the_schema_has_the_limits_and_words_that_the_program_keeps() {
+fn schema_limits_and_enums_match_the_parser() {
     let schema = json_schema();
     let mut seen = 0;
-    for place in Place::root(&schema).all() {
-        // One of the three probes shows the limits of all: the others have narrower ones besides.
-        if place
+    for field in SpecField::root(&schema).all() {
+        // Only the readiness probe has exactly the schema's limits; the other two have additional ones.
+        if field
             .path
             .iter()
             .any(|key| key == "startup" || key == "liveness")
         {
             continue;
         }
-        let name = place.name();
-        let (part, around): (&Value, fn(&Place<'_>, Value) -> Value) =
-            match place.schema["type"].as_str() {
-                Some("array") => (&place.schema["items"], in_a_list),
-                Some("object") if !place.is_section() => {
-                    (&place.schema["additionalProperties"], in_a_map)
+        let name = field.name();
+        let (part, wrap): (&Value, fn(&SpecField<'_>, Value) -> Value) =
+            match field.schema["type"].as_str() {
+                Some("array") => (&field.schema["items"], in_a_list),
+                Some("object") if !field.is_section() => {
+                    (&field.schema["additionalProperties"], in_a_map)
                 }
-                _ => (&place.schema, alone),
+                _ => (&field.schema, as_scalar),
             };
-        let refuses = |value| place.refuses(around(&place, value));
+        let refuses = |value| field.refuses(wrap(&field, value));
         if let (Some(low), Some(high)) = (part["minimum"].as_i64(), part["maximum"].as_i64()) {
             seen += 1;
             for (value, refused) in [
@@ -155,7 +161,7 @@ fn the_schema_has_the_limits_and_words_that_the_program_keeps() {
         for word in part["enum"].as_array().into_iter().flatten() {
             seen += 1;
             assert!(!refuses(word.clone()), "{name}: {word}");
-            assert!(refuses(json!(NO_FIELD)), "{name}: any word will do");
+            assert!(refuses(json!(UNKNOWN_FIELD)), "{name}: accepts any value");
         }
         for example in part["examples"].as_array().into_iter().flatten() {
             seen += 1;
@@ -172,10 +178,10 @@ fn the_schema_has_the_limits_and_words_that_the_program_keeps() {
 const RECIPIENT: &str = "age1gpvcd93nejcaet4a84s5s7w2smrpmg67qkngxjjhjya22zan0djsnt094t";
 
 #[test]
-fn the_schema_has_the_defaults_that_the_program_fills_in() {
+fn schema_defaults_match_the_parser() {
     let schema = json_schema();
     // The add-ons' defaults apply only to sections that are present.
-    let mut text = smallest();
+    let mut text = minimal_spec();
     text["spec"]["addons"] = json!({"coredns": {}, "kubeProxy": {}});
     text["spec"]["backup"] =
         json!({"recipients": [RECIPIENT], "targets": {"local": {"directory": "/backups"}}});
@@ -183,7 +189,7 @@ fn the_schema_has_the_defaults_that_the_program_fills_in() {
     let mut filled_in = serde_json::to_value(&spec).expect("a spec is JSON");
     // This default is not stored, so that it can follow upstream.
     filled_in["spec"]["addons"]["imageRepository"] = spec.addons.repository().into();
-    // Nor are these, which agents of feature level 0 could not read.
+    // These defaults are not stored either, because agents at feature level 0 could not read them.
     filled_in["spec"]["repair"] = json!(spec.repair);
     filled_in["spec"]["security"] = json!(spec.security);
     filled_in["spec"]["metrics"] = json!(spec.metrics);
@@ -191,40 +197,40 @@ fn the_schema_has_the_defaults_that_the_program_fills_in() {
     filled_in["spec"]["balancer"]["replayHandshake"] = spec.balancer.replay_handshake.into();
     filled_in["spec"]["controlPlane"]["etcd"]["profile"] = json!(spec.control_plane.etcd.profile);
     let mut seen = 0;
-    for place in Place::root(&schema).all() {
+    for field in SpecField::root(&schema).all() {
         let mut value = Some(&filled_in);
-        for key in &place.path {
+        for key in &field.path {
             value = value.and_then(|value| value.get(key));
         }
-        let default = &place.schema["default"];
-        let given = place
+        let default = &field.schema["default"];
+        let given = field
             .path
             .iter()
             .try_fold(&text, |value, key| value.get(key))
             .is_some();
-        // What is left out where it is empty is no field of the text that the program writes.
+        // The serialized spec omits empty fields.
         if given
-            || place.is_section()
+            || field.is_section()
             || (value.is_none() && matches!(default.to_string().as_str(), "null" | "[]" | "{}"))
         {
             continue;
         }
         seen += 1;
-        assert_eq!(value, Some(default), "{}", place.name());
+        assert_eq!(value, Some(default), "{}", field.name());
     }
     assert!(seen > 20, "only {seen} defaults");
 }
 
-/// May the balancer not have this port, whatever else is in the spec?
-pub(crate) fn is_taken(port: u16) -> bool {
+/// Whether the parser rejects this balancer port as a conflict.
+pub(crate) fn is_reserved_port(port: u16) -> bool {
     let path = ["spec", "balancer", "port"].map(str::to_owned);
-    let refused = problems(&with(&path, json!(port)));
+    let refused = problems(&spec_with(&path, json!(port)));
     refused
         .iter()
         .any(|problem| problem.code == Code::PortConflict)
 }
 
-/// The schema of one place, with what `$ref` names; what stands beside it wins.
+/// Resolves `$ref`. Sibling keys override the referenced definition.
 fn resolved(schema: &Value, root: &Value) -> Value {
     let Some(reference) = schema["$ref"].as_str() else {
         return schema.clone();
@@ -239,27 +245,27 @@ fn resolved(schema: &Value, root: &Value) -> Value {
     whole
 }
 
-fn alone(_: &Place<'_>, value: Value) -> Value {
+fn as_scalar(_: &SpecField<'_>, value: Value) -> Value {
     value
 }
 
-fn in_a_list(place: &Place<'_>, value: Value) -> Value {
-    let others = place.schema["minItems"]
+fn in_a_list(field: &SpecField<'_>, value: Value) -> Value {
+    let others = field.schema["minItems"]
         .as_u64()
         .unwrap_or(1)
         .saturating_sub(1);
-    // Beside the one in question others that are good.
-    let other = place.schema["items"]["maximum"].clone();
+    // Pad the list to its minimum length with valid items.
+    let other = field.schema["items"]["maximum"].clone();
     let list = std::iter::once(value).chain((0..others).map(|_| other.clone()));
     Value::Array(list.collect())
 }
 
-fn in_a_map(_: &Place<'_>, value: Value) -> Value {
+fn in_a_map(_: &SpecField<'_>, value: Value) -> Value {
     Value::Object(std::iter::once(("name".to_owned(), value)).collect())
 }
 
-/// All that a spec has to say.
-fn smallest() -> Value {
+/// Returns a spec with only the required fields.
+fn minimal_spec() -> Value {
     json!({
         "apiVersion": "khactl.io/v1alpha1",
         "kind": "Cluster",
@@ -271,9 +277,9 @@ fn smallest() -> Value {
     })
 }
 
-/// The smallest spec with one thing more. As many connections as there may be, so that other limits show.
-fn with(path: &[String], value: Value) -> Value {
-    let mut spec = smallest();
+/// Returns the minimal spec with one field set. The connection limit is at its maximum, so that it masks no other limit.
+fn spec_with(path: &[String], value: Value) -> Value {
+    let mut spec = minimal_spec();
     spec["spec"]["balancer"]["limits"]["connections"] = json!(100_000);
     let mut at = &mut spec;
     for key in path {
@@ -286,7 +292,7 @@ fn with(path: &[String], value: Value) -> Value {
     spec
 }
 
-/// JSON is YAML.
+/// Parses the spec as JSON text, which is valid YAML.
 fn problems(spec: &Value) -> Vec<Problem> {
     match ClusterSpec::parse(&spec.to_string()) {
         Ok(_) => Vec::new(),
