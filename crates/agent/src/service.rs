@@ -13,6 +13,7 @@ mod maintenance;
 pub(crate) mod metrics;
 mod monitoring;
 pub(crate) mod peer;
+mod tokens;
 mod upgrade;
 mod users;
 mod write_check;

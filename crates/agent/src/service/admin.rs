@@ -1,9 +1,7 @@
 //! Serves user requests over the Unix socket or port 9443. `access` has already checked the caller's role.
 
-use khactl_model::command::{AddToken, Command};
-use khactl_model::state::Role;
+use khactl_model::command::Command;
 use khactl_model::status::JournalEntry;
-use khactl_pki::JoinToken;
 use khactl_proto::v1::{self, admin_server::Admin};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,26 +9,20 @@ use tokio::sync::mpsc;
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status};
 
-use super::access;
+use super::{access, tokens};
 use crate::error::AgentError;
 use crate::lifecycle::{reset, shutdown};
 use crate::net;
 use crate::operation::{ProgressSender, configure, init, join, leave, recover, remove, restart};
-use crate::operation::{manifests, upgrade, worker_token};
-use crate::pki::{issue, kubeconfig};
+use crate::operation::{manifests, upgrade};
+use crate::pki::kubeconfig;
 use crate::preflight;
 use crate::state::agent::Agent;
 use crate::state::features;
 use crate::state::node::Node;
 use crate::status::{cluster_status, logs, workloads};
-use crate::time;
 use crate::vip::client::VipClient;
 use crate::vip::transfer;
-
-/// One week, to limit the exposure from a forgotten token.
-const TTL_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
-/// The maximum number of hosts that one token may admit.
-const USES_MAX: u32 = 16;
 
 /// Implements all user-facing gRPC services.
 #[derive(Debug)]
@@ -113,15 +105,6 @@ impl AdminService {
         let json = cluster_status::json_of_cluster(&node).await?;
         Ok(super::write_check::complete(&node, json).await)
     }
-}
-
-fn join_command(node: &Node, token: &JoinToken) -> String {
-    let agent = std::net::SocketAddr::new(node.member.address, khactl_model::AGENT_PORT);
-    let quote = if agent.is_ipv6() { "'" } else { "" };
-    format!(
-        "khactl join {quote}{agent}{quote} --token {}",
-        token.text().as_str()
-    )
 }
 
 #[tonic::async_trait]
@@ -308,72 +291,11 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> Result<Response<v1::CreateTokenResponse>, Status> {
-        let doing = "create a token";
         let actor = self.actor(&request);
-        let node = self.node(doing)?;
-        super::enrol::refuse_in_rehearsal(doing, &node.state())?;
-        let request = request.into_inner();
-        if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
-            return Err(AgentError::new(
-                "KHA2041",
-                doing,
-                format!("a TTL of {} ms is out of range", request.ttl_ms),
-                "set `--ttl` to between 1s and 168h",
-            )
-            .into());
-        }
-        if request.role == worker_token::ROLE {
-            return Ok(Response::new(
-                worker_token::create(&node, &actor, &request).await?,
-            ));
-        }
-        let role = if request.role.is_empty() {
-            Some(Role::ControlPlane)
-        } else {
-            Role::parse(&request.role)
-        };
-        let Some(role) = role else {
-            return Err(AgentError::new(
-                "KHA2040",
-                doing,
-                format!("there is no role `{}`", request.role),
-                "use control-plane, witness or worker",
-            )
-            .into());
-        };
-        if request.uses == 0 || request.uses > USES_MAX {
-            return Err(AgentError::new(
-                "KHA2042",
-                doing,
-                format!("{} uses is out of range", request.uses),
-                format!("set `--uses` to between 1 and {USES_MAX}"),
-            )
-            .into());
-        }
-        let state = node.state();
-        let token = JoinToken::new(&issue::entropy()?, issue::agent_pin(&state)?);
-        let expires_at_ms =
-            time::wall_ms().saturating_add(i64::try_from(request.ttl_ms).unwrap_or(i64::MAX));
-        node.propose(
-            &actor,
-            Command::AddToken(AddToken {
-                id: token.id().to_owned(),
-                secret_hash: token.secret_hash().to_vec(),
-                role,
-                host_name: (!request.host_name.is_empty()).then_some(request.host_name),
-                expires_at_ms,
-                uses: request.uses,
-            }),
-        )
-        .await
-        .map_err(|r| r.while_doing(doing))?;
-        Ok(Response::new(v1::CreateTokenResponse {
-            id: token.id().to_owned(),
-            token: token.text().to_string(),
-            join_command: join_command(&node, &token),
-            warnings: Vec::new(),
-            expires_at_ms,
-        }))
+        let node = self.node(tokens::CREATE)?;
+        Ok(Response::new(
+            tokens::create(&node, &actor, request.into_inner()).await?,
+        ))
     }
 
     async fn list_tokens(
@@ -381,43 +303,16 @@ impl Admin for AdminService {
         _request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let node = self.node("list the tokens")?;
-        node.barrier().await?;
-        let state = node.state();
-        let tokens = state
-            .tokens
-            .values()
-            .cloned()
-            .map(|token| v1::Token {
-                id: token.id,
-                role: token.role.as_str().to_owned(),
-                host_name: token.host_name.unwrap_or_default(),
-                expires_at_ms: token.expires_at_ms,
-                uses_left: token.uses_left,
-                revoked: token.revoked,
-                reusable: false,
-                used_by: token.used_by.into_iter().map(|(name, _)| name).collect(),
-            })
-            .collect();
-        let mut list = v1::ListTokensResponse {
-            tokens,
-            warnings: Vec::new(),
-        };
-        worker_token::add_to_list(&node, &mut list).await;
-        Ok(Response::new(list))
+        Ok(Response::new(tokens::list(&node).await?))
     }
 
     async fn revoke_token(
         &self,
         request: Request<v1::RevokeTokenRequest>,
     ) -> Result<Response<v1::RevokeTokenResponse>, Status> {
-        let doing = "revoke a token";
         let actor = self.actor(&request);
-        let (node, id) = (self.node(doing)?, request.into_inner().id);
-        if !worker_token::revoke(&node, &actor, &id).await? {
-            node.propose(&actor, Command::DropToken { id })
-                .await
-                .map_err(|r| r.while_doing(doing))?;
-        }
+        let (node, id) = (self.node(tokens::REVOKE)?, request.into_inner().id);
+        tokens::revoke(&node, &actor, id).await?;
         Ok(Response::new(v1::RevokeTokenResponse {}))
     }
 

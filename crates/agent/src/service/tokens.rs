@@ -1,0 +1,127 @@
+//! Creates, lists and revokes join tokens for the `Admin` service.
+
+use khactl_model::command::{AddToken, Command};
+use khactl_model::state::Role;
+use khactl_pki::JoinToken;
+use khactl_proto::v1;
+
+use crate::error::AgentError;
+use crate::operation::worker_token;
+use crate::pki::issue;
+use crate::state::node::Node;
+use crate::time;
+
+pub(super) const CREATE: &str = "create a token";
+pub(super) const REVOKE: &str = "revoke a token";
+/// One week, to limit the exposure from a forgotten token.
+const TTL_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
+/// The maximum number of hosts that one token may admit.
+const USES_MAX: u32 = 16;
+
+pub(super) async fn create(
+    node: &Node,
+    actor: &str,
+    request: v1::CreateTokenRequest,
+) -> Result<v1::CreateTokenResponse, AgentError> {
+    super::enrol::refuse_in_rehearsal(CREATE, &node.state())?;
+    if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
+        return Err(AgentError::new(
+            "KHA2041",
+            CREATE,
+            format!("a TTL of {} ms is out of range", request.ttl_ms),
+            "set `--ttl` to between 1s and 168h",
+        ));
+    }
+    if request.role == worker_token::ROLE {
+        return worker_token::create(node, actor, &request).await;
+    }
+    let role = if request.role.is_empty() {
+        Some(Role::ControlPlane)
+    } else {
+        Role::parse(&request.role)
+    };
+    let Some(role) = role else {
+        return Err(AgentError::new(
+            "KHA2040",
+            CREATE,
+            format!("there is no role `{}`", request.role),
+            "use control-plane, witness or worker",
+        ));
+    };
+    if request.uses == 0 || request.uses > USES_MAX {
+        return Err(AgentError::new(
+            "KHA2042",
+            CREATE,
+            format!("{} uses is out of range", request.uses),
+            format!("set `--uses` to between 1 and {USES_MAX}"),
+        ));
+    }
+    let state = node.state();
+    let token = JoinToken::new(&issue::entropy()?, issue::agent_pin(&state)?);
+    let expires_at_ms =
+        time::wall_ms().saturating_add(i64::try_from(request.ttl_ms).unwrap_or(i64::MAX));
+    node.propose(
+        actor,
+        Command::AddToken(AddToken {
+            id: token.id().to_owned(),
+            secret_hash: token.secret_hash().to_vec(),
+            role,
+            host_name: (!request.host_name.is_empty()).then_some(request.host_name),
+            expires_at_ms,
+            uses: request.uses,
+        }),
+    )
+    .await
+    .map_err(|r| r.while_doing(CREATE))?;
+    Ok(v1::CreateTokenResponse {
+        id: token.id().to_owned(),
+        token: token.text().to_string(),
+        join_command: join_command(node, &token),
+        warnings: Vec::new(),
+        expires_at_ms,
+    })
+}
+
+pub(super) async fn list(node: &Node) -> Result<v1::ListTokensResponse, AgentError> {
+    node.barrier().await?;
+    let state = node.state();
+    let tokens = state
+        .tokens
+        .values()
+        .cloned()
+        .map(|token| v1::Token {
+            id: token.id,
+            role: token.role.as_str().to_owned(),
+            host_name: token.host_name.unwrap_or_default(),
+            expires_at_ms: token.expires_at_ms,
+            uses_left: token.uses_left,
+            revoked: token.revoked,
+            reusable: false,
+            used_by: token.used_by.into_iter().map(|(name, _)| name).collect(),
+        })
+        .collect();
+    let mut list = v1::ListTokensResponse {
+        tokens,
+        warnings: Vec::new(),
+    };
+    worker_token::add_to_list(node, &mut list).await;
+    Ok(list)
+}
+
+pub(super) async fn revoke(node: &Node, actor: &str, id: String) -> Result<(), AgentError> {
+    if !worker_token::revoke(node, actor, &id).await? {
+        node.propose(actor, Command::DropToken { id })
+            .await
+            .map_err(|r| r.while_doing(REVOKE))?;
+    }
+    Ok(())
+}
+
+fn join_command(node: &Node, token: &JoinToken) -> String {
+    let agent = std::net::SocketAddr::new(node.member.address, khactl_model::AGENT_PORT);
+    let quote = if agent.is_ipv6() { "'" } else { "" };
+    format!(
+        "khactl join {quote}{agent}{quote} --token {}",
+        token.text().as_str()
+    )
+}
