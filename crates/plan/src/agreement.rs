@@ -3,54 +3,24 @@
 //! Data counts as good only if a majority of the voters shares its hash. etcd's own checks compare two members, so they show that
 //! one of the two is corrupt, but not which.
 
+use khactl_model::command::OperationKind;
+use khactl_model::etcd::CORRUPT;
 use khactl_model::facts::HostReport;
-use khactl_model::state::{ClusterState, EtcdStage, Host};
+use khactl_model::state::{ClusterState, EtcdStage, Host, Part};
 use khactl_model::status::Problem;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use crate::cluster_cx::{ClusterCx, REPORT_FRESH_MS};
+use crate::comparison::names;
 use crate::effect::Effect;
-use crate::membership::{ClusterCx, REPORT_FRESH_MS, Step, alarms, etcd};
-use crate::operation::repair_needs_members;
-use crate::problem;
+use crate::step::Step;
+use crate::{alarms, etcd_members, problem};
+
+pub use crate::comparison::{Comparison, NO_MAJORITY_ADVICE, comparable, generations, voters};
+pub use crate::etcd::damage::Hash;
 
 /// Without an alarm or a failed start, a member is repaired only if it still differs after this time.
 const CONFIRM_MS: u64 = 30_000;
-
-/// What to do if the members differ and no majority agrees.
-pub const NO_MAJORITY_ADVICE: &str = "start the members that are down, so that they can be compared. Otherwise restore a backup, or \
-    choose the member to keep: see docs/repair.md, Members that differ. Do not reset a host or delete etcd data";
-
-/// A revision, the compacted revision, and the hash of the keys in between.
-pub type Hash = (i64, i64, u32);
-
-/// The result of one comparison.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Comparison {
-    /// The ID and the data generation of each host that had a voting member.
-    pub voters: Vec<(u64, u64)>,
-    /// The hashes by host ID. All cover the same revisions; a member without such a hash is left out.
-    pub hashes: BTreeMap<u64, u32>,
-    /// etcd has a CORRUPT alarm.
-    pub alarm: bool,
-    /// When it finished, in milliseconds of CLOCK_BOOTTIME.
-    pub at_ms: u64,
-    /// For how long successive comparisons have outvoted the same members.
-    pub outvoted_for_ms: u64,
-}
-
-/// The hosts with a voting member. One that is being removed counts, because it can still lead etcd.
-pub fn voters(state: &ClusterState) -> Vec<&Host> {
-    let hosts = state.hosts.values();
-    hosts
-        .filter(|host| host.etcd.stage == EtcdStage::Voter)
-        .collect()
-}
-
-/// The value of [`Comparison::voters`] for this state.
-pub fn generations(state: &ClusterState) -> Vec<(u64, u64)> {
-    let voters = voters(state).into_iter();
-    voters.map(|host| (host.id, host.etcd.generation)).collect()
-}
 
 /// The hashes that voters logged when etcd's startup check stopped them, by host ID.
 pub fn startup_hashes(
@@ -65,6 +35,29 @@ pub fn startup_hashes(
         Some((host.id, report.etcd_startup_hash.filter(|_| current)?))
     };
     voters(state).into_iter().filter_map(logged).collect()
+}
+
+pub(crate) fn reported_damage(report: &HostReport) -> Option<&Problem> {
+    let codes = [
+        problem::ETCD_DATA_LOST,
+        problem::ETCD_DAMAGED,
+        problem::ETCD_MISMATCH,
+    ];
+    let mut problems = report.problems.iter();
+    problems.find(|found| codes.contains(&found.code.as_str()))
+}
+
+/// Whether the leader has to list etcd's members, which also proves that etcd has a quorum.
+pub fn repair_needs_members(
+    state: &ClusterState,
+    reports: &BTreeMap<u64, (HostReport, u64)>,
+) -> bool {
+    let repair = state.running(OperationKind::Repair);
+    repair.is_some_and(|(_, repair)| repair.part() == Some(Part::Etcd))
+        || reports.values().any(|(report, age_ms)| {
+            let corrupt = report.etcd.iter().any(|etcd| etcd.has_alarm(CORRUPT));
+            *age_ms <= REPORT_FRESH_MS && (corrupt || reported_damage(report).is_some())
+        })
 }
 
 /// Whether one of the leader's next decisions depends on a comparison, or another host has found a difference.
@@ -82,94 +75,6 @@ pub fn is_needed(state: &ClusterState, reports: &BTreeMap<u64, (HostReport, u64)
             || reports.values().any(differs)
             || repair_needs_members(state, reports)
             || !startup_hashes(state, reports).is_empty())
-}
-
-/// The largest set of hashes that cover the same revisions.
-pub fn comparable(hashes: &BTreeMap<u64, Hash>) -> BTreeMap<u64, u32> {
-    let like = |first: &Hash| -> BTreeMap<u64, u32> {
-        let all = hashes.iter();
-        all.filter(|(_, hash)| (hash.0, hash.1) == (first.0, first.1))
-            .map(|(id, hash)| (*id, hash.2))
-            .collect()
-    };
-    let sets = hashes.values().map(like);
-    sets.max_by_key(BTreeMap::len).unwrap_or_default()
-}
-
-impl Comparison {
-    /// Whether the voters and their data are still the ones that were compared.
-    pub fn is_current(&self, state: &ClusterState) -> bool {
-        self.voters == generations(state)
-    }
-
-    /// Whether two members have different data.
-    pub fn differs(&self) -> bool {
-        self.groups(None).len() > 1
-    }
-
-    /// The hosts whose hash a majority of the voters shares; empty if there is no such hash.
-    pub fn majority(&self) -> BTreeSet<u64> {
-        let mut groups = self.groups(None).into_iter();
-        let majority = groups.find(|group| group.len() > self.voters.len() / 2);
-        majority.unwrap_or_default()
-    }
-
-    /// The hosts whose hash differs from that of a majority.
-    pub fn outvoted(&self) -> BTreeSet<u64> {
-        let majority = self.majority();
-        let hosts = self.hashes.keys().copied();
-        hosts
-            .filter(|id| !majority.is_empty() && !majority.contains(id))
-            .collect()
-    }
-
-    /// The hosts whose data must not be backed up. Once something points to corruption, that is every voter outside a majority.
-    pub fn suspects(&self) -> BTreeSet<u64> {
-        let (majority, corrupt) = (self.majority(), self.alarm || self.differs());
-        let voters = self.voters.iter().map(|(id, _)| *id);
-        voters
-            .filter(|id| corrupt && !majority.contains(id))
-            .collect()
-    }
-
-    /// Continues the time for which the previous comparison has outvoted the same members.
-    #[must_use]
-    pub fn after(mut self, previous: Option<&Self>) -> Self {
-        let outvoted = self.outvoted();
-        let same =
-            |previous: &&Self| previous.voters == self.voters && previous.outvoted() == outvoted;
-        if let Some(previous) = previous.filter(same).filter(|_| !outvoted.is_empty()) {
-            self.outvoted_for_ms =
-                previous.outvoted_for_ms + self.at_ms.saturating_sub(previous.at_ms);
-        }
-        self
-    }
-
-    /// Who agrees with whom, such as `cp1 and cp2 have hash 7, cp3 has hash 8`.
-    pub fn describe(&self, state: &ClusterState) -> String {
-        let describe = |group: &BTreeSet<u64>| {
-            let verb = if group.len() == 1 { "has" } else { "have" };
-            let hash = group.first().map_or(0, |id| self.hashes[id]);
-            format!("{} {verb} hash {hash}", names(state, group))
-        };
-        let groups: Vec<_> = self.groups(None).iter().map(describe).collect();
-        groups.join(", ")
-    }
-
-    /// The hosts, grouped by their hash.
-    fn groups(&self, without: Option<u64>) -> Vec<BTreeSet<u64>> {
-        let mut groups = BTreeMap::<u32, BTreeSet<u64>>::new();
-        for (id, hash) in self.hashes.iter().filter(|(id, _)| Some(**id) != without) {
-            groups.entry(*hash).or_default().insert(*id);
-        }
-        groups.into_values().collect()
-    }
-}
-
-fn names(state: &ClusterState, ids: &BTreeSet<u64>) -> String {
-    let hosts = ids.iter().filter_map(|id| state.host_by_id(*id));
-    let names: Vec<_> = hosts.map(|host| host.name.as_str()).collect();
-    names.join(" and ")
 }
 
 pub(crate) fn current<'a>(cx: &ClusterCx<'a>) -> Option<&'a Comparison> {
@@ -193,7 +98,7 @@ pub(crate) fn all_others_agree(cx: &ClusterCx<'_>, host: &Host) -> bool {
     })
 }
 
-/// Why the other members are no source for a copy.
+/// Why a member cannot be rebuilt from the other members.
 pub(crate) enum Doubt {
     /// Not enough of them have been compared yet.
     Unknown(String),
@@ -201,10 +106,10 @@ pub(crate) enum Doubt {
     Differ(String),
 }
 
-/// Why it is not shown that a majority of the voters, without this host, has good data.
+/// `None` if a majority of the voters, without this host, is known to have the same data.
 pub(crate) fn doubt_without(cx: &ClusterCx<'_>, host: &Host) -> Option<Doubt> {
     let mut members = voters(cx.state);
-    members.retain(|voter| etcd::listed(cx, voter) != Ok(None));
+    members.retain(|voter| etcd_members::listed(cx, voter) != Ok(None));
     if members.len() < 2 {
         return None;
     }

@@ -1,5 +1,5 @@
-//! Turns the problems of successive statuses into alerts, and tracks what each receiver has been told. One host at a time works on
-//! the ledger, and the others keep a copy for when they take over. Times are milliseconds since the Unix epoch.
+//! Turns the problems of successive statuses into alerts, and tracks what each receiver has been sent. One host at a time updates the
+//! ledger, and the others keep a copy for when they take over. Times are milliseconds since the Unix epoch.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +12,14 @@ use crate::problem;
 /// Alertmanager resolves an alert that is not repeated.
 const REPEAT_MS: i64 = 60_000;
 
-/// How far an alert is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
     /// The problem has not lasted long enough.
     Pending,
-    /// It has.
+    /// The problem has lasted long enough to notify receivers.
     Firing,
-    /// It is gone, and a receiver has yet to learn that.
+    /// The problem is gone, and a receiver has yet to be notified.
     Resolved,
 }
 
@@ -29,13 +28,12 @@ pub enum Phase {
 pub struct Alert {
     /// As it was last seen.
     pub problem: Problem,
-    /// How far it is.
     pub phase: Phase,
     /// When it was first seen.
     pub since_ms: i64,
     /// When it was last seen.
     pub seen_ms: i64,
-    /// The receivers that know it as firing, and when each was last told.
+    /// The receivers that know the alert as firing, and when each was last notified.
     told: BTreeMap<String, i64>,
 }
 
@@ -132,7 +130,7 @@ impl Ledger {
         events
     }
 
-    /// What a receiver has to be sent. `repeats`: it expects firing alerts again and again.
+    /// The alerts to send to a receiver. With `repeats`, firing alerts are sent periodically.
     pub fn due(&self, receiver: &str, repeats: bool, now_ms: i64) -> Vec<Alert> {
         let is_due = |alert: &&Alert| match (alert.phase, alert.told.get(receiver)) {
             (Phase::Firing, None) | (Phase::Resolved, Some(_)) => true,
@@ -142,7 +140,7 @@ impl Ledger {
         self.alerts.values().filter(is_due).cloned().collect()
     }
 
-    /// The receiver has accepted these.
+    /// Records that the receiver has accepted `sent`.
     pub fn confirm(&mut self, receiver: &str, sent: &[Alert], now_ms: i64) {
         for alert in sent {
             if let Some(known) = self.alerts.get_mut(&alert.key()) {
@@ -164,7 +162,7 @@ impl Ledger {
         });
     }
 
-    /// After a restart: a problem may have lasted while nobody looked.
+    /// Restarts the resolve timers after an agent restart, because a problem may have persisted unobserved.
     pub fn resume(&mut self, now_ms: i64) {
         for alert in self
             .alerts
@@ -175,7 +173,7 @@ impl Ledger {
         }
     }
 
-    /// What another sender has to know.
+    /// The firing alerts, which another host needs to take over as sender.
     #[must_use]
     pub fn firing(&self) -> Self {
         let mut firing = self.clone();
@@ -197,7 +195,7 @@ impl Ledger {
         }
     }
 
-    /// Whether the two differ in what a restart must not forget.
+    /// Whether the ledgers differ in anything that must survive a restart.
     pub fn differs_from(&self, other: &Self) -> bool {
         let lasting = |ledger: &Self| -> Vec<_> {
             let alerts = ledger
@@ -240,7 +238,7 @@ mod tests {
         }
     }
 
-    /// One turn with a webhook that accepts everything.
+    /// One evaluation and delivery, with a webhook that accepts everything.
     fn turn(ledger: &mut Ledger, status: &ClusterStatus, now_ms: i64) -> Vec<(String, Phase)> {
         ledger.observe(status, AFTER, now_ms);
         let due = ledger.due("hook", false, now_ms);

@@ -1,19 +1,16 @@
-//! kube-apiserver. It uses its own host's etcd member only, and starts no sooner than that is a
-//! voter whose service is recorded: nothing is acknowledged that a lost data directory could take
-//! back unnoticed.
+//! kube-apiserver. It uses only the local etcd member, and starts only when that is a voter and recorded as started. This ensures that
+//! losing the data directory cannot drop acknowledged writes undetected.
 
 mod args;
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::EtcdStage;
 
-use crate::component::{Component, Plan};
+use crate::component::{Component, Plan, hold};
 use crate::cx::Cx;
 use crate::effect::ProcessSpec;
-use crate::host_plan::hold;
 use crate::process;
 
-/// The apiserver.
 #[derive(Debug)]
 pub(crate) struct Apiserver;
 

@@ -30,8 +30,8 @@ const SHARED: [&str; 14] = [
     "token-auth-file",
 ];
 
-/// How the names of other inputs end. Endings also cover the flags of releases that khactl does not know yet.
-const INPUT_ENDINGS: [&str; 10] = [
+/// The suffixes of other flags that name input files. Suffixes also cover releases that khactl does not know yet.
+const INPUT_SUFFIXES: [&str; 10] = [
     "-file",
     "-cafile",
     "-certfile",
@@ -69,13 +69,11 @@ pub enum Access {
 /// A path that an argument names.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileUse {
-    /// Whose argument it is.
     pub component: ComponentName,
     /// The flag, without dashes.
     pub flag: String,
     /// As written. Components run in `/`.
     pub path: String,
-    /// What the component does with it.
     pub access: Access,
 }
 
@@ -160,7 +158,7 @@ fn classify<'a>(flag: &str, value: &'a str) -> Option<(Access, Vec<&'a str>)> {
         {
             Access::ReadShared
         }
-        _ if INPUT_ENDINGS.iter().any(|ending| flag.ends_with(ending)) => Access::Read,
+        _ if INPUT_SUFFIXES.iter().any(|suffix| flag.ends_with(suffix)) => Access::Read,
         _ => return None,
     };
     Some((access, vec![value]))
@@ -221,7 +219,7 @@ pub fn disagreements(
     lines
 }
 
-/// What each host that looked found at one path.
+/// The state of one file on each host that inspected it.
 pub fn states<'a>(
     file: &'a FileUse,
     hosts: &'a BTreeMap<String, Inspection>,
@@ -247,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_told_from_other_values() {
+    fn paths_are_distinguished_from_other_values() {
         use Access::{Read, ReadShared, Write, WriteDirectory};
         for (component, arguments, expected) in [
             (

@@ -1,4 +1,4 @@
-//! Decisions about backups: who takes them, when one is due, what `status` says, and the revision after a restore. Times are
+//! Decisions about backups: which host takes them, when one is due, what `status` shows, and the revision after a restore. Times are
 //! milliseconds since the Unix epoch.
 
 pub mod restore;
@@ -11,13 +11,13 @@ use khactl_model::state::{ClusterState, DrillResult, Host, Role};
 use khactl_model::status::{BackupStatus, ClusterStatus, Problem};
 use std::collections::BTreeMap;
 
-use crate::membership::REPORT_FRESH_MS;
+use crate::cluster_cx::REPORT_FRESH_MS;
 use crate::problem;
 
 /// How long a full backup may take to reach a target before it is overdue.
 const GRACE_MS: i64 = 15 * 60_000;
 /// More revisions than a cluster can have served beyond the highest that is known.
-const BUMP_LEAST: i64 = 1_000_000_000;
+const MIN_BUMP: i64 = 1_000_000_000;
 
 /// The host that takes the backups: the leader, unless it is a witness, which lacks the API server's files.
 pub fn backup_host(
@@ -81,7 +81,7 @@ pub fn drill_is_due(spec: &BackupSpec, state: &ClusterState, now_ms: i64) -> boo
 /// By how much to raise a snapshot's revision so that it passes every revision ever served. `highest` is the highest that is
 /// known. The clock in microseconds covers those that are not, such as the ones after an earlier restore of the same backup.
 pub fn revision_bump(snapshot_revision: i64, highest: i64, now_ms: i64) -> i64 {
-    let floor = highest.max(snapshot_revision).saturating_add(BUMP_LEAST);
+    let floor = highest.max(snapshot_revision).saturating_add(MIN_BUMP);
     floor.max(now_ms.saturating_mul(1000)) - snapshot_revision
 }
 
@@ -198,7 +198,7 @@ pub fn reused_address(state: &ClusterState, host: &Host) -> Option<String> {
     ))
 }
 
-/// What a restore or a recovery has left on a host.
+/// Advisories about what a restore or a recovery has left on a host.
 pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
     let replaced = facts.etcd_replaced.iter().map(|path| {
         let name = path.rsplit('/').next().unwrap_or_default();

@@ -1,45 +1,43 @@
-//! Why a process probably ended, read from how it ended and from its last words. A guess for people: nothing is
-//! decided by it. What it knows are the words that etcd and Kubernetes have used for the same thing for years; what
-//! is not among them has no cause, and no wrong one.
+//! Infers why a process exited, from its exit status and last log lines. The result is only shown to operators; no decision depends on
+//! it. Only long-stable messages of etcd and Kubernetes are matched, because no cause is better than a wrong one.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::CauseFact;
 use std::net::SocketAddr;
 
-/// EADDRINUSE in words.
+/// The message of EADDRINUSE.
 const IN_USE: &str = "address already in use";
 
-/// What several patterns stand for.
 struct Cause {
     code: &'static str,
-    /// What is wrong, as the beginning of a sentence that goes on with the line that says so.
+    /// The description, to which the matching log line is appended.
     text: &'static str,
     advice: &'static str,
-    /// Any of these in a line, in lower case.
-    words: &'static [&'static str],
+    /// Lower-case substrings. A line matches if it contains any of them.
+    patterns: &'static [&'static str],
 }
 
-/// The first that is found counts: the more exact ones stand before those that others bring about.
+/// The first match wins, so specific causes come before their possible consequences.
 const CAUSES: [Cause; 8] = [
     Cause {
         code: PORT_TAKEN,
         text: "its port is in use",
         advice: "find the process with `ss -ltnp` on that host and stop it; khactl stops only its own processes",
-        words: &[IN_USE],
+        patterns: &[IN_USE],
     },
     Cause {
         code: NOT_VALID,
         text: "a certificate has expired or is not yet valid",
         advice: "check the host's clock; `khactl status` shows when certificates expire, and they are renewed \
             while there is a leader",
-        words: &["certificate has expired", "is not yet valid"],
+        patterns: &["certificate has expired", "is not yet valid"],
     },
     Cause {
         code: "KHA3123",
         text: "a disk is full or not writable",
         advice: "check `df -h` and `df -i` for /var/lib/khactl and /var/log/khactl on that host; free space, or \
             remount a read-only file system",
-        words: &[
+        patterns: &[
             "no space left on device",
             "disk quota exceeded",
             "read-only file system",
@@ -49,13 +47,13 @@ const CAUSES: [Cause; 8] = [
         code: "KHA3131",
         text: "etcd's database has reached its quota, regardless of free disk space",
         advice: "`khactl etcd status` shows its size, and `khactl etcd defrag` reclaims unused space",
-        words: &["database space exceeded"],
+        patterns: &["database space exceeded"],
     },
     Cause {
         code: "KHA3124",
         text: "it rejects a flag or a flag's value",
         advice: "correct extraArgs of this component in the spec and apply it: `khactl config apply -f cluster.yaml`",
-        words: &[
+        patterns: &[
             "unknown flag",
             "flag provided but not defined",
             "unknown shorthand flag",
@@ -70,7 +68,7 @@ const CAUSES: [Cause; 8] = [
         code: NO_ETCD,
         text: "etcd is not reachable",
         advice: "check etcd on this host first, because the component depends on it",
-        words: &[
+        patterns: &[
             "error creating storage factory: context deadline exceeded",
             "unable to create storage backend",
             "127.0.0.1:2379: connect: connection refused",
@@ -82,51 +80,50 @@ const CAUSES: [Cause; 8] = [
         code: "KHA3126",
         text: "it ran out of memory",
         advice: "add memory to the host, or move other workloads off it",
-        words: &["out of memory", "cannot allocate memory"],
+        patterns: &["out of memory", "cannot allocate memory"],
     },
     Cause {
         code: "KHA3127",
         text: "a file is missing or not readable",
         advice: "khactl recreates its own files; files named in extraArgs must exist on every host and be owned by the component's user",
-        words: &["no such file or directory", "permission denied"],
+        patterns: &["no such file or directory", "permission denied"],
     },
 ];
 
-/// The code of a taken port.
 const PORT_TAKEN: &str = "KHA3121";
-/// Of a certificate out of its time.
+/// A certificate is outside its validity period.
 const NOT_VALID: &str = "KHA3122";
-/// Of an etcd that is not reached.
+/// etcd is unreachable.
 const NO_ETCD: &str = "KHA3125";
 
-/// The address that a line complains of because it is in use: whoever has it can be named.
+/// The address in an "address already in use" line, so that the caller can look up the process that has bound it.
 pub fn taken_address(line: &str) -> Option<SocketAddr> {
     if !line.to_lowercase().contains(IN_USE) {
         return None;
     }
     line.split(|c: char| c.is_whitespace() || c == '"')
-        .find_map(|word| word.trim_end_matches(':').parse().ok())
+        .find_map(|token| token.trim_end_matches(':').parse().ok())
 }
 
-/// The cause, if `how` or one of the last lines tells it. The newest line that tells one counts: older ones may be
-/// of an earlier run. `stranger` is who has the port that is taken.
+/// The cause that the exit status `how` or one of the last lines indicates. The newest match wins, because older lines may be from an
+/// earlier run. `port_owner` describes the process that occupies the port.
 pub fn probable_cause(
     component: ComponentName,
     how: &str,
     last_lines: &[String],
-    stranger: Option<&str>,
+    port_owner: Option<&str>,
 ) -> Option<CauseFact> {
     let own = [how.to_owned()];
-    let mut told = last_lines.iter().rev().chain(&own).filter_map(|line| {
+    let mut matched = last_lines.iter().rev().chain(&own).filter_map(|line| {
         let lower = line.to_lowercase();
         let cause = CAUSES.iter().find(|cause| {
-            // To itself etcd is always reachable.
+            // "etcd is not reachable" does not apply to etcd itself.
             let about_etcd = cause.code == NO_ETCD && component == ComponentName::Etcd;
-            !about_etcd && cause.words.iter().any(|word| lower.contains(word))
+            !about_etcd && cause.patterns.iter().any(|token| lower.contains(token))
         })?;
-        let by = stranger
+        let by = port_owner
             .filter(|_| cause.code == PORT_TAKEN)
-            .map(|stranger| format!(" by {stranger}"))
+            .map(|port_owner| format!(" by {port_owner}"))
             .unwrap_or_default();
         Some(CauseFact {
             code: cause.code.to_owned(),
@@ -134,12 +131,12 @@ pub fn probable_cause(
             advice: cause.advice.to_owned(),
         })
     });
-    let newest = told.next()?;
-    // An API server's last word is that it has no etcd; the warnings before it say why not.
+    let newest = matched.next()?;
+    // An API server's last line only reports that etcd is unreachable; the warnings before it give the reason.
     if newest.code == NO_ETCD
-        && let Some(behind) = told.find(|cause| cause.code == NOT_VALID)
+        && let Some(root_cause) = matched.find(|cause| cause.code == NOT_VALID)
     {
-        return Some(behind);
+        return Some(root_cause);
     }
     Some(newest)
 }
@@ -160,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn the_words_of_the_programs_are_understood() {
+    fn known_log_messages_are_recognized() {
         for (component, line, wanted) in [
             (
                 KubeApiserver,
@@ -212,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_the_port_is_named() {
+    fn the_port_owner_is_named() {
         let line = "failed to listen on 127.0.0.1:10259: listen tcp 127.0.0.1:10259: bind: address already in use";
         assert_eq!(
             taken_address(line),
@@ -232,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_has_no_cause() {
+    fn unknown_messages_have_no_cause() {
         assert_eq!(code(Etcd, "signal 9", &[]), None);
         assert_eq!(
             code(KubeApiserver, "exit code 255", &["panic: runtime error"]),
@@ -243,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_line_counts_and_how_it_ended_comes_last() {
+    fn the_newest_line_wins_and_the_exit_status_comes_last() {
         let lines = ["bind: address already in use", "unknown flag: --x"];
         assert_eq!(
             code(KubeApiserver, "exit code 1", &lines).as_deref(),
@@ -254,14 +251,14 @@ mod tests {
     }
 
     #[test]
-    fn an_etcd_that_is_not_reached_for_its_certificate_is_told_as_that() {
+    fn an_expired_certificate_takes_precedence_over_unreachable_etcd() {
         let lines = [
             "grpc: addrConn.createTransport failed: x509: certificate has expired or is not yet valid",
             "Error creating leases: error creating storage factory: context deadline exceeded",
         ];
-        let told = |lines| code(KubeApiserver, "exit code 255", lines);
-        assert_eq!(told(&lines).as_deref(), Some("KHA3122"));
-        assert_eq!(told(&lines[1..]).as_deref(), Some("KHA3125"));
+        let matched = |lines| code(KubeApiserver, "exit code 255", lines);
+        assert_eq!(matched(&lines).as_deref(), Some("KHA3122"));
+        assert_eq!(matched(&lines[1..]).as_deref(), Some("KHA3125"));
     }
 
     #[test]

@@ -1,69 +1,65 @@
-//! What a component is to planning, and what it plans.
+//! The `Component` trait, and the plan and status that a component returns.
 //!
 //! ```text
-//! Absent            this host has no use for it
+//! Absent            this host does not run it
 //! Waiting --------> Starting -----> Ready
 //!   ^  its needs       |  ^           |
 //!   |                  v  |           |
-//!   +--------------- BackOff <--------+   its process ended
+//!   +--------------- BackOff <--------+   its process exited
 //! ```
 
+use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
 use khactl_model::status::Problem;
 
 use crate::cx::Cx;
 use crate::effect::Effect;
 
-/// Something that a host brings about and keeps: one file, one word in the registry.
+/// Something that a host reconciles. Each component has its own file and one entry in the registry.
 pub trait Component: Sync {
-    /// Its name, by which others need it.
+    /// The name that other components list in `needs`.
     fn name(&self) -> &'static str;
 
-    /// The components that must be ready before this one is started. One that runs is not
-    /// stopped because a need is no longer ready.
+    /// The components that must be ready before this one is started. A running component is not stopped when a dependency becomes
+    /// unready.
     fn needs(&self) -> &'static [&'static str] {
         &[]
     }
 
-    /// What is to be done now. The same [`Cx`] gives the same plan.
+    /// Must be deterministic: the same [`Cx`] gives the same plan.
     fn plan(&self, cx: &Cx<'_>) -> Plan;
 }
 
-/// What a component, or the leader's membership planning, wants done.
+/// The result of planning a component, or of the leader's planning.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
-    /// In the order in which they are to be carried out; empty when all is as it should be.
+    /// In execution order; empty if the desired state is reached.
     pub effects: Vec<Effect>,
-    /// How it is now, before the effects.
+    /// The status before the effects are executed.
     pub status: Status,
     /// Plan again at this time at the latest, in milliseconds of CLOCK_BOOTTIME.
     pub wake: Option<u64>,
-    /// What an operator should know.
     pub problems: Vec<Problem>,
     /// The component's process differs from the wanted one, and keeps running until its host's turn.
     pub outdated: bool,
 }
 
-/// How a component is, and why it is not ready.
+/// A component's state. `why` explains to operators why it is not ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Status {
-    /// It serves.
     Ready,
-    /// It is on its way and does not serve yet, or no longer.
+    /// It is starting, or runs without being ready.
     Starting {
-        /// For people.
         why: String,
     },
-    /// What it needs is not there yet.
+    /// A dependency or precondition is not met.
     Waiting {
-        /// For people.
         why: String,
     },
-    /// Its process ended and is started again later.
+    /// Its process exited and is restarted after a delay.
     BackOff {
         /// Milliseconds of CLOCK_BOOTTIME.
         until_ms: u64,
-        /// For people.
         why: String,
     },
     /// This host does not run it.
@@ -71,7 +67,7 @@ pub enum Status {
 }
 
 impl Status {
-    /// The same for reports.
+    /// The state as it appears in host reports.
     pub fn state(&self) -> ComponentState {
         match self {
             Self::Ready => ComponentState::Ready,
@@ -100,7 +96,6 @@ impl Status {
 }
 
 impl Plan {
-    /// Nothing to do but to say how it is.
     pub(crate) fn only(status: Status) -> Self {
         Self {
             effects: Vec::new(),
@@ -111,11 +106,26 @@ impl Plan {
         }
     }
 
-    /// One thing to do.
     pub(crate) fn with(status: Status, effect: Effect) -> Self {
         Self {
             effects: vec![effect],
             ..Self::only(status)
         }
+    }
+}
+
+/// Keeps a component from being started or restarted while something is missing.
+pub(crate) fn hold(cx: &Cx<'_>, component: &str, plan: Plan, why: String) -> Plan {
+    let runs = ComponentName::parse(component).is_some_and(|name| cx.runs(name));
+    if runs || plan.status == Status::Absent {
+        let mut plan = plan;
+        // A hung process is not stopped either, because it could not be started again.
+        plan.effects
+            .retain(|effect| !matches!(effect, Effect::EnsureProcess(_) | Effect::EndHung { .. }));
+        return plan;
+    }
+    Plan {
+        problems: plan.problems,
+        ..Plan::only(Status::waiting(why))
     }
 }

@@ -11,7 +11,6 @@ use crate::effect::ProcessSpec;
 use crate::khavip::{HTTP2_CHECKS, hold_without_api};
 use crate::process;
 
-/// The controller-manager.
 #[derive(Debug)]
 pub(crate) struct ControllerManager;
 

@@ -13,9 +13,9 @@ use crate::problem;
 pub enum DataCopy {
     /// The member runs. The index of its log is known if it answers, and is `u64::MAX` if it is in touch with a quorum.
     Intact(Option<u64>),
-    /// It is missing, damaged or rolled back: why.
+    /// The data is missing, damaged or rolled back. Contains the reason.
     Unusable(String),
-    /// The member exits, and its log does not say whether the data is the cause: how it exits.
+    /// The member exits, and its log does not show whether the data is the cause. Contains the exit status.
     Failing(String),
     /// The members have different data, and no majority shows whether this one is right.
     Disputed,
@@ -33,12 +33,13 @@ const UNUSABLE: [&str; 3] = [
 ];
 const DIFFERENT: [&str; 2] = [problem::ETCD_MISMATCH, problem::ETCD_NO_MAJORITY];
 
-/// What the statuses of several agents say about a host. Each agent knows its own host, and the leader also knows the hashes.
+/// Classifies a host's data from the statuses of several agents. Each agent knows its own host, and the leader also knows the hashes.
 pub fn copy_of(host: &str, statuses: &[ClusterStatus]) -> DataCopy {
     let problems = || statuses.iter().flat_map(|status| &status.problems);
     // Older agents report a failed startup check as damage.
-    let condemns = |p: &&Problem| UNUSABLE.contains(&p.code.as_str()) && !is_mismatch(&p.text);
-    if let Some(found) = problems().filter(condemns).find(|p| p.host == host) {
+    let proves_unusable =
+        |p: &&Problem| UNUSABLE.contains(&p.code.as_str()) && !is_mismatch(&p.text);
+    if let Some(found) = problems().filter(proves_unusable).find(|p| p.host == host) {
         return DataCopy::Unusable(found.text.clone());
     }
     let mut components = statuses.iter().flat_map(|status| &status.components);

@@ -1,5 +1,4 @@
-//! What a host's plan is made from. It holds borrowed knowledge only: planning reads no clock,
-//! no file and no network, and keeps nothing between two plans.
+//! The inputs of a host's plan. They are all borrowed: planning reads no clock, file or network, and keeps no state between plans.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, ProbeFact, ProcessFact};
@@ -9,15 +8,14 @@ use khactl_model::state::{ClusterState, Host, Role};
 /// Everything that a host's plan may depend on.
 #[derive(Debug, Clone, Copy)]
 pub struct Cx<'a> {
-    /// The spec in force.
+    /// The active spec.
     pub spec: &'a ValidSpec,
     /// The cluster state as this host has applied it.
     pub state: &'a ClusterState,
     /// This host.
     pub host: &'a Host,
-    /// What this host observes of itself.
+    /// The host's local observations.
     pub facts: &'a Facts,
-    /// Where its files are.
     pub paths: &'a Paths,
     /// Milliseconds of CLOCK_BOOTTIME, the clock of [`Facts`].
     pub now_ms: u64,
@@ -29,8 +27,8 @@ pub struct Cx<'a> {
 }
 
 impl<'a> Cx<'a> {
-    /// Whether khactl runs the control plane, and this host has a part in it beyond voting. A host that leaves has
-    /// none any more once the lease goes on without it: what uses etcd ends before its member there does.
+    /// Whether khactl runs the Kubernetes components on this host. For a host that is being removed, this becomes false once it has
+    /// left the VIP lease, so that etcd's clients stop before its etcd member does.
     pub fn serves_api(&self) -> bool {
         let gone = self.host.removal.is_some() && !self.state.lease.members.contains(&self.host.id);
         self.managed() && self.host.role == Role::ControlPlane && !gone
@@ -62,12 +60,10 @@ impl<'a> Cx<'a> {
             .cloned()
     }
 
-    /// What is known of a component's process.
     pub fn process(&self, name: ComponentName) -> Option<&'a ProcessFact> {
         self.facts.processes.get(&name)
     }
 
-    /// Whether a component's process lives.
     pub fn runs(&self, name: ComponentName) -> bool {
         self.process(name).is_some_and(|process| process.running)
     }
@@ -81,9 +77,9 @@ impl<'a> Cx<'a> {
 /// The directories of an agent, absolute and without a slash at the end.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Paths {
-    /// What survives a reboot.
+    /// Persistent data.
     pub data: String,
-    /// What does not.
+    /// Runtime files, which do not survive a reboot.
     pub run: String,
     /// The components' logs.
     pub log: String,
@@ -118,7 +114,7 @@ impl Paths {
         format!("{}/kubeconfig", self.pki(component.as_str()))
     }
 
-    /// Where khavip is fed.
+    /// The socket on which khavip receives its configuration.
     pub fn vip_socket(&self) -> String {
         format!("{}/khavip.sock", self.run)
     }

@@ -1,12 +1,12 @@
-//! Digests by which a plan tells what runs, what was fed and what is written from what should
-//! be. Always SHA-256 in hexadecimal.
+//! Digests that a plan uses to compare processes, khavip's configuration and files with the desired ones. All are SHA-256 in
+//! hexadecimal.
 
 use sha2::{Digest, Sha256};
 
 use crate::effect::{ProcessSpec, VipFeed};
 
-/// etcd reads these on an empty data directory only. The first host's member begins with `new` and
-/// goes on with `existing`: that is no reason to restart it.
+/// etcd reads these flags only with an empty data directory. The first host's member changes from `new` to `existing`, which must not
+/// restart it.
 const FIRST_START_ONLY: [&str; 2] = ["--initial-cluster=", "--initial-cluster-state="];
 
 /// SHA-256 of bytes, in hexadecimal.
@@ -14,8 +14,8 @@ pub fn sha256_hex(bytes: &[u8]) -> String {
     hex::encode(Sha256::digest(bytes))
 }
 
-/// Digest of everything for whose change a process is restarted. The executor records it with
-/// the process and tells it again in [`khactl_model::facts::ProcessFact`].
+/// Digest of the settings whose change restarts a process. The executor records it with the process and reports it in
+/// [`khactl_model::facts::ProcessFact`].
 pub fn digest(process: &ProcessSpec) -> String {
     let mut lasting = process.clone();
     lasting
@@ -24,8 +24,7 @@ pub fn digest(process: &ProcessSpec) -> String {
     of_json(&lasting)
 }
 
-/// Digest of everything that khavip is told; [`khactl_model::facts::VipFact`] tells the one that
-/// it works with.
+/// Digest of khavip's configuration. [`khactl_model::facts::VipFact`] reports that of the active one.
 pub fn feed_digest(feed: &VipFeed) -> String {
     of_json(feed)
 }
@@ -58,8 +57,8 @@ mod tests {
         );
     }
 
-    /// By it a khad that was upgraded finds what the one before it started: another digest restarts the component on every host as
-    /// khad is upgraded there.
+    /// An upgraded khad recognizes running processes by this digest. If it changed, upgrading khad would restart the component on every
+    /// host.
     #[test]
     fn the_digest_of_a_process_is_that_of_earlier_versions() {
         assert_eq!(
@@ -69,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn what_only_a_first_start_reads_restarts_nothing() {
+    fn first_start_flags_do_not_change_the_digest() {
         let new = etcd(&[
             "--name=a",
             "--initial-cluster-state=new",

@@ -1,5 +1,4 @@
-//! What a plan may ask for: a closed list of verbs. An executor carries each out without
-//! deciding anything, and each may be carried out twice.
+//! The actions that a plan can request. An executor performs them without making decisions. Each one is idempotent.
 
 use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
@@ -10,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 /// One thing to do on this host or, by the leader, in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Make a directory with this mode and owner, or mend it.
+    /// Create a directory, or fix its mode and owner.
     EnsureDirectory {
         /// Absolute.
         path: String,
@@ -27,7 +26,6 @@ pub enum Effect {
         mode: u32,
         /// A user's name; `None`: root.
         owner: Option<&'static str>,
-        /// What it holds.
         content: Content,
     },
     /// Delete a file.
@@ -35,7 +33,7 @@ pub enum Effect {
         /// Absolute.
         path: String,
     },
-    /// Make a key on this host, have the leader sign its request, write both.
+    /// Generate a key on this host, have the leader sign a certificate for it, and write both.
     IssueCertificate {
         /// `khactl_pki::LeafKind`'s name.
         leaf: &'static str,
@@ -48,23 +46,14 @@ pub enum Effect {
     },
     /// Run this process, replacing one that was started with another digest.
     EnsureProcess(ProcessSpec),
-    /// End a process in order: SIGTERM, the grace, SIGKILL to its group.
-    StopProcess {
-        /// Which one.
-        name: ComponentName,
-        /// How long it may take.
-        grace_ms: u64,
-    },
-    /// End a process that hangs, and count its end among those that were not asked for. Another process than that
-    /// one is left alone.
+    /// Stop a process gracefully: SIGTERM, then SIGKILL to its group after the grace period.
+    StopProcess { name: ComponentName, grace_ms: u64 },
+    /// Stop a hung process, and count that as an unexpected exit. Does nothing if the component has another PID by now.
     EndHung {
-        /// Which component.
         name: ComponentName,
-        /// The process that hangs.
         pid: u32,
-        /// How long it may take to end by itself.
         grace_ms: u64,
-        /// Why it passes for hung, for people.
+        /// Why the process is considered hung, for operators.
         why: String,
     },
     /// Set etcd's data aside and put that of another generation in its place: restored, set aside earlier, or none.
@@ -77,47 +66,35 @@ pub enum Effect {
         /// The recovery's id in the journal.
         operation: u64,
     },
-    /// Tell khavip what to work with.
+    /// Push a configuration to khavip.
     FeedVip(Box<VipFeed>),
-    /// Put a command into the log.
+    /// Append a command to the Raft log.
     Propose(Command),
     /// Leader: make a host a Raft learner.
-    RaftAddLearner {
-        /// The host's id.
-        host_id: u64,
-    },
+    RaftAddLearner { host_id: u64 },
     /// Leader: make a caught-up Raft learner a voter.
-    RaftPromote {
-        /// The host's id.
-        host_id: u64,
-    },
+    RaftPromote { host_id: u64 },
     /// Leader: take a host out of Raft, voter or learner.
-    RaftRemove {
-        /// The host's id.
-        host_id: u64,
-    },
-    /// Leader: let another voter lead, which has caught up.
+    RaftRemove { host_id: u64 },
+    /// Leader: transfer leadership to a voter that has caught up.
     RaftTransfer {
         /// The id of the host that is to lead.
         host_id: u64,
     },
     /// Leader: take a host's member out of etcd.
     EtcdRemove {
-        /// The host.
         host_name: String,
         /// etcd's id of the member.
         member_id: u64,
     },
     /// Leader: add a host's member to etcd without a vote.
     EtcdAddLearner {
-        /// The host.
         host_name: String,
-        /// Where its member will meet the others.
+        /// The URL that the other members connect to.
         peer_url: String,
     },
     /// Leader: give a caught-up etcd learner its vote.
     EtcdPromote {
-        /// The host.
         host_name: String,
         /// etcd's id of the member.
         member_id: u64,
@@ -137,7 +114,7 @@ pub enum Effect {
 }
 
 impl Effect {
-    /// The component whose process it starts or ends.
+    /// The component whose process the effect starts or stops.
     pub fn process(&self) -> Option<ComponentName> {
         match self {
             Self::EnsureProcess(process) => Some(process.name),
@@ -157,7 +134,7 @@ impl Effect {
 pub enum Content {
     /// This text.
     Text(String),
-    /// The private key of an authority, unsealed by the executor.
+    /// The private key of a CA, unsealed by the executor.
     AuthorityKey(&'static str),
     /// A sealed secret, unsealed by the executor.
     Secret(&'static str),
@@ -167,14 +144,12 @@ pub enum Content {
     WithReadKeys(Option<String>),
 }
 
-/// A process as it is to run.
+/// The desired configuration of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessSpec {
-    /// Which component.
     pub name: ComponentName,
-    /// The program's file name in the bundle; khavip lies beside khad instead.
+    /// The binary's file name in the bundle. khavip is in khad's directory instead.
     pub program: String,
-    /// Its arguments.
     pub args: Vec<String>,
     /// Its environment; nothing else is passed on.
     pub env: Vec<(String, String)>,
@@ -184,20 +159,19 @@ pub struct ProcessSpec {
     pub bundle: Option<String>,
 }
 
-/// Everything that khavip works with: the whole desired state, told again at any change.
+/// khavip's complete desired state, which is pushed again on every change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipFeed {
     /// 32 hexadecimal digits.
     pub cluster_id: String,
     /// This host's id.
     pub host_id: u64,
-    /// This host's own address; the lease is kept at its port 9443/udp.
+    /// This host's own address. The lease protocol uses its port 9443/udp.
     pub address: IpAddr,
     /// The lease's epoch.
     pub epoch: u64,
     /// The epoch comes from a linearizable read made after this boot (A8).
     pub confirmed: bool,
-    /// Who takes part.
     pub members: Vec<LeaseMember>,
     /// Lease time.
     pub lease_ms: u32,
@@ -213,11 +187,10 @@ pub struct VipFeed {
     pub backends: Vec<Backend>,
     /// Active checks.
     pub health: Health,
-    /// Whether backends are told who their clients are.
+    /// Whether the client's address is sent to backends with the PROXY protocol.
     pub proxy_protocol: bool,
     /// Whether an unanswered TLS handshake is sent to another backend.
     pub replay_handshake: bool,
-    /// What clients may take.
     pub limits: Limits,
     /// Processes of this host that must not outlive its contact with a majority.
     pub fenced: Vec<FencedComponent>,
@@ -228,15 +201,13 @@ pub struct VipFeed {
 /// A host that takes part in the lease.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseMember {
-    /// Its id.
     pub host_id: u64,
-    /// Its name.
     pub host: String,
-    /// Its lease's address.
+    /// The address for lease messages.
     pub address: SocketAddr,
     /// 0 is preferred most.
     pub preference: u8,
-    /// A witness only accepts.
+    /// False for a witness, which votes but never acquires the lease.
     pub proposer: bool,
 }
 
@@ -245,22 +216,21 @@ pub struct LeaseMember {
 pub struct Backend {
     /// The host's name.
     pub host: String,
-    /// Where it serves.
     pub address: SocketAddr,
-    /// Its share beside the others', 1 to 100.
+    /// Relative weight, 1 to 100.
     pub weight: u8,
-    /// It is about to be stopped: it keeps what it has, and gets nothing new.
+    /// The backend is about to stop: it keeps its connections and gets no new ones.
     pub draining: bool,
 }
 
-/// What clients may take of the balancer.
+/// The balancer's limits on client connections.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Connections at one time.
+    /// Concurrent connections.
     pub connections: u32,
-    /// Of those, the ones that have said nothing yet.
+    /// Concurrent connections that have not sent any data yet.
     pub half_open: u32,
-    /// How long a client may say nothing.
+    /// The timeout for a client's first bytes.
     pub half_open_ms: u32,
 }
 
@@ -271,7 +241,7 @@ pub struct Health {
     pub scheme: String,
     /// `/readyz`
     pub path: String,
-    /// The authority that signs the backends' certificates; empty: not verified.
+    /// The CA of the backends' certificates. If it is empty, they are not verified.
     pub ca_pem: String,
     /// Between checks.
     pub period_ms: u32,

@@ -6,30 +6,18 @@ mod stored;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use khactl_model::component::ComponentName;
-use khactl_model::spec::ValidSpec;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::digest::sha256_hex;
 
+pub use crate::spec_change::encryption_differs as differs; // Former path.
 pub use managed::{configuration, key_of};
 pub use read_keys::{NO_ENCRYPTION, is_for_secrets_alone, with_read_keys};
 pub use stored::{Stored, storage_prefix};
 
 /// kube-apiserver's flag that names the configuration.
 pub const FLAG: &str = "encryption-provider-config";
-
-/// Whether two specs differ in how the API server encrypts.
-pub fn differs(one: &ValidSpec, other: &ValidSpec) -> bool {
-    let flags = |spec: &ValidSpec| {
-        let mut arguments = BTreeMap::clone(&spec.control_plane.api_server.extra_args);
-        arguments.retain(|flag, _| flag.starts_with(FLAG));
-        arguments
-    };
-    let content = |spec| crate::spec_files::digests(spec, ComponentName::KubeApiserver, FLAG);
-    flags(one) != flags(other) || content(one) != content(other)
-}
 
 /// An `EncryptionConfiguration` without its secrets. The default is that of an API server without the flag.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -340,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_look_at_etcd_no_key_may_go() {
+    fn no_key_may_be_removed_without_scanning_etcd() {
         let running = [config("secrets", &[SECOND, FIRST])];
         let lost = |next| losses(&running, &config("secrets", next), None);
         assert_eq!(

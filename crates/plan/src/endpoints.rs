@@ -13,7 +13,7 @@ use khactl_model::state::{ClusterState, Host, Role};
 /// Why an API server may have to be withdrawn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// Nothing speaks against it.
+    /// It is healthy and not draining.
     Serving,
     /// It is about to be stopped.
     Draining,
@@ -34,7 +34,7 @@ pub fn lease_prefix(spec: &ValidSpec) -> Option<String> {
         .then(|| format!("{prefix}masterleases/"))
 }
 
-/// Every API server, given this host's khavip and the ids of the hosts that it does not hear.
+/// The condition of every API server, according to this host's khavip. `silent` are the IDs of the hosts that it gets no messages from.
 pub fn conditions(
     state: &ClusterState,
     vip: Option<&VipFact>,
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn the_last_serving_endpoint_is_never_withdrawn() {
-        let [lost, draining, serving, stranger] =
+        let [lost, draining, serving, unknown] =
             [1, 2, 3, 4].map(|last| IpAddr::from([10, 0, 0, last]));
         let conditions = BTreeMap::from([
             (lost, Condition::Suspect),
@@ -97,12 +97,12 @@ mod tests {
         assert!(!may_withdraw(lost, &[lost], &conditions));
         assert!(!may_withdraw(
             draining,
-            &[lost, draining, stranger],
+            &[lost, draining, unknown],
             &conditions
         ));
         assert!(may_withdraw(draining, &[draining, serving], &conditions));
         let mut more = conditions.clone();
-        more.insert(stranger, Condition::Serving);
+        more.insert(unknown, Condition::Serving);
         assert!(!may_withdraw(draining, &[draining, serving], &more));
         assert!(may_withdraw(lost, &[lost, serving], &more));
         assert!(!may_withdraw(

@@ -1,6 +1,6 @@
-//! This host's etcd member. The leader adds it to the cluster (`membership`); this file only
-//! runs it, and never on an empty data directory that was once in service: such a member has
-//! forgotten what it promised, and a first one would begin an empty cluster.
+//! Runs this host's etcd member, which the leader adds to the cluster (see `membership`). A member that has been in service is never
+//! started on an empty data directory: it would have lost its votes and acknowledged entries, and the first host's member would create
+//! an empty cluster.
 
 mod args;
 pub(crate) mod damage;
@@ -12,10 +12,9 @@ use khactl_model::spec::ClusterSpec;
 use khactl_model::state::EtcdStage;
 use khactl_model::status::Problem;
 
-use crate::component::{Component, Plan, Status};
+use crate::component::{Component, Plan, Status, hold};
 use crate::cx::Cx;
 use crate::effect::{Effect, ProcessSpec};
-use crate::host_plan::hold;
 use crate::{problem, process};
 
 const DEFAULT_QUOTA: u64 = 2 << 30;
@@ -31,7 +30,6 @@ pub fn quota_bytes(spec: &ClusterSpec) -> u64 {
     quota.filter(|bytes| *bytes > 0).unwrap_or(DEFAULT_QUOTA)
 }
 
-/// The etcd member.
 #[derive(Debug)]
 pub(crate) struct Etcd;
 
@@ -75,7 +73,7 @@ impl Component for Etcd {
             .filter(|found| found.running);
         if let Some(process) = process.filter(|_| cx.facts.etcd_stalled) {
             let why = "it does not answer reads from its own database";
-            return process::end_hung(cx, ComponentName::Etcd, process.pid, why);
+            return process::stop_hung(cx, ComponentName::Etcd, process.pid, why);
         }
         damage::consider(cx, plan)
     }
@@ -110,7 +108,7 @@ fn spec(cx: &Cx<'_>) -> ProcessSpec {
     }
 }
 
-/// From now on an empty data directory is a loss.
+/// Marks the member as started. From then on, an empty data directory counts as data loss.
 fn in_service(cx: &Cx<'_>) -> Command {
     Command::SetEtcdStage(SetEtcdStage {
         host_name: cx.host.name.clone(),

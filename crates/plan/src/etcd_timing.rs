@@ -6,15 +6,17 @@ use khactl_model::facts::HostReport;
 use khactl_model::spec::EtcdProfile;
 use khactl_model::status::{ClusterStatus, EtcdTiming, Problem};
 
+use crate::cluster_cx::REPORT_FRESH_MS;
+use crate::lease_profile::Delay;
 use crate::preflight::{Finding, Level};
-use crate::{Delay, REPORT_FRESH_MS, problem};
+use crate::problem;
 
 const CHECK: &str = "etcd-timing";
 const ADVICE: &str =
     "set controlPlane.etcd.profile to standard, or use faster disks and a faster network";
 const FSYNC_BUCKET: &str = "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"";
-/// Fewer syncs say too little about the slowest ones.
-const SYNCS_LEAST: u64 = 20;
+/// The 99th percentile of fewer syncs is not meaningful.
+const MIN_SYNCS: u64 = 20;
 
 /// A sync and a round trip must each fit into one heartbeat, which is a tenth of the election timeout.
 fn supports_fast(fsync_p99_us: u32, round_trip_us: u32) -> bool {
@@ -31,7 +33,7 @@ fn figures(fsync_p99_us: u32, round_trip_us: u32) -> String {
     )
 }
 
-/// What preflight says about a host. The round trip is unknown without peers.
+/// The preflight finding for a host. The round trip is unknown without peers.
 pub fn finding(profile: EtcdProfile, fsync_p99_us: u32, round_trip_us: Option<u32>) -> Finding {
     let figures = match round_trip_us {
         Some(round_trip_us) => figures(fsync_p99_us, round_trip_us),
@@ -127,7 +129,7 @@ impl Syncs {
             .0
             .last_key_value()
             .map(since)
-            .filter(|(_, all)| *all >= SYNCS_LEAST)?;
+            .filter(|(_, all)| *all >= MIN_SYNCS)?;
         self.0
             .iter()
             .map(since)

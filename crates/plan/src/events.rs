@@ -98,8 +98,8 @@ fn of_operation(id: u64, operation: &Operation) -> Vec<Event> {
     events
 }
 
-/// Why the VIP has moved, and how long it was unserved, given for how long its previous holder had not been heard. A handover is a
-/// message from the previous holder, and follows it within milliseconds.
+/// The event for a VIP move, with its cause and downtime. `silent_ms` is the time since the previous holder's last message. A planned
+/// handover is such a message, so the move follows it within milliseconds.
 pub fn takeover(
     at_ms: i64,
     host: &str,
@@ -151,7 +151,7 @@ pub struct Components(BTreeMap<ComponentName, Seen>);
 struct Seen {
     exits: u32,
     was_ready: bool,
-    /// Since when it does not serve, and why.
+    /// When the component became unready, and why.
     unready: Option<(i64, String)>,
 }
 
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_takeover_tells_a_lost_holder_from_a_handover() {
+    fn a_takeover_distinguishes_a_lost_holder_from_a_handover() {
         let lost = takeover(0, "cp2", Some("cp1"), 240, 250);
         assert_eq!(
             (lost.cause.as_str(), lost.duration_ms),

@@ -37,7 +37,7 @@ pub fn steps_to(status: &ClusterStatus, level: u32) -> String {
     }
 }
 
-/// What is worth doing and is no fault. An upgrade in progress must not page anybody.
+/// Advisories about mixed versions and an available level. They are not problems, because an upgrade in progress must not alert.
 pub fn advisories(status: &ClusterStatus) -> Vec<Problem> {
     let mut by_version: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for host in status.hosts.iter().filter(|host| !host.version.is_empty()) {

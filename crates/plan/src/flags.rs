@@ -1,4 +1,4 @@
-//! A program's arguments as `--name=value`, over which an operator's own are laid by name.
+//! A component's arguments as `--name=value`, which the operator's `extraArgs` override by name.
 
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{ExtraArgs, LeaderElection, duration_text};
@@ -11,18 +11,15 @@ use crate::cx::Cx;
 pub(crate) struct Flags(Vec<(String, String)>);
 
 impl Flags {
-    /// Adds an argument.
     pub(crate) fn set(&mut self, name: &str, value: impl Into<String>) -> &mut Self {
         self.0.push((name.to_owned(), value.into()));
         self
     }
 
-    /// Takes an argument back.
     pub(crate) fn unset(&mut self, name: &str) {
         self.0.retain(|(known, _)| known != name);
     }
 
-    /// Adds how long a leader leads, and how soon another one does.
     pub(crate) fn leader_election(&mut self, times: LeaderElection) -> &mut Self {
         self.set(
             "leader-elect-lease-duration",
@@ -53,8 +50,7 @@ impl Flags {
         }
     }
 
-    /// The arguments with the operator's: one of the same name takes the other's place, the
-    /// rest come at the end in the order of their names.
+    /// Merges in the operator's arguments. Each replaces the default of the same name in place; the rest are appended, sorted by name.
     pub(crate) fn over(self, extra: &ExtraArgs) -> Vec<String> {
         let mut args: Vec<String> = Vec::with_capacity(self.0.len() + extra.len());
         for (name, value) in &self.0 {

@@ -1,32 +1,31 @@
-//! One host's plan: every component's, in the order of their needs.
+//! Combines the plans of a host's components, in dependency order.
 //!
-//! A component whose needs are not ready starts nothing. One that already runs is left alone:
-//! that the etcd member is away for a moment is no reason to stop the apiserver.
+//! A component whose dependencies are not ready is not started. One that already runs is not stopped: a brief etcd outage must not stop
+//! the API server.
 
 use khactl_model::component::ComponentName;
 use khactl_model::status::Problem;
 
-use crate::component::{Component, Plan, Status};
+use crate::component::{Component, Status, hold};
 use crate::cx::Cx;
 use crate::effect::Effect;
 use crate::registry::components;
 
-/// What a host has to do, and how its components are.
+/// The effects for a host, and the status of its components.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HostPlan {
-    /// In the order in which they are to be carried out.
+    /// In execution order.
     pub effects: Vec<Effect>,
-    /// Every registered component in the order of needs.
+    /// Every registered component, in dependency order.
     pub components: Vec<(&'static str, Status)>,
     /// Plan again at this time at the latest, in milliseconds of CLOCK_BOOTTIME.
     pub wake: Option<u64>,
-    /// What an operator should know.
     pub problems: Vec<Problem>,
     /// The components that wait for this host's turn to restart.
     pub outdated: Vec<ComponentName>,
 }
 
-/// Plans all that this host does for itself.
+/// Plans all components of this host.
 pub fn plan_host(cx: &Cx<'_>) -> HostPlan {
     plan_components(cx, components())
 }
@@ -39,7 +38,7 @@ fn plan_components(cx: &Cx<'_>, components: &[&dyn Component]) -> HostPlan {
         let next = left
             .iter()
             .position(|component| component.needs().iter().all(|need| known(need)))
-            // Needs in a circle: none of them will be ready, so each waits.
+            // In a dependency cycle no component becomes ready, so the order does not matter.
             .unwrap_or(0);
         let component = left.remove(next);
         let plan = component.plan(cx);
@@ -54,26 +53,10 @@ fn plan_components(cx: &Cx<'_>, components: &[&dyn Component]) -> HostPlan {
         host.outdated
             .extend(ComponentName::parse(component.name()).filter(|_| plan.outdated));
     }
-    // That takes a second; a component that is replaced may take fifteen.
+    // Stop hung processes first: that takes a second, while replacing a process may take fifteen.
     host.effects
         .sort_by_key(|effect| !matches!(effect, Effect::EndHung { .. }));
     host
-}
-
-/// Keeps a component from being started or restarted while something is missing.
-pub(crate) fn hold(cx: &Cx<'_>, component: &str, plan: Plan, why: String) -> Plan {
-    let runs = ComponentName::parse(component).is_some_and(|name| cx.runs(name));
-    if runs || plan.status == Status::Absent {
-        let mut plan = plan;
-        // Nor is one ended that could not be started again.
-        plan.effects
-            .retain(|effect| !matches!(effect, Effect::EnsureProcess(_) | Effect::EndHung { .. }));
-        return plan;
-    }
-    Plan {
-        problems: plan.problems,
-        ..Plan::only(Status::waiting(why))
-    }
 }
 
 fn unmet_need(component: &dyn Component, planned: &[(&'static str, Status)]) -> Option<String> {

@@ -1,4 +1,4 @@
-//! Decisions about keys: whether a rotation may begin, which certificates it supersedes, and what `status` says.
+//! Decisions about keys: whether a rotation may begin, which certificates it supersedes, and what `status` shows.
 
 pub mod requested;
 
@@ -10,14 +10,11 @@ use khactl_model::spec::{ClusterSpec, KeyType, Mode};
 use khactl_model::state::{ClusterState, Key, Operation, OperationState};
 use khactl_model::status::{ClusterStatus, Problem};
 
-use crate::digest::sha256_hex;
 use crate::operation::{CONFIRM_DROP, CONFIRM_SWITCH};
+pub use crate::pki::is_superseded; // Former path.
 use crate::problem;
 
-/// A certificate is valid from this long before it is signed.
-const BACKDATED_S: i64 = 300;
-
-/// Beginnings of the flags that replace khactl's files for a key.
+/// Prefixes of the flags that replace khactl's files for a key.
 const OVERRIDES: [(Key, &str); 8] = [
     (Key::Kubernetes, "client-ca-file"),
     (Key::Kubernetes, "root-ca-file"),
@@ -28,18 +25,6 @@ const OVERRIDES: [(Key, &str); 8] = [
     (Key::ServiceAccount, "service-account-signing-"),
     (Key::ServiceAccount, "service-account-private-key-file"),
 ];
-
-/// Whether a certificate has to be renewed because its CA is no longer the active one, or because an operator has asked for it.
-/// `ca` is the digest of the CA's certificate.
-pub fn is_superseded(state: &ClusterState, ca: &str, not_before_s: i64, now_s: i64) -> bool {
-    let mut active = state.authorities.values();
-    let replaced =
-        !ca.is_empty() && !active.any(|active| sha256_hex(active.certificate_pem.as_bytes()) == ca);
-    let asked_s = state.keys.renew_before_ms / 1000;
-    // A request from a clock that was ahead would supersede every new certificate.
-    replaced
-        || ((1..now_s + BACKDATED_S).contains(&asked_s) && not_before_s + BACKDATED_S < asked_s)
-}
 
 /// The keys that a cluster has, or is to have.
 pub fn rotatable(spec: &ClusterSpec, state: &ClusterState) -> Vec<Key> {

@@ -1,30 +1,28 @@
-//! khavip: the balancer and the VIP, on every host, also on a witness: its lease needs every
-//! vote. It is told the whole desired state whenever that differs from what it works with.
+//! khavip, which runs the balancer and the VIP. Witnesses run it too, because they vote in the lease. Its complete configuration is
+//! pushed whenever that differs from the active one.
 //!
-//! Its effects are carried out by a loop of their own, which waits for nothing else of the host: an end of
-//! khavip is released and made good at once.
+//! A dedicated loop executes its effects and waits for no other work, so that when khavip exits, the VIP is released and khavip is
+//! restarted immediately.
 
 mod authenticated;
-mod feed;
+mod config;
 mod silence;
 
 use khactl_model::component::ComponentName;
 use khactl_model::status::Problem;
 
-use crate::component::{Component, Plan, Status};
+use crate::component::{Component, Plan, Status, hold};
 use crate::cx::Cx;
 use crate::digest::feed_digest;
 use crate::effect::{Effect, ProcessSpec};
-use crate::host_plan::hold;
 use crate::problem;
-use crate::process::{self, Patience};
+use crate::process::{self, BackoffPolicy};
 
 pub use authenticated::confirm_readiness;
-pub use feed::vip_feed;
+pub use config::vip_feed;
 pub use silence::Silence;
 
-/// A connection of a client of the API that hangs is noticed within ten seconds instead of
-/// forty-five.
+/// Makes API clients detect a hung connection within 10 s instead of 45 s.
 pub(crate) const HTTP2_CHECKS: [(&str, &str); 2] = [
     ("HTTP2_READ_IDLE_TIMEOUT_SECONDS", "5"),
     ("HTTP2_PING_TIMEOUT_SECONDS", "5"),
@@ -33,12 +31,11 @@ pub(crate) const HTTP2_CHECKS: [(&str, &str); 2] = [
 /// How long an outdated khavip gets to hand the VIP over and drain its connections.
 const REPLACE_GRACE_MS: u64 = 15_000;
 
-/// What is to be done for khavip alone: the part of [`crate::plan_host`] that its own loop carries out.
+/// The part of `plan_host` that khavip's dedicated loop executes.
 pub fn plan_khavip(cx: &Cx<'_>) -> Plan {
     Khavip.plan(cx)
 }
 
-/// The data-side process.
 #[derive(Debug)]
 pub(crate) struct Khavip;
 
@@ -48,8 +45,8 @@ impl Component for Khavip {
     }
 
     fn plan(&self, cx: &Cx<'_>) -> Plan {
-        let mut plan = process::keep_with(cx, spec(cx), Patience::SHORT);
-        plan.problems.extend(unusable_authorities(cx));
+        let mut plan = process::keep_with(cx, spec(cx), BackoffPolicy::SHORT);
+        plan.problems.extend(unusable_health_ca(cx));
         let settled = cx.runs(ComponentName::Khavip) && plan.effects.is_empty();
         if !settled {
             return plan;
@@ -67,21 +64,21 @@ impl Component for Khavip {
             });
             return plan;
         }
-        let feed = vip_feed(cx);
+        let config = vip_feed(cx);
         plan.status = if vip.fed.is_empty() {
             Status::starting("it has not received its configuration yet")
         } else {
             Status::Ready
         };
-        if vip.fed != feed_digest(&feed) {
-            plan.effects.push(Effect::FeedVip(Box::new(feed)));
+        if vip.fed != feed_digest(&config) {
+            plan.effects.push(Effect::FeedVip(Box::new(config)));
         }
         plan
     }
 }
 
-/// What is wrong with the file of `balancer.health.caFile`.
-fn unusable_authorities(cx: &Cx<'_>) -> Option<Problem> {
+/// Reports a `balancer.health.caFile` that cannot be used.
+fn unusable_health_ca(cx: &Cx<'_>) -> Option<Problem> {
     let ca = cx
         .facts
         .health_ca
@@ -122,11 +119,10 @@ fn spec(cx: &Cx<'_>) -> ProcessSpec {
     }
 }
 
-/// Keeps a client of the API from being started while no apiserver can answer it: it would end,
-/// and be delayed the longer the more often it did.
+/// Keeps an API client from starting while no API server is ready. It would exit repeatedly, and its restart backoff would grow.
 pub(crate) fn hold_without_api(cx: &Cx<'_>, component: &str, plan: Plan) -> Plan {
-    // The balancer needs some checks until it trusts a new apiserver, but tries every one when
-    // it trusts none: this host's own probe is the quicker sign.
+    // The balancer needs several checks to mark a new API server healthy, but tries all backends while none is healthy. The local probe
+    // is therefore sufficient, and faster.
     let own = cx
         .probe(ComponentName::KubeApiserver)
         .is_some_and(|probe| probe.ready);

@@ -1,8 +1,7 @@
-//! How short a lease a host bears, by what its khavip measures. It advises; the spec decides.
+//! The shortest VIP lease that a host supports, based on khavip's measurements. This is advice only; the spec sets the lease time.
 //!
-//! A holder renews every fifth of the lease time T and must have a majority's answer before the deadline that the
-//! last answer earned it. So what is left between the two must hold a round trip and a thread that wakes up late, and
-//! twice as much for what was not seen yet.
+//! The holder renews every fifth of the lease time T, and needs a majority's answer before the deadline from its previous renewal. That
+//! interval must cover a round trip plus scheduling delay, doubled as a safety margin.
 
 use khactl_model::facts::{VipFact, VipMeasured};
 use khactl_model::spec::Profile;
@@ -10,14 +9,14 @@ use khactl_model::spec::Profile;
 /// What a host measured, in microseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Delay {
-    /// The worst round trip to as many of the quickest members as make a majority with the host itself.
+    /// The worst round trip to the fastest members that form a majority with this host.
     pub round_trip_us: u32,
-    /// How late a thread woke up at the worst.
+    /// The worst scheduling delay of a thread.
     pub lateness_us: u32,
 }
 
 impl Delay {
-    /// As khavip tells it; `None` while it has heard of too few members, or does not run a lease.
+    /// `None` while too few members have answered khavip, or it does not run a lease.
     pub fn of(vip: &VipFact) -> Option<Self> {
         let VipMeasured {
             lateness_us_max,
@@ -33,13 +32,12 @@ impl Delay {
         })
     }
 
-    /// Whether a lease of that many milliseconds is borne.
     pub fn bears(self, lease_ms: u32) -> bool {
         let needed_us = 2 * (u64::from(self.round_trip_us) + u64::from(self.lateness_us));
         needed_us <= spare_us(lease_ms)
     }
 
-    /// The quickest profile that is borne; `None`: not even the slowest.
+    /// The fastest supported profile; `None` if even the slowest is too fast.
     pub fn profile(self) -> Option<Profile> {
         [Profile::Fast, Profile::Lan, Profile::Wan]
             .into_iter()
@@ -47,28 +45,29 @@ impl Delay {
     }
 }
 
-/// The round trip to as many of the quickest as make a majority with the host itself, of so many others and what those
-/// that answered took; `None`: too few answered.
+/// The round trip to the fastest members that form a majority with this host. `others` is the number of other members, and
+/// `answered_us` are the round trips of those that answered. `None` if too few answered.
 pub fn majority_round_trip(others: usize, answered_us: impl Iterator<Item = u32>) -> Option<u32> {
     let mut round_trips: Vec<u32> = answered_us.collect();
     round_trips.sort_unstable();
-    // With the host itself: one of two or three, two of four or five.
+    // Clusters of two or three need one other member, and clusters of four or five need two.
     match others.div_ceil(2) {
         0 => Some(0),
         needed => round_trips.get(needed - 1).copied(),
     }
 }
 
-/// A member of the lease that was silent for longer does not answer: whoever does not hold asks once a second.
+/// A lease member that is silent for longer counts as unreachable. Members other than the holder send a request every second.
 pub const LEASE_HEARD_MS: u32 = 3_000;
 
-/// Whether a host whose khavip says this would find a majority if it joined a lease of so many members. One that never answers it,
-/// or never in time to renew the lease, is as good as not there.
+/// Whether this khavip would reach a majority after joining a lease that has `members` members. A peer that does not answer in time for
+/// a renewal does not count.
 pub(crate) fn would_find_majority(vip: &VipFact, members: usize, lease_ms: u32) -> bool {
     let in_time = |us: u32| u64::from(us) <= spare_us(lease_ms);
     let peers = vip.measured.peers.iter();
-    let there = peers.filter(|peer| peer.silent_ms <= LEASE_HEARD_MS && in_time(peer.rtt_us_p50));
-    there.count() >= members.div_ceil(2)
+    let reachable =
+        peers.filter(|peer| peer.silent_ms <= LEASE_HEARD_MS && in_time(peer.rtt_us_p50));
+    reachable.count() >= members.div_ceil(2)
 }
 
 /// From a renewal to the deadline (docs/lease.md: RHO 2 %, DELTA min(3 ms, T/10), RENEW T/5).
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn one_switch_bears_fast_a_busy_host_lan_and_a_continent_wan() {
+    fn one_switch_supports_fast_a_busy_host_lan_and_a_continent_wan() {
         assert_eq!(delay(300, 5_200).profile(), Some(Profile::Fast));
         assert_eq!(delay(300, 40_000).profile(), Some(Profile::Lan));
         assert_eq!(delay(120_000, 5_000).profile(), Some(Profile::Wan));
@@ -136,7 +135,7 @@ mod tests {
         assert_eq!(of(&[90_000, 300]), Some(300));
         assert_eq!(of(&[90_000, 300, 400]), Some(400));
         assert_eq!(of(&[90_000, 300, 400, 80_000]), Some(400));
-        // One that never answered cannot be counted on.
+        // A member that never answered does not count.
         assert_eq!(of(&[0, 300]), Some(300));
         assert_eq!(of(&[0]), None);
     }

@@ -2,9 +2,8 @@
 //! wake-up. One file per component; never reads a clock, a file or the network, and keeps no
 //! state of its own.
 //!
-//! [`plan_host`] says what one host has to do for itself, [`plan_cluster`] what the leader has
-//! to do for all. Both are level-triggered: they compare what is with what should be, so that
-//! an effect which was lost or carried out twice does no harm.
+//! [`plan_host`] plans the work of one host, and [`plan_cluster`] that of the leader. Both are level-triggered: they compare the
+//! observed state with the desired state, so a lost or repeated effect is harmless.
 
 pub mod addresses;
 pub mod agreement;
@@ -25,17 +24,22 @@ pub mod redact;
 pub mod spec_files;
 pub mod upgrade;
 
+mod alarms;
 mod apiserver;
 mod audit;
 mod cause;
+mod cluster_cx;
+mod comparison;
 mod component;
 mod controller_manager;
 mod cx;
 mod digest;
 mod etcd;
+mod etcd_members;
 mod flags;
 mod host_plan;
 mod khavip;
+mod leader;
 mod lease_profile;
 mod membership;
 pub mod operation;
@@ -48,9 +52,12 @@ mod process;
 mod registry;
 mod scheduler;
 mod spec_change;
+mod step;
 pub mod takeover;
+mod version;
 
 pub use cause::{probable_cause, taken_address};
+pub use cluster_cx::{ClusterCx, REPORT_FRESH_MS, RaftFacts};
 pub use component::{Component, Plan, Status};
 pub use cx::{Cx, Paths};
 pub use digest::{digest, feed_digest, sha256_hex};
@@ -58,17 +65,16 @@ pub use etcd::damage::{ROLLED_BACK, blames_data, startup_hash};
 pub use etcd::quota_bytes as etcd_quota_bytes;
 pub use host_plan::{HostPlan, plan_host};
 pub use khavip::{Silence, confirm_readiness, plan_khavip, vip_feed};
+pub use leader::plan_cluster;
 pub use lease_profile::{Delay, LEASE_HEARD_MS, majority_round_trip};
-pub use membership::{
-    ClusterCx, LEASE_S_MS, REPORT_FRESH_MS, RaftFacts, Verdict, fence_majority, judge_removal,
-    plan_cluster,
-};
-pub use pki::{LeafPlace, Watched, renewal_s, watched};
+pub use membership::{LEASE_S_MS, Verdict, fence_majority, judge_removal};
+pub use pki::{LeafPlace, Watched, is_superseded, renewal_s, watched};
 pub use placement::{Move, PlacementCx, Steadiness, place};
 pub use probing::{ProbeKind, Probing};
 pub use process::crash_of;
 pub use registry::components;
 pub use spec_change::{
-    ChangeRefusal, SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_strangers,
-    restarted_components, spec_changes, storage_flag_changed, with_arguments_of,
+    ChangeRefusal, SpecChange, changes_arguments, encryption_differs, refuse_two_leaders,
+    refuse_weights_of_strangers, restarted_components, spec_changes, storage_flag_changed,
+    with_arguments_of,
 };

@@ -1,8 +1,8 @@
 //! The operation engine. Each kind of operation is a table of steps in a file of its own.
 //!
-//! The leader evaluates the table of every running operation from the top. The first step that has not passed says what to do or
-//! what it waits for. Steps are pure functions of replicated state and the hosts' reports, and the engine keeps nothing else, so a
-//! new leader resumes where the last one stopped.
+//! The leader evaluates the table of every running operation from the top. The first step that has not passed returns an effect or a
+//! reason to wait. Steps are pure functions of replicated state and the hosts' reports, and the engine keeps nothing else, so a new
+//! leader resumes where the last one stopped.
 
 mod bootstrap;
 pub mod conflicts;
@@ -27,15 +27,18 @@ use khactl_model::state::{ABORTED, ClusterState, Host, Operation, OperationState
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
-use crate::membership::{ClusterCx, Step};
+use crate::step::Step;
 
+pub use crate::agreement::repair_needs_members; // Former path.
 pub use bootstrap::{API_AT_VIP, CERTIFICATES, held_by_nobody};
 pub use defrag::{SKIP, begin_defrag, judge_defrag};
 pub use health::RestartVerdict;
 pub use join::{BUNDLE, VANISHED_MS};
-pub use repair::{RepairRefusal, begin_repair, is_evicted, repair_needs_members};
+pub use repair::{RepairRefusal, begin_repair, is_evicted};
 pub use restart::{begin_restart, judge_restart};
+pub use restore::BYTES;
 pub use rotate::{CONFIRM_DROP, CONFIRM_SWITCH, RotationTask, instructions, restarted_for};
 pub use upgrade::DISTRIBUTE;
 
@@ -52,7 +55,7 @@ const STALLED_MS: i64 = 600_000;
 pub struct Table {
     /// In their order.
     pub steps: &'static [StepDef],
-    /// Steps that the journal calls finished are evaluated again all the same, because a later step relies on their result.
+    /// Whether finished steps are evaluated again, because a later step relies on their result.
     recheck: bool,
     /// What an operator can do if it stalls. `ID` stands for the operation's id.
     way_out: &'static str,
@@ -234,12 +237,12 @@ pub fn supersede_restore(operation: u64) -> Command {
     )
 }
 
-/// The next steps of all removals. What one waits for may be that another, dead host is out, so none holds up the others.
+/// The next steps of all removals. They do not block each other, because one may be waiting for the removal of another, dead host.
 pub(crate) fn removals(cx: &ClusterCx<'_>) -> Vec<Step> {
     removal::runs(cx).iter().map(|run| next(cx, run)).collect()
 }
 
-/// What there is to do for inits, joins and recoveries. What they wait for is told by [`waiting`] alone: it holds up no change.
+/// The effects of running inits, joins and recoveries. Their waits block no change, and are reported only by [`waiting`].
 pub(crate) fn arrivals(cx: &ClusterCx<'_>) -> Vec<Step> {
     let kinds = [
         OperationKind::Init,
@@ -274,10 +277,10 @@ pub(crate) fn defrag(cx: &ClusterCx<'_>) -> Step {
     running.map_or_else(|| defrag::automatically(cx), |run| next(cx, &run))
 }
 
-/// The next steps of what restarts components, and what begins such an operation.
+/// The next steps of the operations that restart components, or the steps that begin them automatically.
 pub(crate) fn restarts(cx: &ClusterCx<'_>) -> Vec<Step> {
     let rollout = match next(cx, &rollout::run(cx)) {
-        // They change arguments too, and give every host its turn themselves.
+        // Upgrades and rotations also change arguments, but restart every host themselves.
         Step::Passed if recorded(cx, &WITH_TURNS).next().is_none() => rollout::renew(cx),
         step => step,
     };

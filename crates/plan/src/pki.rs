@@ -1,12 +1,13 @@
-//! Directories, certificates, keys and kubeconfigs of this host: made when missing, mended when
-//! another mode or owner shows, written again when the cluster state says otherwise.
+//! This host's directories, certificates, keys and kubeconfigs. They are created when missing, and rewritten when their mode, owner or
+//! content is wrong.
 //!
-//! A plan cannot know the digest of what is sealed. A private half is therefore written together
-//! with its public half and before it: the public half on the disk says which private one is.
-//! Kubeconfigs name the certificate's files instead of holding them: clients read those again
-//! when they are renewed, and nothing secret has to pass through a plan.
+//! A plan cannot compute the digest of sealed content. A private key is therefore always written just before its public part, so that
+//! the public file identifies the private key on disk.
+//!
+//! Kubeconfigs refer to certificate files instead of embedding them. Clients then reload renewed certificates, and no secret passes
+//! through a plan.
 
-mod leaf;
+mod certificates;
 mod names;
 pub(crate) mod read_keys;
 mod spec_files;
@@ -18,11 +19,11 @@ use crate::digest::sha256_hex;
 use crate::effect::{Content, Effect};
 use wanted::{File, Wanted};
 
-pub use leaf::{LeafPlace, renewal_s};
+pub use certificates::{LeafPlace, is_superseded, renewal_s};
 pub(crate) use wanted::trusted_cas;
 pub use wanted::{Watched, watched};
 
-/// What the other components read.
+/// The component that writes the files which the others read.
 #[derive(Debug)]
 pub(crate) struct Pki;
 
@@ -40,22 +41,22 @@ impl Component for Pki {
         let mut effects: Vec<Effect> = wanted
             .directories
             .iter()
-            .filter(|directory| !stands(cx, &directory.path, directory.mode, directory.owner))
+            .filter(|directory| !exists_with(cx, &directory.path, directory.mode, directory.owner))
             .map(|directory| Effect::EnsureDirectory {
                 path: directory.path.clone(),
                 mode: directory.mode,
                 owner: directory.owner,
             })
             .collect();
-        let leaves = leaf::plan(cx, &wanted.leaves);
-        let leaves_missing = leaves.missing.len();
-        effects.extend(leaves.missing);
+        let certs = certificates::plan(cx, &wanted.leaves);
+        let certificates_missing = certs.missing.len();
+        effects.extend(certs.missing);
         // First, because the copy with read keys may be made from one of them.
         effects.extend(spec_files::writes(cx));
         effects.extend(files(cx, &wanted));
         let status = match (
-            leaves_missing,
-            effects.len() - leaves_missing,
+            certificates_missing,
+            effects.len() - certificates_missing,
             &wanted.unknown[..],
         ) {
             (0, 0, []) => Status::Ready,
@@ -66,12 +67,12 @@ impl Component for Pki {
                 "{certificates} certificates and {files} directories and files have yet to be created"
             )),
         };
-        effects.extend(leaves.renewals);
+        effects.extend(certs.renewals);
         effects.extend(spec_files::removals(cx));
         Plan {
             effects,
-            wake: leaves.wake,
-            problems: leaves.problems,
+            wake: certs.wake,
+            problems: certs.problems,
             ..Plan::only(status)
         }
     }
@@ -80,9 +81,9 @@ impl Component for Pki {
 fn files(cx: &Cx<'_>, wanted: &Wanted) -> Vec<Effect> {
     let mut effects = Vec::new();
     for pair in &wanted.pairs {
-        let public_stands = holds(cx, &pair.public);
-        if !public_stands
-            || !stands(
+        let public_is_current = is_current(cx, &pair.public);
+        if !public_is_current
+            || !exists_with(
                 cx,
                 &pair.private.path,
                 pair.private.mode,
@@ -91,7 +92,7 @@ fn files(cx: &Cx<'_>, wanted: &Wanted) -> Vec<Effect> {
         {
             effects.push(write(&pair.private));
         }
-        if !public_stands {
+        if !public_is_current {
             effects.push(write(&pair.public));
         }
     }
@@ -99,7 +100,7 @@ fn files(cx: &Cx<'_>, wanted: &Wanted) -> Vec<Effect> {
         wanted
             .texts
             .iter()
-            .filter(|file| !holds(cx, file))
+            .filter(|file| !is_current(cx, file))
             .map(write),
     );
     effects
@@ -114,19 +115,19 @@ fn write(file: &File) -> Effect {
     }
 }
 
-/// Whether a path is there with this mode and owner.
-fn stands(cx: &Cx<'_>, path: &str, mode: u32, owner: Option<&str>) -> bool {
+/// Whether a path exists with this mode and owner.
+fn exists_with(cx: &Cx<'_>, path: &str, mode: u32, owner: Option<&str>) -> bool {
     cx.facts
         .files
         .get(path)
         .is_some_and(|fact| fact.mode == mode && fact.owner == owner.unwrap_or("root"))
 }
 
-/// Whether a file of known text is as it should be.
-fn holds(cx: &Cx<'_>, file: &File) -> bool {
+/// Whether a text file has the desired content, mode and owner.
+fn is_current(cx: &Cx<'_>, file: &File) -> bool {
     let Content::Text(text) = &file.content else {
         return false;
     };
-    stands(cx, &file.path, file.mode, file.owner)
+    exists_with(cx, &file.path, file.mode, file.owner)
         && cx.facts.files[&file.path].sha256 == sha256_hex(text.as_bytes())
 }

@@ -1,59 +1,59 @@
-//! Which host should hold the VIP, where the one that holds it should give it up: fitness, then preference. Decided by
-//! the leader from the hosts' reports, carried out as a hand-over (docs/lease.md, P9); who takes a VIP that nobody holds is
-//! the lease's own matter.
+//! Decides when the VIP's holder should hand it over, and to which host: by fitness, then by preference. The leader decides from the
+//! hosts' reports (docs/lease.md, P9). The lease protocol alone decides which host acquires a VIP that has no holder.
 //!
 //! ```text
 //! the holder leaves,   another has been fit for 1 s                         -> to the most preferred of these
-//! the holder is fit,   failback is off, or nobody preferred to it is steady -> it stays
+//! the holder is fit,   failback is off, or no preferred host is stable      -> it stays
 //! the holder is fit,   one preferred to it has been fit for 10 s            -> to that one
 //! the holder is unfit, another has been fit for 1 s                         -> to the most preferred of these
-//! the holder is unfit, nobody is fit                                        -> it stays
+//! the holder is unfit, no host is fit                                       -> it stays
 //! ```
 //!
-//! A host that was fit and ceased to be, or that was given the VIP and did not come to hold it, has to be fit for twice as long the
-//! next time: what toggles gets the VIP ever more rarely. It never moves the VIP to a host that does not answer.
+//! Each time a host becomes unfit, or fails to acquire a VIP that was handed to it, the time for which it must be fit doubles. This
+//! dampens flapping. The VIP never moves to a host that is not reporting.
 
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
 use std::collections::BTreeMap;
 
-/// Two reports may be lost; a host that is silent for longer takes nothing over.
-const HEARD_MS: u64 = 2_500;
+/// Allows for two lost reports. A host with an older report is not a candidate.
+const REPORT_AGE_MS_MAX: u64 = 2_500;
 /// How long a preferred host has been fit before it takes the VIP back. A control plane that has just started is busy.
 const FAILBACK_MS: u64 = 10_000;
-/// How long another one has been fit before it relieves a holder that cannot serve: longer than the holder's own
-/// checks need to fail and recover.
-const RELIEF_MS: u64 = 1_000;
-/// The holder has been unfit for so long: two checks of a backend at the usual pace.
+/// How long a host must be fit before it replaces a holder that cannot serve. This is longer than the holder's own checks need to fail
+/// and recover.
+const SUCCESSOR_FIT_MS: u64 = 1_000;
+/// How long the holder must be unfit: two backend checks at the default period.
 const UNFIT_MS: u64 = 1_000;
-/// Falls beyond these lengthen nothing more: 10 s * 2^5 is more than five minutes.
-const FALLS_MAX: u32 = 5;
-/// A host that has been fit for so long is as good as one that never fell.
-const FORGIVEN_MS: u64 = 600_000;
-/// Between two hand-overs at the least, for reports to tell of the first. Who has not been seen to hold by then did not get it.
+/// Caps the doubling: 10 s * 2^5 is more than five minutes.
+const FAILURES_MAX: u32 = 5;
+/// A host's failure count is reset after it has been fit for this long.
+const FAILURES_RESET_MS: u64 = 600_000;
+/// The minimum time between handovers, so that reports reflect the previous one. It has failed if the successor does not hold the VIP
+/// by then.
 const SETTLE_MS: u64 = 5_000;
 
-/// Since when each host is fit or is not, as one leader saw it; a new one begins afresh.
+/// How long each host has been fit or unfit, as observed by this leader. A new leader starts with an empty history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Steadiness {
-    hosts: BTreeMap<u64, Steady>,
+    hosts: BTreeMap<u64, HostFitness>,
     moved_ms: Option<u64>,
-    /// Who was given the VIP and has not been seen to hold it since.
+    /// The successor of the last handover, until it reports that it holds the VIP.
     awaited: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Steady {
+struct HostFitness {
     fit: bool,
     since_ms: u64,
-    falls: u32,
+    failures: u32,
 }
 
-/// What the decision is made from.
+/// The inputs of the placement decision.
 #[derive(Debug, Clone, Copy)]
 pub struct PlacementCx<'a> {
-    /// The spec in force.
+    /// The active spec.
     pub spec: &'a ValidSpec,
     /// The cluster state as the leader has applied it.
     pub state: &'a ClusterState,
@@ -72,12 +72,11 @@ pub struct Move {
     pub from: u64,
     /// The successor's id.
     pub to: u64,
-    /// For people.
+    /// The reason, for operators.
     pub why: String,
 }
 
 impl Steadiness {
-    /// Takes the newest reports in.
     pub fn observe(
         &mut self,
         state: &ClusterState,
@@ -86,37 +85,37 @@ impl Steadiness {
     ) {
         self.hosts.retain(|id, _| state.lease.members.contains(id));
         if let Some(to) = self.awaited {
-            let holds = heard(reports, to).is_some_and(|vip| vip.holding);
+            let holds = fresh_vip_report(reports, to).is_some_and(|vip| vip.holding);
             let settled = self.settled(now_ms);
             if holds || settled {
                 self.awaited = None;
             }
             if let Some(host) = self.hosts.get_mut(&to).filter(|_| settled && !holds) {
-                host.falls += 1;
+                host.failures += 1;
                 host.since_ms = now_ms;
             }
         }
         for &id in &state.lease.members {
-            let fit = heard(reports, id).is_some_and(|vip| vip.fit && vip.ready);
-            let fresh = Steady {
+            let fit = fresh_vip_report(reports, id).is_some_and(|vip| vip.fit && vip.ready);
+            let fresh = HostFitness {
                 fit,
                 since_ms: now_ms,
-                falls: 0,
+                failures: 0,
             };
             let host = self.hosts.entry(id).or_insert(fresh);
             if host.fit == fit {
-                let long = now_ms.saturating_sub(host.since_ms) >= FORGIVEN_MS;
+                let long = now_ms.saturating_sub(host.since_ms) >= FAILURES_RESET_MS;
                 if fit && long {
-                    host.falls = 0;
+                    host.failures = 0;
                 }
                 continue;
             }
-            let falls = host.falls + u32::from(!fit);
-            *host = Steady { falls, ..fresh };
+            let failures = host.failures + u32::from(!fit);
+            *host = HostFitness { failures, ..fresh };
         }
     }
 
-    /// A hand-over is tried.
+    /// Records that a handover is being attempted.
     pub fn moves(&mut self, now_ms: u64) {
         self.moved_ms = Some(now_ms);
     }
@@ -126,17 +125,17 @@ impl Steadiness {
         self.awaited = Some(to);
     }
 
-    fn fit_for(&self, id: u64, now_ms: u64, least_ms: u64) -> bool {
+    fn fit_for(&self, id: u64, now_ms: u64, min_ms: u64) -> bool {
         self.hosts.get(&id).is_some_and(|host| {
-            let least_ms = least_ms << host.falls.min(FALLS_MAX);
-            host.fit && now_ms.saturating_sub(host.since_ms) >= least_ms
+            let min_ms = min_ms << host.failures.min(FAILURES_MAX);
+            host.fit && now_ms.saturating_sub(host.since_ms) >= min_ms
         })
     }
 
-    fn unfit_for(&self, id: u64, now_ms: u64, least_ms: u64) -> bool {
+    fn unfit_for(&self, id: u64, now_ms: u64, min_ms: u64) -> bool {
         self.hosts
             .get(&id)
-            .is_some_and(|host| !host.fit && now_ms.saturating_sub(host.since_ms) >= least_ms)
+            .is_some_and(|host| !host.fit && now_ms.saturating_sub(host.since_ms) >= min_ms)
     }
 
     fn settled(&self, now_ms: u64) -> bool {
@@ -161,14 +160,14 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
         .filter(|host| host.removal.is_none())
         .collect();
     others.sort_by_key(|host| (preference(cx.spec, host), host.id));
-    let after = |least_ms: u64, eligible: &dyn Fn(&Host) -> bool| {
+    let after = |min_ms: u64, eligible: &dyn Fn(&Host) -> bool| {
         others
             .iter()
-            .find(|host| eligible(host) && cx.steadiness.fit_for(host.id, cx.now_ms, least_ms))
+            .find(|host| eligible(host) && cx.steadiness.fit_for(host.id, cx.now_ms, min_ms))
             .copied()
     };
     if holder.removal.is_some() {
-        let to = after(RELIEF_MS, &|_| true)?;
+        let to = after(SUCCESSOR_FIT_MS, &|_| true)?;
         let why = format!("{} leaves the cluster", holder.name);
         return Some(Move {
             from: holder.id,
@@ -177,7 +176,7 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
         });
     }
     if cx.steadiness.unfit_for(holder.id, cx.now_ms, UNFIT_MS) {
-        let to = after(RELIEF_MS, &|_| true)?;
+        let to = after(SUCCESSOR_FIT_MS, &|_| true)?;
         let why = format!("{} cannot serve, and {} can", holder.name, to.name);
         return Some(Move {
             from: holder.id,
@@ -203,14 +202,14 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
     })
 }
 
-/// The one host that says of itself that it holds. While two reports say so, one of them is older than the last move.
+/// The only host that reports holding the VIP. If two do, one report predates the last move, and the result is `None`.
 fn holder<'a>(cx: &PlacementCx<'a>) -> Option<&'a Host> {
     let mut holding = cx
         .state
         .lease
         .members
         .iter()
-        .filter(|id| heard(cx.reports, **id).is_some_and(|vip| vip.holding));
+        .filter(|id| fresh_vip_report(cx.reports, **id).is_some_and(|vip| vip.holding));
     let one = holding.next()?;
     if holding.next().is_some() {
         return None;
@@ -218,12 +217,12 @@ fn holder<'a>(cx: &PlacementCx<'a>) -> Option<&'a Host> {
     cx.state.host_by_id(*one)
 }
 
-fn heard(reports: &BTreeMap<u64, (HostReport, u64)>, id: u64) -> Option<&VipFact> {
+fn fresh_vip_report(reports: &BTreeMap<u64, (HostReport, u64)>, id: u64) -> Option<&VipFact> {
     let (report, age_ms) = reports.get(&id)?;
-    report.vip.as_ref().filter(|_| *age_ms <= HEARD_MS)
+    report.vip.as_ref().filter(|_| *age_ms <= REPORT_AGE_MS_MAX)
 }
 
-/// The host's place in the spec's list; behind all of them where it is not named.
+/// The host's index in `spec.vip.preference`. Unlisted hosts rank last.
 pub(crate) fn preference(spec: &ValidSpec, host: &Host) -> u8 {
     let place = spec
         .vip

@@ -1,5 +1,5 @@
-//! What a host's facts mean for a control plane that is to run on it: a finding for each check, with its cure. Pure, and
-//! one file per check. What hangs on the spec's own rules is judged by `khactl_model::spec`.
+//! Preflight checks, one per file. Each turns a host's facts into findings with advice. `khactl_model::spec` validates what depends on
+//! the spec's own rules.
 
 pub mod bundle;
 pub mod cgroups;
@@ -13,14 +13,14 @@ pub mod swap;
 pub mod users;
 pub mod vip;
 
-/// How much a finding weighs.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// As it should be.
+    /// The check passed.
     Fine,
     /// Good to know; nothing needs to be done.
     Info,
-    /// It will work, and worse than it could.
+    /// The control plane will work, but less well than it could.
     Warning,
     /// It cannot work, or would harm what runs already.
     Blocking,
@@ -29,15 +29,14 @@ pub enum Level {
 /// What a check has found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// How much it weighs.
     pub level: Level,
     /// The check's short name.
     pub check: &'static str,
-    /// `KHA…`, with a row in docs/errors.md; empty where all is fine.
+    /// `KHA…`, with a row in docs/errors.md; empty if the check passed.
     pub code: &'static str,
-    /// What was found, for people.
+    /// The message for operators.
     pub finding: String,
-    /// What to do; empty where all is fine.
+    /// How to fix it; empty if the check passed.
     pub cure: String,
 }
 
@@ -69,12 +68,12 @@ impl Finding {
     }
 }
 
-/// The findings as tests compare them: how much each weighs, and its code.
+/// The level and code of each finding. Asserts that exactly the findings other than `Fine` have a code and advice.
 #[cfg(test)]
-fn weighed(findings: &[Finding]) -> Vec<(Level, &'static str)> {
+fn levels_and_codes(findings: &[Finding]) -> Vec<(Level, &'static str)> {
     for finding in findings {
-        let told = !finding.code.is_empty() && !finding.cure.is_empty();
-        assert_eq!(told, finding.level != Level::Fine, "{finding:?}");
+        let has_advice = !finding.code.is_empty() && !finding.cure.is_empty();
+        assert_eq!(has_advice, finding.level != Level::Fine, "{finding:?}");
         assert!(!finding.finding.is_empty(), "{finding:?}");
     }
     findings.iter().map(|f| (f.level, f.code)).collect()

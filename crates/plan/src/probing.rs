@@ -1,39 +1,34 @@
-//! What the answers to a component's probes come to: a pure state machine over results and their times, kept by
-//! whoever asks. It says what to ask next and what is known; what follows is planned from that fact.
+//! The state machine of a component's probes. The caller owns it, runs the probes that it schedules, and records the results. Planning
+//! acts on the resulting `ProbeFact`.
 //!
 //! ```text
-//!  process seen ──▶ coming up ──startup passes──▶ asked for liveness and readiness
+//!  process seen ──▶ starting ───startup passes──▶ probed for liveness and readiness
 //!                       │                             │            ▲
-//!                       │ not within its patience     │ failures   │ one good answer
+//!                       │ startup timeout             │ failures   │ one success
 //!                       └────────────▶ hung ◀─────────┘ in a row ──┘
 //! ```
 //!
-//! Where readiness asks for all that liveness does, its good answer is one to both.
+//! If the readiness probe covers everything that the liveness probe checks, its success counts for both.
 
 use khactl_model::facts::ProbeFact;
 use khactl_model::spec::{ProbeSpec, Probes};
 
-/// Until the first good answer a process is asked so often, whatever the period: how soon a control plane serves
-/// hangs on it. In milliseconds.
+/// The probe interval until the first success, regardless of the period, because it determines how soon the control plane serves.
 const EAGER_MS: u64 = 100;
 
-/// The same of one that served before and does not now.
-const RETURNS_MS: u64 = 1_000;
+/// The longest readiness interval for a process that has become unready.
+const UNREADY_PERIOD_MS: u64 = 1_000;
 
-/// So much longer than its period a liveness probe waits for readiness to answer for it.
-const PROOF_MS: u64 = 250;
+/// A liveness probe is postponed by this much beyond its period, so that a readiness success can replace it.
+const LIVENESS_SLACK_MS: u64 = 250;
 
-/// A process that is up should serve after so long: until then, one that is not ready may be on its way.
-const SERVES_MS: u64 = 5_000;
+/// After startup, a process has this long to become ready before it counts as failing.
+const READY_WITHIN_MS: u64 = 5_000;
 
-/// Which question.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeKind {
-    /// Has it come up?
     Startup,
-    /// Is it alive?
     Liveness,
-    /// Does it serve?
     Readiness,
 }
 
@@ -48,22 +43,22 @@ pub struct Probing {
     ready: bool,
     /// It was ready, or has run for so long that it should be.
     served: bool,
-    /// It served when it was asked with other settings: these may be wrong.
-    asked_anew: bool,
+    /// The process was ready under earlier probe settings, so failures may mean that the new ones are wrong.
+    reconfigured: bool,
     failing: bool,
     detail: String,
     hung: Option<String>,
     hung_since_ms: u64,
     doubted: Option<String>,
-    startup: Course,
-    liveness: Course,
-    readiness: Course,
+    startup: ProbeHistory,
+    liveness: ProbeHistory,
+    readiness: ProbeHistory,
 }
 
-/// One question's past.
+/// The history of one probe.
 #[derive(Debug, Clone, Copy, Default)]
-struct Course {
-    asked_ms: Option<u64>,
+struct ProbeHistory {
+    sent_ms: Option<u64>,
     in_flight: bool,
     passed: bool,
     successes: u16,
@@ -71,13 +66,12 @@ struct Course {
 }
 
 impl Probing {
-    /// Of a process that was started then and is seen now, in milliseconds of CLOCK_BOOTTIME. One that has run for
-    /// longer than it may take to come up is up: whoever asks was started anew, not the process.
+    /// Times are milliseconds of CLOCK_BOOTTIME. A process that is older than the startup timeout counts as started: in that case the
+    /// agent has restarted, not the process.
     pub fn new(probes: Probes, started_at_ms: u64, now_ms: u64) -> Self {
-        let up = probes
-            .startup
-            .as_ref()
-            .is_none_or(|startup| now_ms >= started_at_ms.saturating_add(patience_ms(startup)));
+        let up = probes.startup.as_ref().is_none_or(|startup| {
+            now_ms >= started_at_ms.saturating_add(startup_timeout_ms(startup))
+        });
         let mut probing = Self {
             probes,
             started_at_ms,
@@ -86,33 +80,33 @@ impl Probing {
             up_since_ms: 0,
             ready: false,
             served: up,
-            asked_anew: false,
+            reconfigured: false,
             failing: false,
             detail: "it has not been probed yet".to_owned(),
             hung: None,
             hung_since_ms: 0,
             doubted: None,
-            startup: Course::default(),
-            liveness: Course::default(),
-            readiness: Course::default(),
+            startup: ProbeHistory::default(),
+            liveness: ProbeHistory::default(),
+            readiness: ProbeHistory::default(),
         };
         if up {
-            probing.come_up(now_ms);
+            probing.mark_started(now_ms);
         }
         probing
     }
 
-    /// Whoever asked before has seen it serve: that it is asked with other settings is no reason to forget that, nor to
-    /// end it on every host at once because a new question finds no answer.
+    /// Records that the process was ready under earlier probe settings. This keeps a misconfigured new probe from restarting it on all
+    /// hosts at once.
     pub fn has_served(&mut self) {
         self.served = true;
-        self.asked_anew = true;
+        self.reconfigured = true;
         if !self.up {
-            self.come_up(self.seen_at_ms);
+            self.mark_started(self.seen_at_ms);
         }
     }
 
-    /// What to ask next and when; `None` while every question is on its way, or none is to be asked.
+    /// The next probe and when it is due; `None` if all are in flight or none is configured.
     pub fn next(&self) -> Option<(ProbeKind, u64)> {
         [
             ProbeKind::Startup,
@@ -124,7 +118,6 @@ impl Probing {
         .min_by_key(|(kind, due_ms)| (*due_ms, *kind))
     }
 
-    /// How it is asked.
     pub fn spec(&self, kind: ProbeKind) -> Option<&ProbeSpec> {
         match kind {
             ProbeKind::Startup => self.probes.startup.as_ref(),
@@ -133,36 +126,36 @@ impl Probing {
         }
     }
 
-    /// Notes that a question is on its way.
+    /// Records that a probe was sent.
     pub fn asked(&mut self, kind: ProbeKind, now_ms: u64) {
-        let course = self.course_mut(kind);
-        course.asked_ms = Some(now_ms);
-        course.in_flight = true;
+        let history = self.history_mut(kind);
+        history.sent_ms = Some(now_ms);
+        history.in_flight = true;
     }
 
-    /// Notes its answer; an error says what was wrong with it, for people.
+    /// Records a probe's result. The error is a message for operators.
     pub fn answered(&mut self, kind: ProbeKind, now_ms: u64, answer: Result<(), String>) {
-        let course = self.course_mut(kind);
-        course.in_flight = false;
+        let history = self.history_mut(kind);
+        history.in_flight = false;
         if answer.is_ok() {
-            course.passed = true;
-            course.successes = course.successes.saturating_add(1);
-            course.failures = 0;
+            history.passed = true;
+            history.successes = history.successes.saturating_add(1);
+            history.failures = 0;
         } else {
-            course.successes = 0;
-            course.failures = course.failures.saturating_add(1);
+            history.successes = 0;
+            history.failures = history.failures.saturating_add(1);
         }
-        let course = *course;
+        let history = *history;
         let Some(spec) = self.spec(kind).cloned() else {
             return;
         };
         match (kind, answer) {
-            (ProbeKind::Startup, Ok(())) => self.come_up(now_ms),
+            (ProbeKind::Startup, Ok(())) => self.mark_started(now_ms),
             (ProbeKind::Startup, Err(why)) => {
                 let waited_ms = now_ms.saturating_sub(self.seen_at_ms);
-                if waited_ms >= patience_ms(&spec) {
+                if waited_ms >= startup_timeout_ms(&spec) {
                     let why = format!("it did not start within {waited_ms} ms: {why}");
-                    self.hangs(now_ms, why);
+                    self.mark_hung(now_ms, why);
                 }
                 self.detail = why;
             }
@@ -171,12 +164,12 @@ impl Probing {
                 self.doubted = None;
             }
             (ProbeKind::Liveness, Err(why)) => {
-                if course.failures >= spec.failure_threshold {
-                    if course.passed || self.believes_liveness() {
-                        let times = course.failures;
+                if history.failures >= spec.failure_threshold {
+                    if history.passed || self.trusts_liveness() {
+                        let times = history.failures;
                         let why =
                             format!("it failed its liveness probe {times} times in a row: {why}");
-                        self.hangs(now_ms, why);
+                        self.mark_hung(now_ms, why);
                     } else {
                         self.doubted = Some(why);
                     }
@@ -184,9 +177,9 @@ impl Probing {
             }
             (ProbeKind::Readiness, Ok(())) => {
                 if self.probes.readiness_proves_life() {
-                    self.lives(course.asked_ms);
+                    self.record_liveness(history.sent_ms);
                 }
-                if course.successes >= spec.success_threshold {
+                if history.successes >= spec.success_threshold {
                     self.ready = true;
                     self.served = true;
                     self.failing = false;
@@ -194,8 +187,8 @@ impl Probing {
                 }
             }
             (ProbeKind::Readiness, Err(why)) => {
-                self.served |= now_ms.saturating_sub(self.up_since_ms) >= SERVES_MS;
-                let fails = course.failures >= spec.failure_threshold;
+                self.served |= now_ms.saturating_sub(self.up_since_ms) >= READY_WITHIN_MS;
+                let fails = history.failures >= spec.failure_threshold;
                 self.failing |= fails && self.served;
                 if !self.ready || fails {
                     self.ready = false;
@@ -205,7 +198,6 @@ impl Probing {
         }
     }
 
-    /// What is known now.
     pub fn fact(&self) -> ProbeFact {
         ProbeFact {
             ready: self.ready,
@@ -217,34 +209,33 @@ impl Probing {
         }
     }
 
-    /// Readiness has passed, which was asked then, and asks for all that liveness does: that one rests for as long as it would after an
-    /// answer of its own.
-    fn lives(&mut self, asked_ms: Option<u64>) {
+    /// Counts a readiness success, sent at `sent_ms`, as a liveness success too, and postpones the next liveness probe accordingly.
+    fn record_liveness(&mut self, sent_ms: Option<u64>) {
         self.hung = None;
         self.doubted = None;
         self.liveness.passed = true;
         self.liveness.failures = 0;
-        if let (Some(known_ms), Some(asked_ms)) = (self.liveness.asked_ms, asked_ms) {
-            self.liveness.asked_ms = Some(known_ms.max(asked_ms + PROOF_MS));
+        if let (Some(known_ms), Some(sent_ms)) = (self.liveness.sent_ms, sent_ms) {
+            self.liveness.sent_ms = Some(known_ms.max(sent_ms + LIVENESS_SLACK_MS));
         }
     }
 
-    /// Whether a liveness probe that has never passed is acted on. A wrong one fails on every host at once: it must end neither
-    /// what serves, nor what served in spite of it and lacks its etcd now, nor what is still coming up. One that asks what
-    /// startup asks is right, since that has passed.
-    fn believes_liveness(&self) -> bool {
+    /// Whether to act on a liveness probe that has never passed. A misconfigured one fails on all hosts at once. It must not stop a
+    /// process that is ready, one that was ready despite it and has lost etcd since, or one that is still starting. A probe with the
+    /// same action as the startup probe is known to work.
+    fn trusts_liveness(&self) -> bool {
         let started = self.probes.startup.as_ref().map(|probe| &probe.action);
-        let lives = self.probes.liveness.as_ref().map(|probe| &probe.action);
-        started == lives && !self.ready && !self.asked_anew && self.doubted.is_none()
+        let liveness = self.probes.liveness.as_ref().map(|probe| &probe.action);
+        started == liveness && !self.ready && !self.reconfigured && self.doubted.is_none()
     }
 
-    fn hangs(&mut self, now_ms: u64, why: String) {
+    fn mark_hung(&mut self, now_ms: u64, why: String) {
         if self.hung.replace(why).is_none() {
             self.hung_since_ms = now_ms;
         }
     }
 
-    fn come_up(&mut self, now_ms: u64) {
+    fn mark_started(&mut self, now_ms: u64) {
         self.up = true;
         self.up_since_ms = now_ms;
         self.hung = None;
@@ -256,34 +247,35 @@ impl Probing {
 
     fn due_ms(&self, kind: ProbeKind) -> Option<u64> {
         let spec = self.spec(kind)?;
-        let course = self.course(kind);
-        if course.in_flight || self.up == (kind == ProbeKind::Startup) {
+        let history = self.history(kind);
+        if history.in_flight || self.up == (kind == ProbeKind::Startup) {
             return None;
         }
-        Some(match course.asked_ms {
+        Some(match history.sent_ms {
             None => self.started_at_ms + u64::from(spec.initial_delay_ms),
-            Some(asked_ms) => {
-                asked_ms + u64::from(spec.period_ms).min(self.pause_max_ms(kind, asked_ms))
+            Some(sent_ms) => {
+                sent_ms + u64::from(spec.period_ms).min(self.pause_max_ms(kind, sent_ms))
             }
         })
     }
 
-    /// How long the next question may wait whatever the period is, after one at `asked_ms`: who waits for a process to serve
-    /// waits for its good answer.
-    fn pause_max_ms(&self, kind: ProbeKind, asked_ms: u64) -> u64 {
-        let passed = self.course(kind).passed;
+    /// The upper limit of the interval after a probe at `sent_ms`, so that a process that becomes ready is noticed quickly.
+    fn pause_max_ms(&self, kind: ProbeKind, sent_ms: u64) -> u64 {
+        let passed = self.history(kind).passed;
         match kind {
             ProbeKind::Startup if !passed => EAGER_MS,
-            // The process serves, and only the question is new to it.
-            ProbeKind::Readiness if !passed && self.asked_anew => u64::MAX,
-            // A probe that cannot pass is not asked for ever as if it were about to.
-            ProbeKind::Readiness if !passed && asked_ms < self.up_since_ms + SERVES_MS => EAGER_MS,
-            ProbeKind::Readiness if !self.ready => RETURNS_MS,
+            // The process was ready, and only the probe has changed.
+            ProbeKind::Readiness if !passed && self.reconfigured => u64::MAX,
+            // Fast probing is limited in time, because a misconfigured probe never passes.
+            ProbeKind::Readiness if !passed && sent_ms < self.up_since_ms + READY_WITHIN_MS => {
+                EAGER_MS
+            }
+            ProbeKind::Readiness if !self.ready => UNREADY_PERIOD_MS,
             _ => u64::MAX,
         }
     }
 
-    fn course(&self, kind: ProbeKind) -> &Course {
+    fn history(&self, kind: ProbeKind) -> &ProbeHistory {
         match kind {
             ProbeKind::Startup => &self.startup,
             ProbeKind::Liveness => &self.liveness,
@@ -291,7 +283,7 @@ impl Probing {
         }
     }
 
-    fn course_mut(&mut self, kind: ProbeKind) -> &mut Course {
+    fn history_mut(&mut self, kind: ProbeKind) -> &mut ProbeHistory {
         match kind {
             ProbeKind::Startup => &mut self.startup,
             ProbeKind::Liveness => &mut self.liveness,
@@ -300,8 +292,8 @@ impl Probing {
     }
 }
 
-/// How long a process may take to come up: as Kubernetes counts it, although it is asked more often.
-fn patience_ms(startup: &ProbeSpec) -> u64 {
+/// The startup timeout as Kubernetes computes it, although khactl probes more often.
+fn startup_timeout_ms(startup: &ProbeSpec) -> u64 {
     u64::from(startup.initial_delay_ms) + startup.patience_ms()
 }
 

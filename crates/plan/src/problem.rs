@@ -2,30 +2,30 @@
 
 /// etcd's data directory was in service and holds no member any more.
 pub const ETCD_DATA_LOST: &str = "KHA3101";
-/// A process ends again and again soon after its start.
-pub const KEEPS_ENDING: &str = "KHA3102";
+/// A process repeatedly exits soon after its start.
+pub const CRASH_LOOP: &str = "KHA3102";
 /// An even number of hosts.
 pub const EVEN_HOSTS: &str = "KHA3103";
 /// A host is recorded as an etcd member, and etcd does not know it.
 pub const ETCD_MEMBER_UNKNOWN: &str = "KHA3104";
 /// A member of etcd belongs to no host.
 pub const ETCD_MEMBER_FOREIGN: &str = "KHA3105";
-/// A certificate of this host has ended.
-pub const CERTIFICATE_ENDED: &str = "KHA3106";
+/// A certificate of this host has expired.
+pub const CERTIFICATE_EXPIRED: &str = "KHA3106";
 /// The file of `balancer.health.caFile` cannot be read on a host, or holds no certificate.
 pub const HEALTH_CA_UNUSABLE: &str = "KHA3107";
-/// An API server that something else runs does not pass the balancers' checks.
+/// An external API server fails the balancers' checks.
 pub const BACKEND_UNHEALTHY: &str = "KHA3108";
-/// A process lives and does not answer.
+/// A process is running but unresponsive.
 pub const HANGS: &str = "KHA3120";
 /// A liveness probe that never passed, of a component that serves.
 pub const PROBE_DOUBTED: &str = "KHA3128";
-/// A component that served runs on and serves no more.
+/// A component is running but is no longer ready.
 pub const DOES_NOT_SERVE: &str = "KHA3129";
 /// A component runs with other arguments than this khad gives it, until it is its host's turn.
 pub const AWAITS_TURN: &str = "KHA3132";
-/// Other arguments of a component made it end again and again, and were taken back.
-pub const ARGUMENTS_TAKEN_BACK: &str = "KHA3130";
+/// New arguments made a component crash-loop, and were rolled back.
+pub const ARGUMENTS_ROLLED_BACK: &str = "KHA3130";
 /// An agent cannot read the active spec, and supervises its host by an older revision.
 pub const SPEC_UNREADABLE: &str = "KHA3140";
 /// A follower reports to the leader, but its copy of the log does not advance.
@@ -84,8 +84,8 @@ pub const ETCD_NEAR_QUOTA: &str = "KHA3295";
 pub const ETCD_CORRUPT: &str = "KHA3296";
 /// The Kubernetes API does not accept a write.
 pub const NO_WRITES: &str = "KHA3297";
-/// A member needs a defragmentation and has no room for it.
-pub const NO_ROOM_TO_DEFRAGMENT: &str = "KHA3298";
+/// A member needs a defragmentation and lacks the disk space.
+pub const NO_SPACE_TO_DEFRAGMENT: &str = "KHA3298";
 /// The leader has paused an upgrade or a rotation because something failed.
 pub const OPERATION_HALTED: &str = "KHA3300";
 /// An advisory: an upgrade awaits finalizing.

@@ -1,18 +1,18 @@
-//! The rule by which every supervised process is started, restarted and left alone.
+//! Decides when a supervised process is started, restarted or stopped.
 //!
 //! ```text
 //! never started ------------------> start
 //! runs with the wanted digest ----> leave it
 //! runs with another --------------> restart when it is its host's turn
-//! runs and hangs -----------------> end it; from then on as if it had ended by itself
-//! ended after a stable run -------> start at once
-//! ended with other arguments -----> start at once: its ends say nothing of these
-//! ended n times soon after start -> wait 250 ms * 2^(n-1), at most 30 s, then start
+//! runs and hangs -----------------> stop it, and count that as an exit
+//! exited after a stable run ------> start at once
+//! exited with other arguments ----> start at once, without backoff
+//! n quick exits in a row ---------> wait 250 ms * 2^(n-1), at most 30 s, then start
 //! ```
 //!
-//! khavip is given another [`Patience`]: without it the host has no part in the VIP. So are controller-manager and
-//! scheduler after the first SIGKILLs in a row, which khavip's fence gives them whenever the host is cut off. An API server that hangs while
-//! no other one serves is ended later: all of them may be short of the same thing.
+//! khavip uses a shorter [`BackoffPolicy`], because without it the host cannot take part in the VIP. So do the controller manager and the
+//! scheduler for their first consecutive SIGKILLs, which self-fencing sends whenever the host is partitioned. A hung API server is
+//! stopped later if no other one is healthy, because all may lack the same resource.
 
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
@@ -27,73 +27,71 @@ use crate::digest::digest;
 use crate::effect::{Effect, ProcessSpec};
 use crate::problem;
 
-/// Short enough that one mishap is hardly noticed.
+/// Short enough that a single unexpected exit is hardly noticed.
 const DELAY_FIRST_MS: u64 = 250;
-/// Long enough that a process which cannot start leaves the host its processor.
+/// Long enough that a crash loop uses little CPU.
 const DELAY_MAX_MS: u64 = 30_000;
-/// So many quick ends in a row are no mishap.
-const QUICK_EXITS_LOUD: u32 = 3;
-/// Of a process that is no longer wanted here.
+/// This many consecutive quick exits are reported as a crash loop.
+const CRASH_LOOP_EXITS: u32 = 3;
+/// The grace period for a planned stop.
 pub(crate) const GRACE_MS: u64 = 20_000;
 
-/// Of a process that hangs: it does not get to hear the SIGTERM, but one that is only very slow may.
+/// The grace period for a hung process. It cannot handle SIGTERM, but one that is only very slow can.
 const HUNG_GRACE_MS: u64 = 1_000;
 
-/// So many times as long as its liveness probe says an API server may hang while no other one serves. An overload that stops
-/// them all for seconds passes; all of them starting at once would be the next one, so that each host has once more than the one
-/// before it.
-const ALONE_PATIENCES: u64 = 3;
+/// How many liveness timeouts an API server may hang while no other one is healthy. An overload that stalls all of them for seconds
+/// passes by itself. Restarting all at once would cause another, so each host waits one timeout longer than the previous one.
+const ALONE_LIVENESS_TIMEOUTS: u64 = 3;
 
-/// Ends that say nothing of a process that may be killed at any time: by SIGKILL, and while no khad was there to see how.
-const SAY_NOTHING: [&str; 3] = ["signal 9", "unknown (adopted)", FENCED];
+/// Exits that fencing may have caused: SIGKILL, or an exit that khad could not observe.
+const FENCING_EXITS: [&str; 3] = ["signal 9", "unknown (adopted)", FENCED];
 
-/// So many quick ends in a row say something all the same.
-const KILLED_OFTEN: u32 = 5;
+/// From this many consecutive quick exits on, the default backoff applies to those too.
+const FENCING_EXITS_MAX: u32 = 5;
 
-/// How long a process must have run for its end to be no failure to start, and how long its next start is put
-/// off at the most.
+/// How long a process must run for its exit not to count as a failed start, and the maximum restart delay.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Patience {
+pub(crate) struct BackoffPolicy {
     pub(crate) stable_ms: u64,
     pub(crate) delay_max_ms: u64,
 }
 
-impl Patience {
-    /// For the components that need a while to come up: the count of quick ends says it all.
-    const USUAL: Self = Self {
+impl BackoffPolicy {
+    /// For components that start slowly: the delay depends only on the number of quick exits.
+    const DEFAULT: Self = Self {
         stable_ms: u64::MAX,
         delay_max_ms: u64::MAX,
     };
-    /// For one that is up within milliseconds: what ran for a second did start, whoever ended it.
+    /// For a process that starts within milliseconds: a run of one second was a successful start, however it exited.
     pub(crate) const SHORT: Self = Self {
         stable_ms: 1_000,
         delay_max_ms: 1_000,
     };
 }
 
-/// Plans a process: running as wanted, its newest probe decides whether it is ready.
+/// Keeps a process running. While it runs as specified, its latest probe decides whether it is ready.
 pub(crate) fn keep(cx: &Cx<'_>, spec: ProcessSpec) -> Plan {
-    keep_with(cx, spec, Patience::USUAL)
+    keep_with(cx, spec, BackoffPolicy::DEFAULT)
 }
 
-/// Plans a process that khavip ends when no majority answers: a SIGKILL says nothing of the program, unless it comes again and
-/// again, as from a kernel that is short of memory.
+/// Like `keep`, for a process that khavip kills when it loses contact with a majority. A SIGKILL then indicates no fault of the process
+/// unless it recurs, as with the OOM killer.
 pub(crate) fn keep_fenced(cx: &Cx<'_>, spec: ProcessSpec) -> Plan {
     let killed = cx.process(spec.name).is_some_and(|process| {
         let exit = process.exit.as_ref();
-        process.quick_exits < KILLED_OFTEN
-            && exit.is_some_and(|exit| SAY_NOTHING.contains(&exit.how.as_str()))
+        process.quick_exits < FENCING_EXITS_MAX
+            && exit.is_some_and(|exit| FENCING_EXITS.contains(&exit.how.as_str()))
     });
-    let patience = if killed {
-        Patience::SHORT
+    let backoff = if killed {
+        BackoffPolicy::SHORT
     } else {
-        Patience::USUAL
+        BackoffPolicy::DEFAULT
     };
-    keep_with(cx, spec, patience)
+    keep_with(cx, spec, backoff)
 }
 
-/// The same with another patience.
-pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) -> Plan {
+/// Like `keep`, with an explicit backoff policy.
+pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, backoff: BackoffPolicy) -> Plan {
     let name = spec.name;
     for (key, value) in cx.spec.control_plane.extra_env(name).into_iter().flatten() {
         spec.env.retain(|(known, _)| known != key);
@@ -120,11 +118,11 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) 
                     hung_since_ms,
                     ..
                 }) => {
-                    let until_ms = hung_since_ms + respite_ms(cx, name);
+                    let until_ms = hung_since_ms + hung_delay_ms(cx, name);
                     if cx.now_ms < until_ms {
-                        spare_hung(until_ms, why)
+                        delay_hung_restart(until_ms, why)
                     } else {
-                        end_hung(cx, name, process.pid, why)
+                        stop_hung(cx, name, process.pid, why)
                     }
                 }
                 Some(probe) => {
@@ -141,7 +139,7 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) 
                     let idle = idle.then(|| does_not_serve(cx, name, &probe.detail));
                     let expected = cx.state.running(OperationKind::Rotate).is_some()
                         || cx.state.upgrade_bundle_is_replaced();
-                    let other = (outdated && !expected).then(|| has_others_arguments(cx, name));
+                    let other = (outdated && !expected).then(|| outdated_arguments(cx, name));
                     Plan {
                         problems: doubted.into_iter().chain(idle).chain(other).collect(),
                         outdated,
@@ -155,7 +153,7 @@ pub(crate) fn keep_with(cx: &Cx<'_>, mut spec: ProcessSpec, patience: Patience) 
             start(spec, "the running process does not match the recorded one")
         }
         Some(process) if process.running => start(spec, "its arguments have changed"),
-        Some(process) => again(cx, spec, process, patience),
+        Some(process) => restart_after_exit(cx, spec, process, backoff),
     }
 }
 
@@ -171,8 +169,7 @@ pub(crate) fn absent(cx: &Cx<'_>, name: ComponentName) -> Plan {
     Plan::only(Status::Absent)
 }
 
-/// Milliseconds between the end and the next start of a process that ended `quick_exits` times
-/// in a row soon after its start; up to a quarter more by `random`.
+/// The restart delay after `quick_exits` consecutive exits soon after the start. `random` adds up to a quarter.
 pub(crate) fn delay_ms(quick_exits: u32, random: u64) -> u64 {
     if quick_exits == 0 {
         return 0;
@@ -186,8 +183,8 @@ fn start(spec: ProcessSpec, why: &str) -> Plan {
     Plan::with(Status::starting(why), Effect::EnsureProcess(spec))
 }
 
-/// Whether a process keeps arguments that it should not have until its host's turn: another khad may give other ones to all hosts at
-/// once. One that does not serve waits too, since that may be all of them for the same reason; its host's turn is the first.
+/// Whether a process keeps outdated arguments until its host's turn. Another khad version may change them on all hosts at once. An
+/// unready process waits too, because all hosts may be unready for the same reason; its host goes first.
 fn awaits_turn(cx: &Cx<'_>, process: &ProcessFact, name: ComponentName) -> bool {
     let arguments = &cx.state.arguments;
     let host = cx.host.id;
@@ -201,16 +198,16 @@ fn awaits_turn(cx: &Cx<'_>, process: &ProcessFact, name: ComponentName) -> bool 
     known && (others || staged) && !in_turn && !cx.state.is_restarting(host, name)
 }
 
-/// How long a process is left alone from the moment at which it passes for hung.
-fn respite_ms(cx: &Cx<'_>, name: ComponentName) -> u64 {
+/// How long to wait before stopping a process that was found hung.
+fn hung_delay_ms(cx: &Cx<'_>, name: ComponentName) -> u64 {
     if name != ComponentName::KubeApiserver || !is_alone(cx) {
         return 0;
     }
     let probes = cx.spec.control_plane.probes(name);
-    let patience_ms = probes.liveness.map_or(0, |probe| probe.patience_ms());
+    let timeout_ms = probes.liveness.map_or(0, |probe| probe.patience_ms());
     let servers = cx.state.hosts.values().filter(|host| runs_apiserver(host));
     let before = servers.filter(|host| host.id < cx.host.id).count();
-    (ALONE_PATIENCES - 1 + before as u64) * patience_ms
+    (ALONE_LIVENESS_TIMEOUTS - 1 + before as u64) * timeout_ms
 }
 
 fn runs_apiserver(host: &Host) -> bool {
@@ -225,7 +222,7 @@ fn is_alone(cx: &Cx<'_>) -> bool {
     others && !backends.any(|(host, healthy)| *healthy && *host != cx.host.name)
 }
 
-fn spare_hung(until_ms: u64, why: &str) -> Plan {
+fn delay_hung_restart(until_ms: u64, why: &str) -> Plan {
     let why = format!(
         "it is unresponsive, and its restart is delayed because no other API server is healthy: \
         {why}"
@@ -236,7 +233,7 @@ fn spare_hung(until_ms: u64, why: &str) -> Plan {
     }
 }
 
-pub(crate) fn end_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -> Plan {
+pub(crate) fn stop_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -> Plan {
     let effect = Effect::EndHung {
         name,
         pid,
@@ -269,7 +266,7 @@ fn wrong_probe(cx: &Cx<'_>, name: ComponentName, why: &str) -> Problem {
     }
 }
 
-fn has_others_arguments(cx: &Cx<'_>, name: ComponentName) -> Problem {
+fn outdated_arguments(cx: &Cx<'_>, name: ComponentName) -> Problem {
     let host = &cx.host.name;
     Problem {
         code: problem::AWAITS_TURN.to_owned(),
@@ -293,23 +290,28 @@ fn does_not_serve(cx: &Cx<'_>, name: ComponentName, why: &str) -> Problem {
     }
 }
 
-fn again(cx: &Cx<'_>, spec: ProcessSpec, process: &ProcessFact, patience: Patience) -> Plan {
+fn restart_after_exit(
+    cx: &Cx<'_>,
+    spec: ProcessSpec,
+    process: &ProcessFact,
+    backoff: BackoffPolicy,
+) -> Plan {
     let name = spec.name;
     if process.digest != digest(&spec) {
         return start(spec, "the process that exited had different arguments");
     }
-    // Without an exit its end was not seen; it is as old as its start.
-    let (ended_at_ms, how) = process.exit.as_ref().map_or(
+    // If the exit was not observed, use the start time.
+    let (exited_at_ms, how) = process.exit.as_ref().map_or(
         (process.started_at_ms, "its exit was not observed"),
         |exit| (exit.at_ms, exit.how.as_str()),
     );
-    let stable = ended_at_ms.saturating_sub(process.started_at_ms) >= patience.stable_ms;
+    let stable = exited_at_ms.saturating_sub(process.started_at_ms) >= backoff.stable_ms;
     let delay_ms = if stable {
         0
     } else {
-        delay_ms(process.quick_exits, spread(cx.jitter, ended_at_ms)).min(patience.delay_max_ms)
+        delay_ms(process.quick_exits, spread(cx.jitter, exited_at_ms)).min(backoff.delay_max_ms)
     };
-    let until_ms = ended_at_ms.saturating_add(delay_ms);
+    let until_ms = exited_at_ms.saturating_add(delay_ms);
     let mut plan = if cx.now_ms >= until_ms {
         start(
             spec,
@@ -324,13 +326,13 @@ fn again(cx: &Cx<'_>, spec: ProcessSpec, process: &ProcessFact, patience: Patien
             })
         }
     };
-    if process.quick_exits >= QUICK_EXITS_LOUD {
-        plan.problems.push(keeps_ending(cx, name, how));
+    if process.quick_exits >= CRASH_LOOP_EXITS {
+        plan.problems.push(crash_loop(cx, name, how));
     }
     plan
 }
 
-/// How a component last ended, if that was soon after its start and no stable run has followed.
+/// A component's last exit, if that was soon after its start and no stable run has followed.
 pub fn crash_of(facts: &Facts, name: ComponentName) -> Option<CrashFact> {
     let process = facts.processes.get(&name)?;
     let exit = process.last_exit.as_ref()?;
@@ -341,7 +343,7 @@ pub fn crash_of(facts: &Facts, name: ComponentName) -> Option<CrashFact> {
     Some(CrashFact {
         how: exit.how.clone(),
         ends: process.quick_exits,
-        looping: process.quick_exits >= QUICK_EXITS_LOUD,
+        looping: process.quick_exits >= CRASH_LOOP_EXITS,
         cause: probable_cause(
             name,
             &exit.how,
@@ -352,12 +354,12 @@ pub fn crash_of(facts: &Facts, name: ComponentName) -> Option<CrashFact> {
     })
 }
 
-fn keeps_ending(cx: &Cx<'_>, name: ComponentName, how: &str) -> Problem {
+fn crash_loop(cx: &Cx<'_>, name: ComponentName, how: &str) -> Problem {
     let cause = crash_of(cx.facts, name).and_then(|crash| crash.cause);
     let (code, why, advice) = match cause {
         Some(cause) => (cause.code, cause.text, cause.advice),
         None => (
-            problem::KEEPS_ENDING.to_owned(),
+            problem::CRASH_LOOP.to_owned(),
             how.to_owned(),
             format!(
                 "`khactl logs {name} --host {}` shows its last output",
@@ -375,11 +377,11 @@ fn keeps_ending(cx: &Cx<'_>, name: ComponentName, how: &str) -> Problem {
     }
 }
 
-/// Another number for every end, the same one for the same end.
-fn spread(jitter: u64, ended_at_ms: u64) -> u64 {
+/// A pseudo-random number that differs between exits, and stays the same when one exit is planned again.
+fn spread(jitter: u64, exited_at_ms: u64) -> u64 {
     // A multiplication by an odd constant (2^64 divided by the golden ratio) mixes the low bits
     // upwards; the high half is taken.
-    (jitter ^ ended_at_ms).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32
+    (jitter ^ exited_at_ms).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32
 }
 
 #[cfg(test)]

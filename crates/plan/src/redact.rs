@@ -1,4 +1,4 @@
-//! Removes secrets from what leaves a host for anybody but an admin: support bundles, alerts, and the status, events and logs.
+//! Removes secrets from output that users other than admins can see: support bundles, alerts, status, events and logs.
 //!
 //! Any value that an operator can put into a spec freely counts as a secret, wherever it reappears. Patterns cover the secrets that
 //! no kept revision has.
@@ -12,9 +12,9 @@ use serde_json::Value;
 
 const MASK: &str = "[redacted]";
 /// Shorter values, such as `true` or `30`, are masked only after their flag: elsewhere they are ordinary words.
-const LITERAL_BYTES_LEAST: usize = 6;
+const LITERAL_BYTES_MIN: usize = 6;
 /// A part of a value, such as the password in a URL, may be quoted alone.
-const PART_BYTES_LEAST: usize = 10;
+const PART_BYTES_MIN: usize = 10;
 /// The fields of a spec below which every value is a secret.
 const SECRET_FIELDS: [&str; 5] = [
     "extraArgs",
@@ -25,7 +25,7 @@ const SECRET_FIELDS: [&str; 5] = [
 ];
 /// Settings of add-ons, which no host runs or logs. They are masked only in the spec.
 const ADDON_FIELDS: [&str; 2] = ["corefile", "config"];
-/// JSON keys whose values are khactl's own words and names, which programs compare.
+/// JSON keys whose values are khactl's own identifiers, which scripts compare.
 const STRUCTURAL: [&str; 17] = [
     "components",
     "fingerprint",
@@ -85,10 +85,10 @@ impl Redactor {
                 let parts = value.split(|c: char| c.is_whitespace() || ",=:/@?&".contains(c));
                 literals.extend(
                     parts
-                        .filter(|part| part.len() >= PART_BYTES_LEAST && !is_word(part))
+                        .filter(|part| part.len() >= PART_BYTES_MIN && !is_word(part))
                         .map(str::to_owned),
                 );
-                if value.len() >= LITERAL_BYTES_LEAST {
+                if value.len() >= LITERAL_BYTES_MIN {
                     let quoted = Value::from(value.as_str()).to_string();
                     literals.extend([quoted[1..quoted.len() - 1].to_owned(), value.clone()]);
                 }

@@ -1,4 +1,4 @@
-//! Every component there is. Their order comes from what they need, not from this list.
+//! The list of components. Their dependencies determine the planning order, not this list.
 
 use crate::component::Component;
 

@@ -1,14 +1,14 @@
-//! When the Lease of a controller-manager or scheduler that is certainly dead is cleared, so that another leads before
-//! the Lease has run out. Clearing is what the dead one would have done itself at an orderly end.
+//! Decides when to clear the leader election Lease of a dead controller manager or scheduler, so that another instance can lead before
+//! it expires. The process would have done the same in a graceful shutdown.
 //!
-//! Two ways to be certain: this host's own process was waited for ([`judge_own`]), or a lost host's khavip has killed it
-//! by now ([`judge_lost`], docs/fence.md). Whatever is not certain is left to run out. Nothing here compares wall clocks,
-//! and nothing is forced: whoever clears does so by the resource version that was judged.
+//! The holder must be proven dead: either this host has observed its own process exit ([`judge_own`]), or a lost host's khavip must
+//! have killed it by now ([`judge_lost`], docs/fence.md). Otherwise the Lease is left to expire. No wall clocks are compared, and the
+//! update is conditional on the resource version that was evaluated.
 
+mod history;
 mod lost;
 mod own;
-mod reign;
-mod sightings;
+mod stale_leader;
 
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
@@ -16,20 +16,17 @@ use khactl_model::state::{ClusterState, Host, Role};
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub use history::Sightings;
 pub use lost::{Armed, Fenced, LostCx, SILENCE_MS, Voice, judge_lost};
 pub use own::{OwnEnd, judge_own};
-pub use reign::Reign;
-pub use sightings::Sightings;
+pub use stale_leader::Reign;
 
 /// What to do with a Lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     /// Clear it, if it still has this resource version.
-    Clear {
-        /// The one that was judged.
-        resource_version: String,
-    },
-    /// Not yet: look again.
+    Clear { resource_version: String },
+    /// Evaluate it again later.
     Wait(Refusal),
     /// It is not to be touched.
     Leave(Refusal),
@@ -41,46 +38,36 @@ pub enum Verdict {
 pub enum Refusal {
     /// Nothing to clear.
     Free,
-    /// The API server elects.
+    /// The API server elects the leader (coordinated leader election).
     Coordinated,
-    /// Another Lease is used than the one that is looked at, or none, or another way to it: this argument is in the
-    /// component's `extraArgs`.
+    /// This flag in the component's `extraArgs` may select another Lease, no Lease, or another route to the API.
     OtherLease(&'static str),
-    /// Somebody else leads.
-    HeldByAnother {
-        /// Its identity.
-        holder: String,
-    },
-    /// The identity of a process on this machine cannot be told from another's.
+    /// A process on another machine holds it.
+    HeldByAnother { holder: String },
+    /// The machine name in the holder's identity does not prove which host it runs on.
     NameUnproven {
-        /// What the machine is called.
+        /// The machine's hostname.
         machine: String,
-        /// What the host is called in the cluster.
+        /// The host's name in the cluster.
         host: String,
     },
-    /// The one that was started since might hold it.
-    MayLive {
-        /// Its identity.
-        holder: String,
-    },
+    /// The holder may be the restarted process.
+    MayLive { holder: String },
     /// The machines of these two hosts have one name.
     SameName(String, String),
-    /// What this host's machine is called is not known: it might be the same name.
+    /// This host has not reported its machine name, which might be the same.
     MachineUnknown(String),
-    /// This host takes no part in the VIP's lease, so that nothing is known of its fence.
+    /// This host is not a member of the VIP lease, so its fencing state is unknown.
     NoMember(String),
-    /// This host's fence was not armed when it was last heard, or nobody knows.
+    /// This host's fence is not known to have been armed when it went silent.
     NotArmed(String),
-    /// Too few tell that they have not heard the host.
+    /// Too few members report the host as silent.
     NotSilent {
-        /// The host.
         host: String,
-        /// How many tell so.
         silent: usize,
-        /// How many would do.
         needed: usize,
     },
-    /// It was written to while this host was silent, or was not looked at for long enough.
+    /// The Lease was written while this host was silent, or has not been observed for long enough.
     MayBeRenewed(String),
 }
 
@@ -132,7 +119,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-/// Why it cannot be told whether a holder of the component's Lease is a process of this host's, if it cannot.
+/// Why the holder of a component's Lease cannot be attributed to this host, if it cannot.
 pub fn doubt(
     spec: &ValidSpec,
     component: ComponentName,
@@ -141,13 +128,12 @@ pub fn doubt(
     state: &ClusterState,
     told: &BTreeMap<u64, Armed>,
 ) -> Option<Refusal> {
-    forbidden(spec, component).or_else(|| unproven(host, machine, state, told))
+    forbidden(spec, component).or_else(|| ambiguous_name(host, machine, state, told))
 }
 
-/// Why the spec forbids to touch a component's Lease, if it does.
+/// Why the spec rules out clearing a component's Lease, if it does.
 fn forbidden(spec: &ValidSpec, component: ComponentName) -> Option<Refusal> {
-    /// With any of these the component elects elsewhere, otherwise, or not at all; or it reaches an API server past khavip,
-    /// also while khavip is dead.
+    /// These flags can change or disable the election, or let the component bypass khavip and so reach the API while khavip is dead.
     const OTHER: [&str; 7] = [
         "config",
         "kubeconfig",
@@ -178,9 +164,9 @@ fn forbidden(spec: &ValidSpec, component: ComponentName) -> Option<Refusal> {
         .map(Refusal::OtherLease)
 }
 
-/// Why an identity that begins with the name of this host's machine may be another host's, if it may: hosts' names are unique
-/// in the cluster, machines' own are not.
-fn unproven(
+/// Why an identity with this host's machine name may belong to another host. Host names are unique in the cluster, but machine names
+/// are not.
+fn ambiguous_name(
     host: &Host,
     machine: &str,
     state: &ClusterState,
@@ -192,7 +178,7 @@ fn unproven(
             host: host.name.clone(),
         });
     }
-    // Witnesses run nothing that elects.
+    // Witnesses run no leader-elected components.
     let mut others = state
         .hosts
         .values()

@@ -1,4 +1,4 @@
-//! Decisions about an upgrade before it begins, and what `status` says of one.
+//! Validates and plans an upgrade before it begins, and describes one for `status`.
 
 pub mod replacement;
 mod status;
@@ -12,7 +12,7 @@ use khactl_model::upgrade_plan::{PlannedStep, UpgradePlan};
 use std::collections::BTreeSet;
 
 use crate::operation::DISTRIBUTE;
-use crate::preflight::bundle::numbers;
+use crate::version::numbers;
 
 pub use status::describe;
 
@@ -24,10 +24,10 @@ const SCHEDULER_READYZ_SINCE: u16 = 31;
 const KUBERNETES_NEWEST: u16 = 36;
 /// For an etcd minor version, the oldest patch release of the one before that may be upgraded to it.
 const ETCD_FROM: [(u32, u32); 2] = [(6, 32), (7, 11)];
-/// So many Nodes are named in a message.
+/// The maximum number of Nodes that a message lists.
 const NODES_NAMED: usize = 10;
 
-/// What an upgrade is judged by.
+/// The inputs for validating an upgrade.
 #[derive(Debug, Clone, Copy)]
 pub struct Evidence<'a> {
     /// The active spec.
@@ -44,7 +44,7 @@ pub struct Evidence<'a> {
     pub allow_removed_apis: bool,
 }
 
-/// Lists the steps from one release to another, and what speaks against them.
+/// Lists the steps from one release to another, with blockers and warnings.
 pub fn plan(from: Release, to: Release, evidence: &Evidence<'_>) -> UpgradePlan {
     let mut plan = UpgradePlan {
         from,
@@ -300,8 +300,8 @@ fn removed_apis(
         .into_iter()
 }
 
-/// A component's probes. The scheduler's `/healthz` passes even if it cannot read the API, so an upgrade asks `/readyz`. Arguments
-/// of the operator's may make that path fail on a scheduler that is well.
+/// A component's probes. The scheduler's `/healthz` passes even if it cannot read the API, so an upgrade probes `/readyz`, unless the
+/// operator's arguments may make that fail on a healthy scheduler.
 pub fn probes(spec: &ClusterSpec, state: &ClusterState, component: ComponentName) -> Probes {
     let (plane, mut probes) = (&spec.control_plane, spec.control_plane.probes(component));
     let overridden = ["config", "authorization-always-allow-paths"]

@@ -6,15 +6,15 @@ use khactl_model::component::ComponentName;
 use crate::cx::Cx;
 use crate::flags::Flags;
 
-/// Readiness is taken back so much earlier than connections, as long as the balancers' checks take by default. It does not follow
-/// `balancer.health`, which all hosts take at once: another argument restarts an apiserver, and that would be all of them.
+/// How long a stopping API server fails readiness before it closes connections: the default detection time of the balancers. It is not
+/// derived from `balancer.health`, which applies to all hosts at once, because changing that would then restart every API server.
 const SHUTDOWN_DELAY: &str = "1500ms";
 
 /// On a planned stop, open watches are closed gradually within this time. Otherwise they keep the API server running until it is killed.
 const WATCH_GRACE: &str = "3s";
 
-/// An operator's argument, and one of ours beside which the API server does not take it.
-const RIVALS: [(&str, &str); 3] = [
+/// Pairs of an operator's flag and a khactl flag that the API server rejects in combination with it.
+const CONFLICTING_FLAGS: [(&str, &str); 3] = [
     ("authorization-config", "authorization-mode"),
     (
         "service-account-signing-endpoint",
@@ -96,7 +96,7 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
         )
         .set("shutdown-delay-duration", SHUTDOWN_DELAY);
     flags.kubernetes(cx, ComponentName::KubeApiserver);
-    // Up to 1.23 the flag is there and 0 its only value; 1.24 removed it.
+    // Up to 1.23 the flag exists and accepts only 0; 1.24 removed it.
     if cx.kubernetes(ComponentName::KubeApiserver).minor < 24 {
         flags.set("insecure-port", "0");
     }
@@ -113,7 +113,7 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
         _ => {}
     }
     crate::audit::add_flags(cx, &mut flags);
-    for (theirs, ours) in RIVALS {
+    for (theirs, ours) in CONFLICTING_FLAGS {
         if api.extra_args.contains_key(theirs) {
             flags.unset(ours);
         }

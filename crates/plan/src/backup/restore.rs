@@ -6,14 +6,14 @@ use khactl_model::state::{ClusterState, GENERATION, Host, Operation, OperationSt
 use khactl_model::status::{ClusterStatus, ComponentStatus, HostStatus};
 use std::collections::BTreeMap;
 
+pub use crate::operation::BYTES;
+
 /// The parameter with the path or URL that is restored.
 pub const SOURCE: &str = "source";
 /// The parameter with the time or revision that was asked for.
 pub const POINT: &str = "point";
 /// The parameter that tells apart two archives at one path.
 pub const ARCHIVE: &str = "archive";
-/// The parameter with the size of the restored database.
-pub const BYTES: &str = "bytes";
 /// The parameter that describes the restored data, with its time.
 pub const RESTORED: &str = "restored";
 /// The parameter with the directory in which the restore's host keeps its previous data.
@@ -33,11 +33,8 @@ pub enum Admission {
     Supersede(u64),
     /// It asks for this unfinished restore, and follows it.
     Follow(u64),
-    /// It is refused.
     Refuse {
-        /// Why.
         cause: String,
-        /// What to do.
         advice: String,
     },
 }

@@ -7,15 +7,14 @@ use khactl_model::spec::EtcdProfile;
 
 use crate::cx::Cx;
 use crate::flags::Flags;
-use crate::preflight::bundle::{Release, numbers};
+use crate::version::{Release, numbers};
 
-/// Where etcd tells its health in plain text; on loopback only.
+/// etcd's health and metrics endpoint. It has no TLS, so it is on loopback only.
 const METRICS_URL: &str = "http://127.0.0.1:2381";
-/// The hash of the whole store is compared over the members this often: rare enough to cost
-/// nothing, often enough that a fault is found before the backups with sound data are gone.
+/// How often etcd compares its members' hashes: rarely enough to be cheap, and often enough to find corruption before the last good
+/// backup expires.
 const CORRUPT_CHECK_TIME: &str = "4h";
-/// Log entries between two snapshots. etcd's own 100,000 are kept in memory; a tenth is what a
-/// control plane's member can spare.
+/// Log entries between two snapshots. etcd keeps them in memory, and its default of 100,000 takes too much on a control-plane host.
 const SNAPSHOT_COUNT: &str = "10000";
 /// As kubeadm sets it. With etcd's ten minutes, the API server's caches of quiet resources fall behind compaction.
 const WATCH_PROGRESS_INTERVAL: &str = "5s";
@@ -78,7 +77,7 @@ pub(super) fn render(cx: &Cx<'_>) -> Vec<String> {
         flags.unset("experimental-corrupt-check-time");
     }
     if super::data::recovers_in_place(cx) {
-        // Its data goes on as that of one member; the leader sees to it that this is taken back before anybody joins.
+        // Restarts the data as a single-member cluster. The leader ensures that the flag is dropped before another member joins.
         flags.set("force-new-cluster", "true");
     }
     let mut args = flags.over(&cx.spec.control_plane.etcd.extra_args);
@@ -123,7 +122,7 @@ fn is_given(name: &str, args: &[String]) -> bool {
         .any(|arg| names.iter().any(|name| arg.starts_with(name)))
 }
 
-/// `new` for the first start of the first host alone; everyone else meets a cluster.
+/// `new` only for the first start of the first host; all other members join an existing cluster.
 fn initial_state(cx: &Cx<'_>) -> &'static str {
     let host = cx.host;
     let alone = format!("{}={}", host.name, host.etcd_peer_url());

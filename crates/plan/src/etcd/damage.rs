@@ -5,12 +5,13 @@ use khactl_model::facts::Facts;
 use khactl_model::state::{OUTVOTED, Part, SET_ASIDE};
 use khactl_model::status::Problem;
 
-use crate::agreement::Hash;
-use crate::component::{Plan, Status};
+use crate::component::{Plan, Status, hold};
 use crate::cx::Cx;
 use crate::effect::{Content, Effect};
-use crate::host_plan::hold;
 use crate::problem;
+
+/// A revision, the compacted revision, and the hash of the keys in between.
+pub type Hash = (i64, i64, u32);
 
 /// The file in etcd's `member` directory that keeps a rolled-back member from starting.
 pub const ROLLED_BACK: &str = "khactl-rolled-back";

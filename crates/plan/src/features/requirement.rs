@@ -99,14 +99,12 @@ const LEVEL_0_MAPS: [&str; 2] = ["extraArgs", "weights"];
 /// Something that agents below a level cannot read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Requirement {
-    /// The level that it requires.
     pub level: u32,
-    /// What it is, for people: `spec.backup`.
+    /// The feature's name in messages, such as `spec.backup`.
     pub feature: String,
 }
 
-/// What a command requires of the cluster; `None` if level 0 reads it. The match has no wildcard, so that whoever adds a
-/// command has to decide.
+/// The level that a command requires; `None` if level 0 reads it. The match has no wildcard, so that each new command needs a decision.
 pub fn requirement(command: &Command) -> Option<Requirement> {
     let level_1 = |feature: &str| {
         Some(Requirement {
@@ -164,7 +162,7 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
     }
 }
 
-/// What a spec's stored text requires. It looks at the text, because a newer agent may forward fields that this one lacks.
+/// The level that a stored spec requires. It checks the text, because a newer agent may forward fields that this one lacks.
 pub fn spec_requirement(yaml: &str) -> Option<Requirement> {
     let feature = match serde_saphyr::from_str::<Value>(yaml) {
         Ok(tree) => newer_field("", &tree)

@@ -1,28 +1,27 @@
-//! Whether khavip hangs. Its loop asks it how it is at every turn, so that it needs no probe beside that; how long it has
-//! said nothing is kept by whoever asks.
+//! Detects a hung khavip. The agent polls khavip's status in every iteration of its loop, so no separate probe is needed. The caller
+//! owns the state.
 
 use khactl_model::facts::{ProbeFact, ProcessFact};
 
-/// Longer than a khavip that works ever says nothing: one that was told to end hands the VIP over, drains its balancer and
-/// ends the lease, which takes seven seconds at the most.
+/// Longer than a healthy khavip can be unresponsive. During shutdown it hands the VIP over, drains the balancer and leaves the lease,
+/// which takes at most seven seconds.
 const SILENT_MS_MAX: u64 = 10_000;
 
-/// So much one question without an answer counts at the most. What is longer was a khad, or a machine, that stood still
-/// between two of them, and says nothing of khavip.
-const QUESTION_MS_MAX: u64 = 1_000;
+/// The most time that one unanswered poll can add. A longer gap means that khad or the machine was paused, not khavip.
+const POLL_GAP_MS_MAX: u64 = 1_000;
 
-/// For how long the khavip that runs has said nothing.
+/// How long the running khavip has been unresponsive.
 #[derive(Debug, Clone, Default)]
 pub struct Silence {
-    /// Its id and its start.
+    /// PID and start time.
     process: (u32, u64),
-    asked_at_ms: u64,
+    polled_at_ms: u64,
     silent_ms: u64,
 }
 
 impl Silence {
-    /// To be told of every question: who was asked, whether he answered, and the time after that, in milliseconds of
-    /// CLOCK_BOOTTIME. Gives back what a probe would have come to once he passes for hung.
+    /// Records a poll of `process` that finished at `now_ms` (CLOCK_BOOTTIME). Call it for every poll. Returns a failed probe result
+    /// once the process is considered hung.
     pub fn asked(
         &mut self,
         process: &ProcessFact,
@@ -33,14 +32,14 @@ impl Silence {
         if answered || process != self.process {
             *self = Self {
                 process,
-                asked_at_ms: now_ms,
+                polled_at_ms: now_ms,
                 silent_ms: 0,
             };
             return None;
         }
-        let since_ms = now_ms.saturating_sub(self.asked_at_ms);
-        self.asked_at_ms = now_ms;
-        self.silent_ms += since_ms.min(QUESTION_MS_MAX);
+        let since_ms = now_ms.saturating_sub(self.polled_at_ms);
+        self.polled_at_ms = now_ms;
+        self.silent_ms += since_ms.min(POLL_GAP_MS_MAX);
         (self.silent_ms >= SILENT_MS_MAX).then(|| ProbeFact {
             hung: Some(format!(
                 "it has not answered on its socket for {} s",
@@ -55,7 +54,7 @@ impl Silence {
 mod tests {
     use super::*;
 
-    /// As often as khad asks one that does not answer: after its timeout and a short rest.
+    /// khad's polling interval for an unresponsive khavip: the timeout plus a short delay.
     const EVERY_MS: u64 = 600;
 
     fn khavip(pid: u32) -> ProcessFact {
@@ -72,16 +71,16 @@ mod tests {
         }
     }
 
-    /// How long after `from_ms` it passes for hung, if nothing is answered any more.
+    /// The time from `from_ms` until the hang is detected, if no poll is answered.
     fn found_after_ms(silence: &mut Silence, process: &ProcessFact, from_ms: u64) -> u64 {
         (1..100)
-            .map(|question| question * EVERY_MS)
+            .map(|poll| poll * EVERY_MS)
             .find(|ms| silence.asked(process, false, from_ms + ms).is_some())
             .unwrap()
     }
 
     #[test]
-    fn one_that_stands_still_is_found_after_ten_seconds_and_its_successor_has_as_many() {
+    fn a_hang_is_detected_after_ten_seconds_for_each_process() {
         let mut silence = Silence::default();
         assert_eq!(silence.asked(&khavip(7), true, 50_000), None);
         let found = found_after_ms(&mut silence, &khavip(7), 50_000);
@@ -92,20 +91,20 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_makes_good_all_that_was_not_answered() {
+    fn an_answer_resets_the_timer() {
         let mut silence = Silence::default();
         for round in 0..5 {
             let from_ms = round * 10_000;
             assert_eq!(silence.asked(&khavip(7), true, from_ms), None);
-            for question in 1..16 {
-                let now_ms = from_ms + question * EVERY_MS;
+            for poll in 1..16 {
+                let now_ms = from_ms + poll * EVERY_MS;
                 assert_eq!(silence.asked(&khavip(7), false, now_ms), None);
             }
         }
     }
 
     #[test]
-    fn a_machine_that_stood_still_for_an_hour_counts_as_one_question() {
+    fn a_machine_paused_for_an_hour_counts_as_one_poll() {
         let mut silence = Silence::default();
         assert_eq!(silence.asked(&khavip(7), true, 0), None);
         assert_eq!(silence.asked(&khavip(7), false, 3_600_000), None);

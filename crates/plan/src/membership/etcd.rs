@@ -1,5 +1,5 @@
-//! Joining etcd: a learner that copies the store, then a voter. etcd takes one learner at a
-//! time, and none while a voter is away.
+//! Joining etcd: first as a learner that copies the database, then as a voter. etcd accepts one learner at a time, and none while a
+//! voter is down.
 //!
 //! A member is added in etcd first and recorded after. A leader that dies between the two, or
 //! that gets no answer, finds the member by its peer URL and records it.
@@ -9,9 +9,11 @@ use khactl_model::facts::EtcdMemberFact;
 use khactl_model::state::{EtcdStage, Host};
 use khactl_model::status::Problem;
 
-use super::{ClusterCx, Step};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
+use crate::etcd_members::{host_of, member_of};
 use crate::problem;
+use crate::step::Step;
 
 /// The next change of etcd's membership or of its record.
 pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
@@ -75,15 +77,7 @@ pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
     add(cx, next, &hosts, members)
 }
 
-/// etcd's id of the member that a host has, by etcd's own list.
-pub(crate) fn listed(cx: &ClusterCx<'_>, host: &Host) -> Result<Option<u64>, String> {
-    match cx.etcd_members {
-        None => Err("etcd's member list is unavailable".to_owned()),
-        Some(members) => Ok(member_of(host, members).map(|member| member.id)),
-    }
-}
-
-/// What is recorded and is not so: told by etcd's list, never by what was tried.
+/// The command that corrects a host's recorded member. It follows etcd's member list, never the changes that were attempted.
 fn record(host: &Host, hosts: &[&Host], members: &[EtcdMemberFact]) -> Option<(Command, String)> {
     let member = member_of(host, members)?;
     let recorded = &host.etcd;
@@ -94,7 +88,7 @@ fn record(host: &Host, hosts: &[&Host], members: &[EtcdMemberFact]) -> Option<(C
     };
     let promoted = recorded.stage == EtcdStage::Learner && stage == EtcdStage::Voter;
     let listed = initial_cluster(hosts, members);
-    // Until its first start: etcd begins with no list but its own, and others may have left since it was added.
+    // At its first start, a member needs the exact current list, and others may have left since it was added.
     let outdated = member.learner && !recorded.started && recorded.initial_cluster != listed;
     if recorded.stage == stage && recorded.member_id == member.id && !recorded.alone && !outdated {
         return None;
@@ -109,7 +103,7 @@ fn record(host: &Host, hosts: &[&Host], members: &[EtcdMemberFact]) -> Option<(C
         } else {
             String::new()
         },
-        // Who was promoted held the whole store: its data directory was in service.
+        // A promoted member has the whole database, so its data directory counts as in service.
         started: recorded.started || promoted,
     });
     Some((
@@ -146,11 +140,11 @@ fn add(cx: &ClusterCx<'_>, host: &Host, hosts: &[&Host], members: &[EtcdMemberFa
     if members.iter().any(|member| member.learner) {
         return Step::Wait("etcd already has a learner".to_owned(), None);
     }
-    // etcd itself wants every voter connected; asking before would only be refused.
-    let away = hosts
+    // etcd rejects a new member unless every voter is connected.
+    let unready = hosts
         .iter()
         .find(|other| other.etcd.stage == EtcdStage::Voter && !cx.etcd_ready(other));
-    if let Some(other) = away {
+    if let Some(other) = unready {
         let why = format!(
             "{name} joins etcd when the member of {} is ready",
             other.name
@@ -209,7 +203,7 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     unknown.chain(foreign).collect()
 }
 
-/// `name=url,…` of all members: what a new one is told at its first start.
+/// `name=url,…` of all members: a new member's `--initial-cluster`.
 fn initial_cluster(hosts: &[&Host], members: &[EtcdMemberFact]) -> String {
     let mut entries: Vec<String> = members
         .iter()
@@ -227,17 +221,4 @@ fn initial_cluster(hosts: &[&Host], members: &[EtcdMemberFact]) -> String {
         .collect();
     entries.sort();
     entries.join(",")
-}
-
-/// A host that has moved keeps its member's id before etcd knows its new URL.
-fn is_of(member: &EtcdMemberFact, host: &Host) -> bool {
-    member.id == host.etcd.member_id || member.peer_urls.contains(&host.etcd_peer_url())
-}
-
-fn member_of<'a>(host: &Host, members: &'a [EtcdMemberFact]) -> Option<&'a EtcdMemberFact> {
-    members.iter().find(|member| is_of(member, host))
-}
-
-fn host_of<'a>(member: &EtcdMemberFact, hosts: &[&'a Host]) -> Option<&'a Host> {
-    hosts.iter().find(|host| is_of(member, host)).copied()
 }

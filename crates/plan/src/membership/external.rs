@@ -1,19 +1,18 @@
-//! What the leader has to say of API servers that something else runs: they are no component of a host, and
-//! nobody else would tell that one of them is away. Never plans a change.
+//! Reports unhealthy API servers in external mode. They are not components of a host, so no host reports them. Plans no changes.
 
 use khactl_model::spec::Mode;
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
-use super::ClusterCx;
+use crate::cluster_cx::ClusterCx;
 use crate::problem;
 
 /// The API servers that do not pass the checks of one balancer or more.
-pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
+pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     if cx.spec.control_plane.mode != Mode::External {
         return Vec::new();
     }
-    let mut asked_by: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut failing_on: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     let mut balancers = 0;
     for host in cx.hosts() {
         let Some(vip) = cx.report(host.id).and_then(|report| report.vip.as_ref()) else {
@@ -21,11 +20,11 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
         };
         balancers += 1;
         for (backend, _) in vip.backends.iter().filter(|(_, healthy)| !healthy) {
-            asked_by.entry(backend).or_default().push(&host.name);
+            failing_on.entry(backend).or_default().push(&host.name);
         }
     }
     let health = &cx.spec.balancer.health;
-    asked_by
+    failing_on
         .into_iter()
         .map(|(backend, hosts)| Problem {
             code: problem::BACKEND_UNHEALTHY.to_owned(),

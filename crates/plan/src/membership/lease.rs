@@ -6,18 +6,17 @@ use khactl_model::spec::Mode;
 use khactl_model::state::{ClusterState, EtcdStage, Host};
 use std::collections::BTreeMap;
 
-use super::cx::REPORT_FRESH_MS;
-use super::{ClusterCx, Step};
+use crate::cluster_cx::{ClusterCx, REPORT_FRESH_MS};
 use crate::effect::Effect;
 use crate::lease_profile::would_find_majority;
+use crate::step::Step;
 
 /// S of docs/lease.md: T_MAX * (1 + 2 * RHO) + 1 ms, with T_MAX 2,000 ms and RHO 2 %. After that long
 /// no lease granted under an older epoch can still run, by any clock.
 pub const LEASE_S_MS: u64 = 2_081;
 
-/// M2: whether a majority of the present lease members report a fence at the present epoch or
-/// beyond. The leader keeps since when this has held without a break, begins anew with every
-/// term, and passes it on as [`ClusterCx::fence_majority_since_ms`].
+/// M2: whether a majority of the current lease members report a fence at the current epoch or later. The leader tracks since when this
+/// has been continuously true in its term, and passes that as [`ClusterCx::fence_majority_since_ms`].
 pub fn fence_majority(state: &ClusterState, reports: &BTreeMap<u64, (HostReport, u64)>) -> bool {
     let lease = &state.lease;
     let fenced = lease
@@ -42,11 +41,11 @@ pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
     let Some(first) = outside.peek().copied() else {
         return Step::Passed;
     };
-    // M3: only a host whose khavip would answer at once, and that the others' datagrams reach: otherwise its vote is
-    // missing, and with one other member the VIP is lost by it.
-    let Some(next) = outside.find(|host| lacks(cx, host.id).is_none()) else {
-        let lacks = lacks(cx, first.id).unwrap_or_default();
-        let why = format!("{} joins the lease when {lacks}", first.name);
+    // M3: add a host only if its khavip is ready and exchanges datagrams with the members. Otherwise its vote would be missing, which
+    // loses the VIP if there is only one other member.
+    let Some(next) = outside.find(|host| unmet_condition(cx, host.id).is_none()) else {
+        let unmet_condition = unmet_condition(cx, first.id).unwrap_or_default();
+        let why = format!("{} joins the lease when {unmet_condition}", first.name);
         return Step::Wait(why, None);
     };
     // M1: one at a time.
@@ -55,8 +54,8 @@ pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
     change(cx, members, &format!("{} joins the lease", next.name))
 }
 
-/// The change that takes a host out. Whether it answers does not matter: a majority of the
-/// others is fenced, and its own lease has run out, before the next change.
+/// Removes a host from the lease. It need not be reachable: before the next change, a majority of the others is fenced and its own
+/// lease has expired.
 pub(crate) fn leave(cx: &ClusterCx<'_>, host: &Host) -> Step {
     let mut members = cx.state.lease.members.clone();
     members.retain(|id| *id != host.id);
@@ -66,7 +65,7 @@ pub(crate) fn leave(cx: &ClusterCx<'_>, host: &Host) -> Step {
 /// The next epoch with these members, or what it waits for.
 fn change(cx: &ClusterCx<'_>, members: Vec<u64>, what: &str) -> Step {
     let lease = &cx.state.lease;
-    // M2: a new leader collects afresh.
+    // M2: a new leader collects the fences again.
     let Some(since_ms) = cx.fence_majority_since_ms else {
         let epoch = lease.epoch;
         let why = format!("{what} when a majority has fenced epoch {epoch}");
@@ -92,8 +91,8 @@ fn has_joined(cx: &ClusterCx<'_>, host: &Host) -> bool {
     cx.raft.voters.contains(&host.id) && (external || host.etcd.stage == EtcdStage::Voter)
 }
 
-/// What is missing until a host can join.
-fn lacks(cx: &ClusterCx<'_>, host_id: u64) -> Option<&'static str> {
+/// The unmet condition for a host to join the lease, if any.
+fn unmet_condition(cx: &ClusterCx<'_>, host_id: u64) -> Option<&'static str> {
     let report = cx.report(host_id);
     let vip = report.and_then(|report| report.vip.as_ref());
     let Some(vip) = vip.filter(|vip| vip.ready) else {

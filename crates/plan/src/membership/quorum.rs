@@ -1,8 +1,9 @@
-//! How many members of Raft, etcd and the lease run, and what a removal would make of that.
+//! Counts the running members of Raft, etcd and the lease, and checks how a removal would affect their quorums.
 
 use khactl_model::state::{EtcdStage, Role};
 
-use super::{ClusterCx, etcd};
+use crate::cluster_cx::ClusterCx;
+use crate::etcd_members;
 
 /// A group of hosts that decides by majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,11 +26,11 @@ pub(crate) struct Count {
 /// What a removal does to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It bears no fewer faults afterwards.
+    /// The cluster tolerates as many failures afterwards.
     Harmless,
-    /// It bears fewer: with the numbers, for whoever must know it.
+    /// The cluster tolerates fewer failures. The message gives the counts.
     BearsLess(String),
-    /// A group would stand still: with the numbers.
+    /// A group would lose quorum. The message gives the counts.
     Stops(String),
 }
 
@@ -47,13 +48,13 @@ impl Group {
     fn members(self, cx: &ClusterCx<'_>) -> Vec<u64> {
         match self {
             Self::Raft => cx.raft.voters.iter().copied().collect(),
-            // None where something else runs it.
+            // Empty in external mode.
             Self::Etcd => cx
                 .hosts()
                 .into_iter()
                 .filter(|host| host.etcd.stage == EtcdStage::Voter)
-                // One that is out already, and not recorded so yet.
-                .filter(|host| etcd::listed(cx, host) != Ok(None))
+                // Skip a member whose removal from etcd is not recorded yet.
+                .filter(|host| etcd_members::listed(cx, host) != Ok(None))
                 .map(|host| host.id)
                 .collect(),
             Self::Lease => cx.state.lease.members.clone(),
@@ -108,12 +109,12 @@ impl Count {
         self.running >= self.majority()
     }
 
-    /// How many of those that run may be lost.
+    /// How many running members can fail without a loss of quorum.
     fn spare(self) -> usize {
         self.running.saturating_sub(self.majority())
     }
 
-    pub(crate) fn in_words(self) -> String {
+    pub(crate) fn describe(self) -> String {
         format!(
             "of {} members, {} would be running and {} must be",
             self.members,
@@ -123,7 +124,7 @@ impl Count {
     }
 }
 
-/// What the removal of that host would do, with those that are being removed already gone.
+/// The effect of removing a host, assuming that the removals in progress have finished.
 pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
     let leaving: Vec<u64> = cx
         .hosts()
@@ -138,7 +139,7 @@ pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
     if !serves {
         return Verdict::Stops("no running control plane host would be left".to_owned());
     }
-    let mut bears_less = Vec::new();
+    let mut reductions = Vec::new();
     for group in Group::ALL {
         if !group.holds(cx, host_id) {
             continue;
@@ -148,11 +149,11 @@ pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
             return Verdict::Stops(format!(
                 "{} would lose quorum: {}",
                 group.name(),
-                after.in_words()
+                after.describe()
             ));
         }
         if after.spare() < before.spare() {
-            bears_less.push(format!(
+            reductions.push(format!(
                 "{} tolerates the loss of {} of its {} members now, and of {} of {} afterwards",
                 group.name(),
                 before.spare(),
@@ -162,9 +163,9 @@ pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
             ));
         }
     }
-    if bears_less.is_empty() {
+    if reductions.is_empty() {
         Verdict::Harmless
     } else {
-        Verdict::BearsLess(bears_less.join("; "))
+        Verdict::BearsLess(reductions.join("; "))
     }
 }

@@ -1,10 +1,11 @@
 //! Joining Raft: a learner that copies the log, then a voter.
 
-use super::{ClusterCx, Step};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
+use crate::step::Step;
 use khactl_model::state::Host;
 
-/// A learner that near to the end of the log does not hold up commits once it votes.
+/// A learner that lags by at most this many entries does not delay commits once it votes.
 const LAG_MAX: u64 = 8;
 
 /// The next change of Raft's membership.
@@ -33,7 +34,7 @@ pub(crate) fn of_host(cx: &ClusterCx<'_>, host: &Host) -> Result<(Effect, String
             format!("{name} becomes a Raft learner"),
         ));
     }
-    // A vote raises the quorum: only for a host that is there, and holds the log.
+    // A new voter raises the quorum, so promote only a host that is reporting and has caught up.
     if cx.report(host.id).is_none() {
         return Err(format!("the Raft learner {}", cx.not_reporting(host)));
     }

@@ -1,5 +1,5 @@
-//! `init` and `recover`: one host comes to serve the API on its own. The host starts its components by itself; these steps wait
-//! for them. `join` shares the steps that do so.
+//! `init` and `recover`: bring up the API on a single host. The host starts its components itself, and these steps wait for them.
+//! `join` uses the same steps.
 
 use khactl_model::component::ComponentName::{
     self, Etcd, Khavip, KubeApiserver, KubeControllerManager, KubeScheduler,
@@ -8,7 +8,8 @@ use khactl_model::facts::{ComponentState, HostReport, VipFact};
 use khactl_model::state::Host;
 
 use super::{Journal, Run, Scope, StepDef, Table};
-use crate::membership::{ClusterCx, Step};
+use crate::cluster_cx::ClusterCx;
+use crate::step::Step;
 
 /// A step that a host reports itself: its components have their certificates.
 pub const CERTIFICATES: &str = "certificates";
@@ -50,7 +51,7 @@ pub(super) static INIT: Table = Table {
     ],
 };
 
-/// A witness has the data after `members`, and serves nobody.
+/// On a witness, which serves no clients, the recovery is complete after `members`.
 pub(super) static RECOVER: Table = Table {
     recheck: true,
     way_out: "`khactl logs` shows why a component does not start",
@@ -96,7 +97,7 @@ pub(super) fn when(
     }
 }
 
-/// A step that only the host can tell about. An agent of level 0 tells nothing, and is not waited for.
+/// A step whose result the host reports. Agents of level 0 report none, so the step passes for them.
 fn reported(cx: &ClusterCx<'_>, run: &Run<'_>, step: &str) -> Step {
     when(cx, run, |host, report| match report.steps.get(step) {
         None if report.feature_level > 0 => Err(format!("{} has not checked it yet", host.name)),
@@ -149,7 +150,7 @@ fn vip(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     })
 }
 
-/// For operators who wait for a holder: with what keeps this host from it, such as another machine that has the VIP.
+/// The message while no host holds the VIP. It includes why this host does not acquire it, such as an address conflict.
 pub fn held_by_nobody(vip: &VipFact) -> String {
     let missing = "no host holds it yet";
     match vip.reason.as_str() {

@@ -12,18 +12,19 @@ use std::collections::BTreeMap;
 use super::conflicts::{Outcome, Wanted, conflicts};
 use super::rolling::{self, LOST_MS, Policy, Reaction, Rolling};
 use super::{RestartVerdict, Run, StepDef, TURN, Table, advance, unless_stalled};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
-use crate::membership::{ClusterCx, Step, alarms};
-use crate::problem;
+use crate::step::Step;
+use crate::{alarms, problem};
 
-/// The step in the journal for a member without room for a second copy of its database.
+/// The journal step for a member without disk space for a second copy of its database.
 pub const SKIP: &str = "skip-no-room";
 
 /// Less is not worth a restart of the API servers.
 const RECLAIMED_MIN: u64 = 100 << 20;
 /// What must stay free beside the copy: etcd allocates its log in files of 64 MB.
 const RESERVE_BYTES: u64 = 128 << 20;
-/// Between two automatic defragmentations that no alarm asks for.
+/// The minimum time between automatic defragmentations, unless there is an alarm.
 const ROUTINE_INTERVAL_MS: i64 = 3_600_000;
 
 pub(super) static TABLE: Table = Table {
@@ -44,7 +45,7 @@ const POLICY: Policy = Policy {
     ready_within_ms: None,
 };
 
-fn has_room(health: &EtcdHealth) -> bool {
+fn has_disk_space(health: &EtcdHealth) -> bool {
     health.free_bytes >= health.used_bytes.saturating_add(RESERVE_BYTES)
 }
 
@@ -103,7 +104,7 @@ pub fn begin_defrag(cx: &ClusterCx<'_>, host_name: &str, cause: Option<&str>) ->
 pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
     let nospace = alarms::has_alarm(cx, NOSPACE);
     let mut members = alarms::answering(cx);
-    members.retain(|(_, health)| has_room(health) && (nospace || is_fragmented(health)));
+    members.retain(|(_, health)| has_disk_space(health) && (nospace || is_fragmented(health)));
     if members.is_empty() || !cx.spec.repair.automatic || cx.state.feature_level == 0 {
         return Step::Passed;
     }
@@ -172,7 +173,7 @@ fn next_member(cx: &ClusterCx<'_>, operation: (u64, &Operation)) -> Step {
             None,
         ),
         (_, Some((host, health)), None) => {
-            let step = if has_room(health) { DRAIN } else { SKIP };
+            let step = if has_disk_space(health) { DRAIN } else { SKIP };
             advance(
                 operation,
                 step,
@@ -259,12 +260,12 @@ impl Rolling for Turn<'_> {
     }
 }
 
-/// Members that need a defragmentation and have no room for it.
+/// Reports members that need a defragmentation but lack the disk space.
 pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let mut members = alarms::answering(cx);
-    members.retain(|(_, h)| !has_room(h) && (is_fragmented(h) || h.has_alarm(NOSPACE)));
+    members.retain(|(_, h)| !has_disk_space(h) && (is_fragmented(h) || h.has_alarm(NOSPACE)));
     let skipped = members.into_iter().map(|(host, health)| Problem {
-        code: problem::NO_ROOM_TO_DEFRAGMENT.to_owned(),
+        code: problem::NO_SPACE_TO_DEFRAGMENT.to_owned(),
         host: host.name.clone(),
         text: format!(
             "etcd is not defragmented: that needs {} MiB of disk space, and {} MiB are free",

@@ -4,27 +4,27 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentReport, ComponentState};
 use khactl_model::state::{EtcdStage, Host, Role};
 
-use crate::membership::ClusterCx;
+use crate::cluster_cx::ClusterCx;
 use crate::membership::quorum::Group;
 
 /// A single exit soon after the start may be transient, such as a port that is still in use.
 const CRASH_LOOP_EXITS: u32 = 2;
 
-pub(super) fn is_well(component: &ComponentReport) -> bool {
+pub(super) fn is_healthy(component: &ComponentReport) -> bool {
     matches!(
         component.state,
         ComponentState::Ready | ComponentState::Absent
     )
 }
 
-pub(super) fn has_ended_too_often(component: &ComponentReport) -> bool {
+pub(super) fn has_exited_repeatedly(component: &ComponentReport) -> bool {
     let crash = component.crash.as_ref();
     crash.is_some_and(|crash| crash.ends >= CRASH_LOOP_EXITS)
 }
 
 /// False while the component starts, because the count of exits may still be that of the previous process.
 pub(super) fn is_crash_looping(component: &ComponentReport) -> bool {
-    component.state == ComponentState::BackOff && has_ended_too_often(component)
+    component.state == ComponentState::BackOff && has_exited_repeatedly(component)
 }
 
 /// A host that does not report, or a component that is not ready.
@@ -33,7 +33,7 @@ pub(super) fn unready(cx: &ClusterCx<'_>) -> Option<String> {
         let Some(report) = cx.report(host.id) else {
             return Some(cx.not_reporting(host));
         };
-        let found = report.components.iter().find(|found| !is_well(found))?;
+        let found = report.components.iter().find(|found| !is_healthy(found))?;
         Some(format!(
             "{} of {} is not ready: {}",
             found.name, host.name, found.detail
@@ -61,7 +61,7 @@ pub enum RestartVerdict {
     Safe,
     /// The cluster has no second instance, so the operator has to accept an interruption.
     Interrupts(String),
-    /// It must not happen now: why.
+    /// The restart is not allowed now, for this reason.
     Unsafe(String),
 }
 
@@ -88,7 +88,7 @@ fn is_ready(cx: &ClusterCx<'_>, host: &Host, component: ComponentName) -> bool {
         .is_some_and(|found| found.state == ComponentState::Ready)
 }
 
-pub(super) fn judge_host(
+pub(super) fn check_host_restart(
     cx: &ClusterCx<'_>,
     component: ComponentName,
     host: &Host,
@@ -97,7 +97,7 @@ pub(super) fn judge_host(
     if cx.report(host.id).is_none() {
         return RestartVerdict::Unsafe(cx.not_reporting(host));
     }
-    // What does not run cannot be lost. What runs and fails its probe may still vote.
+    // Restarting a stopped process is always safe. A running one that fails its probe may still vote.
     let process = cx.component(host.id, component);
     if process.is_none_or(|found| found.pid.is_none()) {
         return RestartVerdict::Safe;
@@ -114,7 +114,7 @@ pub(super) fn judge_host(
             return RestartVerdict::Unsafe(format!(
                 "while {component} of {name} restarts, {} would lose quorum: {}",
                 group.name(),
-                meanwhile.in_words()
+                meanwhile.describe()
             ));
         }
     }

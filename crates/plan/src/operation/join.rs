@@ -1,7 +1,7 @@
 //! `join`: an admitted host becomes a member of Raft, etcd and the lease, and serves.
 //!
-//! The changes of membership are made by `crate::membership`, for every host that is to stay: a host whose removal was aborted
-//! needs them too. These steps wait for them, say why they stall, and back out a joiner that has vanished.
+//! `crate::membership` makes the membership changes, because a host whose removal was aborted needs them too. These steps wait for the
+//! changes, report why they stall, and remove a joining host that has stopped reporting.
 
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
@@ -12,9 +12,11 @@ use super::bootstrap::{
     API_SERVER, CONTROLLER_MANAGER, HAS_CERTIFICATES, KHAVIP, SCHEDULER, present, ready, when,
 };
 use super::{Journal, Run, StepDef, Table};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
 use crate::lease_profile::LEASE_HEARD_MS;
-use crate::membership::{ClusterCx, Step, Verdict, etcd, judge_removal, raft};
+use crate::membership::{Verdict, etcd, judge_removal, raft};
+use crate::step::Step;
 
 /// A step that a host reports itself: it has the bundle that the spec names.
 pub const BUNDLE: &str = "bundle";
@@ -61,7 +63,7 @@ fn present_or_backed_out(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     }
 }
 
-/// Never a member of the lease: that is a full member, even if khactl 0.1.0 left its join running after a crash.
+/// Always false for a lease member: it has fully joined, even if khactl 0.1.0 left its join running after a crash.
 fn has_vanished(cx: &ClusterCx<'_>, host: &Host) -> bool {
     let mut running = cx.state.running_operations();
     let blocks = running.any(|(_, other)| other.host_name != host.name)
@@ -133,13 +135,13 @@ fn etcd_member(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     })
 }
 
-/// Recorded as a member, told to khavip, and past its silence there.
+/// Passes once the host is a lease member, and its khavip has that epoch and has finished its quiet period.
 fn lease(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     let lease = &cx.state.lease;
     when(cx, run, |host, report| {
         let member = lease.members.contains(&host.id);
         Err(match &report.vip {
-            Some(vip) if !member && is_deaf(vip) => format!(
+            Some(vip) if !member && reaches_no_peer(vip) => format!(
                 "no member of the VIP lease answers the khavip of {}: 9443/udp must be open between the hosts \
                  in both directions",
                 host.name
@@ -157,8 +159,8 @@ fn lease(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     })
 }
 
-/// Whether khavip asks the lease's members, once a second, and gets no answer.
-fn is_deaf(vip: &VipFact) -> bool {
+/// Whether no lease member answers the requests that khavip sends every second.
+fn reaches_no_peer(vip: &VipFact) -> bool {
     let peers = &vip.measured.peers;
     vip.ready && !peers.is_empty() && peers.iter().all(|peer| peer.silent_ms > LEASE_HEARD_MS)
 }

@@ -1,17 +1,17 @@
 //! `remove` and `leave`, in the reverse order of joining: leadership, VIP, lease, control plane, etcd, Raft, the host's record.
 //!
 //! ```text
-//! removal asked for -> leadership handed over -> VIP handed over -> out of the lease -> its API server ended
+//! removal asked for -> leadership handed over -> VIP handed over -> out of the lease -> its API server stopped
 //!                      RaftTransfer              (placement)        SetLease            (its own plan)
 //!       -> irrevocable -> out of etcd -> out of Raft -> no host
 //!          RecordStep     EtcdRemove     RaftRemove     FinishRemoval
 //! ```
 //!
-//! Up to the record of the point of no return the removal may be aborted: that is refused by the same log in which
-//! the point is recorded, before anything is done that cannot be taken back.
+//! A removal can be aborted until its `irrevocable` step is recorded. The Raft log orders the abort and that record, and nothing
+//! irreversible happens before it.
 //!
-//! Whether the host lives makes no difference. No step is taken that would leave one of the three
-//! groups without a majority of members that run.
+//! The steps are the same for a live host and a dead one. No step is taken that would leave Raft, etcd or the lease without a running
+//! majority.
 
 use khactl_model::command::{Command, OperationKind, SetEtcdStage, StepState};
 use khactl_model::component::ComponentName;
@@ -20,9 +20,12 @@ use khactl_model::state::{EtcdStage, Host, IRREVOCABLE, Role};
 
 use super::conflicts::{self, Wanted};
 use super::{Journal, Run, StepDef, Table};
+use crate::cluster_cx::{ClusterCx, REPORT_FRESH_MS};
 use crate::effect::Effect;
+use crate::etcd_members;
+use crate::membership::lease;
 use crate::membership::quorum::Group;
-use crate::membership::{ClusterCx, REPORT_FRESH_MS, Step, etcd, lease};
+use crate::step::Step;
 
 pub(super) static TABLE: Table = Table {
     recheck: true,
@@ -50,13 +53,13 @@ pub(super) static TABLE: Table = Table {
             .journal(Journal::WhenPassed),
         StepDef::new("consensus", |cx, run| of_host(cx, run, consensus))
             .journal(Journal::WhenPassed),
-        // Journaled ahead of the entry that takes it, which completes the operation.
+        // Journaled before `FinishRemoval`, which deletes the host's record and completes the operation.
         StepDef::new("record", |_, _| Step::Passed).journal(Journal::WhenPassed),
         StepDef::new("forget", |cx, run| of_host(cx, run, finish)).journal(Journal::Never),
     ],
 };
 
-/// A removal runs as long as its host's record says so, also if the journal has forgotten it.
+/// A removal runs as long as its host is marked for removal, even if the journal no longer has the operation.
 pub(super) fn runs<'a>(cx: &ClusterCx<'a>) -> Vec<Run<'a>> {
     let mut hosts = cx.hosts();
     // One that is past its point of no return finishes first.
@@ -111,7 +114,7 @@ fn leave_lease(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
             None,
         ));
     }
-    Some(unless_lost(cx, host, Group::Lease, lease::leave))
+    Some(if_quorum_remains(cx, host, Group::Lease, lease::leave))
 }
 
 fn control_plane(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
@@ -131,7 +134,7 @@ fn control_plane(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     })
 }
 
-/// What would hold up the next step holds up this one: nothing irreversible has been done yet, so it may wait forever.
+/// Waits for anything that would block the next step. Waiting here is safe, because nothing irreversible has been done yet.
 fn irrevocable(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     match from_etcd(cx, host) {
         wait @ Some(Step::Wait(..)) => wait,
@@ -140,12 +143,12 @@ fn irrevocable(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
 }
 
 fn from_etcd(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
-    // One that was added a moment ago and is not recorded would be nobody's, and only etcd can tell. Who has no vote in Raft is never
+    // A member that was just added and is not recorded yet would be orphaned, so etcd's list is required. Only Raft voters are ever
     // added.
     let may_be_added = host.etcd.stage == EtcdStage::Absent
         && cx.spec.control_plane.mode == Mode::Managed
         && cx.raft.voters.contains(&host.id);
-    let may_be_member = match etcd::listed(cx, host) {
+    let may_be_member = match etcd_members::listed(cx, host) {
         Ok(member) => member.is_some(),
         Err(why) if may_be_added => return Some(Step::Wait(why, None)),
         Err(_) => false,
@@ -162,7 +165,7 @@ fn consensus(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     }
     let member = cx.raft.voters.contains(&host.id) || cx.raft.learners.contains(&host.id);
     member.then(|| {
-        unless_lost(cx, host, Group::Raft, |_, host| {
+        if_quorum_remains(cx, host, Group::Raft, |_, host| {
             let effect = Effect::RaftRemove { host_id: host.id };
             Step::Do(effect, format!("{} leaves Raft", host.name))
         })
@@ -180,7 +183,7 @@ fn finish(_: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     ))
 }
 
-/// The holder gives it up first, where another host can take it.
+/// Whether the host holds the VIP and another host can take it over.
 fn hands_vip_over(cx: &ClusterCx<'_>, host: &Host) -> bool {
     let vip = |id: u64| cx.report(id).and_then(|report| report.vip.as_ref());
     let able = |other: &&Host| {
@@ -192,8 +195,8 @@ fn hands_vip_over(cx: &ClusterCx<'_>, host: &Host) -> bool {
     vip(host.id).is_some_and(|vip| vip.holding) && cx.staying().iter().any(able)
 }
 
-/// Whoever has a connection to it would write to a member that is being taken out. A host that takes no change never hears that it
-/// is to end it.
+/// Whether to wait for the host's API server to stop, so that no client writes to a member that is being removed. A host with a full
+/// disk applies no log entries, so it would never stop the server.
 fn serves_api(cx: &ClusterCx<'_>, host: &Host) -> bool {
     cx.report(host.id).is_some_and(|report| !report.full)
         && cx
@@ -201,7 +204,7 @@ fn serves_api(cx: &ClusterCx<'_>, host: &Host) -> bool {
             .is_some_and(|apiserver| apiserver.pid.is_some())
 }
 
-/// `None` once it is passed.
+/// `None` once the point of no return is recorded.
 fn pass_the_point_of_no_return(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
     let removal = host.removal.as_ref()?;
     if !cx.state.is_revocable(removal) {
@@ -214,17 +217,17 @@ fn pass_the_point_of_no_return(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> 
         text: String::new(),
     };
     let why = format!("the removal of {} can no longer be aborted", host.name);
-    Some(unless_lost(cx, host, Group::Raft, |_, _| {
+    Some(if_quorum_remains(cx, host, Group::Raft, |_, _| {
         Step::Do(Effect::Propose(record), why)
     }))
 }
 
-/// etcd's own list tells whether it is so; the record follows it.
+/// Removes the member, and records that once etcd no longer lists it.
 fn leave_etcd(cx: &ClusterCx<'_>, host: &Host) -> Step {
     let name = &host.name;
-    match etcd::listed(cx, host) {
+    match etcd_members::listed(cx, host) {
         Err(why) => Step::Wait(why, None),
-        Ok(Some(member_id)) => unless_lost(cx, host, Group::Etcd, |_, host| {
+        Ok(Some(member_id)) => if_quorum_remains(cx, host, Group::Etcd, |_, host| {
             let effect = Effect::EtcdRemove {
                 host_name: host.name.clone(),
                 member_id,
@@ -244,7 +247,7 @@ fn leave_etcd(cx: &ClusterCx<'_>, host: &Host) -> Step {
     }
 }
 
-/// A leader that took itself out would leave nobody to finish what it began.
+/// A leader cannot remove itself, because it could not finish the removal.
 fn hand_leadership_over(cx: &ClusterCx<'_>, host: &Host) -> Step {
     let successor = cx
         .hosts()
@@ -269,7 +272,7 @@ fn hand_leadership_over(cx: &ClusterCx<'_>, host: &Host) -> Step {
     }
 }
 
-fn unless_lost(
+fn if_quorum_remains(
     cx: &ClusterCx<'_>,
     host: &Host,
     group: Group,
@@ -281,7 +284,7 @@ fn unless_lost(
             "{} cannot leave {}: {}",
             host.name,
             group.name(),
-            after.in_words()
+            after.describe()
         );
         return Step::Wait(why, None);
     }

@@ -1,24 +1,24 @@
-//! `repair`: rebuilds one host's Raft store or etcd member from a healthy majority. The damaged member is evicted, the host sets
-//! its data aside, and `crate::membership` adds it again like a new host.
+//! `repair`: chooses a damaged host, and rebuilds its Raft store or etcd member from a healthy majority. The damaged member is evicted,
+//! the host sets its data aside, and `crate::membership` adds it again like a new host.
 
 use khactl_model::command::{Command, OperationKind};
-use khactl_model::etcd::CORRUPT;
-use khactl_model::facts::HostReport;
 use khactl_model::state::{
-    CAUSE, ClusterState, EVICT, EtcdStage, GENERATION, Host, OUTVOTED, Operation, PART, Part,
-    SET_ASIDE,
+    CAUSE, EVICT, EtcdStage, GENERATION, Host, OUTVOTED, Operation, PART, Part, SET_ASIDE,
 };
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
 use super::conflicts::{self, Wanted};
 use super::{Journal, Run, StepDef, Table, advance, rolling, unless_stalled};
-use crate::agreement::{self, Doubt, NO_MAJORITY_ADVICE};
+use crate::agreement::{self, Doubt, reported_damage};
+use crate::cluster_cx::ClusterCx;
+use crate::comparison::NO_MAJORITY_ADVICE;
 use crate::effect::Effect;
 use crate::etcd::damage::{advice, is_mismatch};
+use crate::etcd_members;
 use crate::membership::quorum::Group;
-use crate::membership::{ClusterCx, REPORT_FRESH_MS, Step, alarms, etcd};
-use crate::problem;
+use crate::step::Step;
+use crate::{alarms, problem};
 
 pub(super) static TABLE: Table = Table {
     recheck: false,
@@ -35,7 +35,7 @@ pub(super) static TABLE: Table = Table {
 pub enum RepairRefusal {
     /// There is no evidence of damage.
     NoDamage,
-    /// It would not be safe now: why.
+    /// The repair is not safe now, for this reason.
     Unsafe(String),
 }
 
@@ -47,29 +47,6 @@ const NO_QUORUM_ADVICE: &str = "the repair starts once that is resolved; if a ma
     on a host with intact data, or restore a backup";
 /// What must stay free beside a second database: etcd allocates its log in files of 64 MB.
 const RESERVE_BYTES: u64 = 128 << 20;
-
-fn reported_damage(report: &HostReport) -> Option<&Problem> {
-    let codes = [
-        problem::ETCD_DATA_LOST,
-        problem::ETCD_DAMAGED,
-        problem::ETCD_MISMATCH,
-    ];
-    let mut problems = report.problems.iter();
-    problems.find(|found| codes.contains(&found.code.as_str()))
-}
-
-/// Whether the leader has to list etcd's members, which also proves that etcd has a quorum.
-pub fn repair_needs_members(
-    state: &ClusterState,
-    reports: &BTreeMap<u64, (HostReport, u64)>,
-) -> bool {
-    let repair = state.running(OperationKind::Repair);
-    repair.is_some_and(|(_, repair)| repair.part() == Some(Part::Etcd))
-        || reports.values().any(|(report, age_ms)| {
-            let corrupt = report.etcd.iter().any(|etcd| etcd.has_alarm(CORRUPT));
-            *age_ms <= REPORT_FRESH_MS && (corrupt || reported_damage(report).is_some())
-        })
-}
 
 /// What is damaged on a host, with the evidence. The store comes first, because a host without one reports nothing else.
 fn damage(cx: &ClusterCx<'_>, host: &Host) -> Option<(Part, String)> {
@@ -108,7 +85,7 @@ fn lacks_quorum(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<String> {
     };
     let others = group.while_down(cx, host.id);
     (!others.has_majority()).then(|| {
-        let (group, count) = (group.name(), others.in_words());
+        let (group, count) = (group.name(), others.describe());
         format!("{group} has no quorum without {}: {count}", host.name)
     })
 }
@@ -127,7 +104,7 @@ fn quorum_returns(cx: &ClusterCx<'_>, host: &Host) -> bool {
 }
 
 /// Why the host could not store a new database beside the one that it sets aside.
-fn lacks_room(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
+fn lacks_disk_space(cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
     let of_member = cx.etcd_health(host).map(|health| health.free_bytes);
     let free = cx.report(host.id)?.etcd_free_bytes.or(of_member)?;
     let others = alarms::answering(cx)
@@ -165,7 +142,7 @@ fn blocker(cx: &ClusterCx<'_>, host: &Host, part: Part) -> Option<(String, &'sta
         return Some((why, NO_MAJORITY_ADVICE));
     }
     let advice = "free disk space on that host, but keep etcd's `member` directory";
-    lacks_room(cx, host).map(|why| (why, advice))
+    lacks_disk_space(cx, host).map(|why| (why, advice))
 }
 
 /// Why the leader does not begin a repair by itself, with what the operator can do.
@@ -290,7 +267,7 @@ pub fn begin_repair(
     }
 }
 
-/// Begins the first repair that is due.
+/// Chooses the host to repair: the first damaged one, in admission order, whose automatic repair is allowed.
 pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
     let due = cx.staying().into_iter().find_map(|host| {
         let (part, cause) = damage(cx, host)?;
@@ -307,7 +284,7 @@ pub fn is_evicted(cx: &ClusterCx<'_>, host: &Host) -> bool {
     repair.is_some_and(|repair| repair.finished(EVICT)) && !cx.raft.changing && !is_back(cx, host)
 }
 
-/// Whether an evicted host has taken entries again.
+/// Whether an evicted host is replicating the log again.
 fn is_back(cx: &ClusterCx<'_>, host: &Host) -> bool {
     cx.raft.voters.contains(&host.id) || cx.raft.matched.get(&host.id).is_some_and(|at| *at > 0)
 }
@@ -331,7 +308,7 @@ fn step(cx: &ClusterCx<'_>, run: &Run<'_>, plan: fn(&ClusterCx<'_>, &Repair<'_>)
     if part == Part::Etcd && !record.step_began(SET_ASIDE) && !same_data {
         return Step::Fail("a restore has replaced the data".to_owned());
     }
-    // The next repair may be the one that helps.
+    // Fail on new damage, so that a repair of that damage can begin.
     let again = match damage(cx, host) {
         Some((Part::Store, _)) => {
             part == Part::Etcd || (record.finished(EVICT) && is_back(cx, host))
@@ -359,7 +336,7 @@ fn evict(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {
         }
         Part::Store => (raft.voters.contains(&host.id) || raft.learners.contains(&host.id))
             .then_some(Effect::RaftRemove { host_id: host.id }),
-        Part::Etcd => match etcd::listed(cx, host) {
+        Part::Etcd => match etcd_members::listed(cx, host) {
             Err(why) => return Step::Wait(why, None),
             Ok(member) => member.map(|member_id| Effect::EtcdRemove {
                 host_name: host.name.clone(),
@@ -385,7 +362,10 @@ fn evict(cx: &ClusterCx<'_>, repair: &Repair<'_>) -> Step {
         return Step::Wait(why, None);
     }
     if repair.part == Part::Etcd {
-        match (agreement::doubt_without(cx, host), lacks_room(cx, host)) {
+        match (
+            agreement::doubt_without(cx, host),
+            lacks_disk_space(cx, host),
+        ) {
             (Some(Doubt::Differ(why)), _) | (_, Some(why)) => return Step::Fail(why),
             (Some(Doubt::Unknown(why)), None) => return Step::Wait(why, None),
             (None, None) => {}

@@ -8,13 +8,14 @@ use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
 use super::conflicts::{self, Wanted};
-use super::health::{RestartVerdict, judge_host, targets};
+use super::health::{RestartVerdict, check_host_restart, targets};
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction};
 use super::turns::{Gate, Turns};
 use super::{Run, StepDef, TURN, Table};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
-use crate::membership::{ClusterCx, Step};
 use crate::problem;
+use crate::step::Step;
 
 /// Up to Kubernetes 1.32 that certificate is valid for a year from the start of the process.
 const API_SERVER_AGE_MAX_MS: u64 = 300 * 24 * 3_600_000;
@@ -52,7 +53,7 @@ pub fn judge_restart(
     }
     let verdicts = targets(cx, component, host_name).into_iter();
     verdicts
-        .map(|host| judge_host(cx, component, host))
+        .map(|host| check_host_restart(cx, component, host))
         .max()
         .unwrap_or_else(|| {
             let place = if host_name.is_empty() {
@@ -93,11 +94,11 @@ fn drain_next(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     if due.is_empty() {
         return Step::Fail(format!("no host is left to restart {component} on"));
     }
-    let is_told = |host: &Host| {
+    let has_had_turn = |host: &Host| {
         let mut steps = turns.record.steps.iter();
         steps.any(|step| step.name == RESTART && step.text == host.name)
     };
-    due.retain(|host| !is_told(host));
+    due.retain(|host| !has_had_turn(host));
     turns.begin(cx, None, &[component], due)
 }
 
@@ -105,7 +106,7 @@ fn drain_next(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
 pub(super) fn before_loopback_expiry(cx: &ClusterCx<'_>) -> Step {
     let safe = |host: &&Host| {
         !matches!(
-            judge_host(cx, ComponentName::KubeApiserver, host),
+            check_host_restart(cx, ComponentName::KubeApiserver, host),
             RestartVerdict::Unsafe(_)
         )
     };

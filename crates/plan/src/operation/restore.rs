@@ -9,10 +9,13 @@ use khactl_model::state::{EtcdStage, Host, STOP};
 
 use super::health::is_crash_looping;
 use super::{Journal, Run, StepDef, Table, record};
-use crate::backup::restore::BYTES;
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
-use crate::membership::{ClusterCx, Step};
 use crate::problem;
+use crate::step::Step;
+
+/// The parameter with the size of the restored database.
+pub const BYTES: &str = "bytes";
 
 /// The API is down meanwhile, so the host with the data is not awaited for longer than a quick reboot.
 const SILENT_MAX_MS: u64 = 120_000;
@@ -248,7 +251,7 @@ fn majority(hosts: &[&Host], what: &str, holds: impl Fn(&Host) -> bool) -> Step 
     )
 }
 
-/// Whatever else is not ready is a problem in `status`, like at any other time.
+/// Passes once etcd has a quorum and one API server is ready. `status` reports any other unready component as usual.
 fn serving(cx: &ClusterCx<'_>, _: &Run<'_>) -> Step {
     let mut voters = cx.hosts();
     voters.retain(|host| host.etcd.stage == EtcdStage::Voter);

@@ -1,7 +1,7 @@
 //! The rolling step: one host's turn, in which it is drained, does its work and is verified.
 //!
 //! Restart, rollout, defragmentation, upgrade and rotation all take their turns here. Each supplies its log entries through
-//! [`Rolling`], and says in a [`Policy`] what happens when a turn goes wrong. Whether a pause lets the turn finish is decided by
+//! [`Rolling`], and defines in a [`Policy`] what happens when a turn goes wrong. Whether a pause lets the turn finish is decided by
 //! `Operation::finishes_turn`, because `apply` enforces it.
 
 use khactl_model::command::OperationKind;
@@ -10,9 +10,10 @@ use khactl_model::facts::{ComponentReport, HostReport};
 use khactl_model::state::{Host, Operation, Role};
 
 use super::conflicts::{self, Wanted};
-use super::health::{failure, is_crash_looping, is_well};
+use super::health::{failure, is_crash_looping, is_healthy};
 use super::{advance, halt};
-use crate::membership::{ClusterCx, REPORT_FRESH_MS, Step};
+use crate::cluster_cx::{ClusterCx, REPORT_FRESH_MS};
+use crate::step::Step;
 
 /// A host that has not reported for this long is lost.
 pub(super) const LOST_MS: u64 = 30_000;
@@ -118,10 +119,10 @@ fn drain(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> Step {
     if operation.journal().is_some_and(|(_, record)| record.paused) {
         return operation.react(Reaction::EndTurn, "the restart is postponed".to_owned());
     }
-    // A new leader has not heard from the hosts yet.
-    let heard_ms = cx.leader_since_ms + REPORT_FRESH_MS;
+    // A new leader has no reports yet.
+    let reports_due_ms = cx.leader_since_ms + REPORT_FRESH_MS;
     match operation.blocker(cx, host) {
-        Some(cause) if cx.now_ms < heard_ms => Step::Wait(cause, Some(heard_ms)),
+        Some(cause) if cx.now_ms < reports_due_ms => Step::Wait(cause, Some(reports_due_ms)),
         Some(cause) => operation.react(operation.policy().blocked, cause),
         None => undrained(cx, host).unwrap_or_else(|| operation.start(cx, host)),
     }
@@ -144,11 +145,11 @@ fn verify(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> Step {
     let late = policy
         .ready_within_ms
         .is_some_and(|limit_ms| worked_ms(cx, operation, host) >= limit_ms);
-    if let Some(found) = find(&|found| is_crash_looping(found) || (late && !is_well(found))) {
+    if let Some(found) = find(&|found| is_crash_looping(found) || (late && !is_healthy(found))) {
         return operation.react(policy.failed, failure(host, found));
     }
     let (name, work) = (&host.name, operation.work());
-    if let Some(found) = find(&|found| !is_well(found)) {
+    if let Some(found) = find(&|found| !is_healthy(found)) {
         let cause = format!(
             "{} of {name} is not ready {work}: {}",
             found.name, found.detail
@@ -176,8 +177,8 @@ fn worked_ms(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> u64 {
     let step = operation
         .journal()
         .and_then(|(_, record)| record.steps.last());
-    let told_ms = step.map_or(0, |step| cx.wall_ms - step.started_at_ms);
-    up_ms.min(turn_ms).min(u64::try_from(told_ms).unwrap_or(0))
+    let step_ms = step.map_or(0, |step| cx.wall_ms - step.started_at_ms);
+    up_ms.min(turn_ms).min(u64::try_from(step_ms).unwrap_or(0))
 }
 
 /// Why the running operation of this kind must not take another host out of service.
@@ -187,11 +188,14 @@ pub(super) fn other_change(cx: &ClusterCx<'_>, kind: OperationKind) -> Option<St
 
 /// An abort ends a turn, but a host that was told to restart still does, and its last report is from before that.
 pub(super) fn imminent_restart(cx: &ClusterCx<'_>) -> Option<String> {
-    let told = cx.staying().into_iter().find(|host| {
+    let restarting = cx.staying().into_iter().find(|host| {
         cx.report(host.id)
             .is_some_and(|report| report.restarts != host.restarts)
     })?;
-    Some(format!("{} is about to restart a component", told.name))
+    Some(format!(
+        "{} is about to restart a component",
+        restarting.name
+    ))
 }
 
 /// Waits for a balancer that may still send new connections to the host.

@@ -1,18 +1,18 @@
-//! The rollout of other arguments of components, host by host: the next one takes them only when every host is well, the one
-//! before runs with them, and no balancer sends it anything new. If on a host that took them a component ends again and
-//! again that they bear upon, everyone goes back; while one has ended and not run for long since, no other host takes them,
-//! and the last one does not keep them: with its turn what to go back to is forgotten.
+//! `rollout`: applies changed component arguments to one host at a time. The next host starts when all hosts are healthy, the previous
+//! one runs with the new arguments, and the balancers have drained it. If an affected component crash-loops on an updated host, all
+//! hosts roll back. After a recent exit, no further host is updated and the last one does not commit, because its commit discards the
+//! revision to roll back to.
 //!
 //! A change that may have altered stored data is never rolled back: the rollout halts until the component runs, or until an
 //! operator applies another spec.
 //!
-//! What another version of khad makes of the same arguments comes to running components in the same way.
+//! The same procedure applies when another version of khad renders different arguments from the same spec.
 //!
 //! ```text
-//! all hosts are well -> a host is drained -> it takes them -> it is ready -> it keeps them -> the next host
-//!                       DrainHost            StepArguments    |              StepArguments
-//!                                                             `-> it ends again and again -> the spec as before,
-//!                                                                 ChangeArguments            with a reason
+//! all hosts healthy -> drain a host -> apply arguments -> ready -> commit -> next host
+//!                      DrainHost       StepArguments      |        StepArguments
+//!                                                         `-> crash loop -> previous arguments, with the reason
+//!                                                                           ChangeArguments
 //! ```
 
 use khactl_model::command::{Command, OperationKind};
@@ -25,22 +25,26 @@ use khactl_model::status::Problem;
 use std::collections::BTreeSet;
 
 use super::conflicts::{self, Wanted};
-use super::health::{has_ended_too_often, is_crash_looping, is_well};
+use super::health::{has_exited_repeatedly, is_crash_looping, is_healthy};
 use super::rolling::{self, Policy, Reaction, Rolling};
 use super::{Run, StepDef, TURN, Table};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
-use crate::encryption;
 use crate::etcd::quota_bytes;
-use crate::membership::{ClusterCx, Step, alarms};
-use crate::problem;
-use crate::spec_change::{restarted_components, storage_flag_changed, with_arguments_of};
+use crate::spec_change::{
+    encryption_differs, restarted_components, storage_flag_changed, with_arguments_of,
+};
+use crate::step::Step;
+use crate::{alarms, problem};
 
 /// Its entries journal the steps, once for each host. It is not aborted, but superseded by a newer one.
 pub(super) static TABLE: Table = Table {
     recheck: true,
     way_out: "`khactl config rollback` replaces it, and `khactl remove` removes a host that is permanently lost",
     steps: &[
-        StepDef::unjournaled("roll-back", |cx, _| regret(cx).unwrap_or(Step::Passed)),
+        StepDef::unjournaled("roll-back", |cx, _| {
+            roll_back_failed_host(cx).unwrap_or(Step::Passed)
+        }),
         StepDef::unjournaled(TURN, |cx, _| turn(cx)),
         StepDef::unjournaled(DRAIN, |cx, _| drain_next(cx)),
     ],
@@ -55,7 +59,7 @@ const POLICY: Policy = Policy {
     ready_within_ms: None,
 };
 
-/// Which host has which arguments is cluster state of its own, so a rollout also runs without a record in the journal.
+/// Each host's argument revision is separate cluster state, so a rollout also runs without a record in the journal.
 pub(super) fn run<'a>(cx: &ClusterCx<'a>) -> Run<'a> {
     Run {
         kind: OperationKind::Rollout,
@@ -103,17 +107,17 @@ impl Rolling for Turn {
     /// A host that runs superseded arguments gets the newest at once, because they may be its rollback.
     fn blocker(&self, cx: &ClusterCx<'_>, host: &Host) -> Option<String> {
         (self.current == self.previous)
-            .then(|| held_up(cx, host))
+            .then(|| wait_reason(cx, host))
             .flatten()
     }
 
     fn start(&self, _: &ClusterCx<'_>, host: &Host) -> Step {
-        take(host, self.newest)
+        apply_arguments(host, self.newest)
     }
 
     fn pending(&self, cx: &ClusterCx<'_>, host: &Host, report: &HostReport) -> Option<Step> {
         if report.arguments == self.newest {
-            return back(cx, host, report, self.previous);
+            return roll_back_on_crash_loop(cx, host, report, self.previous);
         }
         let cause = format!(
             "{} is applying the arguments of revision {}",
@@ -131,13 +135,13 @@ impl Rolling for Turn {
     }
 
     fn complete(&self, cx: &ClusterCx<'_>, host: &Host) -> Step {
-        keep(cx, host, self.newest)
+        commit_arguments(cx, host, self.newest)
     }
 }
 
 fn drain_next(cx: &ClusterCx<'_>) -> Step {
     // Update failing hosts first, because the others wait for them.
-    let Some(next) = left(cx)
+    let Some(next) = pending_hosts(cx)
         .into_iter()
         .min_by_key(|host| failing(cx, host).is_empty())
     else {
@@ -145,14 +149,14 @@ fn drain_next(cx: &ClusterCx<'_>) -> Step {
     };
     let conflict = conflicts::blocker(cx.state, Wanted::Operation(OperationKind::Rollout), None)
         .map(|cause| format!("{cause}; the rollout waits until it has finished or is paused"));
-    match conflict.or_else(|| held_up(cx, next)) {
+    match conflict.or_else(|| wait_reason(cx, next)) {
         Some(cause) => Step::Wait(cause, None),
         None => drain(next, cx.state.arguments.revision),
     }
 }
 
-/// The same arguments once more, where components have what another khad made of them: they are replaced when it is their host's
-/// turn, those that do not serve first.
+/// Begins a rollout of the unchanged spec if components still run with arguments that another khad version rendered. They restart in
+/// their host's turn, failing hosts first.
 pub(super) fn renew(cx: &ClusterCx<'_>) -> Step {
     renewal(cx).unwrap_or(Step::Passed)
 }
@@ -165,9 +169,9 @@ fn renewal(cx: &ClusterCx<'_>) -> Option<Step> {
     waiting.sort_by_key(|host| failing(cx, host).is_empty());
     let host = waiting.first()?;
     let versions: BTreeSet<&str> = reports().map(|report| report.version.as_str()).collect();
-    // Another host's might want to have others yet.
+    // With mixed versions, another host's khad might render different arguments again.
     let mixed = (versions.len() > 1).then(|| "the hosts run different versions of khad".to_owned());
-    if let Some(why) = mixed.or_else(|| hindrance(cx, host)) {
+    if let Some(why) = mixed.or_else(|| health_blocker(cx, host)) {
         let why = format!("components of {} need a restart: {why}", host.name);
         return Some(Step::Wait(why, None));
     }
@@ -185,29 +189,30 @@ fn renewal(cx: &ClusterCx<'_>) -> Option<Step> {
     ))
 }
 
-/// Whether components of a host run with what another khad gave them.
+/// Whether components of a host run with arguments that another khad version rendered.
 fn awaits_turn(report: &HostReport) -> bool {
     let mut problems = report.problems.iter();
     problems.any(|problem| problem.code == problem::AWAITS_TURN)
 }
 
-/// What is to be told of a change that has halted or was rolled back.
+/// Reports a rollout that has halted or was rolled back.
 pub(super) fn problems(cx: &ClusterCx<'_>) -> Option<Problem> {
     halted(cx).or_else(|| rolled_back(cx))
 }
 
 /// A component keeps exiting with arguments that may have altered stored data.
 fn halted(cx: &ClusterCx<'_>) -> Option<Problem> {
-    let (host, failing, flag) = having(cx).into_iter().find_map(|(host, report)| {
-        // The revision that `back` is given for this host.
+    let (host, failing, flag) = updated_hosts(cx).into_iter().find_map(|(host, report)| {
+        // The revision that `roll_back_on_crash_loop` is given for this host.
         let own = cx.state.arguments.hosts.get(&host.id)?;
-        let previous = with_those_of(cx, own.before.or_else(|| before(cx))?)?;
+        let previous =
+            with_arguments_of_revision(cx, own.before.or_else(|| previous_revision(cx))?)?;
         let flag = storage_flag_changed(&previous, cx.spec)?.to_owned();
         let changed = restarted_components(&previous, cx.spec);
         let failing = report.components.iter().find(|found| {
-            !is_well(found)
-                && has_ended_too_often(found)
-                && changed.iter().any(|name| bears(*name, found.name))
+            !is_healthy(found)
+                && has_exited_repeatedly(found)
+                && changed.iter().any(|name| can_affect(*name, found.name))
         })?;
         Some((host, failing.name, flag))
     })?;
@@ -228,13 +233,13 @@ fn halted(cx: &ClusterCx<'_>) -> Option<Problem> {
 }
 
 fn rolled_back(cx: &ClusterCx<'_>) -> Option<Problem> {
-    let back = cx.state.arguments.rolled_back.as_ref()?;
+    let rollback = cx.state.arguments.rolled_back.as_ref()?;
     Some(Problem {
-        code: problem::ARGUMENTS_TAKEN_BACK.to_owned(),
+        code: problem::ARGUMENTS_ROLLED_BACK.to_owned(),
         host: String::new(),
         text: format!(
             "the arguments of spec revision {} were rolled back: {}",
-            back.revision, back.why
+            rollback.revision, rollback.why
         ),
         advice: "correct them, then run `khactl config apply -f cluster.yaml`; `khactl config history` shows \
             the revisions"
@@ -242,8 +247,8 @@ fn rolled_back(cx: &ClusterCx<'_>) -> Option<Problem> {
     })
 }
 
-/// Hosts that have not taken the newest arguments.
-fn left<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
+/// The hosts that have not applied the newest arguments.
+fn pending_hosts<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
     let arguments = &cx.state.arguments;
     let mut hosts = cx.staying();
     hosts.retain(|host| {
@@ -253,13 +258,16 @@ fn left<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
     hosts
 }
 
-/// Arguments may end a component only while it leads, and from a host that has them the lead goes to one that has not: only when
-/// the last host has them too it shows what they do.
-fn keep(cx: &ClusterCx<'_>, host: &Host, newest: u64) -> Step {
-    let doubt = left(cx).is_empty().then(|| unproven(cx)).flatten();
-    if let Some(doubt) = doubt {
+/// Commits a host's new arguments. Bad arguments may crash a component only while it is the elected leader, and leadership then moves
+/// to a host with the old ones. They are therefore verified only once the last host has them too.
+fn commit_arguments(cx: &ClusterCx<'_>, host: &Host, newest: u64) -> Step {
+    let exit = pending_hosts(cx)
+        .is_empty()
+        .then(|| recent_exit(cx))
+        .flatten();
+    if let Some(exit) = exit {
         let why = format!(
-            "{}, the last host, commits the arguments of revision {newest} once they are verified: {doubt}",
+            "{}, the last host, commits the arguments of revision {newest} once they are verified: {exit}",
             host.name
         );
         return Step::Wait(why, None);
@@ -274,23 +282,27 @@ fn keep(cx: &ClusterCx<'_>, host: &Host, newest: u64) -> Step {
     )
 }
 
-/// Waits for all hosts to be well: with one that is lost, a restart would make two. What fails on the next host itself is not
-/// waited for, nor the same elsewhere: these arguments may be what mends it.
-fn held_up(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
+/// Why the next host must wait. All hosts must be healthy, because otherwise the restart would take a second one down. Components that
+/// fail on the next host are exempt, on any host, because the new arguments may fix them.
+fn wait_reason(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
     Some(format!(
         "{} applies the arguments of revision {} when all hosts are ready: {}",
         next.name,
         cx.state.arguments.revision,
-        hindrance(cx, next)?
+        health_blocker(cx, next)?
     ))
 }
 
-fn hindrance(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
+fn health_blocker(cx: &ClusterCx<'_>, next: &Host) -> Option<String> {
     let hosts = cx.staying();
     let failing = failing(cx, next);
     rolling::other_change(cx, OperationKind::Rollout)
-        .or_else(|| hosts.iter().find_map(|host| unwell(cx, host, &failing)))
-        .or_else(|| failing.is_empty().then(|| unproven(cx)).flatten())
+        .or_else(|| {
+            hosts
+                .iter()
+                .find_map(|host| unhealthy_reason(cx, host, &failing))
+        })
+        .or_else(|| failing.is_empty().then(|| recent_exit(cx)).flatten())
 }
 
 fn drain(host: &Host, revision: u64) -> Step {
@@ -306,7 +318,7 @@ fn drain(host: &Host, revision: u64) -> Step {
     )
 }
 
-fn take(host: &Host, revision: u64) -> Step {
+fn apply_arguments(host: &Host, revision: u64) -> Step {
     Step::Do(
         Effect::Propose(Command::StepArguments {
             host_id: host.id,
@@ -320,48 +332,48 @@ fn take(host: &Host, revision: u64) -> Step {
     )
 }
 
-/// Takes the newest arguments back where a host has kept them and cannot do with them after all.
-fn regret(cx: &ClusterCx<'_>) -> Option<Step> {
-    let before = before(cx)?;
+/// Rolls the newest arguments back if a component crash-loops on a host that has already committed them.
+fn roll_back_failed_host(cx: &ClusterCx<'_>) -> Option<Step> {
+    let before = previous_revision(cx)?;
     let in_turn = cx.state.arguments.in_turn();
-    let mut kept = having(cx);
+    let mut kept = updated_hosts(cx);
     kept.retain(|(host, _)| in_turn != Some(host.id));
     kept.into_iter()
-        .find_map(|(host, report)| back(cx, host, report, before))
+        .find_map(|(host, report)| roll_back_on_crash_loop(cx, host, report, before))
 }
 
-/// A component that has ended since its host took the newest arguments, and has not run for long enough to forget that. Where
-/// those were taken back to what the others have by another revision, they have them already.
-fn unproven(cx: &ClusterCx<'_>) -> Option<String> {
-    let (host, ended) = having(cx).into_iter().find_map(|(host, report)| {
+/// Describes a component that has exited with the newest arguments and has not been stable since. This does not apply to a rollback to
+/// arguments that the other hosts already run under another revision.
+fn recent_exit(cx: &ClusterCx<'_>) -> Option<String> {
+    let (host, exited) = updated_hosts(cx).into_iter().find_map(|(host, report)| {
         let mut found = report.components.iter();
         Some((
             host,
             found.find(|found| found.crash.is_some() && !awaits_quota(cx, found))?,
         ))
     })?;
-    let before = before(cx)?;
+    let before = previous_revision(cx)?;
     if cx.state.arguments.rolled_back.is_some() {
-        with_those_of(cx, before)?;
+        with_arguments_of_revision(cx, before)?;
     }
     Some(format!(
         "{} of {} exited with the new arguments and has not yet stayed up for a minute",
-        ended.name, host.name
+        exited.name, host.name
     ))
 }
 
-/// Hosts that have taken the newest arguments while not all have kept them, with what they report of them.
-fn having<'a>(cx: &ClusterCx<'a>) -> Vec<(&'a Host, &'a HostReport)> {
+/// The hosts that report the newest arguments during a rollout, with their reports.
+fn updated_hosts<'a>(cx: &ClusterCx<'a>) -> Vec<(&'a Host, &'a HostReport)> {
     let arguments = &cx.state.arguments;
     cx.staying()
         .into_iter()
         .filter(|host| cx.state.arguments_of(host.id) == Some(arguments.revision))
-        .filter_map(|host| Some((host, taken(cx, host, arguments.revision)?)))
+        .filter_map(|host| Some((host, report_at_revision(cx, host, arguments.revision)?)))
         .collect()
 }
 
-/// The revision whose arguments those have who have not kept the newest.
-fn before(cx: &ClusterCx<'_>) -> Option<u64> {
+/// The argument revision of the hosts that have not committed the newest one.
+fn previous_revision(cx: &ClusterCx<'_>) -> Option<u64> {
     let arguments = &cx.state.arguments;
     cx.staying().into_iter().find_map(|host| {
         let own = arguments.hosts.get(&host.id)?;
@@ -370,8 +382,8 @@ fn before(cx: &ClusterCx<'_>) -> Option<u64> {
     })
 }
 
-/// The newest spec with the arguments of another revision; `None` if these are no others.
-fn with_those_of(cx: &ClusterCx<'_>, revision: u64) -> Option<ValidSpec> {
+/// The newest spec with the arguments of another revision; `None` if the arguments are the same.
+fn with_arguments_of_revision(cx: &ClusterCx<'_>, revision: u64) -> Option<ValidSpec> {
     // A spec made from an older revision would drop what this leader cannot read.
     ClusterSpec::parse_in_force(cx.state.spec_yaml()?).ok()?;
     let mut specs = cx.state.specs.iter();
@@ -381,28 +393,33 @@ fn with_those_of(cx: &ClusterCx<'_>, revision: u64) -> Option<ValidSpec> {
     (next != *cx.spec).then_some(next)
 }
 
-/// The newest spec with the arguments that worked, where a component ends again and again that these may be the fault of.
-fn back(cx: &ClusterCx<'_>, host: &Host, report: &HostReport, before: u64) -> Option<Step> {
-    let next = with_those_of(cx, before)?;
+/// Proposes the newest spec with the previous arguments, if a component crash-loops and the change may be the cause.
+fn roll_back_on_crash_loop(
+    cx: &ClusterCx<'_>,
+    host: &Host,
+    report: &HostReport,
+    before: u64,
+) -> Option<Step> {
+    let next = with_arguments_of_revision(cx, before)?;
     let changed = restarted_components(&next, cx.spec);
-    let mut ended = report
+    let mut exited = report
         .components
         .iter()
         .filter(|found| is_crash_looping(found))
         .filter(|found| found.name == ComponentName::Etcd || !only_raises_quota(&next, cx.spec));
-    let ended = ended.find(|found| changed.iter().any(|name| bears(*name, found.name)))?;
+    let exited = exited.find(|found| changed.iter().any(|name| can_affect(*name, found.name)))?;
     if let Some(flag) = storage_flag_changed(&next, cx.spec) {
         let why = format!(
             "{} of {} keeps exiting, and --{flag} is not rolled back automatically",
-            ended.name, host.name
+            exited.name, host.name
         );
         return Some(Step::Wait(why, None));
     }
-    let crash = ended.crash.as_ref()?;
+    let crash = exited.crash.as_ref()?;
     let cause = crash.cause.as_ref().map_or("", |cause| cause.text.as_str());
     let mut why = format!(
         "{} on {} exited {} times: {}",
-        ended.name, host.name, crash.ends, crash.how
+        exited.name, host.name, crash.ends, crash.how
     );
     if !cause.is_empty() {
         why = format!("{why}; {cause}");
@@ -417,14 +434,22 @@ fn back(cx: &ClusterCx<'_>, host: &Host, report: &HostReport, before: u64) -> Op
     ))
 }
 
-/// The host's report, if it is of the present and made with these arguments.
-fn taken<'a>(cx: &ClusterCx<'a>, host: &Host, revision: u64) -> Option<&'a HostReport> {
+/// The host's report, if it is fresh and has this argument revision.
+fn report_at_revision<'a>(
+    cx: &ClusterCx<'a>,
+    host: &Host,
+    revision: u64,
+) -> Option<&'a HostReport> {
     cx.report(host.id)
         .filter(|report| report.arguments == revision)
 }
 
-/// What is wrong with a host; `failing` is what other arguments may mend.
-fn unwell(cx: &ClusterCx<'_>, host: &Host, failing: &BTreeSet<ComponentName>) -> Option<String> {
+/// Why a host counts as unhealthy. `failing` are the components that the new arguments may fix, which are exempt.
+fn unhealthy_reason(
+    cx: &ClusterCx<'_>,
+    host: &Host,
+    failing: &BTreeSet<ComponentName>,
+) -> Option<String> {
     let Some(report) = cx.report(host.id) else {
         return Some(format!("{} is not reporting", host.name));
     };
@@ -432,42 +457,41 @@ fn unwell(cx: &ClusterCx<'_>, host: &Host, failing: &BTreeSet<ComponentName>) ->
     if problems.any(|found| found.code == problem::SPEC_UNREADABLE) {
         return Some(format!("{} cannot read the active spec", host.name));
     }
-    let forgiven = |found: &ComponentReport| {
+    let exempt = |found: &ComponentReport| {
         let fails = failing.contains(&found.name)
-            && (has_ended_too_often(found) || awaits_turn(report) || lacks_keys(cx, host, found));
-        // For what fails, perhaps; etcd waits for nothing that comes by itself.
+            && (has_exited_repeatedly(found) || awaits_turn(report) || lacks_keys(cx, host, found));
+        // A waiting component may depend on a failing one. A waiting etcd does not recover by itself.
         let waits = found.state == ComponentState::Waiting && found.name != ComponentName::Etcd;
-        let stuck =
-            does_not_serve(report, found) && failing.iter().any(|name| bears(*name, found.name));
+        let stuck = does_not_serve(report, found)
+            && failing.iter().any(|name| can_affect(*name, found.name));
         fails || stuck || (waits && !failing.is_empty()) || awaits_quota(cx, found)
     };
-    let mut wrong = report.components.iter().filter(|found| !is_well(found));
-    let found = wrong.find(|found| !forgiven(found))?;
+    let mut unhealthy = report.components.iter().filter(|found| !is_healthy(found));
+    let found = unhealthy.find(|found| !exempt(found))?;
     Some(format!("{} of {} is not ready", found.name, host.name))
 }
 
-/// Components of that host that do not serve now and are to have other arguments: by the spec, where they end again and again, or by
-/// this khad.
+/// The host's failing components whose arguments are about to change, through the spec or through this khad version.
 fn failing(cx: &ClusterCx<'_>, host: &Host) -> BTreeSet<ComponentName> {
     let report = cx.report(host.id);
     let renewed = report.is_some_and(awaits_turn);
-    let ending: BTreeSet<ComponentName> = report
+    let failed: BTreeSet<ComponentName> = report
         .into_iter()
         .flat_map(|report| &report.components)
         .filter(|found| {
-            !is_well(found)
+            !is_healthy(found)
                 && (renewed
-                    || has_ended_too_often(found)
+                    || has_exited_repeatedly(found)
                     || lacks_keys(cx, host, found)
                     || report.is_some_and(|report| does_not_serve(report, found)))
         })
         .map(|found| found.name)
         .collect();
-    if ending.is_empty() || renewed {
-        return ending;
+    if failed.is_empty() || renewed {
+        return failed;
     }
     let changed = changed(cx, host).unwrap_or_default();
-    ending.intersection(&changed).copied().collect()
+    failed.intersection(&changed).copied().collect()
 }
 
 /// Whether a component has run for a minute and keeps failing its readiness probe.
@@ -483,8 +507,8 @@ fn does_not_serve(report: &HostReport, component: &ComponentReport) -> bool {
 fn awaits_quota(cx: &ClusterCx<'_>, component: &ComponentReport) -> bool {
     !matches!(component.name, ComponentName::Etcd | ComponentName::Khavip)
         && alarms::has_alarm(cx, NOSPACE)
-        && before(cx)
-            .and_then(|before| with_those_of(cx, before))
+        && previous_revision(cx)
+            .and_then(|before| with_arguments_of_revision(cx, before))
             .is_some_and(|previous| only_raises_quota(&previous, cx.spec))
 }
 
@@ -505,10 +529,10 @@ fn only_raises_quota(previous: &ValidSpec, next: &ValidSpec) -> bool {
 fn lacks_keys(cx: &ClusterCx<'_>, host: &Host, component: &ComponentReport) -> bool {
     component.name == ComponentName::KubeApiserver
         && component.pid.is_some()
-        && spec_of(cx, host).is_some_and(|own| encryption::differs(&own, cx.spec))
+        && spec_of(cx, host).is_some_and(|own| encryption_differs(&own, cx.spec))
 }
 
-/// Components that have other arguments in the newest spec than on that host.
+/// The components whose arguments on this host differ from the newest spec.
 fn changed(cx: &ClusterCx<'_>, host: &Host) -> Option<BTreeSet<ComponentName>> {
     Some(restarted_components(&spec_of(cx, host)?, cx.spec))
 }
@@ -521,8 +545,8 @@ fn spec_of(cx: &ClusterCx<'_>, host: &Host) -> Option<ValidSpec> {
     ClusterSpec::parse_in_force(&own.yaml).ok()
 }
 
-/// Whether other arguments of `changed` may be what ends `ended`: they are its own, or those of what it stands on.
-fn bears(changed: ComponentName, ended: ComponentName) -> bool {
-    let carries = matches!(changed, ComponentName::Etcd | ComponentName::KubeApiserver);
-    changed == ended || (carries && changed < ended)
+/// Whether new arguments of `changed` can make `exited` exit: it is the same component, or depends on it.
+fn can_affect(changed: ComponentName, exited: ComponentName) -> bool {
+    let is_dependency = matches!(changed, ComponentName::Etcd | ComponentName::KubeApiserver);
+    changed == exited || (is_dependency && changed < exited)
 }

@@ -3,9 +3,10 @@
 use khactl_model::status::Problem;
 
 use super::{Run, STALLED_MS, next, table};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
-use crate::membership::{ClusterCx, Step};
 use crate::problem;
+use crate::step::Step;
 
 pub(super) fn problem(cx: &ClusterCx<'_>, run: &Run<'_>) -> Option<Problem> {
     // The leader leaves a note when it pauses an operation, and `status` shows that note instead.

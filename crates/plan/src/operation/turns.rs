@@ -7,10 +7,11 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentReport, HostReport};
 use khactl_model::state::{DRAIN, Host, Operation, RESTART};
 
-use super::health::{RestartVerdict, is_well, judge_host, unready};
+use super::health::{RestartVerdict, check_host_restart, is_healthy, unready};
 use super::rolling::{self, Policy, Rolling};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
-use crate::membership::{ClusterCx, Step};
+use crate::step::Step;
 
 /// What must hold before a host restarts anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +32,7 @@ pub(super) struct Turns<'a> {
     pub policy: Policy,
 }
 
-/// The hosts that are to stay, with etcd's leader last, so that its leadership moves only once.
+/// The hosts that are not being removed, with etcd's leader last, so that its leadership moves only once.
 pub(super) fn etcd_leader_last<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
     let mut hosts = cx.staying();
     hosts.sort_by_key(|host| cx.etcd_health(host).is_some_and(|health| health.is_leader));
@@ -63,7 +64,7 @@ impl Turns<'_> {
             .into_iter()
             .filter(|host| !of(host).is_empty())
             .min_by_key(|host| {
-                let is_ready = |name| cx.component(host.id, name).is_some_and(is_well);
+                let is_ready = |name| cx.component(host.id, name).is_some_and(is_healthy);
                 (
                     cx.report(host.id).is_none(),
                     of(host).into_iter().all(is_ready),
@@ -121,7 +122,7 @@ impl Turns<'_> {
         let risk = || {
             components
                 .iter()
-                .find_map(|component| match judge_host(cx, *component, host) {
+                .find_map(|component| match check_host_restart(cx, *component, host) {
                     RestartVerdict::Unsafe(cause) => Some(cause),
                     RestartVerdict::Safe | RestartVerdict::Interrupts(_) => None,
                 })

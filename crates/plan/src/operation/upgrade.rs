@@ -10,12 +10,13 @@ use khactl_model::facts::ComponentReport;
 use khactl_model::spec::KubernetesVersion;
 use khactl_model::state::{Host, Operation, RESTART, Stage, Upgrade};
 
-use super::health::{failure, is_crash_looping, is_well, unready};
+use super::health::{failure, is_crash_looping, is_healthy, unready};
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction, Rolling};
 use super::turns::{Gate, Turns, etcd_leader_last, is_outdated};
 use super::{Run, StepDef, TURN, Table, advance, halt};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
-use crate::membership::{ClusterCx, Step};
+use crate::step::Step;
 
 /// The step in which every host fetches and verifies the new bundle.
 pub const DISTRIBUTE: &str = "distribute";
@@ -85,7 +86,7 @@ fn step(cx: &ClusterCx<'_>, run: &Run<'_>, plan: Plan) -> Step {
     let Some(((id, record), upgrade)) = run.record.zip(cx.state.upgrades.current.as_ref()) else {
         return Step::Fail("there is no upgrade".to_owned());
     };
-    // Both have to get past a component that has failed.
+    // A rollback and a replaced bundle both have to get past a failed component.
     let gate = if is_rolling_back(cx) || cx.state.upgrade_bundle_is_replaced() {
         Gate::Either
     } else {
@@ -200,7 +201,7 @@ fn roll_back_failed(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) ->
     let of = |group: Group| {
         let has_failed = |host: &Host| {
             cx.component(host.id, group.1[0])
-                .is_some_and(|found| !is_well(found))
+                .is_some_and(|found| !is_healthy(found))
         };
         begin_turn(cx, turns, upgrade, group, &has_failed)
     };
@@ -217,7 +218,7 @@ fn roll_back_others(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) ->
     reversed(&|host| cx.report(host.id).is_some()).then(|| reversed(&|_| true))
 }
 
-/// Whether a host's component has yet to restart. After the bundle is replaced, the journal tells which ones have.
+/// Whether a host's component has yet to restart. After the bundle is replaced, the journal shows which ones have.
 fn is_due(
     cx: &ClusterCx<'_>,
     turns: &Turns<'_>,
@@ -239,7 +240,7 @@ fn is_due(
             && group.is_some_and(lacks_turn))
 }
 
-/// A component may fail after its turn, for example when it comes to lead. After one exit it has to prove itself again.
+/// A component may fail after its turn, for example when it becomes the leader. After one exit, wait until it is stable again.
 fn stable(cx: &ClusterCx<'_>, turns: &Turns<'_>, upgrade: &Upgrade) -> Step {
     let mut exited: Vec<(&Host, &ComponentReport)> = Vec::new();
     for host in cx.staying() {

@@ -31,7 +31,7 @@ pub(super) fn watched(spec: &ValidSpec, state: &ClusterState, paths: &Paths) -> 
         .collect()
 }
 
-/// The copy, and a stamp that says what it was made from.
+/// The copy, and a stamp file with the digests of its inputs.
 pub(super) fn pair(cx: &Cx<'_>) -> Option<Pair> {
     let copy = path(cx.spec, cx.state, cx.paths).filter(|_| cx.serves_api())?;
     let original = original(cx.spec);

@@ -4,7 +4,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{Host, Role};
 
-use super::stands;
+use super::exists_with;
 use super::wanted::{PRIVATE_DIRECTORY, SECRET};
 use crate::cx::{Cx, Paths};
 use crate::effect::{Content, Effect};
@@ -29,7 +29,7 @@ pub(super) fn writes(cx: &Cx<'_>) -> Vec<Effect> {
     let mut effects = Vec::new();
     for component in components(cx.host) {
         let (directory, owner) = (directory(&cx.paths.data, component), component.user());
-        if has_files(cx.spec, component) && !stands(cx, &directory, PRIVATE_DIRECTORY, owner) {
+        if has_files(cx.spec, component) && !exists_with(cx, &directory, PRIVATE_DIRECTORY, owner) {
             effects.push(Effect::EnsureDirectory {
                 path: directory.clone(),
                 mode: PRIVATE_DIRECTORY,
@@ -38,7 +38,8 @@ pub(super) fn writes(cx: &Cx<'_>) -> Vec<Effect> {
         }
         for (name, file) in cx.spec.files_of(component) {
             let path = format!("{directory}/{name}");
-            if !stands(cx, &path, SECRET, owner) || cx.facts.files[&path].sha256 != file.sha256 {
+            if !exists_with(cx, &path, SECRET, owner) || cx.facts.files[&path].sha256 != file.sha256
+            {
                 effects.push(Effect::WriteFile {
                     path,
                     mode: SECRET,

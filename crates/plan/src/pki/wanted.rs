@@ -1,39 +1,37 @@
-//! Which directories, files and leaves a host needs, by what runs on it. Everything of a component
-//! lies in a directory that its user alone can read.
+//! The directories, files and certificates that a host's components need. Each component's files are in a directory that only its user
+//! can read.
 
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Key, Role};
 
-use super::leaf::{self, LeafPlace};
+use super::certificates::{self, LeafPlace};
 use crate::argument_files::{AUDIT_DIRECTORY, is_in_audit_directory};
 use crate::audit;
 use crate::cx::Paths;
 use crate::effect::Content;
 
 /// Users pass through it to their own directories; only root lists it.
-const PASSAGE: u32 = 0o711;
+const TRAVERSE_ONLY: u32 = 0o711;
 pub(super) const PRIVATE_DIRECTORY: u32 = 0o700;
 pub(super) const SECRET: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
-/// Which paths and leaves a host's facts must tell of.
+/// The paths and certificates that a host's facts must cover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Watched {
     /// Directories; in the facts a directory's digest is empty.
     pub directories: Vec<String>,
-    /// Files, those of the leaves included.
+    /// Files, including certificates and their keys.
     pub files: Vec<String>,
     /// Directories, each with every file in it.
     pub listed: Vec<String>,
-    /// Leaves.
     pub leaves: Vec<LeafPlace>,
     /// The files with sealed content, which only the agent can compare. One that differs must be left out of the facts.
     pub sealed: Vec<(String, Content)>,
 }
 
-/// What to look at before planning this host: anything else in [`khactl_model::facts::Facts`]'
-/// files is not read.
+/// The paths to inspect before planning this host. Planning ignores any other file in [`khactl_model::facts::Facts`].
 pub fn watched(spec: &ValidSpec, state: &ClusterState, host: &Host, paths: &Paths) -> Watched {
     let wanted = Wanted::of(spec, state, host, paths);
     let pairs = wanted
@@ -76,14 +74,12 @@ pub(crate) fn trusted_cas(state: &ClusterState, paths: &Paths, name: ComponentNa
         }
 }
 
-/// A directory as it should be.
 pub(super) struct Directory {
     pub(super) path: String,
     pub(super) mode: u32,
     pub(super) owner: Option<&'static str>,
 }
 
-/// A file as it should be.
 pub(super) struct File {
     pub(super) path: String,
     pub(super) mode: u32,
@@ -91,21 +87,21 @@ pub(super) struct File {
     pub(super) content: Content,
 }
 
-/// A sealed key and the text that says which key it is.
+/// A sealed key, and the public file that identifies it.
 pub(super) struct Pair {
     pub(super) private: File,
     pub(super) public: File,
 }
 
-/// All that a host should have.
+/// The desired files of a host.
 #[derive(Default)]
 pub(super) struct Wanted {
-    /// Outer ones first; empty when this host has no use for any of it.
+    /// Parents first; empty in external mode.
     pub(super) directories: Vec<Directory>,
     pub(super) leaves: Vec<LeafPlace>,
     pub(super) pairs: Vec<Pair>,
     pub(super) texts: Vec<File>,
-    /// What should be written and is not in the cluster state.
+    /// The required keys that the cluster state lacks.
     pub(super) unknown: Vec<&'static str>,
 }
 
@@ -116,23 +112,23 @@ impl Wanted {
             return wanted;
         }
         let serves_api = host.role == Role::ControlPlane;
-        wanted.directory(format!("{}/pki", paths.data), PASSAGE, None);
+        wanted.directory(format!("{}/pki", paths.data), TRAVERSE_ONLY, None);
         wanted.directory(paths.pki("khad"), PRIVATE_DIRECTORY, None);
-        wanted.authority(state, "etcd", paths.pki("khad") + "/etcd-ca.crt", None);
+        wanted.ca(state, "etcd", paths.pki("khad") + "/etcd-ca.crt", None);
         wanted.directory(
             paths.etcd_data(),
             PRIVATE_DIRECTORY,
             ComponentName::Etcd.user(),
         );
         wanted.component_directory(paths, ComponentName::Etcd);
-        wanted.authority(
+        wanted.ca(
             state,
             "etcd",
             paths.pki("etcd") + "/ca.crt",
             ComponentName::Etcd.user(),
         );
         if serves_api {
-            wanted.authority(
+            wanted.ca(
                 state,
                 "kubernetes",
                 paths.pki("khad") + "/kubernetes-ca.crt",
@@ -158,7 +154,7 @@ impl Wanted {
             wanted.of_controller_manager(spec, state, paths);
             wanted.of_scheduler(spec, state, paths);
         }
-        wanted.leaves = leaf::places(spec, paths, serves_api);
+        wanted.leaves = certificates::required(spec, paths, serves_api);
         wanted.unknown.dedup();
         wanted
     }
@@ -167,12 +163,12 @@ impl Wanted {
         let name = ComponentName::KubeApiserver;
         let pki = paths.pki(name.as_str());
         self.component_directory(paths, name);
-        for (authority, file) in [
+        for (ca, file) in [
             ("kubernetes", "kubernetes-ca.crt"),
             ("etcd", "etcd-ca.crt"),
             ("front-proxy", "front-proxy-ca.crt"),
         ] {
-            self.authority(state, authority, format!("{pki}/{file}"), name.user());
+            self.ca(state, ca, format!("{pki}/{file}"), name.user());
         }
         self.service_account(state, &pki, name.user());
     }
@@ -181,16 +177,16 @@ impl Wanted {
         let name = ComponentName::KubeControllerManager;
         let pki = paths.pki(name.as_str());
         self.component_directory(paths, name);
-        self.authority(
+        self.ca(
             state,
             "front-proxy",
             format!("{pki}/front-proxy-ca.crt"),
             name.user(),
         );
         self.service_account(state, &pki, name.user());
-        // It signs certificates for kubelets, so it holds that authority's key.
+        // It signs certificates for kubelets, so it needs the CA's key.
         match state.authorities.get("kubernetes") {
-            Some(authority) => self.pairs.push(Pair {
+            Some(ca) => self.pairs.push(Pair {
                 private: File {
                     path: format!("{pki}/kubernetes-ca.key"),
                     mode: SECRET,
@@ -201,13 +197,13 @@ impl Wanted {
                     path: format!("{pki}/kubernetes-ca.crt"),
                     mode: PUBLIC,
                     owner: name.user(),
-                    content: Content::Text(authority.certificate_pem.clone()),
+                    content: Content::Text(ca.certificate_pem.clone()),
                 },
             }),
             None => self.unknown.push("kubernetes"),
         }
         if state.second_key(Key::Kubernetes).is_some() {
-            self.authority(
+            self.ca(
                 state,
                 "kubernetes",
                 trusted_cas(state, paths, name),
@@ -221,11 +217,11 @@ impl Wanted {
         let name = ComponentName::KubeScheduler;
         let pki = paths.pki(name.as_str());
         self.component_directory(paths, name);
-        for (authority, file) in [
+        for (ca, file) in [
             ("kubernetes", "kubernetes-ca.crt"),
             ("front-proxy", "front-proxy-ca.crt"),
         ] {
-            self.authority(state, authority, format!("{pki}/{file}"), name.user());
+            self.ca(state, ca, format!("{pki}/{file}"), name.user());
         }
         self.kubeconfig(spec, state, paths, name, "scheduler");
     }
@@ -238,7 +234,7 @@ impl Wanted {
         self.directory(paths.pki(name.as_str()), PRIVATE_DIRECTORY, name.user());
     }
 
-    fn authority(
+    fn ca(
         &mut self,
         state: &ClusterState,
         name: &'static str,

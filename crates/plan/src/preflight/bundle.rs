@@ -1,16 +1,17 @@
-//! Whether the versions in a bundle fit each other, and khactl. That it is the one that the spec asks for, and that its
-//! programs are what its manifest says, is checked where it is opened.
+//! Whether the versions in a bundle are compatible with each other and with khactl. Opening the bundle verifies that it matches the
+//! spec, and that its binaries match its manifest.
 
 use khactl_model::preflight::BundleVersions;
 
 use super::{Finding, Level};
+use crate::version::{Release, numbers, plain};
 
 const CHECK: &str = "versions";
 /// This etcd cannot be a member here.
 const ETCD_OLD: &str = "KHA1151";
 /// Upstream advises against this etcd.
 const ETCD_BAD: &str = "KHA1152";
-/// The bundle's programs are of different versions.
+/// The bundle's binaries have different versions.
 const MIXED: &str = "KHA1153";
 /// This etcd does not know the arguments that it would get.
 const ETCD_NEW: &str = "KHA1154";
@@ -32,17 +33,14 @@ const ETCD_WATCH_PROGRESS: [Release; 2] = [(3, 4, 31), (3, 5, 13)];
 const USE_NEWEST_PATCH: &str =
     "create the bundle with the newest etcd patch release: `khactl bundle create`";
 
-/// Major, minor and patch version.
-pub(crate) type Release = (u32, u32, u32);
-
-/// The programs that must be of one version: an API server beside a scheduler of another release is an upgrade half done.
+/// These binaries must have the same version. A mix would amount to a half-finished upgrade.
 const OF_KUBERNETES: [&str; 3] = [
     "kube-apiserver",
     "kube-controller-manager",
     "kube-scheduler",
 ];
 
-/// What follows from the versions that a manifest tells.
+/// Checks the versions in a bundle's manifest.
 pub fn judge(bundle: &BundleVersions) -> Vec<Finding> {
     let mut findings: Vec<Finding> = etcd(bundle).into_iter().collect();
     findings.extend(outdated_patch(bundle));
@@ -130,13 +128,13 @@ fn outdated_patch(bundle: &BundleVersions) -> impl Iterator<Item = Finding> {
 
 fn mixed(bundle: &BundleVersions) -> Option<Finding> {
     let expected = OF_KUBERNETES
-        .map(|program| (program, bundle.kubernetes.as_str()))
+        .map(|binary| (binary, bundle.kubernetes.as_str()))
         .into_iter()
         .chain([("etcd", bundle.etcd.as_str())]);
     let wrong: Vec<String> = expected
-        .filter_map(|(program, expected)| {
-            let found = bundle.programs.get(program)?;
-            (plain(found) != plain(expected)).then(|| format!("{program} {found}, not {expected}"))
+        .filter_map(|(binary, expected)| {
+            let found = bundle.programs.get(binary)?;
+            (plain(found) != plain(expected)).then(|| format!("{binary} {found}, not {expected}"))
         })
         .collect();
     (!wrong.is_empty()).then(|| {
@@ -154,20 +152,9 @@ fn mixed(bundle: &BundleVersions) -> Option<Finding> {
     })
 }
 
-/// Some write `v3.5.16`, some `3.5.16`.
-fn plain(version: &str) -> &str {
-    version.strip_prefix('v').unwrap_or(version)
-}
-
-pub(crate) fn numbers(version: &str) -> Option<Release> {
-    let mut parts = plain(version).split(|c: char| !c.is_ascii_digit());
-    let mut number = || parts.next()?.parse().ok();
-    Some((number()?, number()?, number()?))
-}
-
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
 
     fn bundle(etcd: &str, apiserver: &str) -> BundleVersions {
@@ -188,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn etcd_is_judged_by_its_release() {
+    fn etcd_is_checked_by_its_release() {
         let fine = &[(Level::Fine, "")][..];
         let [bad, bugs, progress] =
             ["KHA1152", "KHA1171", "KHA1172"].map(|code| (Level::Warning, code));
@@ -210,12 +197,12 @@ mod tests {
             ("none", &[(Level::Blocking, "KHA1151")]),
         ] {
             let found = judge(&bundle(etcd, "1.30.1"));
-            assert_eq!(weighed(&found), expected, "{etcd}");
+            assert_eq!(levels_and_codes(&found), expected, "{etcd}");
         }
     }
 
     #[test]
-    fn a_program_of_another_release_is_named_and_the_client_is_free() {
+    fn a_binary_of_another_release_is_reported_except_kubectl() {
         let found = judge(&bundle("3.5.30", "v1.29.9"));
         assert!(
             found[0]
@@ -223,6 +210,6 @@ mod tests {
                 .ends_with("inconsistent: kube-apiserver v1.29.9, not v1.30.1"),
             "{found:?}"
         );
-        assert_eq!(weighed(&found), [(Level::Warning, "KHA1153")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1153")]);
     }
 }

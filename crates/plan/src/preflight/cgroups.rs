@@ -1,4 +1,4 @@
-//! Whether components get cgroups of their own, and a share of the processors with them.
+//! Whether components get their own cgroups, and with them a share of the CPU.
 
 use khactl_model::preflight::CgroupFacts;
 
@@ -10,10 +10,9 @@ const NONE: &str = "KHA1120";
 /// The unified hierarchy lacks a controller.
 const CONTROLLER: &str = "KHA1121";
 
-/// The controllers by which the heartbeats of the lease and of etcd come before everything else.
+/// The controllers that give the heartbeats of the lease and of etcd priority.
 const WANTED: [&str; 2] = ["cpu", "io"];
 
-/// What follows from the hierarchy that the host has.
 pub fn judge(facts: &CgroupFacts) -> Finding {
     let Some(unified) = &facts.unified else {
         return none("the unified hierarchy (cgroup v2) is not mounted");
@@ -58,7 +57,7 @@ fn none(why: &str) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
 
     fn facts(controllers: &[&str]) -> CgroupFacts {
@@ -72,28 +71,31 @@ mod tests {
     #[test]
     fn a_unified_hierarchy_with_its_controllers_is_fine() {
         let found = judge(&facts(&["cpu", "cpuset", "io", "memory"]));
-        assert_eq!(weighed(&[found]), [(Level::Fine, "")]);
+        assert_eq!(levels_and_codes(&[found]), [(Level::Fine, "")]);
     }
 
     #[test]
-    fn a_controller_that_is_elsewhere_is_named_and_no_more() {
+    fn a_missing_controller_is_only_informational() {
         let found = judge(&facts(&["cpu"]));
         assert!(
             found.finding.contains("unavailable: io;"),
             "{}",
             found.finding
         );
-        assert_eq!(weighed(&[found]), [(Level::Info, "KHA1121")]);
+        assert_eq!(levels_and_codes(&[found]), [(Level::Info, "KHA1121")]);
     }
 
     #[test]
-    fn without_a_hierarchy_that_can_be_written_to_it_is_warned() {
+    fn a_missing_or_read_only_hierarchy_is_a_warning() {
         let unwritable = CgroupFacts {
             writable: false,
             ..facts(&["cpu", "io"])
         };
         for facts in [CgroupFacts::default(), unwritable] {
-            assert_eq!(weighed(&[judge(&facts)]), [(Level::Warning, "KHA1120")]);
+            assert_eq!(
+                levels_and_codes(&[judge(&facts)]),
+                [(Level::Warning, "KHA1120")]
+            );
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whether something keeps the host's clock right, and whether it would bend it more than the lease bears.
+//! Whether the host's clock is synchronized, and whether it may be slewed faster than the lease tolerates.
 //!
 //! Tokens, certificates and the joining host's clock (KHA2032) need the time of day. The lease needs only that clocks run
 //! at about the same rate: docs/lease.md, RHO.
@@ -8,8 +8,8 @@ use khactl_model::preflight::ClockFacts;
 use super::{Finding, Level};
 
 const CHECK: &str = "clock";
-/// Nothing keeps the clock right.
-const UNKEPT: &str = "KHA1123";
+/// The clock is not synchronized.
+const UNSYNCHRONIZED: &str = "KHA1123";
 /// The clock is slewed, or may be, by more than the lease allows for.
 const SLEWED: &str = "KHA1124";
 
@@ -18,18 +18,19 @@ const SLEW_PPM_MAX: u32 = 10_000;
 /// chrony's own limit where none is configured (chrony.conf(5), maxslewrate: 83333.333).
 const CHRONY_SLEW_PPM: u32 = 83_333;
 
-/// One finding on who keeps it, and one more if it is bent too much.
+/// One finding about synchronization, and another if the slew rate is too high.
 pub fn judge(facts: &ClockFacts) -> Vec<Finding> {
-    let mut findings = vec![kept(facts)];
+    let mut findings = vec![synchronization(facts)];
     findings.extend(slewed(facts));
     findings
 }
 
-fn kept(facts: &ClockFacts) -> Finding {
+fn synchronization(facts: &ClockFacts) -> Finding {
     let services: Vec<&str> = facts.services.iter().map(String::as_str).collect();
     let services = services.join(", ");
-    let unkept =
-        |finding: String, cure: &str| Finding::new(Level::Warning, CHECK, UNKEPT, finding, cure);
+    let unsynchronized = |finding: String, cure: &str| {
+        Finding::new(Level::Warning, CHECK, UNSYNCHRONIZED, finding, cure)
+    };
     match (facts.kernel, services.as_str()) {
         (Some(kernel), by) if kernel.synchronized => {
             let by = if by.is_empty() { "something" } else { by };
@@ -41,11 +42,11 @@ fn kept(facts: &ClockFacts) -> Finding {
                 ),
             )
         }
-        (_, "") => unkept(
+        (_, "") => unsynchronized(
             "no time service is running: hosts whose clocks differ by 2 s cannot join, and certificates may appear invalid".to_owned(),
             "install and start chrony or systemd-timesyncd",
         ),
-        (Some(_), by) => unkept(
+        (Some(_), by) => unsynchronized(
             format!("{by} is running, but the clock is not synchronized"),
             "check that it reaches its servers: `chronyc sources` or `timedatectl timesync-status`",
         ),
@@ -94,7 +95,7 @@ fn slewed(facts: &ClockFacts) -> Option<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
     use khactl_model::preflight::KernelClock;
 
@@ -111,38 +112,38 @@ mod tests {
     }
 
     #[test]
-    fn a_synchronized_clock_is_fine_whoever_keeps_it() {
+    fn a_synchronized_clock_is_fine_with_any_service() {
         for services in [&["systemd-timesyncd"][..], &[]] {
             let found = judge(&facts(services, Some(true)));
             assert!(found[0].finding.contains("2 ms"), "{}", found[0].finding);
-            assert_eq!(weighed(&found), [(Level::Fine, "")]);
+            assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         }
     }
 
     #[test]
-    fn nobody_and_somebody_who_does_not_succeed_are_warned_of() {
+    fn a_missing_or_failing_time_service_is_a_warning() {
         for synchronized in [None, Some(false)] {
             let found = judge(&facts(&[], synchronized));
-            assert_eq!(weighed(&found), [(Level::Warning, "KHA1123")]);
+            assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1123")]);
         }
         let found = judge(&facts(&["ntpd"], Some(false)));
         assert!(found[0].finding.starts_with("ntpd is running"), "{found:?}");
-        assert_eq!(weighed(&found), [(Level::Warning, "KHA1123")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1123")]);
     }
 
     #[test]
-    fn a_service_is_believed_where_the_kernel_may_not_be_asked() {
+    fn a_service_is_trusted_if_the_kernel_status_is_unavailable() {
         let found = judge(&facts(&["ntpd"], None));
-        assert_eq!(weighed(&found), [(Level::Fine, "")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
     }
 
     #[test]
-    fn chrony_as_it_comes_slews_more_than_the_lease_bears() {
+    fn default_chrony_slews_more_than_the_lease_tolerates() {
         let mut chrony = facts(&["chronyd"], Some(true));
         let found = judge(&chrony);
         assert!(found[1].finding.contains("83333 ppm"), "{found:?}");
         assert_eq!(
-            weighed(&found),
+            levels_and_codes(&found),
             [(Level::Fine, ""), (Level::Warning, "KHA1124")]
         );
         for (limit, count) in [(10_000, 1), (10_001, 2)] {
@@ -152,11 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_bent_now_is_told_by_its_rate_in_both_directions() {
+    fn current_slewing_is_detected_in_both_directions() {
         for (rate_ppm, count) in [(-10_001, 2), (-10_000, 1), (10_000, 1), (90_000, 2)] {
-            let mut bent = facts(&["ntpd"], Some(true));
-            bent.kernel = bent.kernel.map(|kernel| KernelClock { rate_ppm, ..kernel });
-            assert_eq!(judge(&bent).len(), count, "{rate_ppm}");
+            let mut slewing = facts(&["ntpd"], Some(true));
+            slewing.kernel = slewing
+                .kernel
+                .map(|kernel| KernelClock { rate_ppm, ..kernel });
+            assert_eq!(judge(&slewing).len(), count, "{rate_ppm}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Whether the disk takes writes as quickly as etcd and the agents' log need them.
+//! Whether the disk syncs fast enough for etcd and the agents' Raft log.
 
 use khactl_model::preflight::SyncFacts;
 
@@ -7,13 +7,12 @@ use super::{Finding, Level};
 const CHECK: &str = "fsync";
 /// Writes take long.
 const SLOW: &str = "KHA1125";
-/// The data directory lies in memory.
+/// The data directory is on tmpfs.
 const VOLATILE: &str = "KHA1126";
 
-/// What etcd's own guide asks of a disk: ninety-nine of a hundred syncs of its log within 10 ms.
+/// etcd's documentation requires a 99th percentile of 10 ms for WAL syncs.
 const P99_US_MAX: u64 = 10_000;
 
-/// What follows from the measurement.
 pub fn judge(facts: &SyncFacts) -> Finding {
     let figures = format!(
         "{} synchronous writes to {}: median {}, 99th percentile {}, maximum {}",
@@ -58,7 +57,7 @@ fn milliseconds(us: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
 
     fn measured(p99_us: u64) -> SyncFacts {
@@ -73,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_etcds_and_the_figures_are_told_on_both_sides_of_it() {
+    fn the_figures_are_shown_on_both_sides_of_etcds_limit() {
         for (p99_us, expected) in [
             (10_000, (Level::Fine, "")),
             (10_001, (Level::Warning, "KHA1125")),
@@ -82,7 +81,7 @@ mod tests {
             for figure in ["200", "0.8 ms", "10.0 ms", "31.0 ms"] {
                 assert!(found.finding.contains(figure), "{figure}: {found:?}");
             }
-            assert_eq!(weighed(&[found]), [expected]);
+            assert_eq!(levels_and_codes(&[found]), [expected]);
         }
     }
 
@@ -92,6 +91,6 @@ mod tests {
             volatile: true,
             ..measured(3)
         });
-        assert_eq!(weighed(&[found]), [(Level::Warning, "KHA1126")]);
+        assert_eq!(levels_and_codes(&[found]), [(Level::Warning, "KHA1126")]);
     }
 }

@@ -1,15 +1,15 @@
-//! Whether the kernel has what khactl cannot do without. What makes the VIP's fencing better is asked of khavip.
+//! Whether the kernel is recent enough. khavip reports the optional features that improve the VIP's fencing.
 
 use super::{Finding, Level};
 
 const CHECK: &str = "kernel";
-/// The kernel is too old, or says no version.
+/// The kernel is too old, or its version cannot be parsed.
 const OLD: &str = "KHA1150";
 
-/// What is started gets no descriptor of khad's by close_range(2) with `CLOSE_RANGE_CLOEXEC`, which came with 5.11.
+/// 5.11 added `CLOSE_RANGE_CLOEXEC` to close_range(2), which keeps child processes from inheriting khad's descriptors.
 const OLDEST: (u32, u32) = (5, 11);
 
-/// What follows from the release as `uname -r` shows it.
+/// `release` is the output of `uname -r`.
 pub fn judge(release: &str) -> Finding {
     match version(release) {
         Some(version) if version >= OLDEST => Finding::fine(CHECK, format!("Linux {release}")),
@@ -33,7 +33,7 @@ fn version(release: &str) -> Option<(u32, u32)> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
 
     #[test]
@@ -44,12 +44,16 @@ mod tests {
             "5.14.0-503.el9.x86_64",
             "10.0-rc1",
         ] {
-            assert_eq!(weighed(&[judge(release)]), [(Level::Fine, "")], "{release}");
+            assert_eq!(
+                levels_and_codes(&[judge(release)]),
+                [(Level::Fine, "")],
+                "{release}"
+            );
         }
         for release in ["5.10.0-33-amd64", "4.18.0-553.el8_10.x86_64", "unknown", ""] {
             let found = judge(release);
             assert!(found.finding.contains(release), "{found:?}");
-            assert_eq!(weighed(&[found]), [(Level::Blocking, "KHA1150")]);
+            assert_eq!(levels_and_codes(&[found]), [(Level::Blocking, "KHA1150")]);
         }
     }
 }

@@ -1,5 +1,4 @@
-//! What other programs of the same kind have left on a host: what would run a second control plane beside khactl's, and
-//! what would hold a second VIP.
+//! Finds other software on a host that would run a second control plane, or also hold the VIP.
 
 use khactl_model::preflight::{Leftovers, OtherProgram, Presence};
 use khactl_model::spec::Mode;
@@ -10,14 +9,14 @@ use super::{Finding, Level};
 const CHECK: &str = "leftovers";
 /// Another control plane runs, or will.
 const CONTROL_PLANE: &str = "KHA1140";
-/// Static pods that nobody runs.
+/// Control-plane static Pod manifests without a kubelet.
 const STATIC_PODS: &str = "KHA1141";
 /// Another etcd's data.
 const ETCD_DATA: &str = "KHA1142";
-/// Somebody else would hold the VIP.
+/// Other software is configured to hold the VIP.
 const VIP: &str = "KHA1143";
-/// A program of the old pair runs, or will.
-const OLD_PAIR: &str = "KHA1144";
+/// keepalived or haproxy is running or enabled.
+const KEEPALIVED_OR_HAPROXY: &str = "KHA1144";
 /// A kubelet may take the VIP for its own address.
 const NODE_IP: &str = "KHA1145";
 
@@ -29,16 +28,14 @@ const COMPONENTS: [&str; 4] = [
     "kube-scheduler",
 ];
 
-/// What is declared, as far as it is known.
+/// The settings from the spec, if there is one.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Declared<'a> {
-    /// Who runs the control plane; `None`: there is no spec yet.
+    /// `None` if there is no spec yet.
     pub mode: Option<Mode>,
-    /// The floating addresses.
     pub vips: &'a [IpAddr],
 }
 
-/// What follows for a host that is to run that.
 pub fn judge(left: &Leftovers, declared: Declared<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     if declared.mode != Some(Mode::External) {
@@ -69,7 +66,7 @@ pub fn judge(left: &Leftovers, declared: Declared<'_>) -> Vec<Finding> {
 }
 
 fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
-    // Without a spec it may be the very thing that `mode: external` is for.
+    // Without a spec, the operator may intend to keep that control plane with `mode: external`.
     let level = match mode {
         Some(Mode::Managed) => Level::Blocking,
         _ => Level::Warning,
@@ -81,13 +78,13 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
         .collect();
     if !components.is_empty() {
         let components = components.join(", ");
-        findings.push(match how(left, OtherProgram::Kubelet) {
-            Some(how) => Finding::new(
+        findings.push(match activity(left, OtherProgram::Kubelet) {
+            Some(activity) => Finding::new(
                 level,
                 CHECK,
                 CONTROL_PLANE,
                 format!(
-                    "kubelet {how}, and runs {components} from /etc/kubernetes/manifests: a second control \
+                    "kubelet {activity}, and runs {components} from /etc/kubernetes/manifests: a second control \
                      plane alongside khactl's"
                 ),
                 "if that cluster is no longer needed, run `kubeadm reset`; to keep it and provide only the \
@@ -105,16 +102,16 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
             ),
         });
     }
-    for program in [OtherProgram::K3s, OtherProgram::Rke2] {
-        let Some(how) = how(left, program) else {
+    for service in [OtherProgram::K3s, OtherProgram::Rke2] {
+        let Some(activity) = activity(left, service) else {
             continue;
         };
-        let name = program.as_str();
+        let name = service.as_str();
         findings.push(Finding::new(
             level,
             CHECK,
             CONTROL_PLANE,
-            format!("{name} {how}: a second control plane alongside khactl's"),
+            format!("{name} {activity}: a second control plane alongside khactl's"),
             format!(
                 "if that cluster is no longer needed, uninstall {name} ({name}-uninstall.sh); to keep it and \
                  provide only the VIP, set controlPlane.mode: external"
@@ -137,16 +134,16 @@ fn etcd_data(left: &Leftovers) -> Option<Finding> {
     ))
 }
 
-/// Of whatever could hold an address.
+/// Findings about software that could hold a VIP.
 fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (file, addresses) in &left.addresses {
-        let program = if file.starts_with("/etc/keepalived/") {
+        let service = if file.starts_with("/etc/keepalived/") {
             OtherProgram::Keepalived
         } else {
             OtherProgram::Kubelet
         };
-        let Some(how) = how(left, program) else {
+        let Some(activity) = activity(left, service) else {
             continue;
         };
         for vip in vips.iter().filter(|vip| addresses.contains(*vip)) {
@@ -155,10 +152,10 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
                 CHECK,
                 VIP,
                 format!(
-                    "{} {how}, and {file} contains the VIP {vip}: the address would have two owners",
-                    program.as_str()
+                    "{} {activity}, and {file} contains the VIP {vip}: the address would have two owners",
+                    service.as_str()
                 ),
-                match program {
+                match service {
                     OtherProgram::Keepalived => "run `systemctl disable --now keepalived` on every host before \
                         khactl takes the VIP",
                     _ => "move that file away on every host before khactl takes the VIP",
@@ -166,18 +163,19 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
             ));
         }
     }
-    for program in [OtherProgram::Keepalived, OtherProgram::Haproxy] {
-        let said = program == OtherProgram::Keepalived && findings.iter().any(|f| f.code == VIP);
-        if let Some(how) = how(left, program)
-            && !said
+    for service in [OtherProgram::Keepalived, OtherProgram::Haproxy] {
+        let reported =
+            service == OtherProgram::Keepalived && findings.iter().any(|f| f.code == VIP);
+        if let Some(activity) = activity(left, service)
+            && !reported
         {
             findings.push(Finding::new(
                 Level::Info,
                 CHECK,
-                OLD_PAIR,
+                KEEPALIVED_OR_HAPROXY,
                 format!(
-                    "{} {how}, with no known conflict with the spec",
-                    program.as_str()
+                    "{} {activity}, with no known conflict with the spec",
+                    service.as_str()
                 ),
                 "no action is needed if it serves something else; khactl needs neither keepalived nor haproxy",
             ));
@@ -186,9 +184,9 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
     findings
 }
 
-/// How much it is there; `None`: not at all.
-fn how(left: &Leftovers, program: OtherProgram) -> Option<&'static str> {
-    let Presence { running, enabled } = left.programs.get(&program).copied().unwrap_or_default();
+/// Whether the service runs or starts at boot, for messages; `None` if neither.
+fn activity(left: &Leftovers, service: OtherProgram) -> Option<&'static str> {
+    let Presence { running, enabled } = left.programs.get(&service).copied().unwrap_or_default();
     match (running, enabled) {
         (true, _) => Some("runs"),
         (false, true) => Some("starts at boot"),
@@ -198,7 +196,7 @@ fn how(left: &Leftovers, program: OtherProgram) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -236,9 +234,9 @@ mod tests {
         }
     }
 
-    fn holding(file: &str, program: OtherProgram, presence: Presence) -> Leftovers {
+    fn holding(file: &str, service: OtherProgram, presence: Presence) -> Leftovers {
         Leftovers {
-            programs: [(program, presence)].into(),
+            programs: [(service, presence)].into(),
             addresses: BTreeMap::from([(file.to_owned(), BTreeSet::from([vip()]))]),
             ..Leftovers::default()
         }
@@ -252,7 +250,7 @@ mod tests {
     fn a_clean_host_is_fine_in_every_mode() {
         for declared in [Declared::default(), managed(&[vip()]), external(&[vip()])] {
             let found = judge(&Leftovers::default(), declared);
-            assert_eq!(weighed(&found), [(Level::Fine, "")]);
+            assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         }
     }
 
@@ -265,21 +263,21 @@ mod tests {
                 "{found:?}"
             );
             assert_eq!(
-                weighed(&found),
+                levels_and_codes(&found),
                 [(Level::Blocking, "KHA1140"), (Level::Info, "KHA1142")]
             );
             let found = judge(&kubeadm(presence), Declared::default());
             assert_eq!(found[0].level, Level::Warning);
             let found = judge(&kubeadm(presence), external(&[]));
-            assert_eq!(weighed(&found), [(Level::Fine, "")]);
+            assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         }
     }
 
     #[test]
-    fn files_that_nobody_runs_are_warned_of() {
+    fn static_pods_without_a_kubelet_are_a_warning() {
         let found = judge(&kubeadm(Presence::default()), managed(&[]));
         assert_eq!(
-            weighed(&found),
+            levels_and_codes(&found),
             [(Level::Warning, "KHA1141"), (Level::Info, "KHA1142")]
         );
     }
@@ -289,7 +287,10 @@ mod tests {
         let mut left = kubeadm(RUNS);
         left.static_pods = ["my-own".to_owned()].into();
         left.etcd_data = None;
-        assert_eq!(weighed(&judge(&left, managed(&[]))), [(Level::Fine, "")]);
+        assert_eq!(
+            levels_and_codes(&judge(&left, managed(&[]))),
+            [(Level::Fine, "")]
+        );
     }
 
     #[test]
@@ -300,7 +301,7 @@ mod tests {
         };
         for declared in [managed(&[]), external(&[])] {
             assert_eq!(
-                weighed(&judge(&left, declared)),
+                levels_and_codes(&judge(&left, declared)),
                 [(Level::Warning, "KHA1145")]
             );
         }
@@ -308,43 +309,43 @@ mod tests {
 
     #[test]
     fn k3s_and_rke2_block_by_their_names() {
-        for program in [OtherProgram::K3s, OtherProgram::Rke2] {
+        for service in [OtherProgram::K3s, OtherProgram::Rke2] {
             let left = Leftovers {
-                programs: [(program, ENABLED)].into(),
+                programs: [(service, ENABLED)].into(),
                 ..Leftovers::default()
             };
             let found = judge(&left, managed(&[]));
-            assert!(found[0].finding.starts_with(program.as_str()), "{found:?}");
-            assert_eq!(weighed(&found), [(Level::Blocking, "KHA1140")]);
+            assert!(found[0].finding.starts_with(service.as_str()), "{found:?}");
+            assert_eq!(levels_and_codes(&found), [(Level::Blocking, "KHA1140")]);
         }
     }
 
     #[test]
-    fn whoever_would_hold_the_vip_blocks_in_every_mode() {
-        for (file, program) in [
+    fn another_vip_owner_blocks_in_every_mode() {
+        for (file, service) in [
             ("/etc/keepalived/keepalived.conf", OtherProgram::Keepalived),
             (
                 "/etc/kubernetes/manifests/kube-vip.yaml",
                 OtherProgram::Kubelet,
             ),
         ] {
-            let left = holding(file, program, RUNS);
+            let left = holding(file, service, RUNS);
             for declared in [managed(&[vip()]), external(&[vip()])] {
                 let found = judge(&left, declared);
                 assert!(found[0].finding.contains(file), "{found:?}");
-                assert_eq!(weighed(&found), [(Level::Blocking, "KHA1143")]);
+                assert_eq!(levels_and_codes(&found), [(Level::Blocking, "KHA1143")]);
             }
-            // One that neither runs nor will holds nothing.
+            // A service that is neither running nor enabled holds no address.
             let found = judge(
-                &holding(file, program, Presence::default()),
+                &holding(file, service, Presence::default()),
                 managed(&[vip()]),
             );
-            assert_eq!(weighed(&found), [(Level::Fine, "")]);
+            assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         }
     }
 
     #[test]
-    fn the_old_pair_at_other_work_is_for_information() {
+    fn unrelated_keepalived_and_haproxy_are_informational() {
         let other: IpAddr = [10, 77, 0, 99].into();
         let mut left = holding(
             "/etc/keepalived/keepalived.conf",
@@ -354,7 +355,7 @@ mod tests {
         left.programs.insert(OtherProgram::Haproxy, ENABLED);
         let found = judge(&left, managed(&[other]));
         assert_eq!(
-            weighed(&found),
+            levels_and_codes(&found),
             [(Level::Info, "KHA1144"), (Level::Info, "KHA1144")]
         );
     }

@@ -1,4 +1,4 @@
-//! What the resolver says of the hosts' names. khactl itself calls hosts by address; people and their programs do not.
+//! Whether the hosts' names resolve. khactl connects by address, but users and other tools use the names.
 
 use khactl_model::preflight::{NameAnswer, NameFacts};
 use std::collections::BTreeSet;
@@ -7,14 +7,13 @@ use std::net::IpAddr;
 use super::{Finding, Level};
 
 const CHECK: &str = "names";
-/// The host's own name leads to another one.
+/// The host's name resolves to another host's address.
 const ELSEWHERE: &str = "KHA1127";
 /// Names have no address.
 const UNKNOWN: &str = "KHA1128";
 /// The resolver does not answer.
 const LATE: &str = "KHA1129";
 
-/// What follows for a host with those addresses.
 pub fn judge(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut unknown = Vec::new();
@@ -84,7 +83,7 @@ pub fn judge(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Findi
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
 
     fn known(name: &str, own: bool, addresses: &[&str]) -> NameFacts {
@@ -117,7 +116,7 @@ mod tests {
                 known("cp2", false, &["10.77.0.12"]),
             ];
             assert_eq!(
-                weighed(&judge(&names, &own_addresses())),
+                levels_and_codes(&judge(&names, &own_addresses())),
                 [(Level::Fine, "")]
             );
         }
@@ -128,7 +127,7 @@ mod tests {
         let names = [known("cp1", true, &["10.77.0.11", "192.0.2.9"])];
         let found = judge(&names, &own_addresses());
         assert!(found[0].finding.contains("to 192.0.2.9,"), "{found:?}");
-        assert_eq!(weighed(&found), [(Level::Warning, "KHA1127")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1127")]);
     }
 
     #[test]
@@ -141,13 +140,13 @@ mod tests {
         ];
         let found = judge(&names, &own_addresses());
         assert!(found[0].finding.contains("resolve cp1, cp2;"), "{found:?}");
-        assert_eq!(weighed(&found), [(Level::Info, "KHA1128")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Info, "KHA1128")]);
     }
 
     #[test]
     fn a_resolver_that_does_not_answer_is_warned_of_once() {
         let names = ["cp1", "cp2"].map(|name| with(name, name == "cp1", NameAnswer::Late(2_000)));
         let found = judge(&names, &own_addresses());
-        assert_eq!(weighed(&found), [(Level::Warning, "KHA1129")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1129")]);
     }
 }

@@ -7,26 +7,26 @@ use std::collections::BTreeSet;
 use super::{Finding, Level};
 
 const CHECK: &str = "paths";
-/// Ports of a host that answers otherwise are closed to this one.
+/// A host is reachable, but some of its ports are filtered.
 const FILTERED: &str = "KHA1130";
-/// A host answers at nothing.
+/// A host does not answer at all.
 const SILENT: &str = "KHA1131";
 /// Full-size packets vanish.
 const LOST: &str = "KHA1132";
-/// Only smaller packets pass, and senders are told.
+/// The path MTU is smaller than the interface's, and path MTU discovery works.
 const SMALLER: &str = "KHA1133";
 /// A member could not be asked for its own paths.
-const UNASKED: &str = "KHA1134";
-/// The lease's datagrams do not come.
+const QUERY_FAILED: &str = "KHA1134";
+/// A member's lease datagrams do not arrive.
 const NO_DATAGRAMS: &str = "KHA1135";
-/// Those to a host that is not a member yet vanish.
+/// Datagrams to a host that is not a member yet are dropped.
 const DATAGRAMS_LOST: &str = "KHA1137";
 
-/// A member is heard many times in a lease; so long without a word is no jitter. In milliseconds.
+/// Members send several datagrams per lease period, so jitter cannot explain this much silence.
 const LEASE_SILENT_MS_MAX: u32 = 10_000;
 
-/// What follows from the paths that were tried. `members`: the hosts are a cluster already, so that nothing waits for
-/// these findings any more; else a path that is closed would end a join in the middle.
+/// Checks the probed paths. A filtered port blocks, because a join would fail halfway. It is only a warning if the hosts are `members`
+/// of a cluster already.
 pub fn judge(paths: &[PathFacts], members: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     for path in paths {
@@ -45,12 +45,12 @@ pub fn judge(paths: &[PathFacts], members: bool) -> Vec<Finding> {
     findings
 }
 
-/// A member whose own paths are not known, and why not.
+/// The finding for a member that could not be queried for its paths.
 pub fn unasked(host: &str, why: &str) -> Finding {
     Finding::new(
         Level::Info,
         CHECK,
-        UNASKED,
+        QUERY_FAILED,
         format!("cannot query {host} for its paths to the other hosts: {why}"),
         "check why it is unreachable (`khactl status`), or run `khactl preflight` on that host",
     )
@@ -86,7 +86,7 @@ fn open(paths: &[PathFacts]) -> Finding {
     )
 }
 
-/// Nothing of it came back: a host that is off says as little as one that is cut off.
+/// Whether no probe was answered. A host that is switched off cannot be distinguished from a partitioned one.
 fn is_silent(path: &PathFacts) -> bool {
     let echoed = matches!(
         path.full_size,
@@ -110,7 +110,7 @@ fn silent(path: &PathFacts) -> Finding {
         SILENT,
         format!(
             "{} does not answer{}",
-            way(path),
+            describe_path(path),
             reason.unwrap_or_default()
         ),
         "check that the host is up and has this address, then check the routes and firewalls between the two \
@@ -118,7 +118,7 @@ fn silent(path: &PathFacts) -> Finding {
     )
 }
 
-/// Some ports answer, or the host does; others say nothing.
+/// Reports the ports that do not answer on a reachable host.
 fn filtered(path: &PathFacts, members: bool) -> Option<Finding> {
     let closed: Vec<String> = path
         .ports
@@ -139,7 +139,7 @@ fn filtered(path: &PathFacts, members: bool) -> Option<Finding> {
         level,
         CHECK,
         FILTERED,
-        format!("{} answers, but not on {closed} tcp", way(path)),
+        format!("{} answers, but not on {closed} tcp", describe_path(path)),
         format!(
             "open {closed} tcp and {AGENT_PORT} udp in the firewalls of both hosts and between them"
         ),
@@ -154,7 +154,7 @@ fn full_size(path: &PathFacts) -> Option<Finding> {
             LOST,
             format!(
                 "{}: unfragmented packets of {mtu} bytes are silently dropped, while small ones pass; connections will stall",
-                way(path)
+                describe_path(path)
             ),
             "set the MTU on all hosts to that of the network between them (`ip link set NAME mtu BYTES`), or \
              allow ICMP for path MTU discovery",
@@ -165,7 +165,7 @@ fn full_size(path: &PathFacts) -> Option<Finding> {
             SMALLER,
             format!(
                 "{}: packets of {mtu} bytes exceed the path MTU, {passes} pass, and path MTU discovery works",
-                way(path)
+                describe_path(path)
             ),
             "no action is needed; optionally, set the interfaces' MTU to the size that passes",
         )),
@@ -187,7 +187,7 @@ fn no_datagrams(path: &PathFacts) -> Option<Finding> {
             NO_DATAGRAMS,
             format!(
                 "{} answers on {AGENT_PORT} tcp, but its lease datagrams {since}: its vote for the VIP does not count on this host",
-                way(path)
+                describe_path(path)
             ),
             format!(
                 "open {AGENT_PORT} udp between the hosts, and check that khavip is running there (`khactl logs \
@@ -198,7 +198,7 @@ fn no_datagrams(path: &PathFacts) -> Option<Finding> {
     })
 }
 
-/// Where no agent listens no khavip does, and the host's kernel says so to a datagram that reaches it.
+/// A host without an agent runs no khavip either, so its kernel answers any datagram that arrives with ICMP port unreachable.
 fn datagrams_lost(path: &PathFacts) -> Option<Finding> {
     let idle = path.ports.get(&AGENT_PORT) == Some(&PortAnswer::Refused);
     let datagram = path.datagram.as_ref()?;
@@ -209,7 +209,7 @@ fn datagrams_lost(path: &PathFacts) -> Option<Finding> {
             DATAGRAMS_LOST,
             format!(
                 "{} answers on {AGENT_PORT} tcp, but not on {AGENT_PORT} udp, which the VIP lease uses",
-                way(path)
+                describe_path(path)
             ),
             format!(
                 "open {AGENT_PORT} udp in the firewalls of both hosts and between them; it may already be open \
@@ -219,8 +219,8 @@ fn datagrams_lost(path: &PathFacts) -> Option<Finding> {
     })
 }
 
-/// From whom to whom, in words that a sentence can begin with.
-fn way(path: &PathFacts) -> String {
+/// The source and destination, as the start of a message.
+fn describe_path(path: &PathFacts) -> String {
     let address = path.address.to_string();
     if path.to == address {
         format!("from {}: {address}", path.from)
@@ -231,7 +231,7 @@ fn way(path: &PathFacts) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
 
     fn path(ports: &[(u16, PortAnswer)], full_size: FullSize) -> PathFacts {
@@ -250,7 +250,7 @@ mod tests {
     const PASSES: FullSize = FullSize::Passes { mtu: 1_500 };
 
     #[test]
-    fn ports_that_are_open_or_refused_are_reached_and_told_once_for_all_paths() {
+    fn open_and_refused_ports_give_one_finding_for_all_paths() {
         let paths = [
             path(&[(9443, PortAnswer::Open)], PASSES),
             path(
@@ -263,7 +263,7 @@ mod tests {
             found[0].finding,
             "all 2 paths to other hosts open on 2380, 9443 tcp, with packets of 1400 bytes"
         );
-        assert_eq!(weighed(&found), [(Level::Fine, "")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         assert!(judge(&[], true).is_empty());
     }
 
@@ -285,15 +285,15 @@ mod tests {
                     .ends_with("cp2 (10.77.0.12) answers, but not on 2380, 9443 tcp"),
                 "{found:?}"
             );
-            assert_eq!(weighed(&found), [(level, "KHA1130")]);
+            assert_eq!(levels_and_codes(&found), [(level, "KHA1130")]);
         }
         // An echo is an answer too.
         let found = judge(&[path(&[(9443, PortAnswer::Silent)], PASSES)], false);
-        assert_eq!(weighed(&found), [(Level::Blocking, "KHA1130")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Blocking, "KHA1130")]);
     }
 
     #[test]
-    fn a_host_that_says_nothing_at_all_may_be_off_and_blocks_nothing() {
+    fn a_silent_host_may_be_off_and_does_not_block() {
         let ports = [(9443, PortAnswer::NoWay("no route to host".into()))];
         for full_size in [FullSize::Silent, FullSize::Untried("no right".into())] {
             let found = judge(&[path(&ports, full_size)], false);
@@ -301,23 +301,23 @@ mod tests {
                 found[0].finding.ends_with(": no route to host"),
                 "{found:?}"
             );
-            assert_eq!(weighed(&found), [(Level::Warning, "KHA1131")]);
+            assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1131")]);
         }
     }
 
     #[test]
-    fn packets_that_vanish_are_warned_of_and_those_that_are_told_are_not() {
+    fn dropped_packets_are_a_warning_unless_mtu_discovery_works() {
         let ports = [(9443, PortAnswer::Open)];
         let found = judge(&[path(&ports, FullSize::Lost { mtu: 9_000 })], false);
         assert!(found[0].finding.contains("9000 bytes"), "{found:?}");
-        assert_eq!(weighed(&found), [(Level::Warning, "KHA1132")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1132")]);
         let smaller = FullSize::Smaller {
             mtu: 1_500,
             passes: 1_420,
         };
         let found = judge(&[path(&ports, smaller)], false);
         assert_eq!(
-            weighed(&found),
+            levels_and_codes(&found),
             [(Level::Fine, ""), (Level::Info, "KHA1133")]
         );
     }
@@ -331,7 +331,11 @@ mod tests {
         ] {
             let mut path = path(&[(9443, PortAnswer::Open)], PASSES);
             path.lease_silent_ms = Some(silent_ms);
-            assert_eq!(weighed(&judge(&[path], true)), [expected], "{silent_ms}");
+            assert_eq!(
+                levels_and_codes(&judge(&[path], true)),
+                [expected],
+                "{silent_ms}"
+            );
         }
     }
 
@@ -344,19 +348,19 @@ mod tests {
                 PortAnswer::Silent,
                 (Level::Warning, "KHA1137"),
             ),
-            // A member's khavip is silent to strangers.
+            // khavip does not answer hosts outside its cluster.
             (PortAnswer::Open, PortAnswer::Silent, (Level::Fine, "")),
         ] {
             let mut path = path(&[(9443, agent)], PASSES);
             path.datagram = Some(datagram);
-            assert_eq!(weighed(&judge(&[path], false)), [expected]);
+            assert_eq!(levels_and_codes(&judge(&[path], false)), [expected]);
         }
     }
 
     #[test]
-    fn who_could_not_be_asked_is_named() {
+    fn a_member_that_cannot_be_queried_is_named() {
         let found = unasked("cp3", "no answer");
         assert!(found.finding.starts_with("cannot query cp3 "), "{found:?}");
-        assert_eq!(weighed(&[found]), [(Level::Info, "KHA1134")]);
+        assert_eq!(levels_and_codes(&[found]), [(Level::Info, "KHA1134")]);
     }
 }

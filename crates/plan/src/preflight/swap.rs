@@ -8,7 +8,7 @@ const CHECK: &str = "swap";
 /// Swap is on.
 const ON: &str = "KHA1122";
 
-/// What follows from the areas in use; compressed memory (zram) is no disk.
+/// Checks the active swap areas. zram is in memory, and does not count.
 pub fn judge(areas: &[SwapArea]) -> Finding {
     let on_disk: Vec<&SwapArea> = areas
         .iter()
@@ -35,7 +35,7 @@ pub fn judge(areas: &[SwapArea]) -> Finding {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
 
     fn area(name: &str) -> SwapArea {
@@ -53,13 +53,13 @@ mod tests {
             "{}",
             found.finding
         );
-        assert_eq!(weighed(&[found]), [(Level::Warning, "KHA1122")]);
+        assert_eq!(levels_and_codes(&[found]), [(Level::Warning, "KHA1122")]);
     }
 
     #[test]
     fn none_and_compressed_memory_are_fine() {
         for areas in [vec![], vec![area("/dev/zram0")]] {
-            assert_eq!(weighed(&[judge(&areas)]), [(Level::Fine, "")]);
+            assert_eq!(levels_and_codes(&[judge(&areas)]), [(Level::Fine, "")]);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Whether the accounts that components run as are there, or can be made. A component whose account cannot be had does not
-//! start; one whose account is root's would undo what keeps components apart.
+//! Whether the components' accounts exist or can be created. A component does not start without its account, and one with UID 0 would
+//! not be isolated from the others.
 
 use khactl_model::preflight::UserFacts;
 use khactl_model::spec::Mode;
@@ -14,7 +14,7 @@ const NOT_MADE: &str = "KHA1161";
 /// Accounts are missing and will be made.
 const MISSING: &str = "KHA1162";
 
-/// What follows for a host that is to run a control plane in that mode; `None`: there is no spec yet.
+/// `mode` is `None` if there is no spec yet.
 pub fn judge(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
     let level = match mode {
         Some(Mode::External) => {
@@ -47,11 +47,11 @@ pub fn judge(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
     let missing = with(|id| id.is_none());
     if !missing.is_empty() {
         findings.push(match &facts.hindrance {
-            Some(hindrance) => Finding::new(
+            Some(blocker) => Finding::new(
                 level,
                 CHECK,
                 NOT_MADE,
-                format!("{missing}: no such account, and khad cannot create one: {hindrance}"),
+                format!("{missing}: no such account, and khad cannot create one: {blocker}"),
                 "create system accounts with these names, each with its own group, or fix what prevents khad \
                  from creating them",
             ),
@@ -72,16 +72,16 @@ pub fn judge(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
 
-    fn facts(ids: &[(&str, Option<u32>)], hindrance: Option<&str>) -> UserFacts {
+    fn facts(ids: &[(&str, Option<u32>)], blocker: Option<&str>) -> UserFacts {
         UserFacts {
             ids: ids
                 .iter()
                 .map(|(name, id)| ((*name).to_owned(), *id))
                 .collect(),
-            hindrance: hindrance.map(str::to_owned),
+            hindrance: blocker.map(str::to_owned),
         }
     }
 
@@ -89,16 +89,16 @@ mod tests {
     fn accounts_that_are_there_are_fine_also_where_none_could_be_made() {
         let there = facts(&[("khactl-etcd", Some(998))], Some("no useradd"));
         let found = judge(&there, Some(Mode::Managed));
-        assert_eq!(weighed(&found), [(Level::Fine, "")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
     }
 
     #[test]
     fn an_account_that_is_missing_blocks_only_where_it_cannot_be_made() {
         let ids = [("khactl-etcd", Some(998)), ("khactl-scheduler", None)];
         let found = judge(&facts(&ids, None), Some(Mode::Managed));
-        assert_eq!(weighed(&found), [(Level::Info, "KHA1162")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Info, "KHA1162")]);
         let found = judge(&facts(&ids, Some("no useradd")), Some(Mode::Managed));
-        assert_eq!(weighed(&found), [(Level::Blocking, "KHA1161")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Blocking, "KHA1161")]);
         let text = &found[0].finding;
         assert!(
             text.starts_with("khactl-scheduler: ") && text.ends_with("no useradd"),
@@ -123,7 +123,7 @@ mod tests {
             ),
             (Some(Mode::External), vec![(Level::Fine, "")]),
         ] {
-            assert_eq!(weighed(&judge(&ids, mode)), expected, "{mode:?}");
+            assert_eq!(levels_and_codes(&judge(&ids, mode)), expected, "{mode:?}");
         }
     }
 }

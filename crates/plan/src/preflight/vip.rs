@@ -1,4 +1,4 @@
-//! Whether somebody has the VIP already, before there is a cluster whose it could be.
+//! Whether another machine already has the VIP, before the cluster exists.
 
 use khactl_model::spec::Mode;
 use std::net::IpAddr;
@@ -6,18 +6,18 @@ use std::net::IpAddr;
 use super::{Finding, Level};
 
 const CHECK: &str = "vip";
-/// Somebody answers there.
+/// Another machine answers for the VIP.
 const TAKEN: &str = "KHA1136";
 
-/// What follows from who answers for each VIP, by hardware address, when a host asks that has none of them and is no member. It blocks where
-/// khactl runs the control plane: the VIP stands in certificates then, and another one is another cluster. Where something else runs it,
-/// that may serve there until the switch.
-pub fn judge(told: &[(IpAddr, Vec<String>)], mode: Mode) -> Vec<Finding> {
+/// `owners` lists the MAC addresses that answer for each VIP, as seen by a host that is no member and has none of the VIPs. A conflict
+/// blocks in managed mode, where the VIP goes into certificates and the other owner is another cluster. In external mode, the existing
+/// control plane may use the VIP until the switchover.
+pub fn judge(owners: &[(IpAddr, Vec<String>)], mode: Mode) -> Vec<Finding> {
     let level = match mode {
         Mode::Managed => Level::Blocking,
         Mode::External => Level::Warning,
     };
-    let taken: Vec<Finding> = told
+    let taken: Vec<Finding> = owners
         .iter()
         .filter(|(_, machines)| !machines.is_empty())
         .map(|(address, machines)| {
@@ -31,10 +31,10 @@ pub fn judge(told: &[(IpAddr, Vec<String>)], mode: Mode) -> Vec<Finding> {
             )
         })
         .collect();
-    if !taken.is_empty() || told.is_empty() {
+    if !taken.is_empty() || owners.is_empty() {
         return taken;
     }
-    let free: Vec<String> = told
+    let free: Vec<String> = owners
         .iter()
         .map(|(address, _)| address.to_string())
         .collect();
@@ -44,7 +44,7 @@ pub fn judge(told: &[(IpAddr, Vec<String>)], mode: Mode) -> Vec<Finding> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::weighed;
+    use super::super::levels_and_codes;
     use super::*;
 
     #[test]
@@ -56,13 +56,13 @@ mod tests {
         );
         assert!(judge(&[], Mode::Managed).is_empty());
         let found = judge(std::slice::from_ref(&free), Mode::Managed);
-        assert_eq!(weighed(&found), [(Level::Fine, "")]);
+        assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         for (mode, level) in [
             (Mode::Managed, Level::Blocking),
             (Mode::External, Level::Warning),
         ] {
             let found = judge(&[free.clone(), taken.clone()], mode);
-            assert_eq!(weighed(&found), [(level, TAKEN)]);
+            assert_eq!(levels_and_codes(&found), [(level, TAKEN)]);
             assert!(
                 found[0]
                     .finding

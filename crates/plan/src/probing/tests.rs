@@ -14,31 +14,30 @@ fn fail() -> Result<(), String> {
     Err("no answer".to_owned())
 }
 
-/// Asks and answers until `until_ms`; a failure takes the whole timeout, a good answer none. Gives the time at
-/// which it passed for hung.
+/// Runs the probes until `until_ms`. A failure takes the whole timeout, and a success no time. Returns when the process was found hung.
 fn run(
     probing: &mut Probing,
     from_ms: u64,
     until_ms: u64,
     good: impl Fn(ProbeKind) -> bool,
 ) -> Option<u64> {
-    // Answers on their way, by their time.
-    let mut coming: Vec<(u64, ProbeKind)> = Vec::new();
+    // The probes in flight, with their completion times.
+    let mut in_flight: Vec<(u64, ProbeKind)> = Vec::new();
     loop {
-        let ask = probing
+        let send = probing
             .next()
             .map(|(kind, at)| (at.max(from_ms), kind, true));
-        let hear = coming.iter().min().map(|(at, kind)| (*at, *kind, false));
-        let (at, kind, asks) = ask.into_iter().chain(hear).min_by_key(|(at, ..)| *at)?;
+        let receive = in_flight.iter().min().map(|(at, kind)| (*at, *kind, false));
+        let (at, kind, is_send) = send.into_iter().chain(receive).min_by_key(|(at, ..)| *at)?;
         if at > until_ms {
             return None;
         }
-        if asks {
+        if is_send {
             probing.asked(kind, at);
             let timeout = u64::from(probing.spec(kind)?.timeout_ms);
-            coming.push((if good(kind) { at } else { at + timeout }, kind));
+            in_flight.push((if good(kind) { at } else { at + timeout }, kind));
         } else {
-            coming.retain(|entry| *entry != (at, kind));
+            in_flight.retain(|entry| *entry != (at, kind));
             probing.answered(kind, at, if good(kind) { Ok(()) } else { fail() });
             if probing.fact().hung.is_some() {
                 return Some(at);
@@ -48,7 +47,7 @@ fn run(
 }
 
 #[test]
-fn a_process_is_asked_eagerly_until_it_serves_and_in_its_period_from_then_on() {
+fn probes_are_fast_until_ready_and_then_use_their_period() {
     let mut probing = Probing::new(apiserver(), START, START);
     assert_eq!(probing.next(), Some((Startup, START)));
     probing.asked(Startup, START);
@@ -68,7 +67,7 @@ fn a_process_is_asked_eagerly_until_it_serves_and_in_its_period_from_then_on() {
 }
 
 #[test]
-fn the_first_question_waits_for_its_delay() {
+fn the_first_probe_waits_for_its_delay() {
     let mut probes = apiserver();
     probes.startup.as_mut().unwrap().initial_delay_ms = 700;
     probes.readiness.as_mut().unwrap().initial_delay_ms = 2_000;
@@ -81,10 +80,10 @@ fn the_first_question_waits_for_its_delay() {
 }
 
 #[test]
-fn one_that_serves_no_more_is_asked_every_second_until_it_does() {
+fn an_unready_process_is_probed_every_second() {
     let mut probing = Probing::new(Probes::of(ComponentName::Etcd), START, START + 600_000);
     let period_ms = u64::from(probing.spec(Readiness).unwrap().period_ms);
-    assert!(period_ms > RETURNS_MS);
+    assert!(period_ms > UNREADY_PERIOD_MS);
     let mut next = |good| {
         probing.asked(Readiness, START);
         probing.answered(Readiness, START, if good { Ok(()) } else { fail() });
@@ -92,12 +91,12 @@ fn one_that_serves_no_more_is_asked_every_second_until_it_does() {
     };
     assert_eq!(next(true), period_ms);
     while next(false) == period_ms {}
-    assert_eq!(next(false), RETURNS_MS);
+    assert_eq!(next(false), UNREADY_PERIOD_MS);
     assert_eq!(next(true), period_ms);
 }
 
 #[test]
-fn a_readiness_probe_that_cannot_pass_is_not_asked_eagerly_for_ever() {
+fn fast_readiness_probing_is_limited_in_time() {
     let mut wrong = apiserver();
     wrong.startup = None;
     wrong.readiness.as_mut().unwrap().period_ms = 10_000;
@@ -108,8 +107,8 @@ fn a_readiness_probe_that_cannot_pass_is_not_asked_eagerly_for_ever() {
     };
     let mut new = Probing::new(wrong.clone(), START, START);
     assert_eq!(pause(&mut new, START + 50), EAGER_MS);
-    assert_eq!(pause(&mut new, START + SERVES_MS), RETURNS_MS);
-    // One that serves keeps all the time that its threshold gives it.
+    assert_eq!(pause(&mut new, START + READY_WITHIN_MS), UNREADY_PERIOD_MS);
+    // A process that was ready gets the full time of its failure threshold.
     let mut served = Probing::new(wrong, START, START);
     served.has_served();
     assert_eq!(pause(&mut served, START + 50), 10_000);
@@ -123,13 +122,17 @@ fn a_hung_apiserver_is_found_within_ten_seconds() {
         assert_eq!(run(&mut probing, START, hangs, |_| true), None);
         assert!(probing.fact().ready);
         let found = run(&mut probing, hangs, u64::MAX, |_| false).unwrap();
-        assert!(found - hangs <= 10_000 + PROOF_MS, "{}", found - hangs);
+        assert!(
+            found - hangs <= 10_000 + LIVENESS_SLACK_MS,
+            "{}",
+            found - hangs
+        );
         assert!(!probing.fact().ready, "it was taken out of service before");
     }
 }
 
 #[test]
-fn who_serves_is_not_asked_whether_it_lives_if_that_is_the_lesser_question() {
+fn readiness_replaces_a_weaker_liveness_probe() {
     for component in [ComponentName::KubeApiserver, ComponentName::Etcd] {
         let mut probing = Probing::new(Probes::of(component), START, START + 600_000);
         let until_ms = START + 700_000;
@@ -142,7 +145,7 @@ fn who_serves_is_not_asked_whether_it_lives_if_that_is_the_lesser_question() {
 }
 
 #[test]
-fn one_failure_too_few_is_forgotten_by_a_good_answer() {
+fn a_success_resets_the_failure_count() {
     let mut probing = Probing::new(apiserver(), START, START + 400_000);
     for _ in 0..5 {
         for _ in 0..3 {
@@ -162,7 +165,7 @@ fn one_failure_too_few_is_forgotten_by_a_good_answer() {
 }
 
 #[test]
-fn a_liveness_probe_that_never_passed_ends_nothing_that_serves() {
+fn a_liveness_probe_that_never_passed_stops_no_ready_process() {
     let fails = |probing: &mut Probing, kind, times| {
         for _ in 0..times {
             probing.answered(kind, START, fail());
@@ -180,12 +183,12 @@ fn a_liveness_probe_that_never_passed_ends_nothing_that_serves() {
         (fact.hung, fact.doubted.as_deref()),
         (None, Some("no answer"))
     );
-    // That etcd has no leader for a while makes the probe no better.
+    // The probe stays untrusted while the process is unready, as when etcd has no leader.
     fails(&mut probing, Readiness, 2);
     let fact = fails(&mut probing, Liveness, 9);
     assert!(!fact.ready && fact.hung.is_none() && fact.doubted.is_some());
 
-    // Whoever is asked anew may be asked at the wrong port.
+    // A reconfigured probe may have the wrong port.
     let mut probing = Probing::new(apiserver(), START, START + 400_000);
     probing.has_served();
     fails(&mut probing, Readiness, 9);
@@ -197,7 +200,7 @@ fn a_liveness_probe_that_never_passed_ends_nothing_that_serves() {
 }
 
 #[test]
-fn before_it_ever_served_a_liveness_probe_counts_if_it_asks_what_startup_asked() {
+fn before_readiness_a_liveness_probe_counts_if_it_equals_the_startup_probe() {
     let hung = |probes: Probes| {
         let mut probing = Probing::new(probes, START, START);
         probing.answered(Startup, START, Ok(()));
@@ -213,11 +216,11 @@ fn before_it_ever_served_a_liveness_probe_counts_if_it_asks_what_startup_asked()
     assert!(!hung(wrong), "etcd may have no leader yet");
     let mut slow = apiserver();
     slow.startup = None;
-    assert!(!hung(slow), "nobody said by when it has to be up");
+    assert!(!hung(slow), "there is no startup deadline");
 }
 
 #[test]
-fn one_that_serves_has_come_up_whatever_a_new_startup_probe_says() {
+fn a_ready_process_skips_a_new_startup_probe() {
     let mut probing = Probing::new(apiserver(), START, START + 10_000);
     probing.has_served();
     let found = run(&mut probing, START + 10_000, START + 700_000, |kind| {
@@ -228,14 +231,14 @@ fn one_that_serves_has_come_up_whatever_a_new_startup_probe_says() {
 }
 
 #[test]
-fn one_that_never_comes_up_is_found_after_its_patience_and_not_before() {
+fn a_process_that_never_starts_is_hung_at_the_startup_timeout() {
     let mut probing = Probing::new(apiserver(), START, START);
     let found = run(&mut probing, START, u64::MAX, |_| false).unwrap();
     assert!((300_000..310_000).contains(&(found - START)), "{found}");
 }
 
 #[test]
-fn an_adopted_process_has_as_much_patience_as_a_new_one() {
+fn an_adopted_process_gets_the_full_startup_timeout() {
     let mut probing = Probing::new(apiserver(), START, START + 200_000);
     let found = run(&mut probing, START + 200_000, u64::MAX, |_| false).unwrap();
     assert!(found - START >= 500_000, "{found}");
@@ -257,7 +260,7 @@ fn thresholds_of_readiness_count_in_a_row() {
 }
 
 #[test]
-fn what_has_served_fails_until_it_serves_again_and_what_comes_up_does_not_fail() {
+fn losing_readiness_counts_as_failing_but_starting_does_not() {
     let mut probes = apiserver();
     probes.readiness.as_mut().unwrap().success_threshold = 2;
     let answers = [
@@ -275,13 +278,13 @@ fn what_has_served_fails_until_it_serves_again_and_what_comes_up_does_not_fail()
         false, false, false, false, false, false, true, true, true, true, false,
     ];
     assert_eq!(failing(START), new);
-    // It was up long before there was anybody who asked.
+    // The process started long before the agent did.
     let adopted = [
         false, true, true, true, false, false, true, true, true, true, false,
     ];
     assert_eq!(failing(START + 300_000), adopted);
 
-    // It was seen to serve, and is asked otherwise from now on.
+    // The process was ready before its probes changed.
     let mut probing = Probing::new(probes.clone(), START, START);
     probing.has_served();
     for failing in [false, true] {
@@ -291,7 +294,7 @@ fn what_has_served_fails_until_it_serves_again_and_what_comes_up_does_not_fail()
 }
 
 #[test]
-fn one_that_is_up_and_never_serves_fails_after_a_while() {
+fn a_process_that_never_becomes_ready_eventually_counts_as_failing() {
     let mut probing = Probing::new(apiserver(), START, START);
     probing.answered(Startup, START + 2_000, Ok(()));
     for (at_ms, failing) in [
@@ -308,7 +311,7 @@ fn one_that_is_up_and_never_serves_fails_after_a_while() {
 }
 
 #[test]
-fn what_is_not_asked_holds() {
+fn a_process_without_probes_is_ready() {
     let probing = Probing::new(Probes::NONE, START, START);
     assert_eq!(probing.next(), None);
     assert_eq!((probing.fact().ready, probing.fact().hung), (true, None));
@@ -317,7 +320,7 @@ fn what_is_not_asked_holds() {
 
 proptest! {
     #[test]
-    fn while_liveness_is_answered_nothing_passes_for_hung(readiness: Vec<bool>) {
+    fn a_process_is_never_hung_while_liveness_passes(readiness: Vec<bool>) {
         let mut probing = Probing::new(apiserver(), START, START + 300_000);
         for good in readiness {
             probing.answered(Readiness, START, if good { Ok(()) } else { fail() });

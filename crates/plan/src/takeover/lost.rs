@@ -1,8 +1,8 @@
-//! The Lease of a host that is lost. Nobody can wait for its process; but its khavip kills it when no majority of the
-//! VIP's members has answered it for the fence's time (docs/fence.md). So the process is dead when so many members have
-//! not heard its khavip for that long that the others are no majority: who has not heard a question has not answered it.
+//! The Lease of a lost host. Its process cannot be observed, but its khavip kills the process when no majority of the VIP lease has
+//! answered within the fence timeout (docs/fence.md). A member that received no request has sent no answer. So the process is dead once
+//! so many members have received nothing from that khavip, for that long, that the rest are not a majority.
 //!
-//! A khad that does not report proves nothing: khavip goes on without it, and so does the component.
+//! A khad that does not report proves nothing: khavip and the component keep running without it.
 
 use khactl_model::component::ComponentName;
 use khactl_model::leader_lease::LeaderLease;
@@ -11,45 +11,45 @@ use khactl_model::state::{ClusterState, Host};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use super::{Refusal, Sightings, Verdict, forbidden, unproven};
+use super::{Refusal, Sightings, Verdict, ambiguous_name, forbidden};
 
-/// The fence's time, 1 s by the lost host's clock, which may run 1 % slow while a witness' runs 1 % fast; and 300 ms for
-/// a killing thread that gets its turn late.
+/// The fence timeout of 1 s, plus 2 % for clock drift between the lost host and an observer, plus 300 ms of scheduling delay for the
+/// thread that kills.
 pub const SILENCE_MS: u64 = 1_000 + 20 + 300;
-/// Reports come once a second: what was told longer than this before the silence began may have changed unseen.
-const TOLD_BEFORE_MS: u64 = 3_000;
-/// A leader that lives renews its Lease within `retryPeriod` and what the API takes; the longest that is waited for it. It
-/// is a second sign and not the proof.
+/// Hosts report once a second. A report from longer than this before the silence may be outdated.
+const REPORT_AGE_MS_MAX: u64 = 3_000;
+/// The longest time for which the Lease must be seen unchanged. A live leader renews within `retryPeriod` plus the API's latency. This
+/// is an additional check, not the proof.
 const UNCHANGED_MS_MAX: u32 = 600;
 
-/// What a host told of its fence.
+/// The fencing state that a host has reported.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Armed {
-    /// Components whose process its khavip kills, each as it was told last.
+    /// The components that its khavip fences, each as last reported.
     pub components: BTreeMap<ComponentName, Fenced>,
-    /// What its machine is called.
+    /// The machine's hostname.
     pub machine: String,
-    /// When it told anything last.
+    /// The time of the host's last report.
     pub told_ms: u64,
 }
 
 /// A process that is killed when no majority answers its host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fenced {
-    /// As which it was seen to lead.
+    /// The holder identity with which the process was seen to lead.
     pub identity: String,
     /// The epoch whose members count.
     pub epoch: u64,
-    /// When it was told.
+    /// When it was reported.
     pub told_ms: u64,
 }
 
 impl Armed {
-    /// Takes over what was told `before` and is not told now, as long as it may count. A khavip that ends, and the next one
-    /// before a majority has answered it, tell of nothing and guard it all the same (rule F7).
+    /// Keeps the recent entries of `before` that this report lacks. While khavip restarts, and until a majority has answered the new
+    /// one, it reports no processes but still fences them (rule F7).
     pub fn remember(&mut self, before: &Self) {
         for (name, fenced) in &before.components {
-            if fenced.told_ms + TOLD_BEFORE_MS >= self.told_ms {
+            if fenced.told_ms + REPORT_AGE_MS_MAX >= self.told_ms {
                 let known = self.components.entry(*name);
                 known.or_insert_with(|| fenced.clone());
             }
@@ -57,22 +57,21 @@ impl Armed {
     }
 }
 
-/// What a member's khavip says of how long it has not heard another one, when it was asked by whoever judges.
+/// A member's answer to how long its khavip has received nothing from the lost host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Voice {
-    /// When the question left: it was as told at that time or later.
+    /// When the query was sent. The answer describes this time or a later one.
     pub asked_ms: u64,
     /// When the answer came.
     pub told_ms: u64,
-    /// For how long the other one had not been heard.
     pub silent_ms: u64,
     /// The epoch whose members it knows.
     pub epoch: u64,
 }
 
 impl Voice {
-    /// When the other one was heard last, at the latest.
-    fn heard_ms(self) -> u64 {
+    /// The latest time at which the member can have received a message from the lost host.
+    fn last_contact_ms(self) -> u64 {
         self.told_ms.saturating_sub(self.silent_ms)
     }
 }
@@ -80,21 +79,19 @@ impl Voice {
 /// A Lease whose holder's host may be lost.
 #[derive(Debug, Clone, Copy)]
 pub struct LostCx<'a> {
-    /// The spec in force.
+    /// The active spec.
     pub spec: &'a ValidSpec,
-    /// Those before it whose arguments components may run with still.
+    /// Earlier specs whose arguments may still be in use.
     pub older: &'a [ValidSpec],
-    /// The cluster.
     pub state: &'a ClusterState,
-    /// Whose Lease it is.
     pub component: ComponentName,
-    /// The Lease as the one who judges has seen it.
+    /// The Lease as this host has observed it.
     pub sightings: &'a Sightings,
-    /// What hosts told of their fences, by host id.
+    /// The reported fencing states, by host id.
     pub armed: &'a BTreeMap<u64, Armed>,
-    /// What the other members' khavips say of the one that may be lost, by host id.
+    /// The other members' reports about the lost host, by host id.
     pub voices: &'a BTreeMap<u64, Voice>,
-    /// When the newest look at the Lease was asked for.
+    /// When the latest read of the Lease was sent.
     pub looked_ms: u64,
 }
 
@@ -104,30 +101,30 @@ impl LostCx<'_> {
         self.state.host_on(lease.holder_host()?)
     }
 
-    /// The common part of the members' silences: its beginning and its end, and how many take part.
+    /// The start and end of the interval in which the members' silences overlap, and the number of those members.
     fn silence(&self, lost: u64) -> (u64, u64, usize) {
         let lease = &self.state.lease;
         let voices = self
             .voices
             .iter()
-            .filter(|(id, voice)| {
+            .filter(|(id, peer_silence)| {
                 **id != lost
                     && lease.members.contains(id)
-                    && voice.epoch == lease.epoch
-                    && voice.silent_ms >= SILENCE_MS
+                    && peer_silence.epoch == lease.epoch
+                    && peer_silence.silent_ms >= SILENCE_MS
             })
-            .map(|(_, voice)| *voice);
+            .map(|(_, peer_silence)| *peer_silence);
         let (mut from_ms, mut to_ms, mut count) = (0, u64::MAX, 0);
-        for voice in voices {
-            from_ms = from_ms.max(voice.heard_ms());
-            to_ms = to_ms.min(voice.asked_ms);
+        for peer_silence in voices {
+            from_ms = from_ms.max(peer_silence.last_contact_ms());
+            to_ms = to_ms.min(peer_silence.asked_ms);
             count += 1;
         }
         (from_ms, to_ms, count)
     }
 }
 
-/// Whether the Lease is one of a process that the fence has killed, to be cleared.
+/// Clears the Lease if fencing must have killed its holder.
 pub fn judge_lost(cx: &LostCx<'_>) -> Verdict {
     let mut specs = std::iter::once(cx.spec).chain(cx.older);
     if let Some(refusal) = specs.find_map(|spec| forbidden(spec, cx.component)) {
@@ -151,7 +148,7 @@ pub fn judge_lost(cx: &LostCx<'_>) -> Verdict {
     if !members.contains(&host.id) {
         return Verdict::Leave(Refusal::NoMember(name()));
     }
-    // So many that those who are left, the lost one among them, are no majority.
+    // Enough that the remaining members, including the lost one, are not a majority.
     let majority = members.len() / 2 + 1;
     let needed = members.len() - majority + 1;
     let (from_ms, to_ms, silent) = cx.silence(host.id);
@@ -165,7 +162,7 @@ pub fn judge_lost(cx: &LostCx<'_>) -> Verdict {
     if let Some(refusal) = unfenced(cx, host, &lease.holder, from_ms) {
         return Verdict::Leave(refusal);
     }
-    // Looked at after the kill was due: nothing that was written later is the dead one's.
+    // The read must be from after the kill was due: any later write is not from the dead process.
     let unchanged_ms = cx
         .looked_ms
         .saturating_sub(cx.sightings.unchanged_since_ms());
@@ -178,21 +175,21 @@ pub fn judge_lost(cx: &LostCx<'_>) -> Verdict {
     }
 }
 
-/// Why the host's fence does not vouch for the holder's death, if it does not. What it kills is one process: another one,
-/// started since, may hold the Lease by another identity.
+/// Why the host's fence does not prove that the holder is dead. The fence covers one process, and a later one may hold the Lease under
+/// another identity.
 fn unfenced(cx: &LostCx<'_>, host: &Host, holder: &str, silent_from_ms: u64) -> Option<Refusal> {
     let armed = cx.armed.get(&host.id).filter(|armed| {
         let fenced = armed.components.get(&cx.component);
         fenced.is_some_and(|fenced| {
             fenced.identity == holder
                 && fenced.epoch == cx.state.lease.epoch
-                && fenced.told_ms.saturating_add(TOLD_BEFORE_MS) >= silent_from_ms
+                && fenced.told_ms.saturating_add(REPORT_AGE_MS_MAX) >= silent_from_ms
         })
     });
     let Some(armed) = armed else {
         return Some(Refusal::NotArmed(host.name.clone()));
     };
-    unproven(host, &armed.machine, cx.state, cx.armed)
+    ambiguous_name(host, &armed.machine, cx.state, cx.armed)
 }
 
 fn retry_ms(spec: &ValidSpec, component: ComponentName) -> u32 {
@@ -208,7 +205,7 @@ mod tests {
     use khactl_model::state::{LeaseMembership, Role};
 
     /// cp1 was lost at 10,000, and it is 11,500.
-    struct Scene {
+    struct Fixture {
         spec: ValidSpec,
         older: Vec<ValidSpec>,
         state: ClusterState,
@@ -218,11 +215,11 @@ mod tests {
         looked_ms: u64,
     }
 
-    fn voice(heard_ms: u64, asked_ms: u64) -> Voice {
+    fn peer_silence(last_contact_ms: u64, asked_ms: u64) -> Voice {
         Voice {
             asked_ms,
             told_ms: asked_ms,
-            silent_ms: asked_ms - heard_ms,
+            silent_ms: asked_ms - last_contact_ms,
             epoch: 3,
         }
     }
@@ -235,7 +232,7 @@ mod tests {
         }
     }
 
-    impl Scene {
+    impl Fixture {
         fn of(hosts: u64) -> Self {
             let mut sightings = Sightings::default();
             sightings.note(lease("6", "cp1_a"), 9_800);
@@ -260,7 +257,9 @@ mod tests {
                 },
                 sightings,
                 armed: (1..=hosts).map(|id| (id, armed(id))).collect(),
-                voices: (2..=hosts).map(|id| (id, voice(10_000, 11_500))).collect(),
+                voices: (2..=hosts)
+                    .map(|id| (id, peer_silence(10_000, 11_500)))
+                    .collect(),
                 looked_ms: 11_500,
             }
         }
@@ -282,7 +281,7 @@ mod tests {
             self.verdict_on(KubeControllerManager)
         }
 
-        /// That of the holder's process.
+        /// The fence of the holder's process.
         fn fence(&mut self) -> &mut Fenced {
             let armed = self.armed.get_mut(&1).unwrap();
             armed.components.get_mut(&KubeControllerManager).unwrap()
@@ -310,153 +309,157 @@ mod tests {
     #[test]
     fn a_lost_host_whose_fence_was_armed_loses_its_lease() {
         for hosts in [2, 3, 5, 7] {
-            assert_eq!(Scene::of(hosts).verdict(), clear(), "{hosts} hosts");
+            assert_eq!(Fixture::of(hosts).verdict(), clear(), "{hosts} hosts");
         }
     }
 
     #[test]
     fn a_machine_may_have_a_domain_and_capitals_in_its_name() {
-        let mut scene = Scene::of(3);
+        let mut fixture = Fixture::of(3);
         let holder = "CP1.example.org_a";
-        scene.sightings = Sightings::default();
-        scene.sightings.note(lease("6", holder), 9_800);
-        scene.sightings.note(lease("7", holder), 10_300);
-        let armed = scene.armed.get_mut(&1).unwrap();
+        fixture.sightings = Sightings::default();
+        fixture.sightings.note(lease("6", holder), 9_800);
+        fixture.sightings.note(lease("7", holder), 10_300);
+        let armed = fixture.armed.get_mut(&1).unwrap();
         armed.machine = "CP1.example.org".to_owned();
         armed
             .components
             .insert(KubeControllerManager, fenced(holder));
-        assert_eq!(scene.verdict(), clear());
+        assert_eq!(fixture.verdict(), clear());
     }
 
     #[test]
-    fn those_who_have_not_heard_it_must_leave_it_no_majority() {
+    fn the_members_without_contact_must_leave_it_no_majority() {
         for (hosts, needed) in [(3, 2), (4, 2), (5, 3), (7, 4)] {
-            let mut scene = Scene::of(hosts);
-            while scene.voices.len() >= needed {
-                assert_eq!(scene.verdict(), clear());
-                scene.voices.pop_last();
+            let mut fixture = Fixture::of(hosts);
+            while fixture.voices.len() >= needed {
+                assert_eq!(fixture.verdict(), clear());
+                fixture.voices.pop_last();
             }
-            assert_eq!(scene.verdict(), not_silent(needed - 1, needed));
+            assert_eq!(fixture.verdict(), not_silent(needed - 1, needed));
         }
     }
 
     #[test]
-    fn one_who_hears_it_while_its_agent_is_silent_keeps_its_lease() {
-        let mut scene = Scene::of(3);
-        scene.voices.insert(3, voice(11_400, 11_500));
-        assert_eq!(scene.verdict(), not_silent(1, 2));
+    fn a_host_in_contact_with_a_majority_keeps_its_lease() {
+        let mut fixture = Fixture::of(3);
+        fixture.voices.insert(3, peer_silence(11_400, 11_500));
+        assert_eq!(fixture.verdict(), not_silent(1, 2));
     }
 
     #[test]
     fn silences_one_after_the_other_prove_nothing() {
-        let mut scene = Scene::of(3);
-        // cp2 had not heard it until 11,320, cp3 answered it until 10,200: together silent for 1,120 ms.
-        scene.voices.insert(2, voice(10_000, 11_320));
-        scene.voices.insert(3, voice(10_200, 11_600));
-        assert_eq!(scene.verdict(), not_silent(2, 2));
-        scene.voices.insert(2, voice(10_000, 10_200 + SILENCE_MS));
-        scene.looked_ms = 11_600;
-        assert_eq!(scene.verdict(), clear());
+        let mut fixture = Fixture::of(3);
+        // cp2 received nothing until 11,320, and cp3 answered until 10,200: the silences overlap for 1,120 ms.
+        fixture.voices.insert(2, peer_silence(10_000, 11_320));
+        fixture.voices.insert(3, peer_silence(10_200, 11_600));
+        assert_eq!(fixture.verdict(), not_silent(2, 2));
+        fixture
+            .voices
+            .insert(2, peer_silence(10_000, 10_200 + SILENCE_MS));
+        fixture.looked_ms = 11_600;
+        assert_eq!(fixture.verdict(), clear());
     }
 
     #[test]
     fn silence_shorter_than_the_fence_and_its_margin_is_waited_out() {
-        let mut scene = Scene::of(3);
-        scene.voices.insert(2, voice(10_001, 10_000 + SILENCE_MS));
-        assert_eq!(scene.verdict(), not_silent(1, 2));
+        let mut fixture = Fixture::of(3);
+        fixture
+            .voices
+            .insert(2, peer_silence(10_001, 10_000 + SILENCE_MS));
+        assert_eq!(fixture.verdict(), not_silent(1, 2));
     }
 
     #[test]
     fn members_of_another_epoch_are_not_counted() {
-        let mut scene = Scene::of(3);
-        scene.voices.get_mut(&2).unwrap().epoch = 2;
-        assert_eq!(scene.verdict(), not_silent(1, 2));
-        let mut scene = Scene::of(3);
-        scene.state.lease.members.retain(|id| *id != 2);
-        assert_eq!(scene.verdict(), clear(), "of two members one is left");
-        let mut scene = Scene::of(3);
-        scene.fence().epoch = 2;
-        assert_eq!(scene.verdict(), not_armed());
-        let mut scene = Scene::of(3);
-        scene.state.lease.members.retain(|id| *id != 1);
+        let mut fixture = Fixture::of(3);
+        fixture.voices.get_mut(&2).unwrap().epoch = 2;
+        assert_eq!(fixture.verdict(), not_silent(1, 2));
+        let mut fixture = Fixture::of(3);
+        fixture.state.lease.members.retain(|id| *id != 2);
+        assert_eq!(fixture.verdict(), clear(), "of two members one is left");
+        let mut fixture = Fixture::of(3);
+        fixture.fence().epoch = 2;
+        assert_eq!(fixture.verdict(), not_armed());
+        let mut fixture = Fixture::of(3);
+        fixture.state.lease.members.retain(|id| *id != 1);
         let outside = Refusal::NoMember("cp1".to_owned());
-        assert_eq!(scene.verdict(), Verdict::Leave(outside));
+        assert_eq!(fixture.verdict(), Verdict::Leave(outside));
     }
 
     #[test]
     fn a_fence_that_is_not_known_to_be_armed_lets_the_lease_run_out() {
-        let scene = Scene::of(3);
-        assert_eq!(scene.verdict_on(KubeScheduler), not_armed());
-        let mut scene = Scene::of(3);
-        scene.armed.remove(&1);
-        assert_eq!(scene.verdict(), not_armed());
-        // Told so long before the silence that it may have changed since.
-        let mut scene = Scene::of(3);
-        scene.fence().told_ms = 10_000 - TOLD_BEFORE_MS - 1;
-        assert_eq!(scene.verdict(), not_armed());
+        let fixture = Fixture::of(3);
+        assert_eq!(fixture.verdict_on(KubeScheduler), not_armed());
+        let mut fixture = Fixture::of(3);
+        fixture.armed.remove(&1);
+        assert_eq!(fixture.verdict(), not_armed());
+        // The report is too old.
+        let mut fixture = Fixture::of(3);
+        fixture.fence().told_ms = 10_000 - REPORT_AGE_MS_MAX - 1;
+        assert_eq!(fixture.verdict(), not_armed());
     }
 
     #[test]
-    fn what_a_khavip_guarded_that_was_ended_since_is_guarded_by_the_next() {
-        let mut scene = Scene::of(3);
-        let told = |told_ms| Armed {
+    fn a_fence_survives_a_khavip_restart() {
+        let mut fixture = Fixture::of(3);
+        let report = |told_ms| Armed {
             machine: "cp1".to_owned(),
             told_ms,
             ..Armed::default()
         };
-        let mut silent = told(9_900);
-        silent.remember(&scene.armed[&1]);
-        scene.armed.insert(1, silent.clone());
-        assert_eq!(scene.verdict(), clear());
-        let mut later = told(9_500 + TOLD_BEFORE_MS + 1);
+        let mut silent = report(9_900);
+        silent.remember(&fixture.armed[&1]);
+        fixture.armed.insert(1, silent.clone());
+        assert_eq!(fixture.verdict(), clear());
+        let mut later = report(9_500 + REPORT_AGE_MS_MAX + 1);
         later.remember(&silent);
         assert_eq!(later.components, BTreeMap::new());
     }
 
     #[test]
     fn a_process_that_was_started_after_the_report_keeps_its_lease() {
-        let mut scene = Scene::of(3);
-        // The one that was told of was killed, and the next one won the Lease while its host was still not heard.
-        scene.sightings.note(lease("8", "cp1_b"), 10_600);
-        assert_eq!(scene.verdict(), not_armed());
+        let mut fixture = Fixture::of(3);
+        // The reported process was killed, and its successor acquired the Lease while the host was still silent.
+        fixture.sightings.note(lease("8", "cp1_b"), 10_600);
+        assert_eq!(fixture.verdict(), not_armed());
     }
 
     #[test]
-    fn names_that_do_not_tell_machines_apart_let_the_lease_run_out() {
-        let mut scene = Scene::of(3);
-        scene.armed.get_mut(&2).unwrap().machine = "cp1".to_owned();
+    fn ambiguous_machine_names_let_the_lease_expire() {
+        let mut fixture = Fixture::of(3);
+        fixture.armed.get_mut(&2).unwrap().machine = "cp1".to_owned();
         let same = Refusal::SameName("cp1".to_owned(), "cp2".to_owned());
-        assert_eq!(scene.verdict(), Verdict::Leave(same));
+        assert_eq!(fixture.verdict(), Verdict::Leave(same));
         let unknown = Verdict::Leave(Refusal::MachineUnknown("cp2".to_owned()));
-        scene.armed.get_mut(&2).unwrap().machine.clear();
-        assert_eq!(scene.verdict(), unknown);
-        scene.armed.remove(&2);
-        assert_eq!(scene.verdict(), unknown);
-        scene.state.hosts.get_mut("cp2").unwrap().role = Role::Witness;
-        assert_eq!(scene.verdict(), clear(), "a witness holds no such Lease");
-        let mut scene = Scene::of(3);
-        scene.armed.get_mut(&1).unwrap().machine = "debian".to_owned();
-        let unproven = Refusal::NameUnproven {
+        fixture.armed.get_mut(&2).unwrap().machine.clear();
+        assert_eq!(fixture.verdict(), unknown);
+        fixture.armed.remove(&2);
+        assert_eq!(fixture.verdict(), unknown);
+        fixture.state.hosts.get_mut("cp2").unwrap().role = Role::Witness;
+        assert_eq!(fixture.verdict(), clear(), "a witness holds no such Lease");
+        let mut fixture = Fixture::of(3);
+        fixture.armed.get_mut(&1).unwrap().machine = "debian".to_owned();
+        let ambiguous_name = Refusal::NameUnproven {
             machine: "debian".to_owned(),
             host: "cp1".to_owned(),
         };
-        assert_eq!(scene.verdict(), Verdict::Leave(unproven));
+        assert_eq!(fixture.verdict(), Verdict::Leave(ambiguous_name));
     }
 
     #[test]
-    fn a_lease_that_is_renewed_or_was_not_looked_at_since_is_waited_for() {
+    fn a_renewed_lease_or_a_stale_read_delays_clearing() {
         let wait = Verdict::Wait(Refusal::MayBeRenewed("cp1".to_owned()));
-        let mut scene = Scene::of(3);
-        scene.sightings.note(lease("8", "cp1_a"), 11_300);
-        assert_eq!(scene.verdict(), wait);
-        let mut scene = Scene::of(3);
-        scene.looked_ms = 11_000;
-        assert_eq!(scene.verdict(), wait);
+        let mut fixture = Fixture::of(3);
+        fixture.sightings.note(lease("8", "cp1_a"), 11_300);
+        assert_eq!(fixture.verdict(), wait);
+        let mut fixture = Fixture::of(3);
+        fixture.looked_ms = 11_000;
+        assert_eq!(fixture.verdict(), wait);
     }
 
     #[test]
-    fn a_lease_of_nobody_or_of_a_stranger_is_left_alone() {
+    fn a_free_or_foreign_lease_is_left_alone() {
         for (holder, refusal) in [
             ("", Refusal::Free),
             (
@@ -466,47 +469,47 @@ mod tests {
                 },
             ),
         ] {
-            let mut scene = Scene::of(3);
-            scene.sightings.note(lease("7", holder), 10_300);
-            assert_eq!(scene.verdict(), Verdict::Leave(refusal));
+            let mut fixture = Fixture::of(3);
+            fixture.sightings.note(lease("7", holder), 10_300);
+            assert_eq!(fixture.verdict(), Verdict::Leave(refusal));
         }
-        let mut scene = Scene::of(3);
-        scene.sightings = Sightings::default();
-        assert_eq!(scene.verdict(), Verdict::Leave(Refusal::Free));
+        let mut fixture = Fixture::of(3);
+        fixture.sightings = Sightings::default();
+        assert_eq!(fixture.verdict(), Verdict::Leave(Refusal::Free));
     }
 
     #[test]
     fn where_something_else_elects_no_lease_is_touched() {
         let coordinated = Verdict::Leave(Refusal::Coordinated);
-        let mut scene = Scene::of(3);
-        scene.sightings.note(
+        let mut fixture = Fixture::of(3);
+        fixture.sightings.note(
             LeaderLease {
                 coordinated: true,
                 ..lease("7", "cp1_a")
             },
             10_300,
         );
-        assert_eq!(scene.verdict(), coordinated);
-        let mut scene = Scene::of(3);
-        scene.spec =
+        assert_eq!(fixture.verdict(), coordinated);
+        let mut fixture = Fixture::of(3);
+        fixture.spec =
             spec("apiServer: {extraArgs: {feature-gates: CoordinatedLeaderElection=true}}");
-        assert_eq!(scene.verdict(), coordinated);
-        scene.spec = spec("controllerManager: {extraArgs: {leader-elect-resource-name: mine}}");
+        assert_eq!(fixture.verdict(), coordinated);
+        fixture.spec = spec("controllerManager: {extraArgs: {leader-elect-resource-name: mine}}");
         let other = Refusal::OtherLease("leader-elect-resource-name");
-        assert_eq!(scene.verdict(), Verdict::Leave(other));
+        assert_eq!(fixture.verdict(), Verdict::Leave(other));
         for past_khavip in ["config", "kubeconfig", "master"] {
-            scene.spec = spec(&format!(
+            fixture.spec = spec(&format!(
                 "controllerManager: {{extraArgs: {{{past_khavip}: /etc/own}}}}"
             ));
             let other = Refusal::OtherLease(past_khavip);
-            assert_eq!(scene.verdict(), Verdict::Leave(other));
-            // A host that has not had its turn has a process with them still.
-            scene.older = vec![std::mem::replace(&mut scene.spec, spec(""))];
+            assert_eq!(fixture.verdict(), Verdict::Leave(other));
+            // A host that the rollout has not reached still runs with the flag.
+            fixture.older = vec![std::mem::replace(&mut fixture.spec, spec(""))];
             assert_eq!(
-                scene.verdict(),
+                fixture.verdict(),
                 Verdict::Leave(Refusal::OtherLease(past_khavip))
             );
-            scene.older.clear();
+            fixture.older.clear();
         }
     }
 }

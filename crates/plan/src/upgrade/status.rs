@@ -1,4 +1,4 @@
-//! What `status` says of an upgrade.
+//! Describes an upgrade for `status`.
 
 use khactl_model::command::OperationKind;
 use khactl_model::state::{ClusterState, Stage, minor_of};

@@ -1,4 +1,4 @@
-//! The arguments of every component for every version that khactl promises, held by snapshots.
+//! Snapshots of every component's arguments, for every supported version.
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::{EtcdStage, Role};

@@ -8,9 +8,9 @@ use khactl_plan::operation::abort;
 use khactl_plan::operation::conflicts::{Outcome, Wanted, conflicts};
 
 use crate::commands::Answer;
-use crate::engine::{assert_whole, begin, recover, unready_hosts};
+use crate::engine::{assert_healthy, begin, recover, unready_hosts};
 use crate::fake::FakeCluster;
-use crate::repair::{rounds, told};
+use crate::repair::{problem_text, rounds};
 
 fn request(cluster: &mut FakeCluster, kind: Kind) -> Answer {
     match kind {
@@ -109,7 +109,7 @@ fn check_pair(mut cluster: FakeCluster, running: Kind, wanted: Kind, round: usiz
         if stalls && round == 30 {
             cluster.wall_s += 601;
             assert!(
-                told(&cluster, "KHA3308").contains("would lose quorum"),
+                problem_text(&cluster, "KHA3308").contains("would lose quorum"),
                 "{case}"
             );
             cluster.propose(abort(&cluster.state, first, "test"));
@@ -135,7 +135,7 @@ fn check_pair(mut cluster: FakeCluster, running: Kind, wanted: Kind, round: usiz
             break;
         }
     }
-    assert_whole(&cluster, &case);
+    assert_healthy(&cluster, &case);
 }
 
 #[test]

@@ -131,9 +131,9 @@ fn generations(cluster: &FakeCluster) -> Vec<u64> {
         .collect()
 }
 
-/// However an operation ended: every host is a full member and serves, and nothing is left to do.
+/// Asserts that every host is a full member and ready, and that the leader has nothing left to do.
 #[track_caller]
-pub(crate) fn assert_whole(cluster: &FakeCluster, case: &str) {
+pub(crate) fn assert_healthy(cluster: &FakeCluster, case: &str) {
     let state = &cluster.state;
     assert_eq!(
         state.running_operations().count(),
@@ -258,7 +258,7 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
             }
         }
     }
-    assert_whole(&cluster, &case);
+    assert_healthy(&cluster, &case);
     let ended = &cluster.state.operations[&id];
     if aborted {
         assert_eq!(cluster.state.upgrades.current, None, "{case}");
@@ -378,11 +378,11 @@ fn every_operation_survives_a_new_leader_at_each_effect() {
 }
 
 #[test]
-fn every_operation_stands_while_it_is_paused_and_then_resumes() {
+fn every_operation_can_be_paused_and_resumed() {
     at_every_effect(Fault::Pause);
 }
 
 #[test]
-fn an_abort_at_each_effect_is_refused_or_leaves_a_whole_cluster() {
+fn an_abort_at_each_effect_is_refused_or_leaves_a_healthy_cluster() {
     at_every_effect(Fault::Abort);
 }

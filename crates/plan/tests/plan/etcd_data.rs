@@ -1,4 +1,4 @@
-//! etcd's data directory: never begun anew once it was in service.
+//! A member that has been in service never starts on an empty data directory.
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;
@@ -36,20 +36,20 @@ fn prepared() -> FakeCluster {
 }
 
 #[test]
-fn the_first_member_begins_new_and_goes_on_existing_without_a_restart() {
+fn the_first_member_changes_from_new_to_existing_without_a_restart() {
     let mut cluster = prepared();
     assert_eq!(state_flag(&etcd_args(&cluster.plan("cp1"))), "new");
     cluster.settle(20, |_| 1);
     assert_eq!(cluster.starts[&("cp1".to_owned(), ComponentName::Etcd)], 1);
-    cluster.end("cp1", ComponentName::Etcd, 0);
+    cluster.exit("cp1", ComponentName::Etcd, 0);
     assert_eq!(state_flag(&etcd_args(&cluster.plan("cp1"))), "existing");
 }
 
 #[test]
-fn lost_data_starts_nothing_and_says_what_to_do() {
+fn lost_data_starts_nothing_and_gives_advice() {
     let mut cluster = prepared();
     cluster.settle(20, |_| 1);
-    cluster.end("cp1", ComponentName::Etcd, 0);
+    cluster.exit("cp1", ComponentName::Etcd, 0);
     cluster.facts.get_mut("cp1").unwrap().etcd_data = false;
     let plan = cluster.plan("cp1");
     assert!(started(&plan).is_empty());

@@ -1,4 +1,4 @@
-//! A control plane that something else runs: khavip alone, and what is said of foreign API servers.
+//! External mode: only khavip runs, and the leader reports unhealthy API servers.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::HealthCaFact;
@@ -79,14 +79,14 @@ fn its_backends_are_every_hosts_own_or_those_that_are_listed() {
 }
 
 #[test]
-fn its_health_is_asked_as_the_spec_says_and_judged_by_the_file_if_one_is_named() {
-    let unjudged = vip_feed(&three("", "scheme: http, path: /healthz").cx("cp1")).health;
+fn health_checks_follow_the_spec_and_verify_with_its_ca_file() {
+    let unverified = vip_feed(&three("", "scheme: http, path: /healthz").cx("cp1")).health;
     assert_eq!(
-        (&*unjudged.scheme, &*unjudged.path, &*unjudged.ca_pem),
+        (&*unverified.scheme, &*unverified.path, &*unverified.ca_pem),
         ("http", "/healthz", "")
     );
     let mut cluster = three("", "caFile: /etc/kubernetes/pki/ca.crt");
-    let mut told = |ca: Option<HealthCaFact>| {
+    let mut planned = |ca: Option<HealthCaFact>| {
         cluster.facts.get_mut("cp1").unwrap().health_ca = ca;
         vip_feed(&cluster.cx("cp1")).health.ca_pem
     };
@@ -95,21 +95,24 @@ fn its_health_is_asked_as_the_spec_says_and_judged_by_the_file_if_one_is_named()
         pem: pem.clone(),
         wrong: String::new(),
     };
-    assert_eq!(told(Some(good)), pem);
+    assert_eq!(planned(Some(good)), pem);
     let gone = HealthCaFact {
         pem: pem.clone(),
         wrong: "no such file".to_owned(),
     };
-    assert_eq!(told(Some(gone)), pem, "what was good goes on");
-    // Empty would mean that nothing is judged.
+    assert_eq!(planned(Some(gone)), pem, "the last good content is kept");
+    // An empty value would turn verification off.
     for never in [None, Some(HealthCaFact::default())] {
-        let told = told(never);
-        assert!(!told.is_empty() && !told.contains("BEGIN"), "{told}");
+        let planned = planned(never);
+        assert!(
+            !planned.is_empty() && !planned.contains("BEGIN"),
+            "{planned}"
+        );
     }
 }
 
 #[test]
-fn a_file_of_authorities_that_is_of_no_use_is_told() {
+fn an_unusable_ca_file_is_reported() {
     let mut cluster = three("", "caFile: /etc/kubernetes/pki/ca.crt");
     assert!(cluster.plan("cp1").problems.is_empty());
     cluster.facts.get_mut("cp1").unwrap().health_ca = Some(HealthCaFact {
@@ -127,7 +130,7 @@ fn a_file_of_authorities_that_is_of_no_use_is_told() {
 }
 
 #[test]
-fn an_api_server_that_fails_its_checks_is_told_with_the_hosts_that_miss_it() {
+fn an_unhealthy_api_server_is_reported_with_the_affected_balancers() {
     let mut cluster = three("", "");
     let mut seen = |host: &str, healthy: bool| {
         let vip = cluster.facts.get_mut(host).unwrap().vip.as_mut().unwrap();
@@ -136,14 +139,14 @@ fn an_api_server_that_fails_its_checks_is_told_with_the_hosts_that_miss_it() {
     for host in ["cp1", "cp2", "cp3"] {
         seen(host, host != "cp3");
     }
-    let told = |cluster: &FakeCluster| {
+    let planned = |cluster: &FakeCluster| {
         let problems = cluster.plan_cluster().problems;
         assert_eq!(problems.len(), 1, "{problems:?}");
         assert_eq!(problems[0].code, "KHA3108");
         problems[0].text.clone()
     };
     assert_eq!(
-        told(&cluster),
+        planned(&cluster),
         "the API server of cp2 (10.77.0.12) fails the health check of the balancer of cp3"
     );
     let mut seen = |host: &str| {
@@ -153,7 +156,7 @@ fn an_api_server_that_fails_its_checks_is_told_with_the_hosts_that_miss_it() {
     seen("cp1");
     seen("cp2");
     assert_eq!(
-        told(&cluster),
+        planned(&cluster),
         "the API server of cp2 (10.77.0.12) fails the health check of every host's balancer"
     );
 }

@@ -1,5 +1,4 @@
-//! A cluster that only pretends: it carries effects out by changing facts, at once and without
-//! failing, or loses and repeats them where a test says so.
+//! A fake cluster. It executes effects by changing facts, instantly and without errors. Tests can drop or repeat effects.
 
 use khactl_model::command::{
     AddToken, AdmitHost, Command, CreateCluster, Entry, SealedAuthority, SealedSecret,
@@ -26,9 +25,9 @@ pub(crate) const YEAR_S: i64 = 365 * 24 * 3600;
 pub(crate) const WALL_S: i64 = 1_800_000_000;
 
 /// The digest of a process that runs and does not serve.
-pub(crate) const USELESS: &str = "useless";
+pub(crate) const NEVER_READY: &str = "useless";
 
-/// A spec as most people write it.
+/// A typical spec.
 pub(crate) fn spec(version: &str) -> ValidSpec {
     parse(&format!(
         "apiVersion: khactl.io/v1alpha1\n\
@@ -64,7 +63,7 @@ pub(crate) struct FakeCluster {
     pub(crate) etcd: Vec<EtcdMemberFact>,
     /// Ids of hosts whose Raft store is damaged, with the cause.
     pub(crate) quarantined: BTreeMap<u64, String>,
-    /// What running etcd members say, where it is not [`healthy_etcd`].
+    /// The status of running etcd members, where it is not [`healthy_etcd`].
     pub(crate) etcd_health: BTreeMap<u64, EtcdHealth>,
     pub(crate) etcd_leader: u64,
     /// The hash of each host's etcd data, where it is not 0. A new member gets that of etcd's leader.
@@ -79,9 +78,9 @@ pub(crate) struct FakeCluster {
     pub(crate) wall_s: i64,
     /// Starts of each process on each host.
     pub(crate) starts: BTreeMap<(String, ComponentName), u32>,
-    /// What hosts go by whose turn it is not yet to take other arguments.
+    /// Each host's spec during a rollout, with its own argument revision.
     on_host: BTreeMap<String, ValidSpec>,
-    /// For how long the leader has not heard from silent hosts.
+    /// How long the leader has had no report from each silent host.
     pub(crate) unheard_ms: BTreeMap<u64, u64>,
     leader_since_ms: u64,
     fence_since_ms: Option<u64>,
@@ -91,7 +90,7 @@ pub(crate) struct FakeCluster {
 impl FakeCluster {
     /// A cluster of one host on which nothing was done yet.
     pub(crate) fn new(spec: ValidSpec) -> Self {
-        let authority = |name: &str| SealedAuthority {
+        let ca = |name: &str| SealedAuthority {
             name: name.to_owned(),
             certificate_pem: format!("certificate of {name}\n"),
             sealed_key: vec![1],
@@ -131,9 +130,9 @@ impl FakeCluster {
             key_pin: "pin-cp1".to_owned(),
             authorities: match cluster.spec.control_plane.mode {
                 Mode::Managed => ["khactl-ca", "kubernetes", "front-proxy", "etcd"]
-                    .map(authority)
+                    .map(ca)
                     .into(),
-                Mode::External => vec![authority("khactl-ca")],
+                Mode::External => vec![ca("khactl-ca")],
             },
             secrets: vec![SealedSecret {
                 name: "service-account".to_owned(),
@@ -260,7 +259,7 @@ impl FakeCluster {
             })
     }
 
-    /// The same, and then the leader acts once.
+    /// The hosts act once, and then the leader does.
     pub(crate) fn round(&mut self) {
         self.hosts_act();
         for effect in self.plan_cluster().effects {
@@ -366,16 +365,16 @@ impl FakeCluster {
         }
     }
 
-    pub(crate) fn as_leader<T>(&self, look: impl FnOnce(&ClusterCx<'_>) -> T) -> T {
-        self.with_reports(&self.reports(), look)
+    pub(crate) fn as_leader<T>(&self, decide: impl FnOnce(&ClusterCx<'_>) -> T) -> T {
+        self.with_reports(&self.reports(), decide)
     }
 
     pub(crate) fn with_reports<T>(
         &self,
         reports: &BTreeMap<u64, (HostReport, u64)>,
-        look: impl FnOnce(&ClusterCx<'_>) -> T,
+        decide: impl FnOnce(&ClusterCx<'_>) -> T,
     ) -> T {
-        look(&ClusterCx {
+        decide(&ClusterCx {
             spec: &self.spec,
             state: &self.state,
             reports,
@@ -401,7 +400,7 @@ impl FakeCluster {
         })
     }
 
-    /// Lets time go by; probes, khavip and reports keep up with it.
+    /// Advances the clock, and updates probes, khavip and reports.
     pub(crate) fn pass(&mut self, ms: u64) {
         self.now_ms += ms;
         let serving: Vec<String> = self
@@ -419,8 +418,8 @@ impl FakeCluster {
             }
             for (name, process) in &facts.processes {
                 let probe = ProbeFact {
-                    ready: process.running && process.digest != USELESS,
-                    failing: process.digest == USELESS,
+                    ready: process.running && process.digest != NEVER_READY,
+                    failing: process.digest == NEVER_READY,
                     detail: String::new(),
                     ..ProbeFact::default()
                 };
@@ -460,12 +459,12 @@ impl FakeCluster {
         } else {
             self.fence_since_ms = None;
         }
-        // A pass goes by between two turns.
+        // The timer resets because this function runs at least once between two turns.
         let turns = self.state.host_in_turn().is_some();
         self.turn_since_ms = turns.then(|| self.turn_since_ms.unwrap_or(self.now_ms));
     }
 
-    /// Plans and carries out everywhere until nothing is left to do, at most so many rounds.
+    /// Plans and executes on all hosts until nothing is left to do, for at most `rounds` rounds.
     pub(crate) fn settle(&mut self, rounds: u32, mut attempts: impl FnMut(&Effect) -> u32) {
         for _ in 0..rounds {
             self.pass(500);
@@ -511,8 +510,8 @@ impl FakeCluster {
         );
     }
 
-    /// Ends a process as if by itself.
-    pub(crate) fn end(&mut self, name: &str, component: ComponentName, quick_exits: u32) {
+    /// Simulates an unexpected exit.
+    pub(crate) fn exit(&mut self, name: &str, component: ComponentName, quick_exits: u32) {
         let at_ms = self.now_ms;
         let process = self
             .facts
@@ -610,7 +609,7 @@ impl FakeCluster {
     }
 
     pub(crate) fn propose(&mut self, command: Command) {
-        // A refusal is what a repeated proposal gets.
+        // A repeated proposal is refused, which is expected.
         let _ = self.try_propose(command);
     }
 
@@ -634,7 +633,7 @@ impl FakeCluster {
         applied.map_err(|refused| refused.code)
     }
 
-    /// What tests put into `spec` by hand stays: only a spec that was changed as people do is read again.
+    /// Reloads the spec only if a command has changed it, so that a test's direct edits of `spec` stay.
     fn read_specs(&mut self) {
         let Some(newest) = self.state.specs.last().filter(|spec| spec.revision > 1) else {
             return;
@@ -698,8 +697,8 @@ impl FakeCluster {
                 if known.is_some_and(|known| known.running && known.digest == digest) {
                     return;
                 }
-                let ended = known.filter(|known| !known.running && known.digest == digest);
-                let quick_exits = ended.map_or(0, |ended| ended.quick_exits);
+                let exited = known.filter(|known| !known.running && known.digest == digest);
+                let quick_exits = exited.map_or(0, |exited| exited.quick_exits);
                 let last_exit = known.and_then(|known| known.exit.clone());
                 let fact = ProcessFact {
                     pid: 100,
@@ -718,10 +717,12 @@ impl FakeCluster {
                     .starts
                     .entry((name.to_owned(), process.name))
                     .or_default() += 1;
-                let anew = process
+                let forces_new_cluster = process
                     .args
                     .contains(&"--force-new-cluster=true".to_owned());
-                if process.name == ComponentName::Etcd && (self.etcd.is_empty() || anew) {
+                if process.name == ComponentName::Etcd
+                    && (self.etcd.is_empty() || forces_new_cluster)
+                {
                     self.etcd = vec![self.member(name, false)];
                 }
             }
@@ -754,12 +755,15 @@ impl FakeCluster {
                     self.etcd = vec![self.member(name, false)];
                 }
             }
-            Effect::FeedVip(feed) => {
+            Effect::FeedVip(config) => {
                 if let Some(vip) = &mut facts.vip {
-                    vip.fed = feed_digest(feed);
-                    vip.epoch = feed.epoch;
-                    vip.ready = feed.confirmed;
-                    let others = feed.members.iter().filter(|m| m.host_id != feed.host_id);
+                    vip.fed = feed_digest(config);
+                    vip.epoch = config.epoch;
+                    vip.ready = config.confirmed;
+                    let others = config
+                        .members
+                        .iter()
+                        .filter(|m| m.host_id != config.host_id);
                     let peers = others.map(|member| VipPeerFact {
                         host_id: member.host_id,
                         rtt_us_p50: 200,
@@ -767,7 +771,7 @@ impl FakeCluster {
                         silent_ms: 400,
                     });
                     vip.measured.peers = peers.collect();
-                    let draining = feed.backends.iter().filter(|backend| backend.draining);
+                    let draining = config.backends.iter().filter(|backend| backend.draining);
                     vip.draining = draining.map(|backend| backend.host.clone()).collect();
                 }
             }
@@ -923,7 +927,6 @@ pub(crate) fn started(plan: &HostPlan) -> Vec<ComponentName> {
         .collect()
 }
 
-/// How a plan sees a component.
 pub(crate) fn status<'a>(plan: &'a HostPlan, name: &str) -> &'a Status {
     &plan
         .components

@@ -37,26 +37,26 @@ fn written(cluster: &FakeCluster) -> Vec<String> {
 }
 
 #[test]
-fn a_leaf_from_the_future_is_replaced_unless_it_is_this_clock_that_is_behind() {
+fn a_certificate_from_the_future_is_replaced_unless_this_clock_is_behind() {
     let mut cluster = settled();
     let leaves = &mut cluster.facts.get_mut("cp1").unwrap().leaves;
     leaves.get_mut("etcd-peer").unwrap().not_before_s = WALL_S + 100;
     assert_eq!(issued(&cluster), ["etcd-peer"]);
-    // The cluster was founded by a clock that was hours ahead, and its authorities are believed from before that.
-    let mut founded = |before_s: i64| {
+    // The cluster was created while the clock was hours ahead, within the backdating of its CAs.
+    let mut created_in = |before_s: i64| {
         cluster.state.cluster.as_mut().unwrap().created_at_ms = (WALL_S + before_s) * 1_000;
         issued(&cluster)
     };
-    assert_eq!(founded(8 * 3_600), ["etcd-peer"]);
+    assert_eq!(created_in(8 * 3_600), ["etcd-peer"]);
     assert_eq!(
-        founded(72 * 3_600),
+        created_in(72 * 3_600),
         [""; 0],
         "before the cluster's beginning"
     );
 }
 
 #[test]
-fn keys_are_0600_in_0700_directories_of_the_one_who_needs_them() {
+fn keys_are_0600_in_0700_directories_of_their_user() {
     let mut cluster = FakeCluster::new(spec("v1.20.2"));
     cluster.settle(20, |_| 1);
     let files = &cluster.facts["cp1"].files;
@@ -81,7 +81,7 @@ fn keys_are_0600_in_0700_directories_of_the_one_who_needs_them() {
 }
 
 #[test]
-fn directories_come_before_what_lies_in_them() {
+fn directories_are_created_before_their_files() {
     let cluster = FakeCluster::new(spec("v1.20.2"));
     let mut directories = Vec::new();
     for effect in cluster.plan("cp1").effects {
@@ -115,7 +115,7 @@ fn all_that_is_planned_is_watched() {
             Effect::IssueCertificate {
                 leaf, cert, key, ..
             } => {
-                assert!(watched.leaves.iter().any(|place| place.leaf == leaf));
+                assert!(watched.leaves.iter().any(|files| files.leaf == leaf));
                 assert!(watched.files.contains(&cert) && watched.files.contains(&key));
             }
             _ => {}
@@ -163,7 +163,7 @@ fn a_key_that_others_could_read_is_replaced() {
 }
 
 #[test]
-fn a_leaf_is_renewed_past_two_thirds_of_its_life_while_everything_goes_on() {
+fn a_certificate_is_renewed_at_two_thirds_of_its_lifetime_without_a_restart() {
     let mut cluster = settled();
     cluster.wall_s = WALL_S + YEAR_S / 3 * 2 - 24 * 3600;
     assert!(issued(&cluster).is_empty());
@@ -187,14 +187,14 @@ fn hosts_renew_one_after_another() {
 }
 
 #[test]
-fn an_ended_certificate_is_a_problem_until_it_is_renewed() {
+fn an_expired_certificate_is_a_problem_until_it_is_renewed() {
     let mut cluster = settled();
     cluster.wall_s = WALL_S + 2 * YEAR_S;
     let plan = cluster.plan("cp1");
     assert!(
         plan.problems
             .iter()
-            .any(|p| p.code == problem::CERTIFICATE_ENDED)
+            .any(|p| p.code == problem::CERTIFICATE_EXPIRED)
     );
     assert!(matches!(status(&plan, "pki"), Status::Starting { .. }));
     cluster.settle(3, |_| 1);
@@ -202,7 +202,7 @@ fn an_ended_certificate_is_a_problem_until_it_is_renewed() {
 }
 
 #[test]
-fn a_name_that_the_apiservers_leaf_lacks_makes_a_new_one() {
+fn a_missing_name_renews_the_apiservers_certificate() {
     let mut cluster = settled();
     let leaf = cluster
         .facts

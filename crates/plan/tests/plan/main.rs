@@ -1,18 +1,16 @@
-//! Planning seen from outside: properties over every component, and whole joins against hosts
-//! that only pretend.
+//! Tests of the public API: properties of every component, and whole operations on a fake cluster.
 
 mod arguments;
 mod backup;
 mod clean_restore;
 mod commands;
 mod conflicts;
-mod ending;
 mod engine;
 mod etcd_data;
 mod events;
+mod exits;
 mod external;
 mod fake;
-mod feeding;
 mod joining;
 mod keys;
 mod lifecycle;
@@ -21,6 +19,7 @@ mod membership;
 mod needs;
 mod operations;
 mod placing;
+mod properties;
 mod reconfiguring;
 mod recovering;
 mod removal;
@@ -28,6 +27,6 @@ mod repair;
 mod restoring;
 mod rolling;
 mod rotating;
-mod steadiness;
 mod turns;
 mod upgrading;
+mod vip_config;

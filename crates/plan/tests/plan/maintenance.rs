@@ -9,7 +9,7 @@ use khactl_plan::effect::Effect;
 use khactl_plan::{Verdict, judge_removal};
 
 use crate::fake::{FakeCluster, healthy_etcd};
-use crate::repair::{cluster, repairs, rounds, switch_automatic_off, told};
+use crate::repair::{cluster, problem_text, repairs, rounds, switch_automatic_off};
 
 fn set(cluster: &mut FakeCluster, change: impl Fn(u64, &mut EtcdHealth)) {
     for host in cluster.state.hosts.values() {
@@ -53,7 +53,7 @@ fn only_enough_unused_space_starts_a_defragmentation() {
         let case = format!("{hosts} hosts, {used_mib} of {db_mib} MiB");
         assert_eq!(!cluster.plan_cluster().effects.is_empty(), starts, "{case}");
         assert_eq!(
-            told(&cluster, "KHA3295").is_empty(),
+            problem_text(&cluster, "KHA3295").is_empty(),
             db_mib < 1_640,
             "{case}"
         );
@@ -61,7 +61,7 @@ fn only_enough_unused_space_starts_a_defragmentation() {
 }
 
 #[test]
-fn a_member_without_room_is_skipped_and_reported() {
+fn a_member_without_disk_space_is_skipped_and_reported() {
     let mut cluster = cluster(3);
     size(&mut cluster, 1_000, 400);
     set(&mut cluster, |id, health| {
@@ -69,7 +69,7 @@ fn a_member_without_room_is_skipped_and_reported() {
     });
     rounds(&mut cluster, 80);
     assert_eq!(cluster.defragmented, ["cp3", "cp1"]);
-    assert!(told(&cluster, "KHA3298").contains("528 MiB"));
+    assert!(problem_text(&cluster, "KHA3298").contains("528 MiB"));
     assert_eq!(cluster.state.running_operations().count(), 0);
 }
 
@@ -97,7 +97,7 @@ fn nospace_is_cleared_when_space_is_reclaimed_or_the_quota_raised() {
         alarm(&mut cluster, NOSPACE, "cp1");
         rounds(&mut cluster, 60);
         assert_eq!(cluster.defragmented.len(), 3);
-        assert_eq!(told(&cluster, "KHA3131").is_empty(), reclaimed);
+        assert_eq!(problem_text(&cluster, "KHA3131").is_empty(), reclaimed);
         assert!(
             !cluster
                 .starts
@@ -106,7 +106,7 @@ fn nospace_is_cleared_when_space_is_reclaimed_or_the_quota_raised() {
         );
         set(&mut cluster, |_, health| health.quota_bytes *= 2);
         rounds(&mut cluster, 2);
-        assert_eq!(told(&cluster, "KHA3131"), "");
+        assert_eq!(problem_text(&cluster, "KHA3131"), "");
     }
 }
 
@@ -119,7 +119,7 @@ fn nospace_is_cleared_while_a_host_is_down() {
     cluster.unheard_ms.insert(3, 60_000);
     rounds(&mut cluster, 60);
     assert_eq!(cluster.defragmented, ["cp2", "cp1"]);
-    assert_eq!(told(&cluster, "KHA3131"), "");
+    assert_eq!(problem_text(&cluster, "KHA3131"), "");
     assert_eq!(cluster.state.running_operations().count(), 0);
 }
 
@@ -143,7 +143,7 @@ fn the_corrupt_member_is_the_one_that_differs_whomever_the_alarm_names() {
             .collect();
         assert_eq!(hosts, replaced.as_slice(), "{hashes:?}");
         assert_eq!(
-            told(&cluster, "KHA3296").is_empty(),
+            problem_text(&cluster, "KHA3296").is_empty(),
             replaced.is_some(),
             "{hashes:?}"
         );

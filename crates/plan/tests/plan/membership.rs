@@ -20,7 +20,7 @@ fn second_admitted() -> FakeCluster {
     cluster
 }
 
-/// Lets the second host and the leader go on until the leader would do what is asked for.
+/// Runs the hosts and the leader until the leader plans a matching effect, and returns that without executing it.
 fn until(cluster: &mut FakeCluster, wanted: impl Fn(&Effect) -> bool) -> Effect {
     for _ in 0..60 {
         cluster.pass(300);
@@ -236,7 +236,7 @@ fn no_etcd_change_while_a_voters_member_is_not_ready() {
 fn a_learner_is_promoted_only_while_its_process_runs() {
     let mut cluster = second_admitted();
     until(&mut cluster, |e| matches!(e, Effect::EtcdPromote { .. }));
-    cluster.end("cp2", ComponentName::Etcd, 5);
+    cluster.exit("cp2", ComponentName::Etcd, 5);
     assert_eq!(
         why(&cluster.plan_cluster()),
         "cp2's etcd member is starting"
@@ -320,7 +320,7 @@ fn a_host_that_the_members_datagrams_do_not_reach_in_time_does_not_join_the_leas
     until(&mut cluster, |e| {
         matches!(e, Effect::Propose(Command::SetLease { .. }))
     });
-    // Deaf, and farther away than a lease lasts.
+    // No datagram arrives, or the round trip exceeds the lease time.
     for (silent_ms, rtt_us_p50) in [(u32::MAX, 0), (900, 300_000)] {
         let vip = cluster.facts.get_mut("cp2").unwrap().vip.as_mut().unwrap();
         vip.measured.peers[0].silent_ms = silent_ms;
@@ -354,7 +354,7 @@ fn a_fence_counts_only_at_the_present_epoch_and_in_a_fresh_report_of_a_majority(
 }
 
 #[test]
-fn even_numbers_of_hosts_are_said_loudly_and_odd_ones_are_not() {
+fn only_an_even_number_of_hosts_is_a_problem() {
     let mut cluster = FakeCluster::new(spec("v1.20.2"));
     let warned = |cluster: &FakeCluster| {
         let problems = cluster.plan_cluster().problems;

@@ -1,4 +1,4 @@
-//! The order of components comes from what they need.
+//! Dependencies between components.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ProbeFact;
@@ -37,11 +37,15 @@ fn every_need_is_a_registered_component_and_comes_first() {
         .collect();
     assert_eq!(order.len(), components().len());
     for component in components() {
-        let place = |name: &str| order.iter().position(|other| *other == name);
-        let own = place(component.name());
+        let position = |name: &str| order.iter().position(|other| *other == name);
+        let own = position(component.name());
         for need in component.needs() {
-            assert!(place(need).is_some(), "{need} is not registered");
-            assert!(place(need) < own, "{need} comes after {}", component.name());
+            assert!(position(need).is_some(), "{need} is not registered");
+            assert!(
+                position(need) < own,
+                "{need} comes after {}",
+                component.name()
+            );
         }
     }
 }
@@ -61,7 +65,7 @@ fn a_fresh_host_starts_khavip_only_because_it_alone_needs_nothing() {
 }
 
 #[test]
-fn a_component_that_runs_goes_on_while_its_need_is_not_ready() {
+fn a_component_keeps_running_while_its_dependency_is_not_ready() {
     let mut cluster = settled();
     not_ready(&mut cluster, ComponentName::Etcd);
     let plan = cluster.plan("cp1");
@@ -73,10 +77,10 @@ fn a_component_that_runs_goes_on_while_its_need_is_not_ready() {
 }
 
 #[test]
-fn a_component_that_ended_waits_for_its_need() {
+fn an_exited_component_waits_for_its_dependency() {
     let mut cluster = settled();
     not_ready(&mut cluster, ComponentName::Etcd);
-    cluster.end("cp1", ComponentName::KubeApiserver, 0);
+    cluster.exit("cp1", ComponentName::KubeApiserver, 0);
     let plan = cluster.plan("cp1");
     assert!(started(&plan).is_empty());
     assert!(
@@ -99,7 +103,7 @@ fn a_running_component_with_other_arguments_is_restarted_only_when_its_needs_are
 fn the_clients_of_the_api_wait_for_any_apiserver() {
     let mut cluster = settled();
     not_ready(&mut cluster, ComponentName::KubeApiserver);
-    cluster.end("cp1", ComponentName::KubeScheduler, 0);
+    cluster.exit("cp1", ComponentName::KubeScheduler, 0);
     // Another host's apiserver is healthy behind the balancer.
     assert_eq!(
         started(&cluster.plan("cp1")),

@@ -58,14 +58,14 @@ fn a_restart_that_would_lose_quorum_is_refused_and_one_without_a_second_instance
     ] {
         let mut cluster = at_level_1(hosts);
         cluster.silent.extend(dead);
-        let told = match cluster.as_leader(|cx| judge_restart(cx, component, host)) {
+        let verdict = match cluster.as_leader(|cx| judge_restart(cx, component, host)) {
             RestartVerdict::Safe => "safe".to_owned(),
             RestartVerdict::Interrupts(_) => "asks".to_owned(),
             RestartVerdict::Unsafe(why) => why,
         };
         assert!(
-            told.contains(expected),
-            "{hosts} hosts, {component}: {told}"
+            verdict.contains(expected),
+            "{hosts} hosts, {component}: {verdict}"
         );
     }
 }
@@ -98,7 +98,7 @@ fn a_restart_waits_while_a_host_is_lost_and_fails_at_a_crash_loop() {
     assert!(cluster.as_leader(waiting)[&1].contains("would lose quorum"));
     cluster.silent.clear();
     cluster.run_until(|cluster| !cluster.starts.is_empty());
-    cluster.end("cp1", Etcd, 2);
+    cluster.exit("cp1", Etcd, 2);
     finish(&mut cluster);
     assert_eq!(
         journal(&cluster),

@@ -1,4 +1,4 @@
-//! Where the VIP should be: preference and fitness, and nothing that toggles moves it for ever.
+//! VIP placement: preference, fitness, and the damping of flapping hosts.
 
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::spec::ValidSpec;
@@ -25,13 +25,13 @@ fn spec(failback: bool) -> ValidSpec {
     ))
 }
 
-/// Hosts 1, 2 (preferred) and 3; the VIP goes wherever the decision says, at once.
+/// Hosts 1, 2 (preferred) and 3. Handovers take effect at once.
 struct Run {
     cluster: FakeCluster,
     steadiness: Steadiness,
     holder: u64,
-    /// Does not get it, whoever gives it the VIP: it goes back.
-    deaf: Option<u64>,
+    /// A host to which every handover fails.
+    never_acquires: Option<u64>,
     now_ms: u64,
     moves: Vec<(u64, Move)>,
 }
@@ -46,14 +46,14 @@ impl Run {
             cluster,
             steadiness: Steadiness::default(),
             holder,
-            deaf: None,
+            never_acquires: None,
             now_ms: 1_000,
             moves: Vec::new(),
         }
     }
 
-    /// One look; `fit` and `heard` say it of every host.
-    fn tick(&mut self, fit: impl Fn(u64) -> bool, heard: impl Fn(u64) -> bool) {
+    /// One placement decision. `fit` and `is_reporting` take a host id.
+    fn tick(&mut self, fit: impl Fn(u64) -> bool, is_reporting: impl Fn(u64) -> bool) {
         self.now_ms += TICK_MS;
         let reports: BTreeMap<u64, (HostReport, u64)> = [1, 2, 3]
             .into_iter()
@@ -76,7 +76,7 @@ impl Run {
                     full: false,
                     ..HostReport::default()
                 };
-                (id, (report, if heard(id) { 100 } else { 60_000 }))
+                (id, (report, if is_reporting(id) { 100 } else { 60_000 }))
             })
             .collect();
         self.steadiness
@@ -91,8 +91,11 @@ impl Run {
         if let Some(wanted) = wanted {
             assert_eq!(wanted.from, self.holder);
             assert!(fit(wanted.to), "the VIP goes to a host that cannot serve");
-            assert!(heard(wanted.to), "the VIP goes to a host that is silent");
-            if self.deaf != Some(wanted.to) {
+            assert!(
+                is_reporting(wanted.to),
+                "the VIP goes to a host that is silent"
+            );
+            if self.never_acquires != Some(wanted.to) {
                 self.holder = wanted.to;
             }
             self.steadiness.moves(self.now_ms);
@@ -109,7 +112,7 @@ impl Run {
 }
 
 #[test]
-fn a_holder_that_serves_stays_whoever_is_preferred() {
+fn without_failback_a_fit_holder_keeps_the_vip() {
     let mut run = Run::new(false, 1);
     run.ticks(10 * MINUTE, |_| true);
     assert_eq!(run.moves, []);
@@ -143,7 +146,7 @@ fn a_holder_that_cannot_serve_is_relieved_by_the_most_preferred_that_can() {
 }
 
 #[test]
-fn where_nobody_can_serve_the_holder_stays() {
+fn the_holder_stays_if_no_host_is_fit() {
     let mut run = Run::new(true, 1);
     run.ticks(10, |_| true);
     run.ticks(10 * MINUTE, |_| false);
@@ -160,20 +163,20 @@ fn a_silent_host_gets_nothing() {
 }
 
 #[test]
-fn a_preferred_host_that_never_comes_to_hold_is_asked_ever_more_rarely() {
+fn failed_handovers_back_off() {
     let mut run = Run::new(true, 1);
-    run.deaf = Some(2);
+    run.never_acquires = Some(2);
     run.ticks(10 * MINUTE, |_| true);
     let times: Vec<u64> = run.moves.iter().map(|(at_ms, _)| *at_ms).collect();
     assert!((3..=6).contains(&times.len()), "{times:?}");
-    // It is forgiven in the end.
-    run.deaf = None;
+    // The handover is still retried eventually.
+    run.never_acquires = None;
     run.ticks(6 * MINUTE, |_| true);
     assert_eq!(run.holder, 2);
 }
 
 #[test]
-fn backends_that_come_and_go_for_everybody_move_nothing_without_failback() {
+fn backends_that_flap_on_all_hosts_move_nothing_without_failback() {
     for period in 1..60 {
         let mut run = Run::new(false, 1);
         for tick in 0..10 * MINUTE {
@@ -216,7 +219,7 @@ proptest! {
                 |_| true,
             );
         }
-        // Toggling every 20 s at the slowest is 30 times; each host is relieved at most as often as its falls allow.
+        // The slowest host toggles 30 times, and the doubling delay must allow fewer moves than that.
         prop_assert!(run.moves.len() <= 24, "{} moves: {:?}", run.moves.len(), run.moves);
         let near = run.moves.windows(2).filter(|pair| pair[1].0 - pair[0].0 < 5_000).count();
         prop_assert_eq!(near, 0);

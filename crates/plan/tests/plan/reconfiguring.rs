@@ -420,7 +420,7 @@ fn a_moved_host_gets_new_certificates_before_etcd_starts_and_no_address_is_share
         host_id: host.id,
         address,
     });
-    cluster.end("cp1", ComponentName::Etcd, 0);
+    cluster.exit("cp1", ComponentName::Etcd, 0);
     assert_eq!(issued(&cluster), ["etcd-server", "etcd-peer", "apiserver"]);
     assert!(crate::fake::started(&cluster.plan("cp1")).is_empty());
     let members = vip_feed(&cluster.cx("cp2")).members;

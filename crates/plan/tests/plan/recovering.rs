@@ -1,4 +1,4 @@
-//! One host goes on alone after the others were lost, and is joined by others again.
+//! One host is recovered after the others were lost, and new hosts join it.
 
 use khactl_model::command::{Command, Recover, SealedSecret};
 use khactl_model::component::ComponentName;
@@ -7,7 +7,7 @@ use khactl_model::state::Role;
 use crate::fake::{FakeCluster, spec};
 
 #[test]
-fn a_host_that_goes_on_alone_makes_etcd_its_own_before_anybody_joins() {
+fn a_recovered_host_becomes_the_only_etcd_member_before_others_join() {
     assert_eq!(etcd_starts_of_recovery(None), 2);
     // In place: once with --force-new-cluster, and once without.
     assert_eq!(etcd_starts_of_recovery(Some("an old etcd")), 3);
@@ -56,7 +56,7 @@ fn etcd_starts_of_recovery(not_bumped: Option<&str>) -> u32 {
     }));
     assert_eq!(cluster.state.hosts.len(), 1);
     assert_eq!(cluster.state.lease.epoch, epoch + 1);
-    // It asks for a place while etcd has its old members still.
+    // A host is admitted while etcd still has its old members.
     cluster.admit(4, Role::ControlPlane);
     assert_eq!(cluster.etcd.len(), 3);
     cluster.settle(60, |_| 1);

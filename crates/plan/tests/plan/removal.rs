@@ -38,12 +38,12 @@ fn kill(cluster: &mut FakeCluster, id: u64) {
     cluster.silent.insert(id);
 }
 
-/// What the leader does until nothing is left, in short words.
+/// Runs the leader until it is idle, and returns a label for each effect.
 fn steps(cluster: &mut FakeCluster) -> Vec<String> {
     let mut seen = Vec::new();
     for _ in 0..60 {
         cluster.pass(500);
-        feed(cluster);
+        push_and_stop(cluster);
         let plan = cluster.plan_cluster();
         assert!(plan.effects.len() <= 1, "{:?}", plan.effects);
         let Some(effect) = plan.effects.first() else {
@@ -75,8 +75,8 @@ fn steps(cluster: &mut FakeCluster) -> Vec<String> {
     seen
 }
 
-/// What each khavip is told of the lease; and what a host ends that leaves.
-fn feed(cluster: &mut FakeCluster) {
+/// Executes only the hosts' configuration pushes and process stops.
+fn push_and_stop(cluster: &mut FakeCluster) {
     let names: Vec<String> = cluster.state.hosts.keys().cloned().collect();
     for name in names {
         for effect in cluster.plan(&name).effects {
@@ -87,7 +87,7 @@ fn feed(cluster: &mut FakeCluster) {
     }
 }
 
-fn judge(cluster: &FakeCluster, id: u64) -> Verdict {
+fn verdict_for(cluster: &FakeCluster, id: u64) -> Verdict {
     let reports = cluster.reports();
     judge_removal(&cx(cluster, &reports), id)
 }
@@ -143,7 +143,7 @@ fn a_dead_host_leaves_the_same_way() {
 #[test]
 fn a_leader_that_is_to_leave_hands_leadership_over_first() {
     let mut cluster = cluster_of(3);
-    // It knows no more of the others than that one of them has the whole log.
+    // Of the other hosts, only cp3 has the whole log.
     cluster.raft.matched = BTreeMap::from([(1, 9), (2, 7), (3, 9)]);
     remove(&mut cluster, "cp1");
     assert_eq!(
@@ -166,7 +166,7 @@ fn vip_of<'a>(cluster: &'a mut FakeCluster, host: &str) -> &'a mut VipFact {
 }
 
 #[test]
-fn the_vip_is_handed_over_and_the_api_server_ended_before_the_host_leaves_lease_and_etcd() {
+fn the_vip_is_handed_over_and_the_api_server_stopped_before_the_host_leaves_lease_and_etcd() {
     let mut cluster = cluster_of(3);
     let why = |cluster: &FakeCluster| cluster.plan_cluster().status.why().to_owned();
     for vip in cluster.facts.values_mut().filter_map(|f| f.vip.as_mut()) {
@@ -176,7 +176,7 @@ fn the_vip_is_handed_over_and_the_api_server_ended_before_the_host_leaves_lease_
     remove(&mut cluster, "cp3");
     cluster.pass(10_000);
     assert_eq!(why(&cluster), "cp3 is releasing the VIP");
-    // Nobody else can have it: then it waits for nobody.
+    // If no other host is fit, the removal does not wait for a handover.
     let others_fit = |cluster: &mut FakeCluster, fit: bool| {
         for name in ["cp1", "cp2"] {
             vip_of(cluster, name).fit = fit;
@@ -191,7 +191,7 @@ fn the_vip_is_handed_over_and_the_api_server_ended_before_the_host_leaves_lease_
     cluster.carry_out("cp1", &effect);
     assert!(cluster.runs("cp3", ComponentName::KubeApiserver));
     assert_eq!(why(&cluster), "cp3 is stopping its kube-apiserver");
-    feed(&mut cluster);
+    push_and_stop(&mut cluster);
     assert!(!cluster.runs("cp3", ComponentName::KubeApiserver));
     assert!(cluster.runs("cp3", ComponentName::Etcd));
     assert_eq!(why(&cluster), "the removal of cp3 can no longer be aborted");
@@ -216,7 +216,7 @@ fn a_removal_is_aborted_up_to_its_point_of_no_return_and_the_host_is_whole_again
     let effect = cluster.plan_cluster().effects.remove(0);
     cluster.carry_out("cp1", &effect);
     assert_eq!(cluster.state.lease.members, [1, 2]);
-    feed(&mut cluster);
+    push_and_stop(&mut cluster);
     assert!(!cluster.runs("cp3", ComponentName::KubeApiserver));
     abort(&mut cluster).unwrap();
     abort(&mut cluster).unwrap();
@@ -227,7 +227,7 @@ fn a_removal_is_aborted_up_to_its_point_of_no_return_and_the_host_is_whole_again
     remove(&mut cluster, "cp3");
     for _ in 0..60 {
         cluster.pass(500);
-        feed(&mut cluster);
+        push_and_stop(&mut cluster);
         let Some(effect) = cluster.plan_cluster().effects.first().cloned() else {
             continue;
         };
@@ -243,11 +243,11 @@ fn a_removal_is_aborted_up_to_its_point_of_no_return_and_the_host_is_whole_again
 }
 
 #[test]
-fn no_balancer_leads_anything_new_to_a_host_that_is_leaving() {
+fn a_leaving_host_is_drained() {
     let mut cluster = cluster_of(3);
     let backends = |cluster: &FakeCluster| -> Vec<String> {
-        let feed = khactl_plan::vip_feed(&cluster.cx("cp1"));
-        let offered = feed.backends.into_iter().filter(|b| !b.draining);
+        let config = khactl_plan::vip_feed(&cluster.cx("cp1"));
+        let offered = config.backends.into_iter().filter(|b| !b.draining);
         offered.map(|b| b.host).collect()
     };
     assert_eq!(backends(&cluster), ["cp1", "cp2", "cp3"]);
@@ -317,7 +317,7 @@ fn a_lease_member_leaves_only_when_a_majority_was_fenced_for_s_under_this_leader
 fn no_step_of_a_removal_leaves_a_group_without_its_majority() {
     let mut cluster = cluster_of(3);
     remove(&mut cluster, "cp3");
-    // Asked for while all ran; then the second one dies.
+    // cp2 dies after the removal was requested.
     kill(&mut cluster, 2);
     let plan = cluster.plan_cluster();
     assert!(plan.effects.is_empty(), "{:?}", plan.effects);
@@ -337,18 +337,18 @@ fn a_removal_that_waits_for_a_majority_does_not_hold_up_the_one_that_gives_it() 
     assert!(cluster.plan_cluster().effects.is_empty());
     remove(&mut cluster, "cp3");
     let seen = steps(&mut cluster);
-    let place = |step: &str| seen.iter().position(|seen| seen == step);
+    let position = |step: &str| seen.iter().position(|seen| seen == step);
     assert!(
-        place("3 gone") < place("2 gone") && place("3 gone").is_some(),
+        position("3 gone") < position("2 gone") && position("3 gone").is_some(),
         "{seen:?}"
     );
 }
 
 #[test]
-fn removals_are_judged_with_numbers() {
+fn removal_verdicts_give_the_member_counts() {
     let mut cluster = cluster_of(3);
-    let Verdict::BearsLess(text) = judge(&cluster, 3) else {
-        panic!("{:?}", judge(&cluster, 3));
+    let Verdict::BearsLess(text) = verdict_for(&cluster, 3) else {
+        panic!("{:?}", verdict_for(&cluster, 3));
     };
     assert!(
         text.starts_with(
@@ -357,19 +357,19 @@ fn removals_are_judged_with_numbers() {
         "{text}"
     );
     kill(&mut cluster, 3);
-    assert_eq!(judge(&cluster, 3), Verdict::Harmless);
+    assert_eq!(verdict_for(&cluster, 3), Verdict::Harmless);
     assert_eq!(
-        judge(&cluster, 2),
+        verdict_for(&cluster, 2),
         Verdict::Stops(
             "Raft would lose quorum: of 2 members, 1 would be running and 2 must be".to_owned()
         )
     );
-    // Four bear no more than three.
-    assert_eq!(judge(&cluster_of(4), 4), Verdict::Harmless);
-    // Who is leaving does not count any more.
+    // Four hosts tolerate no more failures than three.
+    assert_eq!(verdict_for(&cluster_of(4), 4), Verdict::Harmless);
+    // A host that is being removed no longer counts.
     let mut cluster = cluster_of(4);
     remove(&mut cluster, "cp4");
-    assert!(matches!(judge(&cluster, 3), Verdict::BearsLess(_)));
+    assert!(matches!(verdict_for(&cluster, 3), Verdict::BearsLess(_)));
 }
 
 #[test]
@@ -379,15 +379,15 @@ fn witnesses_alone_are_no_control_plane() {
     cluster.admit(3, Role::Witness);
     cluster.settle(180, |_| 1);
     let text = "no running control plane host would be left".to_owned();
-    assert_eq!(judge(&cluster, 1), Verdict::Stops(text));
+    assert_eq!(verdict_for(&cluster, 1), Verdict::Stops(text));
 }
 
 #[test]
 fn a_member_of_etcd_that_does_not_serve_counts_as_lost() {
     let mut cluster = cluster_of(3);
-    cluster.end("cp2", ComponentName::Etcd, 5);
-    let Verdict::Stops(text) = judge(&cluster, 3) else {
-        panic!("{:?}", judge(&cluster, 3));
+    cluster.exit("cp2", ComponentName::Etcd, 5);
+    let Verdict::Stops(text) = verdict_for(&cluster, 3) else {
+        panic!("{:?}", verdict_for(&cluster, 3));
     };
     assert!(text.starts_with("etcd would lose quorum"), "{text}");
 }
@@ -412,7 +412,7 @@ fn a_host_of_an_external_control_plane_leaves_without_etcd() {
     );
 }
 
-/// Its last host is out of the lease, and has not ended anything yet.
+/// Three hosts, of which `name` has left the lease and has not stopped any component yet.
 fn leaving(name: &str) -> FakeCluster {
     let mut cluster = cluster_of(3);
     remove(&mut cluster, name);
@@ -424,10 +424,10 @@ fn leaving(name: &str) -> FakeCluster {
 }
 
 #[test]
-fn a_removal_that_etcd_cannot_bear_may_still_be_given_up() {
+fn a_removal_that_etcd_cannot_tolerate_can_still_be_aborted() {
     let mut cluster = leaving("cp3");
-    feed(&mut cluster);
-    cluster.end("cp2", ComponentName::Etcd, 5);
+    push_and_stop(&mut cluster);
+    cluster.exit("cp2", ComponentName::Etcd, 5);
     let plan = cluster.plan_cluster();
     assert!(plan.effects.is_empty(), "{:?}", plan.effects);
     let why = plan.status.why();
@@ -435,7 +435,7 @@ fn a_removal_that_etcd_cannot_bear_may_still_be_given_up() {
 }
 
 #[test]
-fn a_new_leader_does_not_take_a_host_for_ended_that_it_has_not_heard_yet() {
+fn a_new_leader_waits_for_the_first_report_of_a_leaving_host() {
     let cluster = leaving("cp3");
     let mut reports = cluster.reports();
     reports.remove(&3);
@@ -467,7 +467,7 @@ fn a_host_whose_disk_is_full_counts_as_lost_and_can_go_all_the_same() {
         matches!(&verdict, Verdict::Stops(text) if text.starts_with("Raft would lose quorum")),
         "{verdict:?}"
     );
-    // It never hears that it is to end its API server.
+    // It cannot apply the entry that would stop its API server.
     let cluster = leaving("cp2");
     let reports = full(&cluster);
     let plan = plan_cluster(&cx(&cluster, &reports));

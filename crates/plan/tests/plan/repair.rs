@@ -10,7 +10,7 @@ use khactl_model::state::{EtcdStage, OperationState, Part};
 use khactl_plan::effect::Effect;
 use khactl_plan::operation::{RepairRefusal, begin_repair, is_evicted};
 
-use crate::fake::{FakeCluster, USELESS, parse, started};
+use crate::fake::{FakeCluster, NEVER_READY, parse, started};
 
 pub(crate) fn cluster(hosts: u8) -> FakeCluster {
     FakeCluster::at_level(1, hosts)
@@ -26,7 +26,7 @@ pub(crate) fn switch_automatic_off(cluster: &mut FakeCluster) {
 }
 
 /// The text of the leader's problems with that code.
-pub(crate) fn told(cluster: &FakeCluster, code: &str) -> String {
+pub(crate) fn problem_text(cluster: &FakeCluster, code: &str) -> String {
     let problems = cluster.plan_cluster().problems.into_iter();
     let found = problems.filter(|problem| problem.code == code);
     found.map(|problem| problem.text).collect()
@@ -82,7 +82,7 @@ fn the_first_host_rejoins_etcd_and_never_starts_a_new_cluster() {
 fn a_damaged_store_is_discarded_only_after_its_eviction() {
     let mut cluster = cluster(3);
     cluster.quarantine(3);
-    assert!(told(&cluster, "KHA3292").contains("the store is missing"));
+    assert!(problem_text(&cluster, "KHA3292").contains("the store is missing"));
     let mut evicted = false;
     for _ in 0..30 {
         let allowed = cluster.as_leader(|cx| is_evicted(cx, cluster.host("cp3")));
@@ -145,7 +145,7 @@ fn a_slow_or_partitioned_host_is_never_repaired() {
     let mut cluster = cluster(5);
     cluster.silent.insert(2);
     let slow = cluster.facts.get_mut("cp3").unwrap();
-    USELESS.clone_into(&mut slow.processes.get_mut(&Etcd).unwrap().digest);
+    NEVER_READY.clone_into(&mut slow.processes.get_mut(&Etcd).unwrap().digest);
     for _ in 0..20 {
         cluster.wall_s += 3_600;
         cluster.pass(3_600_000);
@@ -167,7 +167,7 @@ fn nothing_is_repaired_when_two_of_three_hosts_are_damaged() {
     for (mut cluster, why) in [(both, "no quorum"), (mixed, "only 1 of 3 hosts")] {
         rounds(&mut cluster, 20);
         assert_eq!((repairs(&cluster), cluster.etcd.len()), (vec![], 3));
-        assert!(told(&cluster, "KHA3294").contains(why), "{why}");
+        assert!(problem_text(&cluster, "KHA3294").contains(why), "{why}");
         let asked = cluster.as_leader(|cx| begin_repair(cx, cluster.host("cp2"), true));
         assert!(matches!(asked, Err(RepairRefusal::Unsafe(_))));
     }
@@ -245,7 +245,7 @@ fn the_same_data_is_not_repaired_again_within_the_interval() {
         rounds(&mut cluster, 40);
     }
     assert_eq!(repairs(&cluster).len(), 1);
-    assert!(told(&cluster, "KHA3294").contains("minInterval"));
+    assert!(problem_text(&cluster, "KHA3294").contains("minInterval"));
     cluster.wall_s += 600;
     rounds(&mut cluster, 40);
     assert_eq!(repairs(&cluster).len(), 2);
@@ -280,6 +280,6 @@ fn without_automatic_repair_or_feature_level_1_the_operator_is_told() {
         lose_etcd_data(&mut cluster, "cp2");
         rounds(&mut cluster, 10);
         assert_eq!(repairs(&cluster), []);
-        assert!(told(&cluster, "KHA3294").contains(why), "{why}");
+        assert!(problem_text(&cluster, "KHA3294").contains(why), "{why}");
     }
 }

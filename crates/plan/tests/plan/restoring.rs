@@ -189,7 +189,7 @@ fn a_committed_restore_is_never_rolled_back_and_blocks_no_maintenance() {
     assert!(restore(&cluster).1.finished("commit"));
     assert!(matches!(defrag(&cluster), RestartVerdict::Safe));
 
-    cluster.end("cp3", Etcd, 1);
+    cluster.exit("cp3", Etcd, 1);
     cluster.facts.get_mut("cp3").unwrap().etcd_data = false;
     run(&mut cluster, 200, |report, _| crash(report, KubeApiserver));
     let replaced = HOSTS.map(|host| cluster.facts[host].etcd_generation != 7);
@@ -301,7 +301,7 @@ fn host(name: &str, state: &str, free_mib: Option<u64>) -> HostStatus {
 }
 
 #[test]
-fn every_other_host_needs_room_for_the_database_and_its_log() {
+fn every_other_host_needs_space_for_the_database_and_its_log() {
     let status = ClusterStatus {
         hosts: vec![
             host("first", "ready", Some(0)),

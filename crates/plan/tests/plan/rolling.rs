@@ -1,4 +1,4 @@
-//! Other arguments of components: host by host, and back again where they do not work.
+//! Rollouts of component arguments, and their automatic rollback.
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;
@@ -6,7 +6,7 @@ use khactl_plan::Status;
 use khactl_plan::effect::Effect;
 use std::collections::BTreeMap;
 
-use crate::fake::{FakeCluster, USELESS, spec};
+use crate::fake::{FakeCluster, NEVER_READY, spec};
 
 const APISERVER: ComponentName = ComponentName::KubeApiserver;
 const ROUNDS: usize = 60;
@@ -25,9 +25,9 @@ fn change(cluster: &mut FakeCluster, arguments: &str) {
     cluster.propose(cluster.change_of_arguments(arguments));
 }
 
-/// No host but the first ever had them, and every one serves without them.
+/// Asserts that only the first host ever ran the new arguments, and that all hosts now run without them.
 #[track_caller]
-fn assert_taken_back_where_they_came(cluster: &FakeCluster, started: &[(String, ComponentName)]) {
+fn assert_rolled_back_on_first_host(cluster: &FakeCluster, started: &[(String, ComponentName)]) {
     assert!(
         started.iter().all(|(host, _)| host == "cp1"),
         "it spread: {started:?}"
@@ -38,13 +38,13 @@ fn assert_taken_back_where_they_came(cluster: &FakeCluster, started: &[(String, 
     }
 }
 
-/// Every host once, then the leader. Gives what was started where.
+/// Every host acts once, then the leader. Returns the started components with their hosts.
 fn round(cluster: &mut FakeCluster) -> Vec<(String, ComponentName)> {
-    round_but(cluster, |_, _| false)
+    round_dropping(cluster, |_, _| false)
 }
 
-/// The same when some effects on some hosts come to nothing.
-fn round_but(
+/// Like `round`, but drops the effects that match `lost`.
+fn round_dropping(
     cluster: &mut FakeCluster,
     lost: impl Fn(&str, &Effect) -> bool,
 ) -> Vec<(String, ComponentName)> {
@@ -66,7 +66,7 @@ fn round_but(
     started
 }
 
-/// What so many rounds start where, in their order; never two at once.
+/// Returns the starts of `rounds` rounds, and asserts that no round has two.
 #[track_caller]
 fn one_after_the_other(cluster: &mut FakeCluster, rounds: usize) -> Vec<(String, ComponentName)> {
     let mut order = Vec::new();
@@ -108,16 +108,17 @@ fn arguments_of_another_khad_come_to_one_host_after_the_other() {
     for facts in cluster.facts.values_mut() {
         facts.processes.get_mut(&APISERVER).unwrap().digest = "another khad's".to_owned();
     }
-    let told = cluster.plan("cp2").problems;
+    let reported = cluster.plan("cp2").problems;
     assert_eq!(
-        told.iter()
-            .map(|told| told.code.as_str())
+        reported
+            .iter()
+            .map(|reported| reported.code.as_str())
             .collect::<Vec<_>>(),
         ["KHA3132"]
     );
     cluster.silent.insert(3);
     for _ in 0..ROUNDS {
-        assert_eq!(round(&mut cluster), [], "while a host is not well");
+        assert_eq!(round(&mut cluster), [], "while a host is unhealthy");
     }
     cluster.silent.clear();
     let order = one_after_the_other(&mut cluster, ROUNDS);
@@ -127,14 +128,14 @@ fn arguments_of_another_khad_come_to_one_host_after_the_other() {
     assert_eq!(cluster.plan_cluster().status, Status::Ready);
 }
 
-/// It may be those arguments that keep it from serving, and then they do so everywhere.
+/// The outdated arguments may be why a component is unready, and would then affect all hosts.
 #[test]
-fn what_does_not_serve_with_another_khads_arguments_is_replaced_first_and_on_one_host_at_a_time() {
+fn unready_components_with_another_khads_arguments_restart_first_and_one_at_a_time() {
     let mut cluster = three();
     for (host, digest) in [
         ("cp1", "another khad's"),
-        ("cp2", USELESS),
-        ("cp3", USELESS),
+        ("cp2", NEVER_READY),
+        ("cp3", NEVER_READY),
     ] {
         let processes = &mut cluster.facts.get_mut(host).unwrap().processes;
         processes.get_mut(&APISERVER).unwrap().digest = digest.to_owned();
@@ -145,7 +146,7 @@ fn what_does_not_serve_with_another_khads_arguments_is_replaced_first_and_on_one
 }
 
 #[test]
-fn nobody_takes_other_arguments_while_a_host_is_not_well() {
+fn a_rollout_waits_while_a_host_is_unhealthy() {
     let mut cluster = three();
     cluster.silent.insert(3);
     change(&mut cluster, "v: '4'");
@@ -163,20 +164,23 @@ fn nobody_takes_other_arguments_while_a_host_is_not_well() {
     assert_eq!(cluster.state.arguments.in_turn(), Some(1));
 }
 
-/// The hosts to which the balancer of `host` is to send nothing new.
+/// The hosts that the balancer of `host` is configured to drain.
 fn drained(cluster: &FakeCluster, host: &str) -> Vec<String> {
-    let feed = khactl_plan::vip_feed(&cluster.cx(host));
-    let drained = feed.backends.into_iter().filter(|backend| backend.draining);
+    let config = khactl_plan::vip_feed(&cluster.cx(host));
+    let drained = config
+        .backends
+        .into_iter()
+        .filter(|backend| backend.draining);
     drained.map(|backend| backend.host).collect()
 }
 
-/// The feeds of one host's khavip come to nothing.
-fn deaf(name: &str, effect: &Effect) -> bool {
+/// Matches the configuration pushes to cp3's khavip.
+fn is_push_to_cp3(name: &str, effect: &Effect) -> bool {
     name == "cp3" && matches!(effect, Effect::FeedVip(_))
 }
 
 #[test]
-fn a_host_takes_other_arguments_when_no_balancer_sends_it_anything_new() {
+fn a_host_is_updated_once_all_balancers_have_drained_it() {
     let mut cluster = three();
     change(&mut cluster, "v: '4'");
     assert_eq!(round(&mut cluster), []);
@@ -184,7 +188,7 @@ fn a_host_takes_other_arguments_when_no_balancer_sends_it_anything_new() {
         assert_eq!(drained(&cluster, host), ["cp1"], "at {host}");
     }
     for _ in 0..4 {
-        assert_eq!(round_but(&mut cluster, deaf), []);
+        assert_eq!(round_dropping(&mut cluster, is_push_to_cp3), []);
     }
     assert_eq!(cluster.state.arguments_of(1), Some(1));
     let why = cluster.plan_cluster().status.why().to_owned();
@@ -207,7 +211,7 @@ fn a_host_takes_other_arguments_when_no_balancer_sends_it_anything_new() {
 }
 
 #[test]
-fn a_host_that_is_lost_before_another_has_taken_anything_holds_it_up() {
+fn a_host_lost_during_a_drain_blocks_the_update() {
     let mut cluster = three();
     change(&mut cluster, "v: '4'");
     assert_eq!(round(&mut cluster), []);
@@ -223,25 +227,24 @@ fn a_host_that_is_lost_before_another_has_taken_anything_holds_it_up() {
 }
 
 #[test]
-fn a_balancer_that_cannot_be_told_holds_a_change_up_for_seconds_only() {
+fn an_unreachable_balancer_delays_a_rollout_only_for_seconds() {
     let mut cluster = three();
     change(&mut cluster, "v: '4'");
     let mut rounds = 0;
     while cluster.state.arguments_of(1) == Some(1) {
-        assert_eq!(round_but(&mut cluster, deaf), []);
+        assert_eq!(round_dropping(&mut cluster, is_push_to_cp3), []);
         rounds += 1;
         assert!(rounds < 10, "it waits for ever");
     }
     assert!(rounds > 5, "it waited at all");
-    assert_eq!(round_but(&mut cluster, deaf).len(), 1);
+    assert_eq!(round_dropping(&mut cluster, is_push_to_cp3).len(), 1);
 }
 
 #[test]
-fn an_argument_that_makes_a_component_end_is_taken_back_on_the_first_host_and_spreads_to_no_other()
-{
+fn a_crash_loop_on_the_first_host_is_rolled_back_before_it_spreads() {
     let mut cluster = three();
     change(&mut cluster, "no-such: file");
-    let mut ends = 0;
+    let mut exits = 0;
     let mut started = Vec::new();
     for _ in 0..ROUNDS {
         started.extend(round(&mut cluster));
@@ -250,29 +253,29 @@ fn an_argument_that_makes_a_component_end_is_taken_back_on_the_first_host_and_sp
             let restarted = cluster
                 .starts
                 .get(&("cp1".to_owned(), APISERVER))
-                .is_some_and(|starts| *starts > ends);
+                .is_some_and(|starts| *starts > exits);
             if took && restarted {
-                ends += 1;
-                cluster.end("cp1", APISERVER, ends);
+                exits += 1;
+                cluster.exit("cp1", APISERVER, exits);
                 lead(&mut cluster);
             }
         }
     }
-    assert_eq!(ends, 2, "it was not tried for longer than it takes to see");
-    assert_taken_back_where_they_came(&cluster, &started);
+    assert_eq!(exits, 2, "it was not tried for longer than it takes to see");
+    assert_rolled_back_on_first_host(&cluster, &started);
     assert!(cluster.state.arguments.hosts.is_empty());
     assert_eq!(cluster.state.specs.last().unwrap().revision, 3);
     let plan = cluster.plan_cluster();
     assert_eq!(plan.status, Status::Ready);
-    let told = plan
+    let reported = plan
         .problems
         .iter()
-        .find(|problem| problem.code == khactl_plan::problem::ARGUMENTS_TAKEN_BACK)
+        .find(|problem| problem.code == khactl_plan::problem::ARGUMENTS_ROLLED_BACK)
         .unwrap();
     assert!(
-        told.text.contains("revision 2") && told.text.contains("kube-apiserver on cp1"),
+        reported.text.contains("revision 2") && reported.text.contains("kube-apiserver on cp1"),
         "{}",
-        told.text
+        reported.text
     );
 }
 
@@ -287,16 +290,16 @@ fn a_change_that_may_have_altered_stored_data_halts_and_is_never_rolled_back() {
         while !cluster.starts.contains_key(&("cp2".to_owned(), APISERVER)) {
             round(&mut cluster);
         }
-        for ends in 2..6 {
-            cluster.end("cp2", APISERVER, ends);
+        for exits in 2..6 {
+            cluster.exit("cp2", APISERVER, exits);
             let plan = cluster.plan_cluster();
             assert_eq!(plan.effects, [], "{argument}");
-            let told: Vec<_> = plan
+            let reported: Vec<_> = plan
                 .problems
                 .iter()
                 .map(|p| (p.code.as_str(), p.host.as_str()))
                 .collect();
-            assert_eq!(told, [("KHA3133", "cp2")], "{argument}");
+            assert_eq!(reported, [("KHA3133", "cp2")], "{argument}");
         }
         // The cause is fixed on the host.
         for _ in 0..6 * ROUNDS {
@@ -334,13 +337,13 @@ fn an_api_server_that_cannot_become_ready_without_the_new_keys_gets_its_turn() {
 }
 
 #[test]
-fn a_component_that_ends_for_another_reason_takes_nothing_back() {
+fn an_exit_after_the_rollout_causes_no_rollback() {
     let mut cluster = three();
     change(&mut cluster, "v: '4'");
     for _ in 0..ROUNDS {
         round(&mut cluster);
     }
-    cluster.end("cp1", APISERVER, 5);
+    cluster.exit("cp1", APISERVER, 5);
     for _ in 0..3 {
         round(&mut cluster);
     }
@@ -349,13 +352,13 @@ fn a_component_that_ends_for_another_reason_takes_nothing_back() {
 }
 
 #[test]
-fn a_component_that_the_other_arguments_do_not_bear_upon_takes_nothing_back() {
+fn an_exit_of_an_unaffected_component_causes_no_rollback() {
     let mut cluster = three();
     change(&mut cluster, "v: '4'");
     while cluster.state.arguments_of(1) != Some(2) {
         round(&mut cluster);
     }
-    cluster.end("cp1", ComponentName::Etcd, 2);
+    cluster.exit("cp1", ComponentName::Etcd, 2);
     lead(&mut cluster);
     for _ in 0..4 * ROUNDS {
         round(&mut cluster);
@@ -365,7 +368,7 @@ fn a_component_that_the_other_arguments_do_not_bear_upon_takes_nothing_back() {
 }
 
 #[test]
-fn an_argument_that_makes_a_component_end_only_after_a_while_spreads_to_no_other_host_either() {
+fn a_delayed_crash_loop_is_rolled_back_before_it_spreads() {
     let mut cluster = three();
     change(&mut cluster, "no-such: file");
     let mut started = Vec::new();
@@ -375,28 +378,28 @@ fn an_argument_that_makes_a_component_end_only_after_a_while_spreads_to_no_other
         rounds += 1;
         assert!(rounds < ROUNDS, "it never keeps them");
     }
-    cluster.end("cp1", APISERVER, 1);
-    // It runs again, and that proves nothing for a minute.
+    cluster.exit("cp1", APISERVER, 1);
+    // It runs again, but counts as stable only after a minute.
     for _ in 0..ROUNDS {
         started.extend(round(&mut cluster));
     }
     assert!(cluster.runs("cp1", APISERVER));
     let why = cluster.plan_cluster().status.why().to_owned();
     assert!(why.contains("kube-apiserver of cp1 exited"), "{why}");
-    cluster.end("cp1", APISERVER, 2);
+    cluster.exit("cp1", APISERVER, 2);
     lead(&mut cluster);
     for _ in 0..ROUNDS {
         started.extend(round(&mut cluster));
     }
-    assert_taken_back_where_they_came(&cluster, &started);
+    assert_rolled_back_on_first_host(&cluster, &started);
     let back = cluster.state.arguments.rolled_back.as_ref();
     assert_eq!(back.map(|back| back.revision), Some(2));
     assert_eq!(cluster.plan_cluster().status, Status::Ready);
 }
 
 #[test]
-fn an_argument_that_makes_a_component_end_only_when_all_hosts_have_it_is_taken_back_too() {
-    for ending in ["cp1", "cp3"] {
+fn a_crash_loop_after_the_last_host_is_updated_is_rolled_back() {
+    for failing in ["cp1", "cp3"] {
         let mut cluster = three();
         change(&mut cluster, "no-such: file");
         let mut rounds = 0;
@@ -406,16 +409,16 @@ fn an_argument_that_makes_a_component_end_only_when_all_hosts_have_it_is_taken_b
             assert!(rounds < ROUNDS, "the last host never takes them");
         }
         assert_eq!(round(&mut cluster), [("cp3".to_owned(), APISERVER)]);
-        cluster.end(ending, APISERVER, 1);
+        cluster.exit(failing, APISERVER, 1);
         for _ in 0..ROUNDS {
             round(&mut cluster);
         }
-        assert!(cluster.runs(ending, APISERVER));
+        assert!(cluster.runs(failing, APISERVER));
         assert_eq!(cluster.state.arguments.in_turn(), Some(3), "it keeps them");
         let why = cluster.plan_cluster().status.why().to_owned();
-        let told = format!("kube-apiserver of {ending} exited");
-        assert!(why.contains(&told), "{why}");
-        cluster.end(ending, APISERVER, 2);
+        let reported = format!("kube-apiserver of {failing} exited");
+        assert!(why.contains(&reported), "{why}");
+        cluster.exit(failing, APISERVER, 2);
         lead(&mut cluster);
         for _ in 0..2 * ROUNDS {
             round(&mut cluster);
@@ -432,7 +435,7 @@ fn an_argument_that_makes_a_component_end_only_when_all_hosts_have_it_is_taken_b
 }
 
 #[test]
-fn one_end_of_a_component_that_runs_on_holds_a_change_up_for_a_minute_only() {
+fn a_single_exit_delays_a_rollout_only_for_a_minute() {
     let mut cluster = three();
     change(&mut cluster, "v: '4'");
     let mut rounds = 0;
@@ -441,7 +444,7 @@ fn one_end_of_a_component_that_runs_on_holds_a_change_up_for_a_minute_only() {
         rounds += 1;
         assert!(rounds < ROUNDS, "it never keeps them");
     }
-    cluster.end("cp1", APISERVER, 1);
+    cluster.exit("cp1", APISERVER, 1);
     for _ in 0..4 * ROUNDS {
         round(&mut cluster);
     }
@@ -452,19 +455,19 @@ fn one_end_of_a_component_that_runs_on_holds_a_change_up_for_a_minute_only() {
 }
 
 #[test]
-fn arguments_that_mend_what_ends_everywhere_are_taken_although_no_host_is_well() {
+fn a_fix_for_a_crash_loop_is_rolled_out_although_no_host_is_healthy() {
     const HOSTS: [&str; 3] = ["cp1", "cp2", "cp3"];
     let mut cluster = three();
     for host in HOSTS {
-        cluster.end(host, APISERVER, 5);
+        cluster.exit(host, APISERVER, 5);
     }
     change(&mut cluster, "v: '4'");
     for _ in 0..2 * ROUNDS {
         round(&mut cluster);
         for host in HOSTS {
-            // What has not taken them ends at once.
+            // An API server with the old arguments exits at once.
             if arguments_of(&cluster, host).is_empty() && cluster.runs(host, APISERVER) {
-                cluster.end(host, APISERVER, 5);
+                cluster.exit(host, APISERVER, 5);
             }
         }
     }
@@ -484,12 +487,12 @@ fn starts_a_scheduler(_: &str, effect: &Effect) -> bool {
 }
 
 #[test]
-fn other_arguments_of_another_component_wait_for_one_that_ends_again_and_again() {
+fn a_rollout_waits_while_another_component_crash_loops() {
     let mut cluster = three();
-    cluster.end("cp1", ComponentName::KubeScheduler, 5);
+    cluster.exit("cp1", ComponentName::KubeScheduler, 5);
     change(&mut cluster, "v: '4'");
     for _ in 0..ROUNDS {
-        assert_eq!(round_but(&mut cluster, starts_a_scheduler), []);
+        assert_eq!(round_dropping(&mut cluster, starts_a_scheduler), []);
     }
     assert_eq!(cluster.state.arguments.in_turn(), None);
 }

@@ -99,7 +99,7 @@ fn run(cluster: &mut FakeCluster, broken: impl Fn(&FakeCluster, u64) -> bool) {
                 && broken(cluster, id)
                 && cluster.runs(&name, KubeApiserver)
             {
-                cluster.end(&name, KubeApiserver, 3);
+                cluster.exit(&name, KubeApiserver, 3);
             }
         }
         if round % 37 == 36 {
@@ -294,7 +294,7 @@ fn replace(cluster: &mut FakeCluster, to: &Release, is_broken: bool) -> usize {
         );
         at_once = at_once.max(members);
         if is_broken && cluster.runs("cp1", KubeApiserver) {
-            cluster.end("cp1", KubeApiserver, 3);
+            cluster.exit("cp1", KubeApiserver, 3);
         }
         let mut reports = cluster.reports();
         for (report, _) in reports.values_mut().filter(|_| round >= 20) {

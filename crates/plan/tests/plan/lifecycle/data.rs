@@ -116,7 +116,7 @@ impl Data {
         let copy = self.copies.get_mut(&slot(cluster, host)).unwrap();
         copy.damage = u32::try_from(cluster.now_ms).unwrap();
         if rolls_back {
-            cluster.end(name(host), Etcd, 1);
+            cluster.exit(name(host), Etcd, 1);
             cluster.facts.get_mut(name(host)).unwrap().etcd_rolled_back = true;
         }
         self.publish_hashes(cluster);
@@ -139,7 +139,7 @@ impl Data {
                 self.check_at_startup(cluster, host);
             }
             Effect::EtcdRemove { host_name, .. } if cluster.runs(host_name, Etcd) => {
-                cluster.end(host_name, Etcd, 0);
+                cluster.exit(host_name, Etcd, 0);
             }
             Effect::EtcdAddLearner { host_name, .. } => {
                 let source = self.copy(cluster, cluster.etcd_leader).unwrap().clone();
@@ -192,7 +192,7 @@ impl Data {
         };
         if cause.is_some() {
             let exits = cluster.facts[name(host)].processes[&Etcd].quick_exits;
-            cluster.end(name(host), Etcd, exits + 1);
+            cluster.exit(name(host), Etcd, exits + 1);
         }
         cluster.facts.get_mut(name(host)).unwrap().etcd_damage = cause;
     }

@@ -119,7 +119,7 @@ impl World {
             }
             if self.broken_api_server == Some(id) && self.cluster.runs(name(id), KubeApiserver) {
                 let exits = self.cluster.facts[name(id)].processes[&KubeApiserver].quick_exits;
-                self.cluster.end(name(id), KubeApiserver, exits + 1);
+                self.cluster.exit(name(id), KubeApiserver, exits + 1);
             }
         }
         self.elect_etcd_leader();

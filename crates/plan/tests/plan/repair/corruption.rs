@@ -7,7 +7,9 @@ use khactl_plan::operation::{RepairRefusal, begin_repair};
 use khactl_plan::{blames_data, startup_hash};
 use std::collections::BTreeMap;
 
-use super::{cluster, crash_etcd, lose_etcd_data, repairs, rounds, switch_automatic_off, told};
+use super::{
+    cluster, crash_etcd, lose_etcd_data, problem_text, repairs, rounds, switch_automatic_off,
+};
 use crate::fake::{FakeCluster, healthy_etcd};
 
 pub(crate) const EXIT: &str =
@@ -106,7 +108,7 @@ fn a_member_that_logs_no_hash_is_replaced_only_if_all_others_agree() {
         cluster.etcd_hashes.insert(corrupt, 8);
         restart(&mut cluster, "cp1", false);
         assert_eq!(repairs(&cluster).len(), replaced);
-        assert_eq!(told(&cluster, "KHA3262").is_empty(), replaced == 1);
+        assert_eq!(problem_text(&cluster, "KHA3262").is_empty(), replaced == 1);
     }
 }
 
@@ -120,7 +122,7 @@ fn nothing_is_replaced_without_a_majority() {
     rounds(&mut one_lost, 20);
     for cluster in [all_differ, one_lost] {
         assert_eq!(repairs(&cluster), []);
-        assert!(told(&cluster, "KHA3262").contains("cp2 has hash 7, cp3 has hash 8"));
+        assert!(problem_text(&cluster, "KHA3262").contains("cp2 has hash 7, cp3 has hash 8"));
         assert!(
             ["cp1", "cp2", "cp3"]
                 .iter()
@@ -149,7 +151,7 @@ fn an_outvoted_member_loses_the_leadership_at_once_and_is_repaired_once_confirme
     cluster.etcd_hashes.insert(1, 8);
     rounds(&mut cluster, 10);
     assert_eq!((repairs(&cluster), cluster.etcd_leader), (vec![], 2));
-    assert!(told(&cluster, "KHA3261").contains("cp1 has hash 8"));
+    assert!(problem_text(&cluster, "KHA3261").contains("cp1 has hash 8"));
     assert_eq!(ask(&cluster, "cp1", false), Ok(()));
     assert!(is_refused(&cluster, "cp2", "may have good data"));
     cluster.outvoted_for_ms = 30_000;
@@ -192,7 +194,7 @@ fn a_host_with_good_data_is_not_removed_beside_a_corrupt_one() {
 }
 
 #[test]
-fn a_member_is_not_evicted_without_room_for_a_second_database() {
+fn a_member_is_not_evicted_without_space_for_a_second_database() {
     let mut cluster = cluster(3);
     let health = cluster.etcd_health.entry(2).or_insert_with(healthy_etcd);
     health.free_bytes = 130 << 20;

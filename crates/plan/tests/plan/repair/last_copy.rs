@@ -74,7 +74,7 @@ fn etcd(host: &str, exits_with: Option<&str>) -> ComponentStatus {
 }
 
 #[test]
-fn a_member_that_exits_beside_a_different_one_or_on_a_full_disk_is_not_condemned() {
+fn a_hash_mismatch_or_a_full_disk_does_not_make_a_copy_unusable() {
     let survey = |status: &ClusterStatus| {
         copies(["cp1", "cp2", "cp3"].map(|host| copy_of(host, std::slice::from_ref(status))))
     };

@@ -1,4 +1,4 @@
-//! What khavip is told, and when.
+//! khavip's configuration, and when it is pushed.
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;
@@ -17,7 +17,7 @@ fn three() -> FakeCluster {
 }
 
 #[test]
-fn it_is_told_the_members_and_the_apiservers_of_voters() {
+fn it_lists_the_members_and_the_apiservers_of_voters() {
     let cluster = three();
     insta::assert_json_snapshot!(vip_feed(&cluster.cx("cp1")));
 }
@@ -55,13 +55,13 @@ fn a_host_that_fails_its_own_readiness_probe_is_drained_by_every_balancer() {
 }
 
 #[test]
-fn it_is_told_again_only_when_it_works_with_something_else() {
+fn it_is_pushed_again_only_when_it_differs() {
     let mut cluster = three();
     assert!(cluster.plan("cp1").effects.is_empty());
     cluster.state.lease.epoch += 1;
     let plan = cluster.plan("cp1");
-    let feed = vip_feed(&cluster.cx("cp1"));
-    assert_eq!(plan.effects, [Effect::FeedVip(Box::new(feed.clone()))]);
+    let config = vip_feed(&cluster.cx("cp1"));
+    assert_eq!(plan.effects, [Effect::FeedVip(Box::new(config.clone()))]);
     assert_eq!(status(&plan, "khavip"), &Status::Ready);
     cluster
         .facts
@@ -70,12 +70,12 @@ fn it_is_told_again_only_when_it_works_with_something_else() {
         .vip
         .as_mut()
         .unwrap()
-        .fed = feed_digest(&feed);
+        .fed = feed_digest(&config);
     assert!(cluster.plan("cp1").effects.is_empty());
 }
 
 #[test]
-fn one_that_does_not_answer_is_neither_fed_nor_restarted_before_it_passes_for_hung() {
+fn an_unresponsive_khavip_is_left_alone_until_it_counts_as_hung() {
     const KHAVIP: ComponentName = ComponentName::Khavip;
     let mut cluster = three();
     cluster.facts.get_mut("cp1").unwrap().vip = None;
@@ -95,9 +95,9 @@ fn one_that_does_not_answer_is_neither_fed_nor_restarted_before_it_passes_for_hu
 }
 
 #[test]
-fn a_restarted_one_waits_to_be_told_everything() {
+fn a_restarted_khavip_waits_for_its_configuration() {
     let mut cluster = three();
-    cluster.end("cp1", ComponentName::Khavip, 0);
+    cluster.exit("cp1", ComponentName::Khavip, 0);
     cluster.pass(1);
     for effect in cluster.plan("cp1").effects {
         cluster.carry_out("cp1", &effect);

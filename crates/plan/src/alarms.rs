@@ -1,13 +1,14 @@
-//! What the leader makes of the etcd members' status: the quota, the alarms, and which member's data is the wrong one.
+//! Evaluates the etcd members' status on the leader: the quota, the alarms, and which member is corrupt.
 
 use khactl_model::command::OperationKind;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
 use khactl_model::state::{EtcdStage, Host, Part, SET_ASIDE};
 use khactl_model::status::Problem;
 
-use super::{ClusterCx, Step};
+use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
 use crate::problem;
+use crate::step::Step;
 
 const WARN_PERCENT: u64 = 80;
 /// NOSPACE would return at once to a fuller database.
@@ -70,7 +71,7 @@ pub(crate) fn corrupt<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
 }
 
 /// Disarms an alarm whose cause is gone.
-pub(super) fn disarm(cx: &ClusterCx<'_>) -> Step {
+pub(crate) fn disarm(cx: &ClusterCx<'_>) -> Step {
     let members = answering(cx);
     let voters = voters(cx);
     let has_quorum = members.len() > voters.len() / 2 && members.iter().all(|(_, h)| h.has_leader);
@@ -81,10 +82,10 @@ pub(super) fn disarm(cx: &ClusterCx<'_>) -> Step {
     });
     let agree = by_hash(cx).is_some_and(|(same, _)| same.len() == members.len() && same.len() > 1);
     let unnamed = cx.spec.repair.automatic && !members.iter().any(is_named);
-    let has_room =
+    let is_below_quota =
         |(_, health): &Member<'_>| health.db_bytes < health.quota_bytes / 100 * DISARM_PERCENT;
     // During a turn a member may still run with the earlier quota.
-    let fits = members.iter().all(has_room) && cx.state.host_in_turn().is_none();
+    let fits = members.iter().all(is_below_quota) && cx.state.host_in_turn().is_none();
     let kind = if has_quorum && members.len() == voters.len() && agree && (evicted || unnamed) {
         CORRUPT
     } else if has_quorum && members.len() >= running && fits && has_alarm(cx, NOSPACE) {
@@ -96,7 +97,7 @@ pub(super) fn disarm(cx: &ClusterCx<'_>) -> Step {
     Step::Do(Effect::EtcdDisarm { kind }, what)
 }
 
-pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
+pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut add = |code: &str, text: String, advice: &str| {
         problems.push(Problem {
@@ -133,7 +134,7 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
             ),
             None => (
                 "no majority of the members is known to have the same data".to_owned(),
-                crate::agreement::NO_MAJORITY_ADVICE.to_owned(),
+                crate::comparison::NO_MAJORITY_ADVICE.to_owned(),
             ),
         };
         let text = format!("etcd rejects requests because of its CORRUPT alarm: {cause}");

@@ -1,5 +1,5 @@
-//! What khavip is told: who takes part in the lease, where the address is put, and what stands
-//! behind the balancer. The lease's key is added by the executor, which can open it.
+//! Builds khavip's configuration: the lease members, the VIPs and their interface, and the balancer's backends. The executor unseals
+//! and adds the lease key.
 
 use khactl_model::facts::FencedComponent;
 use khactl_model::leader_lease::ELECTING;
@@ -11,9 +11,9 @@ use crate::cx::Cx;
 use crate::effect::{Backend, Health, LeaseMember, Limits, VipFeed};
 use crate::placement::preference;
 
-/// Told where a file with authorities was asked for and none could ever be read: no backend passes its check
-/// then, and this host does not take the VIP.
-const NO_AUTHORITIES: &str = "# the file could not be read\n";
+/// Sent instead of the CA if the configured file has never been readable. Every backend then fails its check, so this host does not
+/// acquire the VIP.
+const UNREADABLE_CA: &str = "# the file could not be read\n";
 
 /// The whole desired state of this host's khavip.
 pub fn vip_feed(cx: &Cx<'_>) -> VipFeed {
@@ -48,7 +48,7 @@ pub fn vip_feed(cx: &Cx<'_>) -> VipFeed {
     }
 }
 
-/// Of those that elect one acts in the cluster, and goes on acting for a while when it reaches nobody.
+/// The running leader-elected components. They need fencing, because a partitioned leader keeps acting for a while.
 fn fenced(cx: &Cx<'_>) -> Vec<FencedComponent> {
     ELECTING
         .into_iter()
@@ -113,8 +113,8 @@ fn backends(cx: &Cx<'_>) -> Vec<Backend> {
             host: host.name.clone(),
             address: SocketAddr::new(host.address, control_plane.api_server.port),
             weight: weight(cx, &host.name),
-            // Who leaves, or is restarted with other arguments, is drained first; and who fails a probe that may ask for
-            // more than the balancers' checks do. Where that is everybody, the balancer uses whoever passes its checks.
+            // Drain hosts that are being removed or restarted, and those that fail a readiness probe, which may be stricter than the
+            // balancer's checks. If all are draining, the balancer uses any that pass its checks.
             draining: host.removal.is_some()
                 || cx.state.is_drained(host.id)
                 || cx.facts.unready.contains(&host.id),
@@ -134,11 +134,11 @@ fn health(cx: &Cx<'_>) -> Health {
             .as_ref()
             .map(|ca| ca.pem.clone())
             .filter(|pem| !pem.is_empty())
-            .unwrap_or_else(|| NO_AUTHORITIES.to_owned())
+            .unwrap_or_else(|| UNREADABLE_CA.to_owned())
     } else if cx.managed() {
         cx.state.trusted_pem(Key::Kubernetes).unwrap_or_default()
     } else {
-        // Another's authority is not in our state; empty, it means that nothing is judged.
+        // The CA of an external control plane is not in the cluster state. An empty value turns verification off.
         String::new()
     };
     Health {

@@ -1,4 +1,4 @@
-//! Properties that hold for every registered component at every point on the way.
+//! Properties that hold for every component at every stage of a cluster's startup.
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;
@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use crate::fake::{FakeCluster, spec};
 
-/// A cluster somewhere on its way, with some processes ended.
-fn on_the_way(rounds: u32, ended: &[usize]) -> FakeCluster {
+/// A cluster after `rounds` rounds of startup, in which some processes have exited.
+fn partly_started(rounds: u32, exited: &[usize]) -> FakeCluster {
     let mut cluster = FakeCluster::new(spec("v1.20.2"));
     cluster.admit(2, Role::ControlPlane);
     cluster.admit(3, Role::Witness);
@@ -24,10 +24,10 @@ fn on_the_way(rounds: u32, ended: &[usize]) -> FakeCluster {
             cluster.carry_out("cp1", &effect);
         }
     }
-    for number in ended {
+    for number in exited {
         let component = ComponentName::ALL[number % ComponentName::ALL.len()];
         if cluster.runs("cp1", component) {
-            cluster.end("cp1", component, 2);
+            cluster.exit("cp1", component, 2);
         }
     }
     cluster
@@ -39,9 +39,9 @@ proptest! {
     #[test]
     fn planning_twice_on_the_same_facts_gives_the_same_plan(
         rounds in 0_u32..30,
-        ended in proptest::collection::vec(0_usize..5, 0..4),
+        exited in proptest::collection::vec(0_usize..5, 0..4),
     ) {
-        let cluster = on_the_way(rounds, &ended);
+        let cluster = partly_started(rounds, &exited);
         for name in cluster.state.hosts.keys() {
             let cx = cluster.cx(name);
             for component in components() {
@@ -54,7 +54,7 @@ proptest! {
 
     #[test]
     fn a_plan_carried_out_twice_changes_no_more_than_once(rounds in 0_u32..30) {
-        let mut once = on_the_way(rounds, &[]);
+        let mut once = partly_started(rounds, &[]);
         let effects = once.plan("cp1").effects;
         for effect in &effects {
             once.carry_out("cp1", effect);
@@ -67,10 +67,10 @@ proptest! {
     }
 
     #[test]
-    fn whatever_ended_is_running_again_in_the_end(
-        ended in proptest::collection::vec(0_usize..5, 1..4),
+    fn every_exited_process_is_eventually_restarted(
+        exited in proptest::collection::vec(0_usize..5, 1..4),
     ) {
-        let mut cluster = on_the_way(40, &ended);
+        let mut cluster = partly_started(40, &exited);
         cluster.settle(40, |_| 1);
         for component in ComponentName::ALL {
             prop_assert!(cluster.runs("cp1", component), "{}", component);

@@ -1,4 +1,4 @@
-//! What follows when a process ends.
+//! How exited and hung processes are restarted.
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::FENCED;
@@ -19,15 +19,15 @@ fn settled() -> FakeCluster {
 #[test]
 fn after_a_stable_run_it_is_started_at_once() {
     let mut cluster = settled();
-    cluster.end("cp1", APISERVER, 0);
+    cluster.exit("cp1", APISERVER, 0);
     assert_eq!(started(&cluster.plan("cp1")), [APISERVER]);
 }
 
 #[test]
-fn after_quick_ends_it_is_started_when_the_back_off_is_over_and_not_before() {
+fn after_quick_exits_it_is_started_only_when_the_backoff_is_over() {
     let mut cluster = settled();
-    cluster.end("cp1", APISERVER, 4);
-    let ended_ms = cluster.now_ms;
+    cluster.exit("cp1", APISERVER, 4);
+    let exited_ms = cluster.now_ms;
     let plan = cluster.plan("cp1");
     assert!(started(&plan).is_empty());
     let Status::BackOff { until_ms, why } = status(&plan, "kube-apiserver") else {
@@ -35,11 +35,11 @@ fn after_quick_ends_it_is_started_when_the_back_off_is_over_and_not_before() {
     };
     assert_eq!(why, "exit code 1");
     assert!(
-        (ended_ms + 2_000..=ended_ms + 2_500).contains(until_ms),
+        (exited_ms + 2_000..=exited_ms + 2_500).contains(until_ms),
         "{until_ms}"
     );
     assert_eq!(plan.wake, Some(*until_ms));
-    assert_eq!(plan.problems[0].code, khactl_plan::problem::KEEPS_ENDING);
+    assert_eq!(plan.problems[0].code, khactl_plan::problem::CRASH_LOOP);
     let until_ms = *until_ms;
     cluster.now_ms = until_ms - 1;
     assert!(started(&cluster.plan("cp1")).is_empty());
@@ -48,9 +48,9 @@ fn after_quick_ends_it_is_started_when_the_back_off_is_over_and_not_before() {
 }
 
 #[test]
-fn after_ends_with_other_arguments_it_is_started_at_once() {
+fn new_arguments_skip_the_backoff() {
     let mut cluster = settled();
-    cluster.end("cp1", APISERVER, 4);
+    cluster.exit("cp1", APISERVER, 4);
     assert_eq!(started(&cluster.plan("cp1")), []);
     let yaml = cluster.spec.to_yaml();
     cluster.spec = parse(&yaml.replace("extraArgs: {}", "extraArgs: {v: '4'}"));
@@ -58,16 +58,16 @@ fn after_ends_with_other_arguments_it_is_started_at_once() {
 }
 
 #[test]
-fn one_mishap_is_no_problem_to_report() {
+fn a_single_exit_is_not_a_problem() {
     let mut cluster = settled();
-    cluster.end("cp1", APISERVER, 1);
+    cluster.exit("cp1", APISERVER, 1);
     assert!(cluster.plan("cp1").problems.is_empty());
 }
 
 #[test]
-fn the_other_components_go_on_meanwhile() {
+fn the_other_components_keep_running() {
     let mut cluster = settled();
-    cluster.end("cp1", ComponentName::Etcd, 6);
+    cluster.exit("cp1", ComponentName::Etcd, 6);
     let plan = cluster.plan("cp1");
     assert!(plan.effects.is_empty());
     assert!(matches!(status(&plan, "etcd"), Status::BackOff { .. }));
@@ -92,9 +92,9 @@ fn a_process_that_this_host_has_no_use_for_is_stopped() {
 }
 
 #[test]
-fn a_crash_loop_is_told_with_its_last_words_and_their_meaning() {
+fn a_crash_loop_is_reported_with_its_last_lines_and_cause() {
     let mut cluster = settled();
-    cluster.end("cp1", APISERVER, 3);
+    cluster.exit("cp1", APISERVER, 3);
     let line = "listen tcp 10.77.0.11:6443: bind: address already in use";
     cluster
         .facts
@@ -117,7 +117,7 @@ fn hang(cluster: &mut FakeCluster, component: ComponentName) {
     facts.probes.get_mut(&component).unwrap().hung = Some("no answer".to_owned());
 }
 
-fn ended_for_hanging(cluster: &FakeCluster) -> Vec<ComponentName> {
+fn stopped_as_hung(cluster: &FakeCluster) -> Vec<ComponentName> {
     cluster
         .plan("cp1")
         .effects
@@ -130,10 +130,10 @@ fn ended_for_hanging(cluster: &FakeCluster) -> Vec<ComponentName> {
 }
 
 #[test]
-fn a_process_that_hangs_is_ended_and_started_again_after_its_back_off() {
+fn a_hung_process_is_stopped_and_restarted_after_its_backoff() {
     let mut cluster = settled();
     hang(&mut cluster, APISERVER);
-    assert_eq!(ended_for_hanging(&cluster), [APISERVER]);
+    assert_eq!(stopped_as_hung(&cluster), [APISERVER]);
     let plan = cluster.plan("cp1");
     assert_eq!(plan.problems[0].code, khactl_plan::problem::HANGS);
     assert!(started(&plan).is_empty(), "one thing after the other");
@@ -153,8 +153,8 @@ fn a_process_that_hangs_is_ended_and_started_again_after_its_back_off() {
 
 #[test]
 fn an_api_server_that_hangs_has_three_times_as_long_while_no_other_serves() {
-    // Four periods of two seconds make it pass for hung.
-    const RESPITE_MS: u64 = 16_000;
+    // Twice the liveness timeout, which is four periods of two seconds.
+    const DELAY_MS: u64 = 16_000;
     let mut cluster = FakeCluster::new(spec("v1.20.2"));
     cluster.admit(2, Role::ControlPlane);
     cluster.admit(3, Role::ControlPlane);
@@ -163,22 +163,22 @@ fn an_api_server_that_hangs_has_three_times_as_long_while_no_other_serves() {
     let since_ms = cluster.now_ms;
     let facts = cluster.facts.get_mut("cp1").unwrap();
     facts.probes.get_mut(&APISERVER).unwrap().hung_since_ms = since_ms;
-    assert_eq!(ended_for_hanging(&cluster), [APISERVER], "the others serve");
+    assert_eq!(stopped_as_hung(&cluster), [APISERVER], "the others serve");
 
     let facts = cluster.facts.get_mut("cp1").unwrap();
     for (host, healthy) in &mut facts.vip.as_mut().unwrap().backends {
-        // What the balancer still thinks of this one says nothing of the others.
+        // The balancer still marks the hung server healthy, which must not count.
         *healthy = host.as_str() == "cp1";
     }
-    assert_eq!(ended_for_hanging(&cluster), []);
+    assert_eq!(stopped_as_hung(&cluster), []);
     let plan = cluster.plan("cp1");
-    assert_eq!(plan.wake, Some(since_ms + RESPITE_MS));
+    assert_eq!(plan.wake, Some(since_ms + DELAY_MS));
     let why = status(&plan, "kube-apiserver").why();
     assert!(why.contains("no answer"), "{why}");
-    cluster.now_ms = since_ms + RESPITE_MS;
-    assert_eq!(ended_for_hanging(&cluster), [APISERVER]);
+    cluster.now_ms = since_ms + DELAY_MS;
+    assert_eq!(stopped_as_hung(&cluster), [APISERVER]);
 
-    // The hosts' turns come one after the other.
+    // The restarts are staggered by host.
     let hung = cluster.facts["cp1"].probes[&APISERVER].clone();
     let facts = cluster.facts.get_mut("cp3").unwrap();
     facts.probes.insert(APISERVER, hung);
@@ -186,11 +186,11 @@ fn an_api_server_that_hangs_has_three_times_as_long_while_no_other_serves() {
         *healthy = host.as_str() == "cp3";
     }
     let plan = cluster.plan("cp3");
-    assert_eq!(plan.wake, Some(since_ms + 2 * RESPITE_MS));
+    assert_eq!(plan.wake, Some(since_ms + 2 * DELAY_MS));
 }
 
 #[test]
-fn what_hangs_is_ended_before_another_component_is_replaced() {
+fn a_hung_process_is_stopped_before_another_is_replaced() {
     let mut cluster = settled();
     hang(&mut cluster, ComponentName::KubeScheduler);
     let facts = cluster.facts.get_mut("cp1").unwrap();
@@ -211,11 +211,11 @@ fn a_process_that_hangs_is_left_alone_while_what_it_needs_is_not_ready() {
     hang(&mut cluster, APISERVER);
     let facts = cluster.facts.get_mut("cp1").unwrap();
     facts.probes.get_mut(&ComponentName::Etcd).unwrap().ready = false;
-    assert_eq!(ended_for_hanging(&cluster), []);
+    assert_eq!(stopped_as_hung(&cluster), []);
 }
 
 #[test]
-fn a_killed_controller_is_started_again_at_once_but_not_ever_again_and_one_that_failed_waits() {
+fn a_killed_controller_restarts_quickly_until_its_fifth_exit() {
     const MANAGER: ComponentName = ComponentName::KubeControllerManager;
     for (how, ends) in [
         ("signal 9", 4),
@@ -224,7 +224,7 @@ fn a_killed_controller_is_started_again_at_once_but_not_ever_again_and_one_that_
         ("signal 9", 5),
     ] {
         let mut cluster = settled();
-        cluster.end("cp1", MANAGER, ends);
+        cluster.exit("cp1", MANAGER, ends);
         assert_eq!(started(&cluster.plan("cp1")), []);
         let facts = cluster.facts.get_mut("cp1").unwrap();
         let exit = facts.processes.get_mut(&MANAGER).unwrap().exit.as_mut();

@@ -1,8 +1,8 @@
-//! What was seen of one Lease, and since when: by the clock of whoever looks, at the moment the answer was there.
+//! The observations of one Lease. Times are from the observer's clock, when each response arrived.
 
 use khactl_model::leader_lease::LeaderLease;
 
-/// The newest look at a Lease, and how long it has been like that.
+/// The latest state of a Lease, and when it last changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sightings {
     newest: Option<LeaderLease>,
@@ -11,7 +11,7 @@ pub struct Sightings {
 }
 
 impl Sightings {
-    /// An answer was there at that time.
+    /// Records a response that arrived at `now_ms`.
     pub fn note(&mut self, lease: LeaderLease, now_ms: u64) {
         let before = self.newest.as_ref();
         if before.is_none_or(|before| before.holder != lease.holder) {
@@ -23,17 +23,16 @@ impl Sightings {
         self.newest = Some(lease);
     }
 
-    /// The Lease as it was seen last.
     pub fn newest(&self) -> Option<&LeaderLease> {
         self.newest.as_ref()
     }
 
-    /// When its present holder was first seen. It had it by then.
+    /// When the current holder was first seen. It acquired the Lease no later than that.
     pub fn held_since_ms(&self) -> u64 {
         self.held_since_ms
     }
 
-    /// Since when every look has shown the same: nobody wrote between the first and the last of them.
+    /// Since when all reads have returned the same Lease, which proves that there was no write in between.
     pub fn unchanged_since_ms(&self) -> u64 {
         self.unchanged_since_ms
     }
@@ -52,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_counts_from_its_first_sight_and_a_renewal_only_ends_what_was_unchanged() {
+    fn a_renewal_resets_unchanged_since_but_not_held_since() {
         let mut sightings = Sightings::default();
         sightings.note(lease("1", "a_1"), 10);
         sightings.note(lease("1", "a_1"), 20);

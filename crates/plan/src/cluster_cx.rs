@@ -1,4 +1,4 @@
-//! What the leader knows when it plans the cluster's membership.
+//! The inputs of the leader's plan.
 
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::EtcdHealth;
@@ -7,16 +7,15 @@ use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::agreement::Comparison;
+use crate::comparison::Comparison;
 
-/// A report older than that says nothing of the present. Hosts report about once a second; the
-/// status calls a host silent after the same time.
+/// An older report is stale. Hosts report about once a second, and `status` shows a host as silent after the same time.
 pub const REPORT_FRESH_MS: u64 = 4_000;
 
 /// Everything that the leader's plan may depend on.
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterCx<'a> {
-    /// The spec in force.
+    /// The active spec.
     pub spec: &'a ValidSpec,
     /// The cluster state as the leader has applied it.
     pub state: &'a ClusterState,
@@ -27,19 +26,17 @@ pub struct ClusterCx<'a> {
     pub unheard_ms: &'a BTreeMap<u64, u64>,
     /// The hosts that have reported a damaged Raft store lately, each with the cause. They send no other report.
     pub quarantined: &'a BTreeMap<u64, String>,
-    /// Raft's own view.
     pub raft: &'a RaftFacts,
-    /// The host that plans: it leads.
+    /// This host.
     pub leader_id: u64,
     /// etcd's own list, read linearizably; `None`: it did not answer.
     pub etcd_members: Option<&'a [EtcdMemberFact]>,
     /// The last comparison of the members' hashes; `None`: there is no recent one.
     pub etcd_hashes: Option<&'a Comparison>,
-    /// Since when [`crate::fence_majority`] has held without a break, as this leader saw it;
+    /// Since when `fence_majority` has held without a break, as this leader saw it;
     /// `None`: it does not hold. In milliseconds of CLOCK_BOOTTIME.
     pub fence_majority_since_ms: Option<u64>,
-    /// Since when it has been the present host's turn to restart components, as this leader saw it; `None`: it is
-    /// nobody's. In milliseconds of CLOCK_BOOTTIME.
+    /// When this leader saw the current host's restart turn begin, in milliseconds of CLOCK_BOOTTIME; `None` if no host is in turn.
     pub turn_since_ms: Option<u64>,
     /// Since when this host has led, in milliseconds of CLOCK_BOOTTIME.
     pub leader_since_ms: u64,
@@ -49,12 +46,12 @@ pub struct ClusterCx<'a> {
     pub wall_ms: i64,
 }
 
-/// What Raft tells its leader.
+/// Raft's membership and replication progress, as seen by the leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RaftFacts {
     /// Host ids with a vote.
     pub voters: BTreeSet<u64>,
-    /// Host ids without.
+    /// Host ids without a vote.
     pub learners: BTreeSet<u64>,
     /// How much of the log each host is known to hold.
     pub matched: BTreeMap<u64, u64>,
@@ -65,13 +62,13 @@ pub struct RaftFacts {
 }
 
 impl<'a> ClusterCx<'a> {
-    /// The host's report, if it is of the present.
+    /// The host's report, unless it is stale.
     pub(crate) fn report(&self, host_id: u64) -> Option<&'a HostReport> {
         let (report, age_ms) = self.reports.get(&host_id)?;
         (*age_ms <= REPORT_FRESH_MS).then_some(report)
     }
 
-    /// For how long this leader has not heard from a host.
+    /// How long this leader has had no report from a host.
     pub(crate) fn silent_ms(&self, host_id: u64) -> u64 {
         let leading_ms = self.now_ms.saturating_sub(self.leader_since_ms);
         match self.reports.get(&host_id) {
@@ -80,7 +77,7 @@ impl<'a> ClusterCx<'a> {
         }
     }
 
-    /// For a step that waits for a host's report.
+    /// The message of a step that waits for a host's report.
     pub(crate) fn not_reporting(&self, host: &Host) -> String {
         let leader = self.state.host_by_id(self.leader_id);
         let leader = leader.map_or_else(
@@ -94,7 +91,7 @@ impl<'a> ClusterCx<'a> {
         )
     }
 
-    /// What the host says of a component, if it is of the present.
+    /// A component's entry in the host's report, unless that is stale.
     pub(crate) fn component(
         &self,
         host_id: u64,
@@ -130,7 +127,7 @@ impl<'a> ClusterCx<'a> {
             })
     }
 
-    /// Hosts that are to stay, in the order of their admission.
+    /// The hosts that are not being removed, in the order of their admission.
     pub(crate) fn staying(&self) -> Vec<&'a Host> {
         let mut hosts = self.hosts();
         hosts.retain(|host| host.removal.is_none());

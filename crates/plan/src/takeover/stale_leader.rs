@@ -1,16 +1,15 @@
-//! Whether a component's process of this host goes on as the leader in vain.
+//! Detects a local component that still acts as the leader after it has been replaced.
 //!
-//! One that stood still for longer than its Lease lasts, and its clock with it, as in a virtual machine that was paused, has been
-//! replaced and believes for up to `renewDeadline` after that that it leads: it tries to renew for so long. The host's fence has the
-//! same clock and lets it live.
+//! This happens when the process and its clock were paused for longer than the Lease's duration, as in a suspended virtual machine. It
+//! then keeps leading for up to `renewDeadline` while it tries to renew. Self-fencing uses the same clock, and does not kill it.
 
 use khactl_model::leader_lease::LeaderLease;
 
-/// Who was seen to renew so often leads: the first time may be what a process before it has left, and an API server whose memory lags
-/// tells of two such.
+/// The observed renewals that prove leadership. The first value may be from a previous process, and a lagging API server cache can
+/// return two such values.
 const RENEWALS: u32 = 2;
 
-/// What was seen of the Lease while one process ran; `P` tells that from any other.
+/// The Lease's renewals during the life of one process, which `P` identifies.
 #[derive(Debug, Default)]
 pub struct Reign<P> {
     process: Option<P>,
@@ -47,14 +46,14 @@ mod tests {
     use super::*;
     use crate::takeover::tests::lease;
 
-    fn ends(seen: &[(u32, LeaderLease)]) -> Vec<bool> {
-        let mut reign = Reign::default();
-        let over = |(process, lease): &(u32, LeaderLease)| reign.is_over(*process, lease, "cp1");
+    fn verdicts(seen: &[(u32, LeaderLease)]) -> Vec<bool> {
+        let mut check = Reign::default();
+        let over = |(process, lease): &(u32, LeaderLease)| check.is_over(*process, lease, "cp1");
         seen.iter().map(over).collect()
     }
 
     #[test]
-    fn who_renewed_it_and_is_followed_by_another_machine_leads_no_more() {
+    fn a_leader_is_stale_once_another_machine_holds_the_lease() {
         let seen = [
             (7, lease("1", "cp1_a")),
             (7, lease("2", "cp1_a")),
@@ -62,11 +61,11 @@ mod tests {
             (7, lease("4", "")),
             (7, lease("5", "cp2_b")),
         ];
-        assert_eq!(ends(&seen), [false, false, false, false, true]);
+        assert_eq!(verdicts(&seen), [false, false, false, false, true]);
     }
 
     #[test]
-    fn who_waits_beside_what_a_process_before_it_has_left_has_not_led() {
+    fn renewals_of_a_previous_process_do_not_count() {
         let seen = [
             (7, lease("1", "cp1_a")),
             (7, lease("2", "cp1_a")),
@@ -75,6 +74,6 @@ mod tests {
             (8, lease("3", "cp1_a")),
             (8, lease("4", "cp2_b")),
         ];
-        assert_eq!(ends(&seen), [false; 6]);
+        assert_eq!(verdicts(&seen), [false; 6]);
     }
 }

@@ -1,0 +1,82 @@
+//! The leader's plan: the next step of an operation or a membership change, by priority, and the cluster's problems.
+
+use khactl_model::spec::Mode;
+use khactl_model::status::Problem;
+
+use crate::cluster_cx::ClusterCx;
+use crate::component::{Plan, Status};
+use crate::membership::{etcd, external, lease, raft};
+use crate::step::Step;
+use crate::{agreement, alarms, operation, problem};
+
+/// Plans the next step of an operation or a membership change. Only the leader executes it.
+pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
+    // Removals precede joins, because a dead etcd member blocks new ones. The lease precedes etcd, because its change is one quick log
+    // entry, while an etcd learner may take long to catch up.
+    let mut stages = vec![operation::restore(cx), operation::repair(cx)];
+    // A restore pre-empts everything but a repair until it has committed.
+    if !operation::conflicts::is_restoring(cx.state) {
+        stages.extend(operation::removals(cx));
+        stages.extend(operation::arrivals(cx));
+        stages.extend([raft::step(cx), lease::step(cx)]);
+        // Restarts precede etcd for the same reason: arguments that break a host must be rolled back at once.
+        stages.extend(operation::restarts(cx));
+    }
+    if cx.spec.control_plane.mode == Mode::Managed && !cx.state.restore_stops_etcd() {
+        stages.extend([
+            alarms::disarm(cx),
+            agreement::move_leader(cx),
+            etcd::step(cx),
+            operation::defrag(cx),
+        ]);
+    }
+    let mut plan = Plan::only(Status::Ready);
+    plan.problems = problems(cx);
+    // A waiting stage does not block later ones. For example, a host that is down while it joins Raft must not delay the next host's
+    // etcd member.
+    for stage in stages {
+        match stage {
+            Step::Do(effect, why) => {
+                plan.effects.push(effect);
+                plan.status = Status::starting(why);
+                plan.wake = None;
+                return plan;
+            }
+            Step::Wait(why, wake) => {
+                if plan.status == Status::Ready {
+                    plan.status = Status::waiting(why);
+                }
+                plan.wake = [plan.wake, wake].into_iter().flatten().min();
+            }
+            Step::Passed | Step::Fail(_) => {}
+        }
+    }
+    plan
+}
+
+fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
+    let mut problems = etcd::problems(cx);
+    problems.extend(alarms::problems(cx));
+    problems.extend(agreement::problems(cx));
+    problems.extend(operation::problems(cx));
+    problems.extend(external::problems(cx));
+    let hosts = cx.state.hosts.len();
+    if hosts > 0 && hosts.is_multiple_of(2) {
+        let loses = (hosts - 1) / 2;
+        problems.push(Problem {
+            code: problem::EVEN_HOSTS.to_owned(),
+            host: String::new(),
+            text: if hosts == 2 {
+                "two hosts: if either fails, the cluster loses quorum, so it is less available than a single host"
+                    .to_owned()
+            } else {
+                format!(
+                    "{hosts} hosts tolerate the loss of {loses}, no more than {} would",
+                    hosts - 1
+                )
+            },
+            advice: "add a host, or a witness: `khactl token create --role witness`".to_owned(),
+        });
+    }
+    problems
+}

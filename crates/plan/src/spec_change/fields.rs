@@ -1,0 +1,44 @@
+//! Flattens a spec into paths and values, for comparison.
+
+use khactl_model::spec::{Mode, ValidSpec};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// Every value by its path; a list is one value, as its order counts.
+pub(super) fn fields(spec: &ValidSpec) -> BTreeMap<String, String> {
+    let mut found = BTreeMap::new();
+    let mut tree =
+        serde_json::to_value(spec).expect("a spec has only text keys and finite numbers");
+    // The stored text omits these while they have their defaults, which would make all of their fields differ.
+    tree["spec"]["security"] = serde_json::json!(spec.security);
+    tree["spec"]["metrics"] = serde_json::json!(spec.metrics);
+    tree["spec"]["alerts"] = serde_json::json!(spec.alerts);
+    tree["spec"]["balancer"]["replayHandshake"] = spec.balancer.replay_handshake.into();
+    if spec.control_plane.mode == Mode::Managed {
+        tree["spec"]["controlPlane"]["etcd"]["profile"] =
+            serde_json::json!(spec.control_plane.etcd.profile);
+    }
+    collect("", &tree, &mut found);
+    found
+}
+
+fn collect(path: &str, value: &Value, found: &mut BTreeMap<String, String>) {
+    match value {
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                let below = if path.is_empty() {
+                    name.clone()
+                } else {
+                    format!("{path}.{name}")
+                };
+                collect(&below, value, found);
+            }
+        }
+        Value::String(text) => {
+            found.insert(path.to_owned(), text.clone());
+        }
+        other => {
+            found.insert(path.to_owned(), other.to_string());
+        }
+    }
+}

@@ -1,0 +1,217 @@
+//! Which fields of the spec can change in a running cluster, and why the others cannot.
+
+use khactl_model::component::ComponentName;
+use khactl_model::spec::ValidSpec;
+
+/// Why a field cannot be changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ChangeRefusal {
+    /// `KHA…`
+    pub code: &'static str,
+    pub reason: &'static str,
+}
+
+/// Fields, with their subfields, that take effect without a restart. Every lease proposal carries the lease time, so hosts may briefly
+/// disagree on it (docs/lease.md, A5, P5). The same is true of the VIPs, because one lease covers whichever addresses its holder has.
+const LIVE: &[&str] = &[
+    "spec.vip.addresses",
+    "spec.vip.profile",
+    "spec.vip.leaseMs",
+    "spec.vip.preference",
+    "spec.vip.failback",
+    "spec.balancer.method",
+    "spec.balancer.weights",
+    "spec.balancer.health",
+    "spec.balancer.proxyProtocol",
+    "spec.balancer.limits",
+    "spec.balancer.replayHandshake",
+    "spec.controlPlane.external.backends",
+    "spec.controlPlane.apiServer.probes",
+    "spec.controlPlane.controllerManager.probes",
+    "spec.controlPlane.scheduler.probes",
+    "spec.controlPlane.etcd.probes",
+    "spec.backup",
+    "spec.repair",
+    "spec.metrics",
+    "spec.alerts",
+    "spec.security.encryptSecrets",
+    "spec.security.serviceAccountKey",
+];
+
+/// Fields from which the hosts renew certificates and the leader renders objects, without a restart.
+const RENDERED: [&str; 3] = [
+    "spec.endpoint",
+    "spec.addons",
+    "spec.controlPlane.apiServer.extraSans",
+];
+
+/// Fields that restart components, and are rolled out one host at a time.
+pub(super) const ARGUMENTS: [&str; 15] = [
+    "spec.controlPlane.etcd.profile",
+    "spec.security.audit",
+    "spec.security.profiling",
+    "spec.security.controllerCertificates",
+    "spec.files",
+    "spec.controlPlane.apiServer.extraEnv",
+    "spec.controlPlane.controllerManager.extraEnv",
+    "spec.controlPlane.scheduler.extraEnv",
+    "spec.controlPlane.etcd.extraEnv",
+    "spec.controlPlane.apiServer.extraArgs",
+    "spec.controlPlane.controllerManager.extraArgs",
+    "spec.controlPlane.controllerManager.leaderElection",
+    "spec.controlPlane.scheduler.extraArgs",
+    "spec.controlPlane.scheduler.leaderElection",
+    "spec.controlPlane.etcd.extraArgs",
+];
+
+/// Immutable fields. A subfield must precede its parent.
+const FIXED: [(&str, ChangeRefusal); 9] = [
+    (
+        "metadata.name",
+        ChangeRefusal {
+            code: "KHA2310",
+            reason: "kubeconfigs and the hosts' local state contain the cluster name",
+        },
+    ),
+    (
+        "spec.vip.interface",
+        ChangeRefusal {
+            code: "KHA2312",
+            reason: "the VIP cannot move to another interface while a host holds it",
+        },
+    ),
+    (
+        "spec.balancer.port",
+        ChangeRefusal {
+            code: "KHA2313",
+            reason: "kubeconfigs, including those of the components, contain the port",
+        },
+    ),
+    (
+        "spec.raft",
+        ChangeRefusal {
+            code: "KHA2315",
+            reason: "agents read the Raft timeouts when they join, and all must use the same values",
+        },
+    ),
+    (
+        "spec.controlPlane.mode",
+        ChangeRefusal {
+            code: "KHA2316",
+            reason: "the mode is fixed when the cluster is created",
+        },
+    ),
+    (
+        "spec.controlPlane.kubernetesVersion",
+        ChangeRefusal {
+            code: "KHA2317",
+            reason: "only `khactl upgrade apply` changes the version",
+        },
+    ),
+    (
+        "spec.controlPlane.bundle",
+        ChangeRefusal {
+            code: "KHA2317",
+            reason: "only `khactl upgrade apply` changes the bundle",
+        },
+    ),
+    (
+        "spec.controlPlane",
+        ChangeRefusal {
+            code: "KHA2318",
+            reason: "certificates or ports depend on it, so it would have to change on every host at the same time",
+        },
+    ),
+    (
+        "spec.network",
+        ChangeRefusal {
+            code: "KHA2319",
+            reason: "Kubernetes cannot change its networks once Services exist",
+        },
+    ),
+];
+
+/// Flags for the lock and the durations of leader election. During a rollout, the updated hosts could elect a second leader. The
+/// durations can be changed through `leaderElection`, which is validated.
+const ELECTION: [&str; 5] = [
+    "leader-elect-lease-duration",
+    "leader-elect-renew-deadline",
+    "leader-elect-resource-lock",
+    "leader-elect-resource-name",
+    "leader-elect-resource-namespace",
+];
+
+const TWO_LEADERS: ChangeRefusal = ChangeRefusal {
+    code: "KHA2321",
+    reason: "hosts are updated one at a time, so there would be two leaders until the last one is updated",
+};
+
+/// A candidate expires the Lease by its own leaseDuration, and a leader steps down by its own renewDeadline.
+pub(super) const INCOMPATIBLE_DURATIONS: ChangeRefusal = ChangeRefusal {
+    code: "KHA2322",
+    reason: "while some hosts have the old durations and some the new ones, two leaders could be active: every \
+        leaseDuration must be longer than every renewDeadline. Change one of the two first, and the other once \
+        all hosts are updated",
+};
+
+/// Followed by a host name.
+pub(super) const WEIGHTS: &str = "spec.balancer.weights.";
+
+pub(super) const NO_HOST: ChangeRefusal = ChangeRefusal {
+    code: "KHA2320",
+    reason: "the cluster has no host of this name; set its weight after it has joined",
+};
+
+/// The default for unlisted fields, so that a new field is immutable until it is added to a list.
+const UNKNOWN: ChangeRefusal = ChangeRefusal {
+    code: "KHA2318",
+    reason: "this version cannot change it in a running cluster",
+};
+
+pub(super) fn refusal(path: &str) -> Option<ChangeRefusal> {
+    let below = |of: &str| {
+        path.strip_prefix(of)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+    };
+    if RENDERED.iter().any(|free| below(free)) {
+        return None;
+    }
+    if ELECTION
+        .iter()
+        .any(|flag| path.ends_with(&format!(".extraArgs.{flag}")))
+    {
+        return Some(TWO_LEADERS);
+    }
+    if LIVE.iter().chain(&ARGUMENTS).any(|free| below(free)) {
+        return None;
+    }
+    let fixed = FIXED.iter().find(|(fixed, _)| below(fixed));
+    Some(fixed.map_or(UNKNOWN, |(_, refusal)| *refusal))
+}
+
+/// The paths of the election durations that are incompatible with the current ones.
+pub(super) fn incompatible_durations(present: &ValidSpec, next: &ValidSpec) -> Vec<String> {
+    let mut paths = Vec::new();
+    for (name, component) in [
+        ("controllerManager", ComponentName::KubeControllerManager),
+        ("scheduler", ComponentName::KubeScheduler),
+    ] {
+        let before = present.control_plane.leader_election(component);
+        let after = next.control_plane.leader_election(component);
+        for (time, incompatible) in [
+            (
+                "leaseDuration",
+                after.lease_duration_ms <= before.renew_deadline_ms,
+            ),
+            (
+                "renewDeadline",
+                before.lease_duration_ms <= after.renew_deadline_ms,
+            ),
+        ] {
+            if incompatible {
+                paths.push(format!("spec.controlPlane.{name}.leaderElection.{time}"));
+            }
+        }
+    }
+    paths
+}
