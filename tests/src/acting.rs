@@ -1,34 +1,32 @@
-//! Who acted as the leader, and when: what witnesses wrote in the place of a controller-manager, read and judged.
-//! Pure: the records are text.
+//! Parses the records of `khactl-witness`, a stub for kube-controller-manager and kube-scheduler, to find out which process acted as
+//! leader and when. No I/O.
 //!
-//! A witness writes a line every millisecond or two while it believes that it leads. From its first line to its last
-//! it acted. Two that act at once are what leader election is there to prevent.
+//! A witness writes a line every millisecond or two while it considers itself the leader, so it acted from its first line to its last.
+//! Leader election must prevent two from acting at once.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// Where witnesses write, on their own host. The directory is made for them, and every user may write there.
+/// The directory in which witnesses write, on their own host. The test creates it, writable for every user.
 const DIRECTORY: &str = "/etc/khactl/witness";
 
-/// The file of the one in the place of this component.
+/// The record file of the witness that replaces this component.
 pub fn records(component: &str) -> String {
     format!("{DIRECTORY}/{component}")
 }
 
-/// What a line begins with.
-const WORD: &str = "acting";
+const PREFIX: &str = "acting";
 
-/// One witness' belief that it leads, from the first line about it to the last.
+/// The period in which one witness considered itself the leader, from its first record to its last.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Term {
-    /// Whose Lease it was: `HOST_RANDOM`. A process has one, and leads at most once.
+    /// The Lease's holder identity: `HOST_RANDOM`. Each process has its own, and leads at most once.
     pub identity: String,
-    /// The first moment, by the clock that all hosts of a lab share (CLOCK_MONOTONIC).
+    /// The time of the first record, by `CLOCK_MONOTONIC`, which all hosts of a lab share.
     pub from: Duration,
-    /// The last one.
+    /// The time of the last record.
     pub to: Duration,
-    /// How many lines there are.
     pub lines: usize,
 }
 
@@ -44,38 +42,38 @@ impl fmt::Display for Term {
     }
 }
 
-/// A time in which one reached no API server: it believed, and nothing came of it.
+/// A period in which a witness could reach no API server, so that its actions had no effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Blind {
-    /// Who.
+pub struct Disconnection {
     pub identity: String,
-    /// When it was certainly cut from all of them.
+    /// The time from which it was certainly disconnected.
     pub from: Duration,
-    /// When it could have reached one again, at the latest.
+    /// The latest time at which it could have reconnected.
     pub to: Duration,
 }
 
-/// The terms without what nothing came of: one that ended while it was blind acted until it became so. One that believed
-/// still when it saw again is as if it had never been blind.
-pub fn seeing(mut terms: Vec<Term>, blind: &[Blind]) -> Vec<Term> {
+/// Shortens each term that ended during a disconnection to the start of that disconnection. A term that outlasts its disconnection
+/// counts in full.
+pub fn effective_terms(mut terms: Vec<Term>, disconnected: &[Disconnection]) -> Vec<Term> {
     for term in &mut terms {
         let last = term.to;
-        let of_its_own = blind.iter().filter(|blind| blind.identity == term.identity);
-        let until_its_end = of_its_own.filter(|blind| last <= blind.to);
-        if let Some(from) = until_its_end.map(|blind| blind.from).min() {
+        let own = disconnected
+            .iter()
+            .filter(|disconnected| disconnected.identity == term.identity);
+        let until_its_end = own.filter(|disconnected| last <= disconnected.to);
+        if let Some(from) = until_its_end.map(|disconnected| disconnected.from).min() {
             term.to = last.min(from.max(term.from));
         }
     }
     terms
 }
 
-/// The line of a moment.
+/// Formats one record.
 pub fn record(at: Duration, identity: &str, pid: u32) -> String {
-    format!("{WORD} {} {identity} {pid}\n", at.as_nanos())
+    format!("{PREFIX} {} {identity} {pid}\n", at.as_nanos())
 }
 
-/// The terms that the files of all hosts tell of, the earliest first. A line that a power cut left half written tells
-/// nothing.
+/// The terms in the files of all hosts, earliest first. Ignores lines that a power cut has truncated.
 pub fn terms<'a>(files: impl IntoIterator<Item = &'a str>) -> Vec<Term> {
     let mut terms: BTreeMap<&str, Term> = BTreeMap::new();
     for (identity, at) in files.into_iter().flat_map(str::lines).filter_map(parse) {
@@ -94,11 +92,11 @@ pub fn terms<'a>(files: impl IntoIterator<Item = &'a str>) -> Vec<Term> {
     terms
 }
 
-/// Every two terms that have a moment in common, in words.
+/// Describes every pair of overlapping terms.
 pub fn overlaps(terms: &[Term]) -> Vec<String> {
     let mut found = Vec::new();
-    for (place, one) in terms.iter().enumerate() {
-        for other in &terms[place + 1..] {
+    for (index, one) in terms.iter().enumerate() {
+        for other in &terms[index + 1..] {
             let common = one.to.min(other.to).checked_sub(one.from.max(other.from));
             if let Some(common) = common {
                 found.push(format!(
@@ -113,7 +111,7 @@ pub fn overlaps(terms: &[Term]) -> Vec<String> {
 
 fn parse(line: &str) -> Option<(&str, Duration)> {
     let mut words = line.split(' ');
-    let at = (words.next()? == WORD).then(|| words.next()).flatten()?;
+    let at = (words.next()? == PREFIX).then(|| words.next()).flatten()?;
     let identity = words.next()?;
     words.next()?.parse::<u32>().ok()?;
     Some((identity, Duration::from_nanos(at.parse().ok()?)))
@@ -149,23 +147,27 @@ mod tests {
     }
 
     #[test]
-    fn one_that_stood_still_and_went_on_acted_while_another_did() {
+    fn a_paused_leader_that_resumes_overlaps_with_its_successor() {
         let one = lines("cp1_a", 10, 20) + &lines("cp1_a", 90, 90);
         let other = lines("cp2_b", 50, 80);
         assert_eq!(overlaps(&terms([one.as_str(), other.as_str()])).len(), 1);
     }
 
     #[test]
-    fn one_that_reached_nobody_acted_until_then_unless_it_went_on_after_it() {
+    fn a_disconnection_ends_a_term_unless_the_term_outlasts_it() {
         let other = lines("cp2_b", 30, 80);
         let found = |to_ms| {
             let one = lines("cp1_a", 10, to_ms);
-            let blind = Blind {
+            let disconnected = Disconnection {
                 identity: "cp1_a".to_owned(),
                 from: Duration::from_millis(20),
                 to: Duration::from_millis(60),
             };
-            overlaps(&seeing(terms([one.as_str(), other.as_str()]), &[blind])).len()
+            overlaps(&effective_terms(
+                terms([one.as_str(), other.as_str()]),
+                &[disconnected],
+            ))
+            .len()
         };
         assert_eq!(found(15), 0);
         assert_eq!(found(60), 0);
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_line_tells_nothing() {
+    fn a_truncated_line_is_ignored() {
         let text = lines("cp1_a", 10, 20) + "acting 99000000 cp";
         assert_eq!(terms([text.as_str()])[0].lines, 11);
         let no_pid = "acting 99000000 cp1_a ";

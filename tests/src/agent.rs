@@ -1,4 +1,4 @@
-//! A host's agent alone: killed, started again, started as somebody else.
+//! Stops and starts a host's agent without touching its components.
 
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
@@ -9,15 +9,15 @@ use crate::cluster::Cluster;
 use crate::{SOON, until};
 
 impl Cluster {
-    /// SIGKILL to a host's `khad`; returns when it is gone. Its components run on.
+    /// Sends SIGKILL to a host's `khad` and waits until it has exited. Its components keep running.
     #[track_caller]
     pub fn kill_agent(&self, host: &str) {
-        self.end_agent(host, Signal::KILL);
+        self.stop_agent(host, Signal::KILL);
     }
 
-    /// The same by any signal that ends it: SIGTERM lets it end in order.
+    /// The same with any terminating signal. SIGTERM stops it gracefully.
     #[track_caller]
-    pub fn end_agent(&self, host: &str, signal: Signal) {
+    pub fn stop_agent(&self, host: &str, signal: Signal) {
         let lab_host = self.host(host);
         // More than one: a child between fork and exec is still named after its parent.
         let ended = lab_host.signal("khad", signal);
@@ -39,8 +39,7 @@ impl Cluster {
         }
     }
 
-    /// Ends a host's `khad` and starts it again with these arguments after its own (the last one
-    /// counts) and this environment.
+    /// Kills a host's `khad` and restarts it with this host name, address and environment.
     #[track_caller]
     pub fn restart_agent_as(&self, host: &str, name: &str, address: &str, env: &[(&str, &str)]) {
         self.kill_agent(host);
@@ -69,7 +68,7 @@ impl Cluster {
         });
     }
 
-    /// Ends a host's `khad` and starts it as the host that it is.
+    /// Kills a host's `khad` and restarts it with its normal identity.
     #[track_caller]
     pub fn restart_agent(&self, host: &str) {
         self.kill_agent(host);

@@ -1,5 +1,5 @@
-//! Kubernetes' API for one caller at a time, over one connection, with nothing between: no retry, no cache, no
-//! second address. A program that is run for every look would cost more than what is looked at.
+//! A minimal Kubernetes client: one connection, no retries, no cache, no fallback address. Running kubectl for every poll would cost
+//! more than the work being measured.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -14,22 +14,20 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-/// No answer that anyone here asks for is longer.
+/// The size limit of a response body.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// A certificate with its chain, and its key.
 pub type Credentials = (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>);
 
-/// What the API answered.
+/// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// HTTP's status.
     pub status: u16,
-    /// What came with it.
     pub body: Vec<u8>,
 }
 
-/// A caller of the API. It connects again after every failure.
+/// An API client. It reconnects after every failure.
 #[derive(Debug)]
 pub struct Api {
     server: SocketAddr,
@@ -38,7 +36,7 @@ pub struct Api {
 }
 
 impl Api {
-    /// From a kubeconfig as `khactl` writes them: one cluster, one user, the server an address, certificates inside or in
+    /// Reads a kubeconfig as `khactl` writes it: one cluster, one user, an IP address as the server, and certificates inline or in
     /// files.
     pub fn new(kubeconfig: &str) -> anyhow::Result<Self> {
         let server = field(kubeconfig, "server")?;
@@ -47,8 +45,8 @@ impl Api {
             .and_then(|address| address.parse().ok())
             .with_context(|| format!("{server} is no https://ADDRESS:PORT"))?;
         let mut roots = RootCertStore::empty();
-        for authority in certificates(kubeconfig, "certificate-authority")? {
-            roots.add(authority)?;
+        for ca in certificates(kubeconfig, "certificate-authority")? {
+            roots.add(ca)?;
         }
         let (chain, key) = credentials(kubeconfig)?;
         let config = ClientConfig::builder()
@@ -90,7 +88,7 @@ impl Api {
         Ok(answer)
     }
 
-    /// The same caller at another address, without a connection.
+    /// A new, unconnected client with the same credentials for another server.
     #[must_use]
     pub fn at(&self, server: SocketAddr) -> Self {
         Self {
@@ -131,7 +129,7 @@ fn certificates(text: &str, name: &str) -> anyhow::Result<Vec<CertificateDer<'st
         .with_context(|| format!("{name} is no certificate"))
 }
 
-/// What is inside under `NAME-data`, or in the file that NAME names.
+/// The content of the field `NAME-data`, or of the file that the field `NAME` refers to.
 fn data(text: &str, name: &str) -> anyhow::Result<Vec<u8>> {
     if let Ok(inside) = field(text, &format!("{name}-data")) {
         return STANDARD
@@ -186,7 +184,7 @@ fn read(stream: &mut impl BufRead) -> anyhow::Result<Answer> {
     Ok(Answer { status, body })
 }
 
-/// Without its end.
+/// Reads a line, without its CRLF.
 fn line(stream: &mut impl BufRead) -> anyhow::Result<String> {
     let mut line = String::new();
     stream.read_line(&mut line)?;

@@ -1,4 +1,4 @@
-//! A host's certificates and keys, judged by openssl and by the file system.
+//! Verifies a host's certificates with openssl, and the permissions of its keys.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,9 +7,8 @@ use std::process::Command;
 
 use khactl_lab::LabHost;
 
-/// Panics unless every leaf below the host's `pki` chains to an authority that lies there too, and no
-/// key can be read by anyone but its owner, in a directory that nobody else may enter. Gives the number
-/// of leaves.
+/// Panics unless every end-entity certificate below the host's `pki` chains to a CA there, and every key and its directory are
+/// accessible only to their owner. Returns the number of end-entity certificates.
 #[track_caller]
 pub fn check_pki(host: &LabHost) -> usize {
     let pki = host.data_dir().join("pki");
@@ -18,20 +17,27 @@ pub fn check_pki(host: &LabHost) -> usize {
         .iter()
         .filter(|file| file.extension().is_some_and(|extension| extension == "crt"))
         .collect();
-    let (authorities, leaves): (Vec<&PathBuf>, Vec<&PathBuf>) = certificates
-        .into_iter()
-        .partition(|file| is_authority(file));
-    let together = match tempfile::NamedTempFile::new() {
+    let (cas, issued): (Vec<&PathBuf>, Vec<&PathBuf>) =
+        certificates.into_iter().partition(|file| is_ca(file));
+    let ca_bundle = match tempfile::NamedTempFile::new() {
         Ok(file) => file,
         Err(error) => panic!("no temporary file: {error}"),
     };
     let mut text = String::new();
-    for authority in authorities {
-        text.push_str(&fs::read_to_string(authority).unwrap_or_default());
+    for ca in cas {
+        text.push_str(&fs::read_to_string(ca).unwrap_or_default());
     }
-    assert!(fs::write(together.path(), text).is_ok(), "the disk is full");
-    for leaf in &leaves {
-        let verdict = openssl(&["verify", "-CAfile", &shown(together.path()), &shown(leaf)]);
+    assert!(
+        fs::write(ca_bundle.path(), text).is_ok(),
+        "the disk is full"
+    );
+    for certificate in &issued {
+        let verdict = openssl(&[
+            "verify",
+            "-CAfile",
+            &shown(ca_bundle.path()),
+            &shown(certificate),
+        ]);
         assert!(verdict.ends_with(": OK\n"), "{}: {verdict}", host.name());
     }
     for file in &files {
@@ -39,7 +45,7 @@ pub fn check_pki(host: &LabHost) -> usize {
             check_secret(file);
         }
     }
-    leaves.len()
+    issued.len()
 }
 
 fn check_secret(file: &Path) {
@@ -70,7 +76,7 @@ fn holds_secret(file: &Path) -> bool {
         || file.extension().is_some_and(|extension| extension == "key")
 }
 
-fn is_authority(certificate: &Path) -> bool {
+fn is_ca(certificate: &Path) -> bool {
     openssl(&["x509", "-noout", "-text", "-in", &shown(certificate)]).contains("CA:TRUE")
 }
 

@@ -12,9 +12,9 @@ use serde::Deserialize;
 use crate::outcome::Outcome;
 use crate::running::Running;
 use crate::spec::SpecText;
-use crate::{LONG, SOON, diagnosis, programs};
+use crate::{LONG, SOON, binaries, diagnosis};
 
-/// Where a host has its spec.
+/// The path of the spec inside a host.
 pub const SPEC: &str = "/etc/khactl/cluster.yaml";
 
 /// What `khactl token create -o json` prints.
@@ -23,8 +23,7 @@ struct Created {
     token: String,
 }
 
-/// A lab and the cluster on it. Dropped, all of it goes; if that is because a test fails, it first tells
-/// what state it was in.
+/// A lab and the cluster on it. Dropping it destroys both, after printing their state if the test is failing.
 #[derive(Debug)]
 pub struct Cluster {
     lab: Lab,
@@ -37,13 +36,13 @@ impl Cluster {
     /// Boots `hosts` hosts; their agents are idle.
     #[track_caller]
     pub fn boot(name: &str, hosts: usize) -> Self {
-        Self::boot_with(name, hosts, &programs::bundle())
+        Self::boot_with(name, hosts, &binaries::bundle())
     }
 
     /// The same with another bundle than the one under test.
     #[track_caller]
     pub fn boot_with(name: &str, hosts: usize, bundle: &Path) -> Self {
-        Self::boot_from(name, hosts, bundle, &programs::programs_dir())
+        Self::boot_from(name, hosts, bundle, &binaries::programs_dir())
     }
 
     /// The same with khad, khavip and khactl from another directory.
@@ -61,7 +60,7 @@ impl Cluster {
     #[track_caller]
     pub(crate) fn boot_lab(name: &str, bundle: &Path, mut options: LabOptions) -> Self {
         diagnosis::keep_failures();
-        let (kubernetes, _) = programs::versions_in(bundle);
+        let (kubernetes, _) = binaries::versions_in(bundle);
         let hosts = options.hosts;
         options.bundle = Some(bundle.to_owned());
         let began_us = now_us();
@@ -87,7 +86,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes a cluster with this spec of hosts that are idle, as [`Cluster::up`] does.
+    /// Forms a cluster with this spec from idle hosts, as [`Cluster::up`] does.
     #[track_caller]
     pub fn form(&self, spec: &SpecText) {
         self.form_from(&spec.yaml());
@@ -123,13 +122,12 @@ impl Cluster {
         self.await_ready(hosts.len());
     }
 
-    /// Says what the test does now.
+    /// Logs the test's current step.
     pub fn step(&self, text: &str) {
         let seconds = Duration::from_micros(now_us().saturating_sub(self.began_us)).as_secs();
         eprintln!("[{seconds:4} s] {text}");
     }
 
-    /// The hosts.
     pub fn lab(&self) -> &Lab {
         &self.lab
     }
@@ -189,13 +187,13 @@ impl Cluster {
         )
     }
 
-    /// Runs a program in a host to its end.
+    /// Runs a program in a host and waits for it to exit.
     #[track_caller]
     pub fn run(&self, host: &str, program: &str, arguments: &[&str]) -> Outcome {
         self.start(host, program, arguments).wait(LONG + SOON)
     }
 
-    /// Runs `khactl -o json` in a host to its end.
+    /// Runs `khactl -o json` in a host and waits for it to exit.
     #[track_caller]
     pub fn khactl(&self, host: &str, arguments: &[&str]) -> Outcome {
         let mut all = vec!["-o", "json"];
@@ -210,13 +208,13 @@ impl Cluster {
         self.khactl(host, &["init", "-f", SPEC, "--timeout", &seconds(LONG)])
     }
 
-    /// Runs `khactl init` in a host with the spec that suits it.
+    /// Runs `khactl init` in a host with the lab's default spec.
     #[track_caller]
     pub fn init(&self, host: &str) -> Outcome {
         self.init_with(host, &self.spec().yaml())
     }
 
-    /// Makes a token on a member.
+    /// Creates a join token on a member.
     #[track_caller]
     pub fn token(&self, member: &str, arguments: &[&str]) -> String {
         let mut all = vec!["token", "create"];
@@ -267,7 +265,7 @@ impl Cluster {
     }
 }
 
-/// As `khactl` reads times.
+/// Formats a duration as an argument of `khactl`.
 pub(crate) fn seconds(time: Duration) -> String {
     format!("{}s", time.as_secs())
 }

@@ -5,9 +5,9 @@ use khactl_model::status::{JournalEntry, Problem};
 
 use crate::{Cluster, LONG, SOON, until};
 
-/// If a host's etcd is found damaged before its store, that repair ends in favor of the store's. It begins again unless it had
-/// already had the data set aside.
-fn gave_way(repair: &Operation) -> bool {
+/// If a host's etcd is found damaged before its Raft store, the store's repair supersedes etcd's. The etcd repair is started again
+/// unless it had already set the data aside.
+fn was_superseded(repair: &Operation) -> bool {
     let last = repair.steps.last();
     repair.part() == Some(Part::Etcd)
         && last.is_some_and(|step| step.text.ends_with("was damaged again"))
@@ -28,7 +28,7 @@ impl Cluster {
         )
     }
 
-    /// Damages a host, and waits until so many repairs of it have succeeded and all hosts are ready. Returns their causes.
+    /// Damages a host, and waits until `count` repairs of it have succeeded and all hosts are ready. Returns their causes.
     #[track_caller]
     pub fn await_repairs(&self, host: &str, count: usize, damage: impl FnOnce()) -> Vec<String> {
         let causes = self.await_only_repairs(host, count, damage);
@@ -48,19 +48,20 @@ impl Cluster {
         damage();
         let repairs = until(&format!("{count} repairs have ended"), LONG, || {
             let mut new = self.operations("repair")?.split_off(before);
-            new.retain(|repair| !gave_way(repair) || repair.step_began(SET_ASIDE));
+            new.retain(|repair| !was_superseded(repair) || repair.step_began(SET_ASIDE));
             let ended = new
                 .iter()
                 .all(|repair| repair.state != OperationState::Running);
             (new.len() >= count && ended).then_some(new)
         });
         let succeeded = |repair: &Operation| {
-            repair.host_name == host && (repair.state == OperationState::Done || gave_way(repair))
+            repair.host_name == host
+                && (repair.state == OperationState::Done || was_superseded(repair))
         };
         assert!(
             repairs.len() == count
                 && repairs.iter().all(succeeded)
-                && !repairs.last().is_some_and(gave_way),
+                && !repairs.last().is_some_and(was_superseded),
             "{repairs:#?}"
         );
         let causes: Vec<_> = repairs

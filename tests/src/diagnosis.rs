@@ -1,4 +1,4 @@
-//! What a failing test prints before its hosts are gone: enough to tell the cause without a second run.
+//! The diagnostics that a failing test prints before its hosts are destroyed, so that no second run is needed to find the cause.
 
 use std::fs;
 use std::panic;
@@ -12,29 +12,28 @@ use crate::cluster::Cluster;
 use crate::running::Running;
 use crate::wait::try_until;
 
-/// The end of each log, in lines.
+/// How many lines of each log's tail are printed.
 const LOG_LINES: usize = 40;
 
-/// A status that takes longer does not come.
-const STATUS_WITHIN: Duration = Duration::from_secs(15);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What has panicked in this process, where and why.
+/// The location and message of every panic in this process.
 static FAILURES: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// Keeps what panics say from now on, for [`repeat_failures`].
+/// Installs a hook that records panics for [`repeat_failures`].
 pub(crate) fn keep_failures() {
     static HOOKED: Once = Once::new();
     HOOKED.call_once(|| {
-        let usual = panic::take_hook();
+        let previous = panic::take_hook();
         panic::set_hook(Box::new(move |failure| {
-            usual(failure);
+            previous(failure);
             let mut failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
             failures.push(failure.to_string());
         }));
     });
 }
 
-/// Says again why the test failed: hundreds of lines of logs have come since, and often only the end of an output is kept.
+/// Prints the panic messages again, because hundreds of log lines follow them and often only the tail of the output is kept.
 pub(crate) fn repeat_failures() {
     let failures = FAILURES
         .lock()
@@ -71,12 +70,12 @@ fn print_status(host: &LabHost) {
     let Ok(mut command) = host.exec("timeout") else {
         return;
     };
-    command.args([&format!("{}", STATUS_WITHIN.as_secs()), "khactl", "status"]);
+    command.args([&format!("{}", STATUS_TIMEOUT.as_secs()), "khactl", "status"]);
     let mut running = Running::start("khactl status", command);
-    let ended = try_until(STATUS_WITHIN * 2, || running.has_ended().then_some(()));
+    let ended = try_until(STATUS_TIMEOUT * 2, || running.has_exited().then_some(()));
     match ended {
         Some(()) => {
-            let outcome = running.wait(STATUS_WITHIN);
+            let outcome = running.wait(STATUS_TIMEOUT);
             eprintln!("{}\n{}", outcome.stdout, outcome.stderr);
         }
         None => eprintln!("khactl status does not end"),
@@ -100,7 +99,7 @@ fn print_logs(host: &str, directory: &Path) {
         let name = file.file_name().unwrap_or_default().to_string_lossy();
         eprintln!("-- {host}: the end of {name}");
         for line in &lines[lines.len().saturating_sub(LOG_LINES)..] {
-            // Stack traces and requests of Kubernetes are longer than anyone reads.
+            // Kubernetes logs very long stack traces and requests.
             eprintln!("{}", line.chars().take(400).collect::<String>());
         }
     }

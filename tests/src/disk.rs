@@ -2,12 +2,12 @@
 
 use crate::cluster::Cluster;
 
-/// Where the image lies, inside the host.
+/// The path of the disk image inside the host.
 const IMAGE: &str = "/var/log/khactl/disk.img";
-/// What takes the room.
+/// The file that fills the disk.
 const FILLER: &str = "/var/lib/khactl/filler";
 
-/// An ext4 file system of its own at a host's `/var/lib/khactl`; it goes with the host's power.
+/// A separate ext4 file system at a host's `/var/lib/khactl`. The mount does not survive a power cut.
 #[derive(Debug)]
 pub struct SmallDisk<'a> {
     cluster: &'a Cluster,
@@ -15,8 +15,7 @@ pub struct SmallDisk<'a> {
 }
 
 impl<'a> SmallDisk<'a> {
-    /// Puts one of `mebibytes` under the data directory of a host that is idle, and starts its agent
-    /// again on it.
+    /// Mounts a disk of this size on the data directory of an idle host, and restarts its agent.
     #[track_caller]
     pub fn put_under(cluster: &'a Cluster, host: &str, mebibytes: u64) -> Self {
         cluster.kill_agent(host);
@@ -33,7 +32,7 @@ impl<'a> SmallDisk<'a> {
         }
     }
 
-    /// Takes all room but `left_kib`.
+    /// Fills the disk until only `left_kib` are free.
     #[track_caller]
     pub fn fill(&self, left_kib: u64) {
         let script = format!(
@@ -43,7 +42,7 @@ impl<'a> SmallDisk<'a> {
         self.cluster.run(&self.host, "sh", &["-c", &script]).ok();
     }
 
-    /// Gives the room back.
+    /// Frees the space again.
     #[track_caller]
     pub fn empty(&self) {
         self.cluster.run(&self.host, "rm", &[FILLER]).ok();

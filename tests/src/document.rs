@@ -1,4 +1,4 @@
-//! A document in which figures are put anew, between two lines that mark their place.
+//! Replaces the benchmark results between two marker lines of a document.
 
 use std::fs;
 use std::path::Path;

@@ -1,18 +1,17 @@
-//! Faults of the host that holds the VIP, inflicted on a whole cluster that serves, and what an oracle
-//! and a client saw of each.
+//! Injects faults on the VIP's holder in a running cluster, and records what the oracle and a client observe.
 //!
-//! Nothing here judges by milliseconds: the oracle says whether two hosts ever answered at once, states say
-//! whether the cluster recovered, and the outages are told to whoever reads them.
+//! Nothing here asserts timings. The oracle detects two hosts answering at once, the cluster's state shows whether it recovered, and
+//! outages are only reported.
 
-mod course;
 mod fault;
-mod strike;
+mod inject;
 mod table;
+mod timeline;
 mod trial;
 mod watched;
 
-pub use fault::{Fault, Then};
-pub use strike::Struck;
+pub use fault::{Fault, Placement};
+pub use inject::InjectedFault;
 pub use table::table;
 pub use trial::Trial;
 pub use watched::{PERIOD, Watched};

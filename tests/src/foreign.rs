@@ -1,5 +1,5 @@
-//! A control plane that khactl did not make: etcd and kube-apiserver on every host, started by hand and left as
-//! kubeadm leaves them. They listen on every address, and their authority is a file on each host.
+//! A control plane that khactl does not manage: etcd and kube-apiserver on every host, configured as kubeadm would. They listen on
+//! every address, and their CA is a file on each host.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,14 +14,14 @@ use tempfile::TempDir;
 use crate::cluster::Cluster;
 use crate::kube::KUBECONFIG;
 
-/// Where the hosts have the authority of the API servers.
+/// The path of the API servers' CA inside the hosts.
 pub const FOREIGN_CA: &str = "/etc/khactl/kubernetes/ca.crt";
-/// Where they have all that is made with it.
+/// The directory of the certificates and keys inside the hosts.
 const PKI: &str = "/etc/khactl/kubernetes";
 /// The port of the API servers, on every address of a host.
 const API_PORT: u16 = 6443;
 
-/// As anyone makes an authority with a server and an administrator below it. RSA, like kubeadm's.
+/// Creates a CA, a server certificate and an administrator's certificate. RSA, like kubeadm's.
 const MAKE_PKI: &str = r#"
 set -e
 openssl req -x509 -newkey rsa:2048 -nodes -days 30 -subj /CN=foreign-ca -keyout ca.key -out ca.crt
@@ -68,7 +68,7 @@ impl Cluster {
     }
 }
 
-/// The foreign control plane. Dropped, what still runs is killed.
+/// The foreign control plane. Dropping it kills its processes.
 #[derive(Debug)]
 pub struct Foreign {
     pki: TempDir,
@@ -162,7 +162,7 @@ impl Foreign {
 impl Drop for Foreign {
     fn drop(&mut self) {
         for child in self.running.values_mut().flatten() {
-            // One that has ended already says so, and that is all right.
+            // It may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }

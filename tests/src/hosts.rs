@@ -1,5 +1,5 @@
-//! Hosts with systemd and sshd, as `scripts/hosts` makes them, and what a person does on them or from beside them.
-//! Dropped, all of it goes; if that is because a test fails, the hosts' journals are printed first.
+//! Hosts with systemd and sshd, created by `scripts/hosts`, and an operator's commands on them or on a client in their network.
+//! Dropping them destroys them, after printing their journals if the test is failing.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -12,21 +12,21 @@ use khactl_lab::measure::now_us;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::binaries::{bundle, bundle_versions, cache, programs_dir};
 use crate::diagnosis;
 use crate::outcome::Outcome;
-use crate::programs::{bundle, bundle_versions, cache, programs_dir};
 use crate::running::Running;
 use crate::wait::until;
 use crate::{LONG, SOON};
 
-/// A playbook over all hosts, on a machine that builds the root tree and Ansible's environment for the first time.
-const PLAYBOOK: Duration = Duration::from_mins(8);
-/// A bundle is packed on a machine that is busy with more than it has cores.
-const PACK: Duration = Duration::from_mins(3);
-/// The end of each host's journal, in lines.
+/// The timeout of a playbook. It allows for the first build of the root file system and of Ansible's environment.
+const PLAYBOOK_TIMEOUT: Duration = Duration::from_mins(8);
+/// The timeout for packing a bundle on an overloaded machine.
+const PACK_TIMEOUT: Duration = Duration::from_mins(3);
+/// How many lines of each journal's tail are printed.
 const JOURNAL_LINES: &str = "60";
 
-/// Where the documents say that something is typed on the machine that built the package and the bundle.
+/// The documentation's name for the machine that built the package and the bundle.
 const BUILDER: &str = "your machine";
 
 /// The hosts of one test.
@@ -47,20 +47,20 @@ impl Hosts {
             scratch: tempfile::tempdir().expect("a directory for what the test writes"),
             began_us: now_us(),
         };
-        // What an earlier run that was killed left behind.
+        // Clean up after an earlier run that was killed.
         hosts.script("down", &[]).ok();
         hosts.script("up", &[&count.to_string()]).ok();
         hosts.step(&format!("{count} hosts answer"));
-        // Here, since there is no way to a registry from beside the hosts.
+        // Do this now, because no registry is reachable from the hosts' network.
         let mut ansible = Command::new(repository().join("scripts/ansible"));
         ansible.arg("collection");
         Running::start("scripts/ansible collection", ansible)
-            .wait(PLAYBOOK)
+            .wait(PLAYBOOK_TIMEOUT)
             .ok();
         hosts
     }
 
-    /// Says what the test does now.
+    /// Logs the test's current step.
     pub fn step(&self, text: &str) {
         let seconds = Duration::from_micros(now_us().saturating_sub(self.began_us)).as_secs();
         eprintln!("[{seconds:4} s] {text}");
@@ -76,15 +76,14 @@ impl Hosts {
     pub fn script(&self, verb: &str, more: &[&str]) -> Outcome {
         let mut command = Command::new(repository().join("scripts/hosts"));
         command.args([verb, self.name]).args(more);
-        Running::start(&format!("scripts/hosts {verb}"), command).wait(PLAYBOOK)
+        Running::start(&format!("scripts/hosts {verb}"), command).wait(PLAYBOOK_TIMEOUT)
     }
 
-    /// Runs a shell's script on a host, in the machine beside them (`client`), or on `your machine`, as the documents call the
-    /// one that built the package and the bundle.
+    /// Runs a shell script on a host, on the `client` in their network, or on `your machine`, which built the package and the bundle.
     #[track_caller]
     pub fn sh(&self, host: &str, script: &str) -> Outcome {
         if host == BUILDER {
-            return self.builder_types(script);
+            return self.run_on_builder(script);
         }
         let mut command = Command::new(repository().join("scripts/hosts"));
         command.args(["exec", self.name, host]);
@@ -95,17 +94,17 @@ impl Hosts {
         Running::start(&format!("{script:?} on {host}"), command).wait(LONG + SOON)
     }
 
-    /// The package of this test and the bundle lie where `make` leaves them, and root's key to the hosts is at hand.
+    /// Runs a script with this test's package and the bundle where `make` puts them, and with root's SSH key for the hosts.
     #[track_caller]
-    fn builder_types(&self, script: &str) -> Outcome {
+    fn run_on_builder(&self, script: &str) -> Outcome {
         let home = self.scratch().join("builder");
-        let (made, programs) = (home.join(".cache/khactl"), home.join("bin"));
+        let (made, binaries) = (home.join(".cache/khactl"), home.join("bin"));
         if !home.exists() {
-            for directory in [&made.join("kube/bundles"), &programs] {
+            for directory in [&made.join("kube/bundles"), &binaries] {
                 fs::create_dir_all(directory).expect("a directory of the builder's");
             }
             symlink(self.scratch(), made.join("packages")).expect("the packages");
-            symlink(bundle(), made.join(crate::programs::BUNDLE)).expect("the bundle");
+            symlink(bundle(), made.join(crate::binaries::BUNDLE)).expect("the bundle");
             let key = cache().join("hosts/id_ed25519");
             for program in ["ssh", "scp"] {
                 let with_key = format!(
@@ -113,7 +112,7 @@ impl Hosts {
                      -o UserKnownHostsFile=/dev/null \"$@\"\n",
                     key.display()
                 );
-                let file = programs.join(program);
+                let file = binaries.join(program);
                 fs::write(&file, with_key).expect("a program with a key");
                 fs::set_permissions(&file, Permissions::from_mode(0o755)).expect("its mode");
             }
@@ -124,11 +123,11 @@ impl Hosts {
             .args(["-ec", script])
             .current_dir(&home)
             .env("HOME", &home)
-            .env("PATH", format!("{}:{path}", programs.display()));
+            .env("PATH", format!("{}:{path}", binaries.display()));
         Running::start(script, command).wait(LONG + SOON)
     }
 
-    /// A command beside the hosts, in their network.
+    /// A command that runs in the hosts' network.
     pub fn beside(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &format!("hosts-{}-client", self.name)]);
@@ -152,7 +151,7 @@ impl Hosts {
             .ok();
     }
 
-    /// The status as a host's agent gives it; none while it gives none.
+    /// The status from a host's agent; `None` if it does not answer.
     pub fn status(&self, host: &str) -> Option<Value> {
         let answer = self.sh(host, "khactl -o json status");
         serde_json::from_str(&answer.stdout).ok()
@@ -182,7 +181,7 @@ impl Hosts {
             .to_owned()
     }
 
-    /// Writes an inventory of these hosts; `vars` are laid over what a roll-out needs.
+    /// Writes an inventory of these hosts; `vars` override the defaults.
     #[track_caller]
     pub fn inventory(&self, hosts: &[&str], vars: &Value) -> PathBuf {
         let mut all = json!({
@@ -225,7 +224,7 @@ impl Hosts {
             .arg("--out")
             .arg(&file);
         let made = Running::start("khactl bundle create", command)
-            .wait(PACK)
+            .wait(PACK_TIMEOUT)
             .ok();
         let made: Value = serde_json::from_str(&made).expect("what was made, as JSON");
         self.step("the bundle is one file");
@@ -266,21 +265,20 @@ impl Hosts {
             );
     }
 
-    /// Runs a shell's script in the machine beside the hosts, as somebody who has Ansible, the key to the hosts, and `home`
-    /// as home and directory.
+    /// Runs a shell script in the hosts' network, with Ansible, the hosts' SSH key, and `home` as home and working directory.
     #[track_caller]
-    pub fn admin_types(&self, home: &Path, script: &str) -> Outcome {
-        let programs = cache().join("tools/ansible/bin");
+    pub fn run_as_admin(&self, home: &Path, script: &str) -> Outcome {
+        let binaries = cache().join("tools/ansible/bin");
         let path = std::env::var("PATH").unwrap_or_default();
         let mut command = self.beside("bash");
         command
             .args(["-ec", script])
             .current_dir(home)
             .env("HOME", home)
-            .env("PATH", format!("{}:{path}", programs.display()))
+            .env("PATH", format!("{}:{path}", binaries.display()))
             .env_remove("ANSIBLE_COLLECTIONS_PATH");
         self.with_access(&mut command);
-        Running::start(script, command).wait(PLAYBOOK)
+        Running::start(script, command).wait(PLAYBOOK_TIMEOUT)
     }
 
     /// Starts a playbook of the collection as `user`.
@@ -296,12 +294,12 @@ impl Hosts {
         Running::start(&format!("the playbook {name}"), command)
     }
 
-    /// Runs a playbook of the collection to its end.
+    /// Runs a playbook of the collection and waits for it to exit.
     #[track_caller]
     pub fn playbook(&self, name: &str, inventory: &Path, more: &[&str]) -> Outcome {
         let outcome = self
             .start_playbook("admin", name, inventory, more)
-            .wait(PLAYBOOK);
+            .wait(PLAYBOOK_TIMEOUT);
         self.step(&format!("the playbook {name} has ended"));
         outcome
     }
@@ -311,19 +309,19 @@ impl Drop for Hosts {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for host in ["cp1", "cp2", "cp3"] {
-                let told = Command::new(repository().join("scripts/hosts"))
+                let output = Command::new(repository().join("scripts/hosts"))
                     .args(["exec", self.name, host])
                     .arg(format!(
                         "khactl status; journalctl --no-pager -n {JOURNAL_LINES}"
                     ))
                     .output();
-                if let Ok(told) = told {
-                    eprintln!("-- {host}:\n{}", String::from_utf8_lossy(&told.stdout));
+                if let Ok(output) = output {
+                    eprintln!("-- {host}:\n{}", String::from_utf8_lossy(&output.stdout));
                 }
             }
             diagnosis::repeat_failures();
         }
-        // The next run begins with it too.
+        // A failure is harmless, because the next run starts with the same cleanup.
         let _ = Command::new(repository().join("scripts/hosts"))
             .args(["down", self.name])
             .status();

@@ -33,7 +33,7 @@ impl Cluster {
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Opens `count` connections to each address, and waits until every other host has been told of them.
+    /// Opens `count` connections to each address, and waits until the holder has shared them with every other host.
     pub fn idle_clients(&self, addresses: &[SocketAddr], count: usize) -> IdleClients {
         let hard = getrlimit(Resource::Nofile).maximum;
         setrlimit(

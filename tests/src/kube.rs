@@ -1,4 +1,4 @@
-//! Kubernetes as a user outside the cluster has it: kubectl in the client, through the VIP.
+//! Access to Kubernetes from outside the cluster: kubectl in the client, through the VIP.
 
 use std::time::Duration;
 
@@ -7,9 +7,9 @@ use crate::cluster::Cluster;
 use crate::outcome::Outcome;
 use crate::wait::try_until;
 
-/// Where the client has its kubeconfig.
+/// The path of the kubeconfig inside the client.
 pub(crate) const KUBECONFIG: &str = "/etc/khactl/kubeconfig";
-/// Where it has what kubectl creates.
+/// The path of the manifest that is passed to kubectl.
 const MANIFEST: &str = "/etc/khactl/manifest.json";
 
 impl Cluster {
@@ -37,7 +37,7 @@ impl Cluster {
         outcome
     }
 
-    /// Runs kubectl until it succeeds; gives what it printed.
+    /// Runs kubectl until it succeeds, and returns its output.
     #[track_caller]
     pub fn kubectl_until(&self, arguments: &[&str], within: Duration) -> String {
         let mut last = String::new();

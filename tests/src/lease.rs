@@ -1,5 +1,4 @@
-//! What each host's khavip says of its lease, asked at its own socket: what `khactl status` tells is a
-//! report some seconds old.
+//! Reads the lease state from each khavip's own socket, because `khactl status` shows reports that are a few seconds old.
 
 use std::time::Duration;
 
@@ -11,8 +10,8 @@ use tonic::transport::{Endpoint, Uri};
 
 use crate::cluster::Cluster;
 
-/// khavip answers from memory; one that takes longer is as good as away.
-const WITHIN: Duration = Duration::from_secs(1);
+/// khavip answers from memory, so a slower one counts as unavailable.
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Cluster {
     /// The status of a host's khavip; none while it does not answer.
@@ -23,7 +22,7 @@ impl Cluster {
             let socket = socket.clone();
             async move { UnixStream::connect(socket).await.map(TokioIo::new) }
         });
-        let asked = async {
+        let request = async {
             // The address is never looked up: the connector knows its path.
             let channel = Endpoint::from_static("http://khavip")
                 .connect_with_connector(connector)
@@ -36,7 +35,7 @@ impl Cluster {
             .enable_all()
             .build()
             .ok()?
-            .block_on(async { tokio::time::timeout(WITHIN, asked).await.ok()? })
+            .block_on(async { tokio::time::timeout(TIMEOUT, request).await.ok()? })
     }
 
     /// The one host that holds the lease, if at this moment all `hosts` hosts take part in it, each could

@@ -1,13 +1,13 @@
-//! What the end-to-end tests stand on: a whole cluster on lab hosts, asked and judged from outside.
+//! The harness of the end-to-end tests: a whole cluster on lab hosts, driven and checked from outside.
 //!
-//! Nothing here knows how the programs work inside: a test starts them, runs `khactl` and `kubectl`
-//! as a person would, and looks at addresses, processes and files from the machine. Waiting is for a
-//! condition with a deadline. A test that fails prints every host's status and logs before its lab goes.
+//! The tests treat the binaries as black boxes. They run `khactl` and `kubectl` as an operator would, and inspect addresses, processes
+//! and files. They wait for conditions with a deadline. A failing test prints every host's status and logs before its lab is destroyed.
 
 pub mod acting;
 mod agent;
 mod api;
 mod backups;
+mod binaries;
 mod bundle;
 mod certificates;
 mod cluster;
@@ -34,7 +34,6 @@ mod page;
 mod peer;
 mod probe;
 pub mod process;
-mod programs;
 mod random;
 mod runbook;
 mod running;
@@ -49,6 +48,7 @@ mod writer;
 
 pub use api::{Answer, Api, Credentials, credentials};
 pub use backups::{encryption_configuration, fetched};
+pub use binaries::{bundle as built_bundle, bundle_of, bundle_versions, programs_dir};
 pub use bundle::BundleCopy;
 pub use certificates::check_pki;
 pub use cluster::{Cluster, SPEC};
@@ -67,7 +67,6 @@ pub use outcome::{Outcome, Refusal};
 pub use packages::Packages;
 pub use page::{Block, quick_start};
 pub use probe::Probe;
-pub use programs::{bundle as built_bundle, bundle_of, bundle_versions, programs_dir};
 pub use random::Random;
 pub use running::Running;
 pub use series::Series;
@@ -81,14 +80,14 @@ pub use writer::Writer;
 
 use std::time::Duration;
 
-/// For whatever a healthy cluster does within seconds, on a machine that is busy with more than it has
-/// cores. No test passes because of this length; one that fails takes it.
+/// The timeout for anything that a healthy cluster does within seconds. It allows for an overloaded machine; only a failing test waits
+/// this long.
 pub const SOON: Duration = Duration::from_secs(90);
 
 /// For a whole `init` or `join`, or for hosts to come back with all their components.
 pub const LONG: Duration = Duration::from_mins(4);
 
-/// How long a form of the tests is wanted.
+/// How thoroughly the tests run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Tier {
     /// `make test`: each capability once.

@@ -1,4 +1,4 @@
-//! The machine on which it was measured, as far as numbers depend on it.
+//! The properties of the machine that affect benchmark results.
 
 use std::fmt;
 use std::fs;
@@ -13,12 +13,12 @@ pub struct Machine {
     processor: String,
     memory_gib: u64,
     kernel: String,
-    /// The load average over the last minute, before the first round: what else it had to do.
+    /// The one-minute load average before the first round.
     load: String,
 }
 
 impl Machine {
-    /// This one, now.
+    /// Describes the local machine.
     pub fn read() -> Self {
         let file = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Self {

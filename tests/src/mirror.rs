@@ -22,7 +22,7 @@ archive="$PWD/$release/$top.tar.gz"
 cd "$release" && sha256sum "$top.tar.gz" >SHA256SUMS
 "#;
 
-/// The mirror. Dropped, it ends.
+/// A running mirror. Dropping it stops the server.
 #[derive(Debug)]
 pub struct Mirror {
     server: Child,
@@ -101,12 +101,11 @@ impl Mirror {
         mirror
     }
 
-    /// Where it serves.
     pub fn url(&self) -> &str {
         &self.url
     }
 
-    /// Whether something was fetched whose path ends so.
+    /// Whether a path with this suffix was downloaded.
     pub fn served(&self, path: &str) -> bool {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let answered = format!("{path} HTTP/1.1\" 200");
@@ -116,7 +115,7 @@ impl Mirror {
 
 impl Drop for Mirror {
     fn drop(&mut self) {
-        // One that has ended already says so, and that is all right.
+        // It may have exited already.
         let _ = self.server.kill();
         let _ = self.server.wait();
     }

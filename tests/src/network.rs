@@ -1,4 +1,4 @@
-//! Looking from inside a lab host without a process of its own there.
+//! Runs a thread of the test inside a lab host's network namespace.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -7,14 +7,13 @@ use anyhow::Context;
 use khactl_lab::LabHost;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// The network of a host that was on when this was made.
+/// The network namespace of a running host.
 #[derive(Debug)]
 pub struct HostNetwork {
     namespace: File,
 }
 
 impl HostNetwork {
-    /// Of this host.
     pub fn of(host: &LabHost) -> anyhow::Result<Self> {
         // `/proc/PID/root`, of the host's first process.
         let path = host.root_dir()?.with_file_name("ns").join("net");
@@ -23,7 +22,7 @@ impl HostNetwork {
         Ok(Self { namespace })
     }
 
-    /// Moves the calling thread into it, for good.
+    /// Moves the calling thread into the namespace permanently.
     pub fn enter(&self) -> anyhow::Result<()> {
         move_into_link_name_space(self.namespace.as_fd(), Some(LinkNameSpaceType::Network))
             .context("cannot look from inside a lab host")

@@ -8,18 +8,18 @@ use khactl_lab::{CONTROL_PLANE_ROLE, LabOptions, NodePrograms, Role};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::{SOON, programs, until};
+use crate::{SOON, binaries, until};
 
 /// The binaries and images of nodes for the bundle under test, fetched if the cache lacks them.
 #[track_caller]
 pub fn node_programs() -> PathBuf {
-    node_programs_for(&programs::bundle())
+    node_programs_for(&binaries::bundle())
 }
 
 #[track_caller]
 fn node_programs_for(bundle: &Path) -> PathBuf {
-    let (kubernetes, _) = programs::versions_in(bundle);
-    match NodePrograms::new(&programs::cache(), &kubernetes).and_then(NodePrograms::fetch) {
+    let (kubernetes, _) = binaries::versions_in(bundle);
+    match NodePrograms::new(&binaries::cache(), &kubernetes).and_then(NodePrograms::fetch) {
         Ok(dir) => dir,
         Err(error) => panic!("{error}"),
     }
@@ -29,7 +29,7 @@ impl Cluster {
     /// Boots idle control-plane hosts and workers. All of them can join as nodes.
     #[track_caller]
     pub fn boot_with_workers(name: &str, hosts: usize, workers: usize) -> Self {
-        Self::boot_nodes_of(name, hosts, workers, &programs::bundle())
+        Self::boot_nodes_of(name, hosts, workers, &binaries::bundle())
     }
 
     /// The same with another bundle, and nodes of its version.
@@ -39,7 +39,7 @@ impl Cluster {
             hosts,
             workers,
             node_programs: Some(node_programs_for(bundle)),
-            programs_dir: Some(programs::programs_dir()),
+            programs_dir: Some(binaries::programs_dir()),
             ..LabOptions::default()
         };
         Self::boot_lab(name, bundle, options)

@@ -1,21 +1,19 @@
-//! How a command ended.
+//! The result of a command.
 
 use serde::Deserialize;
 
-/// The end of one command.
+/// The exit code and output of a command.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     /// What was run, for messages.
     pub command: String,
-    /// Its exit code; none if a signal ended it.
+    /// `None` if a signal killed it.
     pub code: Option<i32>,
-    /// What it printed.
     pub stdout: String,
-    /// What it complained of.
     pub stderr: String,
 }
 
-/// What `khactl -o json` prints when it is refused.
+/// The error that `khactl -o json` prints.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct Refusal {
     /// `KHA…`
@@ -29,19 +27,19 @@ pub struct Refusal {
 }
 
 impl Outcome {
-    /// Whether it ended well.
+    /// Whether the exit code is 0.
     pub fn is_ok(&self) -> bool {
         self.code == Some(0)
     }
 
-    /// What it printed; panics if it did not end well.
+    /// Returns stdout; panics if the command failed.
     #[track_caller]
     pub fn ok(self) -> String {
         assert!(self.is_ok(), "{self}");
         self.stdout
     }
 
-    /// Why it was refused; panics unless it says what, why and what to try, and exits with 1.
+    /// Returns the error; panics unless it has a context, a cause and advice, and the exit code is 1.
     #[track_caller]
     pub fn refusal(&self) -> Refusal {
         assert_eq!(self.code, Some(1), "not refused: {self}");

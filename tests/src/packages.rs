@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use crate::binaries::cache;
 use crate::hosts::repository;
-use crate::programs::cache;
 use crate::running::Running;
 use crate::versions::Version;
 
 const BUILD: Duration = Duration::from_mins(3);
 
-/// What `packaging/build` makes out of one set of programs.
+/// The output of `packaging/build` for one set of binaries.
 #[derive(Debug, Clone)]
 pub struct Packages {
     /// `khactl_VERSION_ARCH.deb`
@@ -25,11 +25,11 @@ impl Packages {
     /// Makes them below `scratch` out of the binaries of a version.
     #[track_caller]
     pub fn build(scratch: &Path, version: Version) -> Self {
-        let (programs, version) = (version.programs(), version.number());
+        let (binaries, version) = (version.binaries(), version.number());
         let mut command = Command::new(repository().join("packaging/build"));
         command
             .args(["--quick", "--version", version, "--programs"])
-            .arg(programs)
+            .arg(binaries)
             .arg("--into")
             .arg(scratch);
         Running::start("packaging/build", command).wait(BUILD).ok();
@@ -49,7 +49,7 @@ impl Packages {
     }
 }
 
-/// The youngest file of a directory whose name begins and ends so.
+/// The newest file in a directory with this prefix and suffix.
 fn newest(directory: &Path, start: &str, end: &str) -> Option<PathBuf> {
     fs::read_dir(directory)
         .ok()?

@@ -7,9 +7,8 @@ use crate::hosts::repository;
 /// One block of commands, and where it is typed.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Block {
-    /// The hosts; none where the block does not say it.
+    /// Empty if the block names no host.
     pub hosts: Vec<String>,
-    /// The lines.
     pub script: String,
 }
 
@@ -29,16 +28,16 @@ pub fn quick_start(section: &str) -> Vec<Block> {
         .collect()
 }
 
-/// The first line may say where: `# on cp1`, `# on cp2 and cp3`, `# on every host`.
+/// The first line may name the hosts: `# on cp1`, `# on cp2 and cp3`, `# on every host`.
 fn block(text: &str) -> Block {
     let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
-    let Some(place) = first.strip_prefix("# on ") else {
+    let Some(location) = first.strip_prefix("# on ") else {
         return Block {
             hosts: Vec::new(),
             script: text.to_owned(),
         };
     };
-    let hosts = match place {
+    let hosts = match location {
         "every host" => vec!["cp1".into(), "cp2".into(), "cp3".into()],
         some => some.split(" and ").map(str::to_owned).collect(),
     };

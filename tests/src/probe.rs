@@ -1,11 +1,11 @@
 //! A client that opens a fresh connection every 2 ms, sends a request on it and waits for the answer.
 //!
-//! It asks through, to the apiserver behind the address: a balancer takes connections also when there
-//! is nobody behind it. The request is a TLS ClientHello, which the balancer treats like that of any client. It offers only TLS 1.0, so
-//! the API server answers at once with an alert: 500 complete handshakes a second would disturb the measurement. No try waits for another.
+//! The request must reach an API server, because a balancer accepts connections even without a backend. It is a TLS ClientHello, which
+//! the balancer treats like any client's. It offers only TLS 1.0, so the API server answers at once with an alert: 500 complete
+//! handshakes a second would disturb the measurement. Attempts do not wait for each other.
 //!
-//! It runs in a thread of this process inside the client's network, with real-time priority where the
-//! machine gives it: a probe that is late measures itself.
+//! The probe is a thread of this process in the client's network. It has real-time priority if available, because its own scheduling
+//! delays would count as outages.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,16 +24,16 @@ use tokio::time::MissedTickBehavior;
 
 use crate::network::HostNetwork;
 
-/// Between two tries.
+/// The interval between attempts.
 const EVERY: Duration = Duration::from_millis(2);
 
-/// Of so many tries one is made while the probe idles: five hundred connections a second cost the machine half a processor.
-const IDLES: u32 = 20;
+/// A throttled probe divides its rate by this. 500 connections a second cost half a core.
+const THROTTLE_FACTOR: u32 = 20;
 
 /// Longer than any answer on a switch; bounds how many tries are open at once.
 const TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Above everything that has no real-time priority, below what the programs under test ask for.
+/// Above all normal threads, and below the real-time threads of the binaries under test.
 const PRIORITY: i32 = 2;
 
 /// The record and message headers, the version, the random bytes, no session, one cipher suite and no compression.
@@ -41,27 +41,27 @@ const REQUEST: &[u8] = b"\x16\x03\x01\x00\x2d\x01\x00\x00\x29\x03\x01khactl-prob
 /// The start of an alert record.
 const ANSWER: &[u8] = b"\x15\x03";
 
-/// A running probe. Dropped, it ends.
+/// A running probe. Dropping it stops it.
 #[derive(Debug)]
 pub struct Probe {
     target: SocketAddr,
     samples: Arc<Mutex<Vec<Sample>>>,
-    ending: Arc<AtomicBool>,
-    resting: Arc<AtomicBool>,
-    idling: Arc<AtomicBool>,
+    stopping: Arc<AtomicBool>,
+    paused: Arc<AtomicBool>,
+    throttled: Arc<AtomicBool>,
     thread: Option<JoinHandle<anyhow::Result<()>>>,
 }
 
 impl Probe {
-    /// Begins to ask `target` from inside a host.
+    /// Starts probing `target` from inside a host.
     pub fn start(from: &LabHost, target: SocketAddr) -> anyhow::Result<Self> {
         let network = HostNetwork::of(from)?;
         let samples = Arc::new(Mutex::new(Vec::new()));
-        let ending = Arc::new(AtomicBool::new(false));
-        let resting = Arc::new(AtomicBool::new(false));
-        let idling = Arc::new(AtomicBool::new(false));
-        let (told, over) = (samples.clone(), ending.clone());
-        let (rests, idles) = (resting.clone(), idling.clone());
+        let stopping = Arc::new(AtomicBool::new(false));
+        let paused = Arc::new(AtomicBool::new(false));
+        let throttled = Arc::new(AtomicBool::new(false));
+        let (recorded, stop) = (samples.clone(), stopping.clone());
+        let (pause, throttle) = (paused.clone(), throttled.clone());
         let thread = thread::Builder::new()
             .name("probe".to_owned())
             .spawn(move || {
@@ -73,41 +73,40 @@ impl Probe {
                     .enable_all()
                     .build()
                     .context("no runtime for the probe")?
-                    .block_on(ask(target, &told, &over, (&rests, &idles)));
+                    .block_on(run(target, &recorded, &stop, (&pause, &throttle)));
                 Ok(())
             })
             .context("no thread for the probe")?;
         Ok(Self {
             target,
             samples,
-            ending,
-            resting,
-            idling,
+            stopping,
+            paused,
+            throttled,
             thread: Some(thread),
         })
     }
 
-    /// What it asks.
     pub fn target(&self) -> SocketAddr {
         self.target
     }
 
-    /// Whether it asks nothing from now on.
-    pub fn rest(&self, rests: bool) {
-        self.resting.store(rests, Ordering::Relaxed);
+    /// Pauses or resumes the probe.
+    pub fn set_paused(&self, pause: bool) {
+        self.paused.store(pause, Ordering::Relaxed);
     }
 
-    /// Whether it asks only now and then from now on: gaps are no longer told to the millisecond.
-    pub fn idle(&self, idles: bool) {
-        self.idling.store(idles, Ordering::Relaxed);
+    /// Lowers or restores the rate. While it is lowered, gaps are not measured to the millisecond.
+    pub fn set_throttled(&self, throttle: bool) {
+        self.throttled.store(throttle, Ordering::Relaxed);
     }
 
-    /// The tries that ended so far and were not forgotten, in the order of their ends.
+    /// The retained attempts, in order of completion.
     pub fn samples(&self) -> Vec<Sample> {
         lock(&self.samples).clone()
     }
 
-    /// Forgets what ended before this moment, in microseconds since boot.
+    /// Discards the attempts that completed before this time, in microseconds since boot.
     pub fn forget_before(&self, us: u64) {
         lock(&self.samples).retain(|sample| sample.done_us() >= us);
     }
@@ -123,14 +122,14 @@ impl Probe {
             .count()
     }
 
-    /// An error if it has ended by itself.
+    /// Fails if the probe's thread has exited.
     pub fn check(&mut self) -> anyhow::Result<()> {
         match self.thread.take_if(|thread| thread.is_finished()) {
             None => Ok(()),
             Some(ended) => match ended.join() {
                 Ok(Ok(())) => Err(anyhow!("the probe of {} has ended", self.target)),
                 Ok(Err(error)) => Err(error),
-                Err(_said_already) => Err(anyhow!("the probe of {} panicked", self.target)),
+                Err(_already_printed) => Err(anyhow!("the probe of {} panicked", self.target)),
             },
         }
     }
@@ -138,30 +137,30 @@ impl Probe {
 
 impl Drop for Probe {
     fn drop(&mut self) {
-        self.ending.store(true, Ordering::Relaxed);
+        self.stopping.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // Whatever it has to complain of, nobody listens any more.
+            // The thread's error no longer matters.
             let _ = thread.join();
         }
     }
 }
 
-async fn ask(
+async fn run(
     target: SocketAddr,
     samples: &Mutex<Vec<Sample>>,
-    ending: &AtomicBool,
-    (resting, idling): (&AtomicBool, &AtomicBool),
+    stopping: &AtomicBool,
+    (paused, throttled): (&AtomicBool, &AtomicBool),
 ) {
     let mut tick = tokio::time::interval(EVERY);
     tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut tries = JoinSet::new();
     let mut ticks = 0_u32;
-    while !ending.load(Ordering::Relaxed) {
+    while !stopping.load(Ordering::Relaxed) {
         tokio::select! {
             _ = tick.tick() => {
                 ticks = ticks.wrapping_add(1);
-                let idles = idling.load(Ordering::Relaxed) && !ticks.is_multiple_of(IDLES);
-                if !idles && !resting.load(Ordering::Relaxed) {
+                let throttle = throttled.load(Ordering::Relaxed) && !ticks.is_multiple_of(THROTTLE_FACTOR);
+                if !throttle && !paused.load(Ordering::Relaxed) {
                     tries.spawn(try_once(target));
                 }
             }

@@ -1,4 +1,4 @@
-//! A command under way, whose lines can be watched and which can be killed at one of them.
+//! A running command whose output can be awaited line by line, so that it can be killed at a chosen point.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Child, Command, Stdio};
@@ -9,8 +9,7 @@ use std::time::Duration;
 use crate::outcome::Outcome;
 use crate::wait::until;
 
-/// One running command. Dropped, it is killed. A command inside a lab host dies with the thread that
-/// started it.
+/// A running command. Dropping it kills it. A command inside a lab host dies with the thread that started it.
 #[derive(Debug)]
 pub struct Running {
     name: String,
@@ -20,7 +19,7 @@ pub struct Running {
     readers: Vec<JoinHandle<()>>,
 }
 
-/// What it printed so far; whoever waits for a line wakes up with it.
+/// The output so far, with a condition variable that signals each new line.
 #[derive(Debug, Default)]
 struct Lines {
     printed: Mutex<Printed>,
@@ -68,7 +67,7 @@ impl Running {
             let text = Arc::clone(&stderr);
             readers.push(std::thread::spawn(move || {
                 let mut bytes = Vec::new();
-                // What a kill cut off is shown as far as it came.
+                // If the read fails, keep the partial output.
                 let _ = pipe.read_to_end(&mut bytes);
                 lock(&text).push_str(&String::from_utf8_lossy(&bytes));
             }));
@@ -87,8 +86,8 @@ impl Running {
         lock(&self.stdout.printed).lines.clone()
     }
 
-    /// Waits for a line; whether it came, or else its output ended without it. Returns at once: what is
-    /// told to begin may be over a millisecond later. Panics if neither happens `within` that time.
+    /// Waits for a matching line; returns false if the output ends without one. It does not poll, because an announced step may be over
+    /// a millisecond later. Panics after `within`.
     #[track_caller]
     pub fn shows(&self, within: Duration, line: impl Fn(&str) -> bool) -> bool {
         let shown = |printed: &Printed| printed.lines.iter().any(|text| line(text));
@@ -110,19 +109,18 @@ impl Running {
         found
     }
 
-    /// Whether it has ended.
-    pub fn has_ended(&mut self) -> bool {
+    pub fn has_exited(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(Some(_)))
     }
 
-    /// Waits for its end; panics if it takes longer than `within`.
+    /// Waits for the command to exit; panics after `within`.
     #[track_caller]
     pub fn wait(mut self, within: Duration) -> Outcome {
         let status = until(&format!("{} ends", self.name), within, || {
             self.child.try_wait().ok().flatten()
         });
         for reader in self.readers.drain(..) {
-            // It only fails if it panicked; what it read is there still.
+            // This fails only if the reader panicked, and its output so far is kept.
             let _ = reader.join();
         }
         Outcome {
@@ -133,7 +131,7 @@ impl Running {
         }
     }
 
-    /// Kills it as the kernel does, without a word.
+    /// Kills the command with SIGKILL.
     pub fn kill(self) {
         drop(self);
     }
@@ -141,7 +139,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // One that has ended already says so, and that is all right.
+        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -162,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_command_is_told_with_both_its_outputs() {
+    fn the_outcome_has_the_exit_code_and_both_outputs() {
         let outcome = shell("echo one; echo two; echo wrong >&2; exit 3").wait(crate::SOON);
         assert_eq!(outcome.code, Some(3));
         assert_eq!(outcome.stdout, "one\ntwo");
@@ -170,11 +168,11 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_met_at_a_line_and_killed_there() {
+    fn a_command_is_killed_at_an_awaited_line() {
         let mut running = shell("echo here; exec sleep 1000");
         assert!(running.shows(crate::SOON, |line| line == "here"));
         assert_eq!(running.lines(), ["here"]);
-        assert!(!running.has_ended());
+        assert!(!running.has_exited());
         running.kill();
     }
 

@@ -1,13 +1,12 @@
-//! Values of one measured thing and what is said of them. Pure.
+//! The values of one measurement, with their median and maximum.
 
 use serde::{Deserialize, Serialize};
 
 /// One or more values.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Series {
-    /// The middle one, or what lies between the two in the middle.
     pub median: f64,
-    /// The greatest: of everything measured here that is the worst.
+    /// The maximum, which is the worst case in every measurement here.
     pub worst: f64,
     /// In the order in which they were measured.
     pub values: Vec<f64>,

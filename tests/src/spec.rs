@@ -1,4 +1,4 @@
-//! A cluster's spec as text, with what a test wants to be wrong in it.
+//! Builds a cluster spec as text, so that tests can also produce invalid ones.
 
 use std::fmt::Write as _;
 
@@ -15,9 +15,9 @@ pub struct SpecText {
     pub bundle: String,
     /// The Kubernetes version of the bundle.
     pub version: String,
-    /// The profile of lease times; none: khactl's own choice.
+    /// The lease profile; `None` for the default.
     pub profile: Option<String>,
-    /// `retryPeriod` of kube-scheduler's election; none: khactl's own choice.
+    /// `retryPeriod` of kube-scheduler's election; `None` for the default.
     pub scheduler_retry: Option<String>,
 }
 

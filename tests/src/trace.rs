@@ -1,4 +1,4 @@
-//! What a host holds, to tell that a refusal changed nothing.
+//! A snapshot of a host's state, to verify that a refused command changed nothing.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Looks at the host.
+    /// Takes the snapshot.
     #[track_caller]
     pub fn of(host: &LabHost) -> Self {
         let mut files = BTreeMap::new();

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 use khactl_lab::Signal;
 use tempfile::TempDir;
 
+use crate::binaries::{bundle, programs_dir, released_binaries};
 use crate::cluster::Cluster;
-use crate::programs::{bundle, programs_dir, released_programs};
 
 /// On a host's own disk: the directory of the binaries that are installed there.
 const INSTALLED: &str = "/etc/khactl/installed";
@@ -35,10 +35,10 @@ impl Version {
     }
 
     /// The directory of its binaries.
-    pub fn programs(self) -> PathBuf {
+    pub fn binaries(self) -> PathBuf {
         match self {
-            Self::V0_1 => released_programs("7028f28"),
-            Self::V0_2 => released_programs("f91fb41"),
+            Self::V0_1 => released_binaries("7028f28"),
+            Self::V0_2 => released_binaries("f91fb41"),
             Self::Current => programs_dir(),
         }
     }
@@ -58,13 +58,13 @@ impl MixedCluster {
     #[track_caller]
     pub fn boot(name: &str, hosts: usize, released: Version) -> Self {
         let launchers = tempfile::tempdir().expect("a directory for the launchers");
-        let released = released.programs();
-        for program in ["khad", "khavip", "khactl"] {
+        let released = released.binaries();
+        for binary in ["khad", "khavip", "khactl"] {
             let script = format!(
-                "#!/bin/sh\nat='{}'\n[ ! -e {INSTALLED} ] || read -r at <{INSTALLED}\nexec \"$at/{program}\" \"$@\"\n",
+                "#!/bin/sh\nat='{}'\n[ ! -e {INSTALLED} ] || read -r at <{INSTALLED}\nexec \"$at/{binary}\" \"$@\"\n",
                 released.display()
             );
-            let file = launchers.path().join(program);
+            let file = launchers.path().join(binary);
             fs::write(&file, script).expect("a launcher");
             fs::set_permissions(&file, Permissions::from_mode(0o755)).expect("its mode");
         }
@@ -79,11 +79,11 @@ impl MixedCluster {
     pub fn install(&self, host: &str, version: Version) {
         let cluster = &self.cluster;
         cluster.step(&format!("{host} gets khactl {}", version.number()));
-        cluster.end_agent(host, Signal::TERM);
+        cluster.stop_agent(host, Signal::TERM);
         cluster.write(
             host,
             INSTALLED,
-            &format!("{}\n", version.programs().display()),
+            &format!("{}\n", version.binaries().display()),
         );
         cluster.start_agent(host);
     }

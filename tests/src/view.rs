@@ -1,4 +1,4 @@
-//! What the cluster is like, asked of its agents and seen from the machine.
+//! Reads the cluster's state from its agents and from the kernel.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::cluster::Cluster;
 use crate::{LONG, SOON, until};
 
-/// Every supervised process of a control-plane host, by its program's name.
+/// The names of the supervised processes of a control-plane host.
 pub const COMPONENTS: [&str; 5] = [
     "etcd",
     "kube-apiserver",
@@ -23,7 +23,7 @@ pub const COMPONENTS: [&str; 5] = [
 ];
 
 impl Cluster {
-    /// The status as one host's agent gives it, as a program reads it; none while it gives none.
+    /// The JSON status from a host's agent; `None` if it does not answer.
     pub fn status_json(&self, host: &str) -> Option<Value> {
         let mut command = self.lab().host(host).ok()?.exec("khactl").ok()?;
         let answer = command.args(["status", "-o", "json"]).output().ok()?;
@@ -35,7 +35,7 @@ impl Cluster {
         ClusterStatus::deserialize(self.status_json(host)?).ok()
     }
 
-    /// The leader's own view, from whichever host can tell.
+    /// The leader's status, found through any host that knows the leader.
     pub fn leaders_status(&self) -> Option<ClusterStatus> {
         self.names().iter().find_map(|host| {
             let status = self.status(host)?;
@@ -113,12 +113,11 @@ impl Cluster {
         })
     }
 
-    /// The hosts on whose interface the VIP is at this moment, as the kernel tells. Panics if there are
-    /// two: one host's address is looked at after the other's, so two are two only if both are still
-    /// there at a second look.
+    /// The hosts that have the VIP on their interface. Panics if there are two. Hosts are read one after another, so two count only if
+    /// a second pass finds both again.
     #[track_caller]
     pub fn holders(&self) -> Vec<String> {
-        let look = || -> Vec<String> {
+        let scan = || -> Vec<String> {
             self.lab()
                 .hosts()
                 .iter()
@@ -129,11 +128,11 @@ impl Cluster {
                 .map(|host| host.name().to_owned())
                 .collect()
         };
-        let first = look();
+        let first = scan();
         if first.len() < 2 {
             return first;
         }
-        let second = look();
+        let second = scan();
         let both: Vec<_> = first.iter().filter(|host| second.contains(host)).collect();
         assert!(both.len() < 2, "the VIP is on several hosts: {both:?}");
         second
@@ -150,9 +149,8 @@ impl Cluster {
         })
     }
 
-    /// Waits until all `hosts` hosts are ready, and the VIP is on the one host of which the leader says
-    /// so. The leader goes by each host's last report for some seconds: after a host was killed,
-    /// [`Cluster::await_silent`] comes first.
+    /// Waits until all `hosts` hosts are ready, and only the holder in the leader's status has the VIP. The leader trusts a host's last
+    /// report for a few seconds, so call [`Cluster::await_silent`] first after killing a host.
     #[track_caller]
     pub fn await_ready(&self, hosts: usize) {
         until(&format!("all {hosts} hosts are ready"), LONG, || {
@@ -225,7 +223,7 @@ impl Cluster {
         self.await_ready(hosts);
     }
 
-    /// The processes of a host's components, by program, as the machine numbers them.
+    /// The PIDs of a host's components by name, in the machine's PID namespace.
     #[track_caller]
     pub fn component_pids(&self, host: &str) -> BTreeMap<String, Vec<u32>> {
         let mut pids: BTreeMap<String, Vec<u32>> = BTreeMap::new();

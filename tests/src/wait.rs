@@ -5,16 +5,13 @@ use std::time::Duration;
 
 use khactl_lab::measure::{micros, now_us};
 
-/// The shortest rest between two looks: short enough to meet an operation in the step that a test wants
-/// to interrupt.
-const REST_LEAST: Duration = Duration::from_millis(5);
-/// The longest.
-const REST_MOST: Duration = Duration::from_millis(500);
-/// The rest is so many times as long as the look before it took: those who look must not take the
-/// processor from those whom they wait for.
-const REST_FACTOR: u32 = 3;
+/// The shortest pause between polls: short enough to catch an operation in the step that a test wants to interrupt.
+const PAUSE_MIN: Duration = Duration::from_millis(5);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// A pause lasts this many times as long as the previous poll, so that polling does not starve the cluster of CPU.
+const PAUSE_FACTOR: u32 = 3;
 
-/// Looks until `found` has something; panics with `what` after `within`.
+/// Polls until `found` returns a value; panics with `what` after `within`.
 #[track_caller]
 pub fn until<T>(what: &str, within: Duration, found: impl FnMut() -> Option<T>) -> T {
     match try_until(within, found) {
@@ -23,7 +20,7 @@ pub fn until<T>(what: &str, within: Duration, found: impl FnMut() -> Option<T>) 
     }
 }
 
-/// Looks until `found` has something; gives none after `within`.
+/// Polls until `found` returns a value; returns `None` after `within`.
 pub(crate) fn try_until<T>(within: Duration, mut found: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline_us = now_us().saturating_add(micros(within));
     loop {
@@ -35,8 +32,8 @@ pub(crate) fn try_until<T>(within: Duration, mut found: impl FnMut() -> Option<T
         if ended_us >= deadline_us {
             return None;
         }
-        let look = Duration::from_micros(ended_us.saturating_sub(began_us));
-        thread::sleep((look * REST_FACTOR).clamp(REST_LEAST, REST_MOST));
+        let took = Duration::from_micros(ended_us.saturating_sub(began_us));
+        thread::sleep((took * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }
 
@@ -46,10 +43,10 @@ mod tests {
 
     #[test]
     fn a_condition_that_comes_true_is_waited_for() {
-        let mut looks = 0;
+        let mut polls = 0;
         let found = until("three looks", Duration::from_secs(10), || {
-            looks += 1;
-            (looks == 3).then_some(looks)
+            polls += 1;
+            (polls == 3).then_some(polls)
         });
         assert_eq!(found, 3);
     }

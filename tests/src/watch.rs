@@ -1,9 +1,8 @@
-//! A watch of ConfigMaps through the VIP, by client-go's own transport, and when it told what.
+//! Watches ConfigMaps through the VIP with client-go's transport, and records when each event arrives.
 //!
-//! `kubectl get -w` ends when the server closes the stream, and one that is started again lists anew, which hides what
-//! the stream missed. This goes on as a controller does: one list, then `kubectl get --raw …?watch&resourceVersion=N`;
-//! when that ends, the next one from the last version that was seen; only a version that the server no longer knows is
-//! listed anew, and that is counted.
+//! `kubectl get -w` exits when the server closes the stream, and relists when restarted, which hides missed events. This watch resumes
+//! as a controller does: it lists once, then repeats `kubectl get --raw …?watch&resourceVersion=N` from the last version seen. It
+//! relists only if that version has expired, and counts those relists.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -20,44 +19,44 @@ use crate::cluster::Cluster;
 use crate::kube::KUBECONFIG;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-/// What khactl sets for controllers: a connection that is silent for 5 s is asked, and given up 5 s later.
+/// The HTTP/2 health checks that khactl sets for controllers: ping after 5 s of silence, and close 5 s later.
 pub const CHECKED: [(&str, &str); 2] = [
     ("HTTP2_READ_IDLE_TIMEOUT_SECONDS", "5"),
     ("HTTP2_PING_TIMEOUT_SECONDS", "5"),
 ];
-/// Between two tries of a client that is refused, as client-go's first wait.
+/// The delay after a failed attempt; client-go's initial backoff.
 const BACK_OFF: Duration = Duration::from_millis(800);
 
-/// What a watch has told so far.
+/// What a watch has received so far.
 #[derive(Debug, Default)]
-struct Told {
-    /// When a ConfigMap of a name was first told, in microseconds since boot.
+struct State {
+    /// When each ConfigMap was first seen, in microseconds since boot.
     names: BTreeMap<String, u64>,
-    /// When anything was told, in the order of time.
+    /// The arrival times of all events, ascending.
     events_us: Vec<u64>,
-    /// When a stream ended, and what its process said.
+    /// When each stream ended, with kubectl's exit status and error.
     ends: Vec<(u64, String)>,
-    /// How often everything was listed anew.
+    /// The number of full lists.
     relists: usize,
-    /// The version to go on from; empty: everything is to be listed.
+    /// The resource version to resume from; empty if a list is needed.
     version: String,
-    over: bool,
+    stopped: bool,
     running: Option<Child>,
 }
 
-/// A running watch. Dropped, it ends.
+/// A running watch. Dropping it stops it.
 #[derive(Debug)]
 pub struct Watch {
-    told: Arc<Mutex<Told>>,
+    state: Arc<Mutex<State>>,
     following: Option<JoinHandle<()>>,
 }
 
-/// What it had told between two moments.
+/// The interruptions of a watch in an interval.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Silence {
     /// The longest time without an event.
     pub longest: Duration,
-    /// How many streams ended, and what the processes said.
+    /// kubectl's exit status and error for each stream that ended.
     pub ends: Vec<String>,
 }
 
@@ -65,33 +64,33 @@ impl Watch {
     /// Starts it in the client, whose process gets this environment.
     #[track_caller]
     pub fn start(cluster: &Cluster, env: &[(&'static str, &'static str)]) -> Self {
-        let told = Arc::new(Mutex::new(Told::default()));
+        let state = Arc::new(Mutex::new(State::default()));
         let client = cluster.lab().client().clone();
-        let (shared, env) = (Arc::clone(&told), env.to_vec());
+        let (shared, env) = (Arc::clone(&state), env.to_vec());
         // A lab's command dies with the thread that started it: one thread starts and reads them all.
         let following = thread::spawn(move || {
-            while !lock(&shared).over {
+            while !lock(&shared).stopped {
                 if !follow(&client, &env, &shared) {
                     thread::sleep(BACK_OFF);
                 }
             }
         });
         Self {
-            told,
+            state,
             following: Some(following),
         }
     }
 
-    /// How long it was silent, at most, from one moment to another; a silence may have begun before.
+    /// The longest gap between events in this interval, including one that began earlier.
     pub fn silence(&self, from_us: u64, to_us: u64) -> Silence {
-        let told = lock(&self.told);
+        let state = lock(&self.state);
         let within = |us: &u64| (from_us..=to_us).contains(us);
-        let first = told.events_us.partition_point(|us| *us < from_us);
+        let first = state.events_us.partition_point(|us| *us < from_us);
         let mut last = first
             .checked_sub(1)
-            .map_or(from_us, |place| told.events_us[place]);
+            .map_or(from_us, |index| state.events_us[index]);
         let mut longest = 0;
-        for us in told.events_us[first..]
+        for us in state.events_us[first..]
             .iter()
             .copied()
             .filter(within)
@@ -102,53 +101,53 @@ impl Watch {
         }
         Silence {
             longest: Duration::from_micros(longest),
-            ends: told
+            ends: state
                 .ends
                 .iter()
                 .filter(|(us, _)| within(us))
-                .map(|(_, said)| said.clone())
+                .map(|(_, message)| message.clone())
                 .collect(),
         }
     }
 
-    /// How many events it has told since a moment.
+    /// The number of events received since that time.
     pub fn events_since(&self, from_us: u64) -> usize {
-        let told = lock(&self.told);
-        told.events_us.len() - told.events_us.partition_point(|us| *us < from_us)
+        let state = lock(&self.state);
+        state.events_us.len() - state.events_us.partition_point(|us| *us < from_us)
     }
 
-    /// How often it had to list everything anew after the first time.
+    /// The number of lists after the initial one.
     pub fn relists(&self) -> usize {
-        lock(&self.told).relists.saturating_sub(1)
+        lock(&self.state).relists.saturating_sub(1)
     }
 
-    /// Those of these ConfigMaps of which it has told nothing.
+    /// Those of these ConfigMaps that the watch has not seen.
     pub fn missing<'a>(&self, names: &[&'a str]) -> Vec<&'a str> {
-        let told = lock(&self.told);
+        let state = lock(&self.state);
         let mut missing = names.to_vec();
-        missing.retain(|name| !told.names.contains_key(*name));
+        missing.retain(|name| !state.names.contains_key(*name));
         missing
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        let mut told = lock(&self.told);
-        told.over = true;
-        if let Some(running) = &mut told.running {
-            // One that has ended already says so, and that is all right.
+        let mut state = lock(&self.state);
+        state.stopped = true;
+        if let Some(running) = &mut state.running {
+            // It may have exited already.
             let _ = running.kill();
         }
-        drop(told);
+        drop(state);
         if let Some(following) = self.following.take() {
-            // It only fails if it panicked; there is nobody left to tell.
+            // This fails only if the thread panicked, which it has already reported.
             let _ = following.join();
         }
     }
 }
 
-/// One list or one stream, to its end; whether it brought anything.
-fn follow(client: &LabHost, env: &[(&str, &str)], shared: &Mutex<Told>) -> bool {
+/// Runs one list or one watch stream to completion. Returns whether it delivered anything.
+fn follow(client: &LabHost, env: &[(&str, &str)], shared: &Mutex<State>) -> bool {
     let version = lock(shared).version.clone();
     let path = if version.is_empty() {
         CONFIG_MAPS.to_owned()
@@ -164,30 +163,32 @@ fn follow(client: &LabHost, env: &[(&str, &str)], shared: &Mutex<Told>) -> bool 
     let Some((lines, errors)) = start(command, shared) else {
         return false;
     };
-    let mut brought = false;
+    let mut delivered = false;
     for line in lines {
         let Ok(value) = serde_json::from_str::<Value>(&line) else {
             continue;
         };
-        brought |= if version.is_empty() {
-            listed(&value, &mut lock(shared))
+        delivered |= if version.is_empty() {
+            record_list(&value, &mut lock(shared))
         } else {
-            happened(&value, &mut lock(shared), now_us())
+            record_event(&value, &mut lock(shared), now_us())
         };
     }
-    let mut said = String::new();
-    // What a kill cut off is shown as far as it came.
-    let _ = errors.map(|mut pipe| pipe.read_line(&mut said));
-    let mut told = lock(shared);
-    let ended = told.running.take().map(|mut child| child.wait());
+    let mut message = String::new();
+    // If the read fails, keep the partial output.
+    let _ = errors.map(|mut pipe| pipe.read_line(&mut message));
+    let mut state = lock(shared);
+    let ended = state.running.take().map(|mut child| child.wait());
     if !version.is_empty() {
         let how = match ended {
             Some(Ok(status)) => status.to_string(),
             _ => "lost".to_owned(),
         };
-        told.ends.push((now_us(), format!("{how} {}", said.trim())));
+        state
+            .ends
+            .push((now_us(), format!("{how} {}", message.trim())));
     }
-    brought
+    delivered
 }
 
 type Lines = std::iter::MapWhile<
@@ -195,13 +196,13 @@ type Lines = std::iter::MapWhile<
     fn(std::io::Result<String>) -> Option<String>,
 >;
 
-/// Starts it as the one that runs.
+/// Spawns kubectl, and stores the child so that `Drop` can kill it.
 fn start(
     mut command: Command,
-    shared: &Mutex<Told>,
+    shared: &Mutex<State>,
 ) -> Option<(Lines, Option<BufReader<std::process::ChildStderr>>)> {
-    let mut told = lock(shared);
-    if told.over {
+    let mut state = lock(shared);
+    if state.stopped {
         return None;
     }
     let mut child = command
@@ -213,48 +214,48 @@ fn start(
     let ok: fn(std::io::Result<String>) -> Option<String> = Result::ok;
     let lines = BufReader::new(child.stdout.take()?).lines().map_while(ok);
     let errors = child.stderr.take().map(BufReader::new);
-    told.running = Some(child);
+    state.running = Some(child);
     Some((lines, errors))
 }
 
-/// Everything at one moment.
-fn listed(list: &Value, told: &mut Told) -> bool {
+/// Records the result of a list.
+fn record_list(list: &Value, state: &mut State) -> bool {
     let Some(version) = list["metadata"]["resourceVersion"].as_str() else {
         return false;
     };
-    version.clone_into(&mut told.version);
-    told.relists += 1;
+    version.clone_into(&mut state.version);
+    state.relists += 1;
     let at_us = now_us();
     for item in list["items"].as_array().into_iter().flatten() {
         if let Some(name) = item["metadata"]["name"].as_str() {
-            told.names.entry(name.to_owned()).or_insert(at_us);
+            state.names.entry(name.to_owned()).or_insert(at_us);
         }
     }
     true
 }
 
-/// One event of a stream.
-fn happened(event: &Value, told: &mut Told, at_us: u64) -> bool {
+/// Records one watch event.
+fn record_event(event: &Value, state: &mut State, at_us: u64) -> bool {
     if event["type"] == "ERROR" {
-        // The version is one that the server no longer knows.
-        told.version.clear();
+        // The resource version has expired.
+        state.version.clear();
         return false;
     }
     let metadata = &event["object"]["metadata"];
     if let Some(version) = metadata["resourceVersion"].as_str() {
-        version.clone_into(&mut told.version);
+        version.clone_into(&mut state.version);
     }
     if event["type"] != "BOOKMARK"
         && let Some(name) = metadata["name"].as_str()
     {
-        told.names.entry(name.to_owned()).or_insert(at_us);
-        told.events_us.push(at_us);
+        state.names.entry(name.to_owned()).or_insert(at_us);
+        state.events_us.push(at_us);
     }
     true
 }
 
-fn lock(told: &Mutex<Told>) -> MutexGuard<'_, Told> {
-    told.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -262,9 +263,9 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    fn watch(told: Told) -> Watch {
+    fn watch(state: State) -> Watch {
         Watch {
-            told: Arc::new(Mutex::new(told)),
+            state: Arc::new(Mutex::new(state)),
             following: None,
         }
     }
@@ -275,10 +276,10 @@ mod tests {
 
     #[test]
     fn a_silence_may_begin_before_the_window_and_last_to_its_end() {
-        let watch = watch(Told {
+        let watch = watch(State {
             events_us: vec![10, 400, 450],
             ends: vec![(5, "early".into()), (300, "within".into())],
-            ..Told::default()
+            ..State::default()
         });
         let seen = watch.silence(200, 460);
         assert_eq!(seen.longest, Duration::from_micros(390));
@@ -288,16 +289,16 @@ mod tests {
     }
 
     #[test]
-    fn what_was_listed_or_told_is_not_missing_and_the_next_stream_goes_on_there() {
-        let mut told = Told::default();
+    fn lists_and_events_record_names_and_the_version_to_resume_from() {
+        let mut state = State::default();
         let item = json!({"metadata": {"name": "a"}});
         let list = json!({"metadata": {"resourceVersion": "5"}, "items": [item]});
-        assert!(listed(&list, &mut told));
-        assert!(happened(&event("ADDED", "b", "7"), &mut told, 1));
-        assert!(happened(&event("BOOKMARK", "", "9"), &mut told, 2));
-        assert_eq!((told.version.as_str(), told.events_us.len()), ("9", 1));
-        assert!(!happened(&event("ERROR", "", "0"), &mut told, 3));
-        assert_eq!(told.version, "");
-        assert_eq!(watch(told).missing(&["a", "b", "c"]), ["c"]);
+        assert!(record_list(&list, &mut state));
+        assert!(record_event(&event("ADDED", "b", "7"), &mut state, 1));
+        assert!(record_event(&event("BOOKMARK", "", "9"), &mut state, 2));
+        assert_eq!((state.version.as_str(), state.events_us.len()), ("9", 1));
+        assert!(!record_event(&event("ERROR", "", "0"), &mut state, 3));
+        assert_eq!(state.version, "");
+        assert_eq!(watch(state).missing(&["a", "b", "c"]), ["c"]);
     }
 }

@@ -60,7 +60,7 @@ impl Writer {
         });
     }
 
-    /// Its tries to write so far.
+    /// The write attempts so far.
     pub fn samples(&self) -> Vec<Sample> {
         let mut samples = self.measurement.samples();
         samples.retain(|sample| sample.kind == SampleKind::Write);
@@ -73,8 +73,8 @@ impl Writer {
         Duration::from_micros(counted.gap_us)
     }
 
-    /// Ends it and compares its record with what the API holds. Gives the number of acknowledged
-    /// writes, and the names of those that are not there.
+    /// Stops the writer and compares its record with the API. Returns the number of acknowledged writes, and the names of the lost
+    /// ones.
     #[track_caller]
     pub fn verify(self, cluster: &Cluster) -> (usize, Vec<String>) {
         let samples = match self.measurement.stop() {

@@ -1,13 +1,13 @@
-//! What can befall the holder, and what has to follow. Pure: does nothing to anybody.
+//! The faults of the VIP's holder and their expected outcomes. No I/O.
 
 use std::time::Duration;
 
 use crate::soak;
 
-/// Several times the lease of profile `lan`: who lost it is replaced long before.
+/// Several leases of profile `lan`, so a holder that lost its lease is replaced long before the fault ends.
 const SHORT: Duration = Duration::from_millis(1500);
 
-/// As long as the old ways of keeping an address held it twice.
+/// As long as conventional VIP managers left an address on two hosts.
 const LONG: Duration = Duration::from_secs(10);
 
 /// One fault of the host that holds the VIP.
@@ -15,40 +15,40 @@ const LONG: Duration = Duration::from_secs(10);
 pub enum Fault {
     /// SIGKILL to `khad`.
     KhadKilled,
-    /// SIGKILL to `khavip`; `khad` releases for it.
+    /// SIGKILL to `khavip`; `khad` releases its resources.
     KhavipKilled,
-    /// SIGKILL to both: nobody on the host lets go of anything.
+    /// SIGKILL to both, so nothing on the host releases the VIP.
     BothKilled,
-    /// SIGSTOP to both; later they go on.
+    /// SIGSTOP to both; they are resumed later.
     BothStopped,
     /// A power cut; later the host boots.
     HostLost,
     /// SIGKILL to the holder's own apiserver.
     ApiserverKilled,
-    /// SIGSTOP to it; later it goes on.
+    /// SIGSTOP to the holder's API server; it is resumed later.
     ApiserverHung,
-    /// No frame between the holder and the other hosts; the client reaches it all the while.
+    /// The holder is partitioned from the other hosts; the client still reaches it.
     CutOff,
-    /// The holder hears the others; they do not hear it.
+    /// Frames from the holder to the other hosts are dropped.
     ReceivingOnly,
-    /// The others hear the holder; it does not hear them.
+    /// Frames from the other hosts to the holder are dropped.
     SendingOnly,
-    /// Somebody removes the address from the interface.
+    /// The address is removed from the interface.
     AddressDeleted,
     /// SIGTERM to `khavip`.
     KhavipEnded,
-    /// `khactl vip transfer` to another host, while more programs want to run than there are cores.
+    /// `khactl vip transfer` to another host, while all cores are overloaded.
     Transferred,
-    /// The host's programs end in order, then its power goes; later it boots.
+    /// The host shuts down gracefully; later it boots.
     HostShutDown,
     /// The holder is cut off, and another voter's `khavip` dies and starts again while the lease runs.
     VoterRestarted,
 }
 
-/// Where the VIP is after a fault, before it is mended.
+/// Where the VIP must be until a fault is undone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Then {
-    /// Where it was: the fault is none of the VIP's.
+pub enum Placement {
+    /// On the same host: the fault does not affect the VIP.
     Stays,
     /// On another host: this one cannot have it.
     Moves,
@@ -57,7 +57,7 @@ pub enum Then {
 }
 
 impl Fault {
-    /// All, those at the end from which a host takes longest to recover.
+    /// All faults, with the slowest to recover from last.
     pub const ALL: [Self; 15] = [
         Self::KhadKilled,
         Self::KhavipKilled,
@@ -76,7 +76,7 @@ impl Fault {
         Self::HostLost,
     ];
 
-    /// For people, and for KHACTL_FAULTS.
+    /// The name in reports and in KHACTL_FAULTS.
     pub fn name(self) -> &'static str {
         match self {
             Self::KhadKilled => "khad killed",
@@ -97,8 +97,7 @@ impl Fault {
         }
     }
 
-    /// Those of several whose names KHACTL_FAULTS lists, separated by commas; all if it is not set. Panics at the name of
-    /// no fault.
+    /// Filters the faults by the comma-separated names in KHACTL_FAULTS, if it is set. Panics on an unknown name.
     #[track_caller]
     pub fn chosen(among: &[Self]) -> Vec<Self> {
         let Ok(text) = std::env::var("KHACTL_FAULTS") else {
@@ -117,20 +116,19 @@ impl Fault {
     }
 
     /// Where the VIP is to be found while the fault lasts.
-    pub fn then(self) -> Then {
+    pub fn expected_placement(self) -> Placement {
         match self {
             Self::KhadKilled
             | Self::AddressDeleted
             | Self::ApiserverKilled
-            | Self::ApiserverHung => Then::Stays,
-            Self::KhavipKilled => Then::Anywhere,
-            _ => Then::Moves,
+            | Self::ApiserverHung => Placement::Stays,
+            Self::KhavipKilled => Placement::Anywhere,
+            _ => Placement::Moves,
         }
     }
 
-    /// Whether a VIP that moved may be on the host that it befell again, once it is mended. As no host is preferred, only
-    /// where the others may have lost etcd's leader with it: until they have another one, it may be the first that can
-    /// serve.
+    /// Whether the VIP may return to the victim once the fault is undone. No host is preferred, so this is allowed only if the others
+    /// may have lost etcd's leader with the victim: until they elect another, the victim may be the first host that can serve.
     pub fn may_return(self) -> bool {
         matches!(
             self,
@@ -138,7 +136,7 @@ impl Fault {
         )
     }
 
-    /// How long it lasts before it is mended, once the client is served.
+    /// How long the fault is kept up after the client is served again.
     pub fn lasts(self) -> Duration {
         match self {
             Self::BothStopped => LONG,

@@ -1,4 +1,4 @@
-//! Trials as a table for people. Pure.
+//! Formats trials as a table.
 
 use std::fmt::Write as _;
 use std::time::Duration;

@@ -1,22 +1,20 @@
-//! What was seen of one fault.
+//! The observations of one fault.
 
 use std::time::Duration;
 
 use super::fault::Fault;
 
-/// One fault, from before it happened until all was well again.
+/// One fault, from before its injection until the cluster was healthy again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trial {
-    /// The fault.
     pub fault: Fault,
-    /// Until it was mended.
+    /// Until the fault was undone.
     pub during: Seen,
     /// From then on.
     pub after: Seen,
-    /// Whether another voter that died too was back while the lease of the host that was struck still ran; none where
-    /// none died.
+    /// Whether the restarted voter was back while the victim's lease was still valid; `None` if no voter was restarted.
     pub voter_in_time: Option<bool>,
-    /// Where two hosts answered for the VIP at once, in words.
+    /// Descriptions of the periods in which two hosts answered for the VIP.
     pub overlaps: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! A cluster under the eyes of an oracle and of a client that asks it five hundred times a second.
+//! A cluster that is observed by the VIP oracle and by a client that sends 500 requests a second.
 
 use std::net::SocketAddr;
 use std::thread;
@@ -8,8 +8,8 @@ use khactl_lab::measure::{SampleKind, now_us, tally};
 use khactl_lab::oracle::{ASK_EVERY, Answers, Oracle, SILENT_AFTER};
 use khactl_lab::{LabHost, Signal, VIP, VIP6};
 
-use super::course::{Course, Turn};
-use super::fault::{Fault, Then};
+use super::fault::{Fault, Placement};
+use super::timeline::{Timeline, Turn};
 use super::trial::{Seen, Trial};
 use crate::cluster::Cluster;
 use crate::probe::Probe;
@@ -20,15 +20,15 @@ use crate::{LONG, SOON, until};
 /// The balancer's port.
 const PORT: u16 = 6443;
 
-/// So many answers in a row are service.
+/// The number of consecutive answers after which the client counts as served.
 const SERVED: usize = 50;
 
-/// The longest period of anything that looks at who serves: of khad's loops on a settled host, and of khavip's look at itself;
-/// usual keepalived's too. What comes more rarely changes nothing for a client.
+/// The longest period of any check that affects clients: khad's loops on a settled host, khavip's self-check, and keepalived in its
+/// usual configuration.
 pub const PERIOD: Duration = Duration::from_secs(1);
 
-/// An overlap that is no matter of a frame or two: ten rounds of the oracle's questions.
-const SHOWN: Duration = ASK_EVERY.saturating_mul(10);
+/// An overlap that a stray frame or two cannot explain: ten rounds of the oracle's queries.
+const CLEAR_OVERLAP: Duration = ASK_EVERY.saturating_mul(10);
 
 /// A cluster that is watched. Its spec has both VIPs.
 #[derive(Debug)]
@@ -36,14 +36,14 @@ pub struct Watched<'a> {
     cluster: &'a Cluster,
     oracle: Oracle,
     probe: Probe,
-    /// Until when who answered for the VIP has been judged.
-    judged_us: u64,
-    /// What the client has once a fault was mended is of interest for so long.
-    interest: Duration,
+    /// The time up to which overlaps have been checked.
+    checked_us: u64,
+    /// How long the client keeps its full rate after a fault is undone.
+    full_rate_for: Duration,
 }
 
 impl<'a> Watched<'a> {
-    /// From now on; returns when all is well.
+    /// Starts observing, and waits until the cluster is healthy.
     #[track_caller]
     pub fn new(cluster: &'a Cluster) -> Self {
         let oracle = match Oracle::start(cluster.lab(), &[VIP.into(), VIP6.into()]) {
@@ -59,24 +59,23 @@ impl<'a> Watched<'a> {
             cluster,
             oracle,
             probe,
-            judged_us: now_us(),
-            interest: Duration::MAX,
+            checked_us: now_us(),
+            full_rate_for: Duration::MAX,
         };
         watched.settled();
         watched
     }
 
-    /// The client asks only now and then while a host takes longer than that to be well again: it comes up sooner, and what the client
-    /// has meanwhile is told less exactly.
+    /// Throttles the client when a recovery takes longer than this. The host then starts faster, but outages are measured less
+    /// precisely.
     #[must_use]
-    pub fn sparing(mut self, interest: Duration) -> Self {
-        self.interest = interest;
+    pub fn throttled_after(mut self, full_rate_for: Duration) -> Self {
+        self.full_rate_for = full_rate_for;
         self
     }
 
-    /// Waits until everything is as if nothing had ever happened: the client is served, every host runs
-    /// every program, could hold the VIP and has three healthy apiservers, and all agree on the holder.
-    /// Gives it.
+    /// Waits for a full recovery: the client is served; every host runs every component, could hold the VIP and sees all API servers
+    /// healthy; and all agree on the holder. Returns the holder.
     #[track_caller]
     pub fn settled(&mut self) -> String {
         let hosts = self.cluster.names().len();
@@ -84,7 +83,7 @@ impl<'a> Watched<'a> {
         let holder = until("the whole cluster is healthy again", LONG, || {
             let from_us = now_us();
             self.probe
-                .idle(time(from_us.saturating_sub(began_us)) > self.interest);
+                .set_throttled(time(from_us.saturating_sub(began_us)) > self.full_rate_for);
             let holder = self.cluster.whole_lease(hosts)?;
             let status = self.cluster.leaders_status()?;
             let ready = status.hosts.iter().all(|host| host.state == "ready");
@@ -96,14 +95,14 @@ impl<'a> Watched<'a> {
                     .is_some_and(|vip| vip.backends.iter().filter(|b| b.healthy).count() == hosts);
                 sees_all && COMPONENTS.iter().all(|name| pids.contains_key(*name))
             };
-            let well = ready
+            let healthy = ready
                 && status.hosts.len() == hosts
                 && self.cluster.names().iter().all(runs_all)
                 && self.probe.successes_in_a_row(from_us) > 0
                 && self.cluster.whole_lease(hosts).as_ref() == Some(&holder);
-            well.then_some(holder)
+            healthy.then_some(holder)
         });
-        self.probe.idle(false);
+        self.probe.set_throttled(false);
         self.await_served(now_us());
         assert_eq!(
             self.cluster.holders(),
@@ -114,49 +113,49 @@ impl<'a> Watched<'a> {
     }
 
     /// Injects a fault on the holder, undoes it, and waits until all is healthy again. Panics unless the VIP stayed or moved
-    /// as the fault means it.
+    /// as expected for that fault.
     #[track_caller]
     pub fn trial(&mut self, fault: Fault, random: &mut Random) -> Trial {
-        // All is well: the trial before this one ended so.
+        // The previous trial left the cluster healthy.
         let holder = until("all agree on the holder", SOON, || {
             self.cluster.whole_lease(self.cluster.names().len())
         });
-        // Nothing that looks from time to time is met at the same point of its round twice.
+        // Randomize the fault's phase relative to the periodic checks.
         thread::sleep(random.below(PERIOD));
         self.cluster.step(&format!("{}: {holder}", fault.name()));
         self.probe
             .forget_before(now_us().saturating_sub(us(PERIOD)));
-        let struck = self.cluster.strike(fault, &holder);
-        let struck_us = struck.at_us();
-        let voter_back_us = struck.voter_back_us();
-        self.await_holder(fault, &holder, struck_us);
+        let injected = self.cluster.inject(fault, &holder);
+        let injected_us = injected.at_us();
+        let voter_back_us = injected.voter_back_us();
+        self.await_holder(fault, &holder, injected_us);
         self.await_served(now_us());
         thread::sleep(fault.lasts());
-        let mended_us = now_us();
-        self.cluster.mend(struck);
+        let undone_us = now_us();
+        self.cluster.undo(injected);
         let last = self.settled();
         let over_us = now_us();
-        let turns = self.turns(struck_us, over_us);
-        let course = Course {
+        let turns = self.turns(injected_us, over_us);
+        let timeline = Timeline {
             fault,
-            struck: &holder,
+            victim: &holder,
             turns: &turns,
-            mended: time(mended_us),
+            undone: time(undone_us),
             last: &last,
         };
-        assert_eq!(course.complaint(), None, "{}: {turns:?}", fault.name());
-        let from_us = std::mem::replace(&mut self.judged_us, over_us);
+        assert_eq!(timeline.violation(), None, "{}: {turns:?}", fault.name());
+        let from_us = std::mem::replace(&mut self.checked_us, over_us);
         Trial {
             fault,
-            during: self.seen(struck_us, mended_us),
-            after: self.seen(mended_us, over_us),
-            voter_in_time: voter_back_us.map(|back_us| course.lease_ran_at(time(back_us))),
-            // From the end of the trial before this one: no moment of the run goes unjudged.
+            during: self.seen(injected_us, undone_us),
+            after: self.seen(undone_us, over_us),
+            voter_in_time: voter_back_us.map(|back_us| timeline.lease_ran_at(time(back_us))),
+            // Start at the end of the previous trial, so that the whole run is checked.
             overlaps: self.overlaps(from_us, over_us),
         }
     }
 
-    /// Who has answered so far; panics if the oracle or the client is blind.
+    /// The oracle's observations so far. Panics if the oracle or the client has failed.
     #[track_caller]
     pub fn answers(&mut self) -> Answers {
         if let Err(error) = self.probe.check() {
@@ -168,12 +167,12 @@ impl<'a> Watched<'a> {
         }
     }
 
-    /// What the oracle saw between two moments that must not be, in words.
+    /// Describes the overlaps of holders in this interval.
     #[track_caller]
     pub fn overlaps(&mut self, from_us: u64, to_us: u64) -> Vec<String> {
         let answers = self.answers();
         let (from, to) = (time(from_us), time(to_us));
-        // An oracle that does not even see the one holder has nothing to say of a second one.
+        // The absence of overlaps proves nothing unless the oracle sees the holder.
         let (arp, ndp, ip) = answers
             .between(from, to)
             .fold((0, 0, 0), |(arp, ndp, ip), span| {
@@ -190,16 +189,16 @@ impl<'a> Watched<'a> {
             .collect()
     }
 
-    /// Takes the kernel's gate away from a host whose khad and khavip stand still, as if there never had
-    /// been one, and waits until two hosts answer for the VIP. Then lets them go on.
+    /// Negative control: pauses the holder's khad and khavip, removes its kernel gate, and waits until two hosts answer for the VIP.
+    /// Then resumes them.
     #[track_caller]
     pub fn stopped_without_gate(&mut self) -> Vec<String> {
         let holder = self.settled();
         self.cluster
             .step(&format!("both stopped, without the gate: {holder}"));
-        let struck = self.cluster.strike(Fault::BothStopped, &holder);
-        let struck_us = struck.at_us();
-        // Both kinds of it; the one that is not there says so, and that is all right.
+        let injected = self.cluster.inject(Fault::BothStopped, &holder);
+        let injected_us = injected.at_us();
+        // Remove both kinds of gate. The command for the absent kind may fail.
         for removal in [
             ["tc", "qdisc", "del", "dev", "eth0", "clsact"].as_slice(),
             ["nft", "flush", "ruleset"].as_slice(),
@@ -208,23 +207,22 @@ impl<'a> Watched<'a> {
         }
         until("two hosts answer for the VIP at once", SOON, || {
             let seen = self.answers();
-            let both = seen.two_holders(time(struck_us), time(now_us()));
-            (both >= SHOWN).then_some(())
+            let both = seen.two_holders(time(injected_us), time(now_us()));
+            (both >= CLEAR_OVERLAP).then_some(())
         });
-        self.cluster.mend(struck);
-        // What was taken away comes back with the next khavip.
+        self.cluster.undo(injected);
+        // The next khavip installs the gate again.
         self.cluster.host(&holder).signal("khavip", Signal::TERM);
         self.settled();
-        self.overlaps(struck_us, now_us())
+        self.overlaps(injected_us, now_us())
     }
 
-    /// Waits until one host has answered since the fault, and if that takes the VIP from its holder, until it is another
-    /// one.
+    /// Waits until exactly one host has answered since the fault. If the VIP must move, that must be another host.
     #[track_caller]
-    fn await_holder(&mut self, fault: Fault, before: &str, struck_us: u64) {
+    fn await_holder(&mut self, fault: Fault, before: &str, injected_us: u64) {
         until("a host answers for the VIP", SOON, || {
             let now = time(now_us());
-            let from = now.saturating_sub(SILENT_AFTER).max(time(struck_us));
+            let from = now.saturating_sub(SILENT_AFTER).max(time(injected_us));
             let answers = self.answers();
             let fresh: Vec<_> = answers
                 .between(from, now)
@@ -239,12 +237,12 @@ impl<'a> Watched<'a> {
                 .map(LabHost::name);
             let one = answering.next()?;
             let alone = answering.next().is_none();
-            let wanted = fault.then() != Then::Moves || one != before;
+            let wanted = fault.expected_placement() != Placement::Moves || one != before;
             (alone && wanted).then_some(())
         });
     }
 
-    /// Who answered for IPv4's VIP between two moments, in the order in which they began.
+    /// The hosts that answered for the IPv4 VIP in this interval, ordered by their first answer.
     #[track_caller]
     fn turns(&mut self, from_us: u64, to_us: u64) -> Vec<Turn> {
         let answers = self.answers();

@@ -167,12 +167,12 @@ struct Site<'a> {
     cluster: &'a Cluster,
     /// Visible on every host, like a network share.
     share: String,
-    /// Of S3. Without it, the target `offsite` is a directory.
+    /// The S3 endpoint. Without it, the target `offsite` is a directory.
     endpoint: Option<String>,
     /// The URL or the directory of the target `offsite`.
     offsite: String,
     signer: String,
-    /// Of a service account.
+    /// A service account's token.
     token: String,
 }
 

@@ -1,14 +1,14 @@
-//! What bad input gets: a message and a code of its own, and nothing half done.
+//! Each kind of bad input gets its own message and error code, and changes nothing.
 
 use std::collections::BTreeSet;
 
 use khactl_tests::{BundleCopy, Cluster, Outcome, SOON, SPEC, SmallDisk, Trace, until};
 use serde_json::Value;
 
-/// Kept by a host that asks to join, so that its next try is the same host's.
+/// A joining host keeps this key, so that a retry has the same identity.
 const JOINERS_KEY: &str = "pki/khad/tls.key";
 
-/// Four mistakes and where they stand.
+/// A spec with four mistakes. `POSITIONS` has their locations and codes.
 const MISTAKES: &str = "\
 apiVersion: khactl.io/v1alpha1
 kind: Cluster
@@ -24,7 +24,7 @@ spec:
     kubernetesVersion: latest
     bundle: bundles/v1.20.2
 ";
-const PLACES: [(&str, &str); 4] = [
+const POSITIONS: [(&str, &str); 4] = [
     ("8:5", "KHA1002"),
     ("10:11", "KHA1007"),
     ("12:24", "KHA1003"),
@@ -91,9 +91,9 @@ fn init_refuses(cluster: &Cluster, codes: &mut Codes) {
 
     cluster.step("init with four mistakes in its spec");
     let wrong = codes.note(&cluster.init_with("cp1", MISTAKES), "KHA1000");
-    assert_eq!(wrong.lines().count(), PLACES.len(), "{wrong}");
-    for (line, (place, code)) in wrong.lines().zip(PLACES) {
-        assert!(line.starts_with(&format!("{SPEC}:{place}: ")), "{line}");
+    assert_eq!(wrong.lines().count(), POSITIONS.len(), "{wrong}");
+    for (line, (position, code)) in wrong.lines().zip(POSITIONS) {
+        assert!(line.starts_with(&format!("{SPEC}:{position}: ")), "{line}");
         assert!(line.contains(&format!("({code})")), "{line}");
     }
     unchanged(cluster, "cp1", &before, "a spec with mistakes");
@@ -122,7 +122,7 @@ fn init_refuses(cluster: &Cluster, codes: &mut Codes) {
     let wrong = codes.note(&refused, "KHA1105");
     assert!(wrong.contains("2379") && wrong.contains("etcd"), "{wrong}");
     until("the port is free again", SOON, || {
-        // One that is ending has no name for a moment.
+        // An exiting process briefly has no name.
         let left = cluster.host("cp1").processes();
         left.iter().all(|p| p.name == "khad").then_some(())
     });
@@ -138,17 +138,17 @@ fn init_refuses(cluster: &Cluster, codes: &mut Codes) {
     unchanged(cluster, "cp1", &before, "an unknown argument");
 
     cluster.step("init with a bundle that lacks a program");
-    let spoilt = BundleCopy::make();
-    spoilt.remove("kube-scheduler");
-    let spec = good.clone().bundle(&spoilt.path()).yaml();
+    let broken = BundleCopy::make();
+    broken.remove("kube-scheduler");
+    let spec = good.clone().bundle(&broken.path()).yaml();
     let wrong = codes.note(&cluster.init_with("cp1", &spec), "KHA1108");
     assert!(wrong.contains("kube-scheduler is missing"), "{wrong}");
     unchanged(cluster, "cp1", &before, "a bundle that lacks a program");
 
     cluster.step("init with a bundle in which one byte was changed");
-    let spoilt = BundleCopy::make();
-    spoilt.alter("kube-scheduler");
-    let spec = good.bundle(&spoilt.path()).yaml();
+    let broken = BundleCopy::make();
+    broken.alter("kube-scheduler");
+    let spec = good.bundle(&broken.path()).yaml();
     let wrong = codes.note(&cluster.init_with("cp1", &spec), "KHA1109");
     assert!(wrong.contains("kube-scheduler was altered"), "{wrong}");
     unchanged(cluster, "cp1", &before, "an altered bundle");
@@ -281,14 +281,14 @@ fn other_pin(token: &str) -> String {
     changed(token, 2)
 }
 
-/// Room for a control plane, and above what `preflight` asks for.
+/// Enough for a control plane, and more than `preflight` requires.
 const DISK_MEBIBYTES: u64 = 1200;
-/// etcd has room in files that it made long before (64 MiB): so much does not fit into those.
+/// More data than fits into etcd's preallocated files (64 MiB).
 const CONFIG_MAPS: usize = 120;
 const CONFIG_MAP_BYTES: usize = 700_000;
 
 #[test]
-fn long_a_full_disk_is_told_loses_nothing_acknowledged_and_is_over_when_there_is_room() {
+fn long_a_full_disk_is_reported_loses_no_acknowledged_write_and_recovers() {
     let cluster = Cluster::boot("e2edisk", 1);
     let disk = SmallDisk::put_under(&cluster, "cp1", DISK_MEBIBYTES);
     cluster.init("cp1").ok();
@@ -322,11 +322,11 @@ fn long_a_full_disk_is_told_loses_nothing_acknowledged_and_is_over_when_there_is
     assert!(acknowledged.len() < CONFIG_MAPS, "the disk is not full");
     until("the status says that the disk is full", SOON, || {
         let status = cluster.status("cp1")?;
-        let told = |text: &str| text.contains("disk is full");
+        let mentions_disk = |text: &str| text.contains("disk is full");
         status
             .problems
             .iter()
-            .any(|problem| told(&problem.text))
+            .any(|problem| mentions_disk(&problem.text))
             .then_some(())
     });
 

@@ -7,9 +7,9 @@ use serde::Deserialize;
 
 const HOSTS: usize = 3;
 
-/// A bundle as `khactl bundle create`, `import` and `list` tell of it.
+/// A bundle in the output of `khactl bundle create`, `import` and `list`.
 #[derive(Debug, Deserialize)]
-struct Told {
+struct BundleInfo {
     path: String,
     digest: String,
 }
@@ -25,8 +25,8 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
 
     cluster.step("a bundle is made of a directory");
     let (kubernetes, etcd) = bundle_versions();
-    let place = &format!("/var/lib/khactl/bundles/{kubernetes}")[..];
-    let made: Told = told(
+    let installed = &format!("/var/lib/khactl/bundles/{kubernetes}")[..];
+    let made: BundleInfo = parse(
         &cluster
             .khactl(
                 "cp1",
@@ -47,11 +47,11 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
     );
 
     cluster.step("no host has it: init is refused");
-    let spec = cluster.spec().bundle(place);
+    let spec = cluster.spec().bundle(installed);
     let refused = cluster
         .init_with("cp1", &spec.yaml())
         .refused_with("KHA1106");
-    assert!(refused.wrong.contains(place), "{}", refused.wrong);
+    assert!(refused.wrong.contains(installed), "{}", refused.wrong);
 
     cluster.step("another digest than the wanted one is refused");
     let other = "0".repeat(64);
@@ -60,17 +60,17 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
 
     cluster.step("the first host takes it in");
     let import = ["bundle", "import", &file, "--digest", &made.digest];
-    let imported: Told = told(&cluster.khactl("cp1", &import).ok());
+    let imported: BundleInfo = parse(&cluster.khactl("cp1", &import).ok());
     assert_eq!(
         (imported.path.as_str(), &imported.digest),
-        (place, &made.digest)
+        (installed, &made.digest)
     );
     fs::remove_file(&file).expect("the file is the first host's alone no more");
 
     cluster.step("init; a host that joins is given an altered program, and takes the true one");
     cluster.init_with("cp1", &spec.yaml()).ok();
     let alter = format!(
-        "set -e; cd {place}; cp -p kubectl ../../kubectl; printf x | dd of=kubectl bs=1 seek=4096 conv=notrunc"
+        "set -e; cd {installed}; cp -p kubectl ../../kubectl; printf x | dd of=kubectl bs=1 seek=4096 conv=notrunc"
     );
     cluster.run("cp1", "sh", &["-c", &alter]).ok();
     let token = cluster.token("cp1", &["--uses", "2"]);
@@ -79,22 +79,22 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
     let joining = cluster.start("cp2", "khactl", &join);
     until("it is refused", SOON, || {
         let problems = cluster.leaders_status()?.problems;
-        let told = |text: &str| text.contains("cp1") && text.contains("kubectl");
-        let mut told = problems
+        let names_it = |text: &str| text.contains("cp1") && text.contains("kubectl");
+        let mut found = problems
             .iter()
-            .filter(|p| p.code == "KHA3071" && told(&p.text));
-        told.next().map(drop)
+            .filter(|p| p.code == "KHA3071" && names_it(&p.text));
+        found.next().map(drop)
     });
-    let mend = format!("mv /var/lib/khactl/kubectl {place}/kubectl");
-    cluster.run("cp1", "sh", &["-c", &mend]).ok();
+    let restore = format!("mv /var/lib/khactl/kubectl {installed}/kubectl");
+    cluster.run("cp1", "sh", &["-c", &restore]).ok();
     joining.wait(LONG).ok();
     cluster.join("cp3", "cp1", &token).ok();
     cluster.client_kubeconfig("cp1");
     cluster.await_ready(HOSTS);
     for host in cluster.names() {
-        let there: Vec<Told> = told(&cluster.khactl(&host, &["bundle", "list"]).ok());
+        let there: Vec<BundleInfo> = parse(&cluster.khactl(&host, &["bundle", "list"]).ok());
         let there: Vec<_> = there.iter().map(|b| (b.path.as_str(), &b.digest)).collect();
-        assert_eq!(there, [(place, &made.digest)], "on {host}");
+        assert_eq!(there, [(installed, &made.digest)], "on {host}");
         // A directory that is still being filled has a name with a dot.
         let all = cluster
             .run(&host, "ls", &["-A", "/var/lib/khactl/bundles"])
@@ -114,9 +114,9 @@ fn hosts_without_the_bundle_fetch_it_from_the_one_that_has_it() {
     }
 }
 
-fn told<'a, T: Deserialize<'a>>(json: &'a str) -> T {
+fn parse<'a, T: Deserialize<'a>>(json: &'a str) -> T {
     match serde_json::from_str(json) {
-        Ok(told) => told,
+        Ok(value) => value,
         Err(error) => panic!("{json:?}: {error}"),
     }
 }

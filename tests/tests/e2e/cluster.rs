@@ -1,5 +1,4 @@
-//! The main job on real programs: three hosts become one control plane, serve through the VIP, and go on
-//! when hosts die.
+//! The main scenario with real binaries: three hosts form a control plane, serve through the VIP, and survive host failures.
 //!
 //! One cluster for all of it, in steps, because it takes most of a minute to form.
 
@@ -21,8 +20,8 @@ fn three_hosts_form_one_control_plane_that_survives_the_loss_of_any_host_and_of_
     certificates_chain_and_keys_are_private(cluster);
     a_member_refuses_to_be_made_one_again(cluster);
     a_revoked_token_is_listed_as_such(cluster);
-    the_agent_alone_dies_and_nobody_else_notices(cluster);
-    controllers_that_die_are_followed_before_their_lease_runs_out(cluster);
+    an_agent_crash_affects_no_component(cluster);
+    dead_controllers_are_replaced_before_their_lease_expires(cluster);
     the_leaders_host_dies(cluster);
     any_other_host_dies(cluster);
     all_hosts_die_at_once(cluster);
@@ -142,8 +141,8 @@ fn kubernetes_works_through_the_vip(cluster: &Cluster) {
 fn certificates_chain_and_keys_are_private(cluster: &Cluster) {
     cluster.step("openssl accepts every certificate, and nobody else can read a key");
     for host in cluster.names() {
-        let leaves = check_pki(cluster.host(&host));
-        assert!(leaves >= 10, "{host} has {leaves} leaves only");
+        let certificates = check_pki(cluster.host(&host));
+        assert!(certificates >= 10, "{host} has {certificates} leaves only");
     }
 }
 
@@ -183,7 +182,7 @@ fn a_revoked_token_is_listed_as_such(cluster: &Cluster) {
     });
 }
 
-fn the_agent_alone_dies_and_nobody_else_notices(cluster: &Cluster) {
+fn an_agent_crash_affects_no_component(cluster: &Cluster) {
     let holder = cluster.await_whole_lease(HOSTS);
     cluster.step(&format!("khad of {holder}, which holds the VIP, is killed"));
     let before = cluster.component_pids(&holder);
@@ -202,8 +201,8 @@ fn the_agent_alone_dies_and_nobody_else_notices(cluster: &Cluster) {
     cluster.assert_there(&["first", "while-the-agent-is-dead"]);
 }
 
-/// `e2e/takeover` has every fault, with witnesses in their place. Here are the real ones' identities, Leases and rights.
-fn controllers_that_die_are_followed_before_their_lease_runs_out(cluster: &Cluster) {
+/// `e2e/takeover` covers every fault with stubs. This covers the real components' identities, Leases and permissions.
+fn dead_controllers_are_replaced_before_their_lease_expires(cluster: &Cluster) {
     for name in ["kube-controller-manager", "kube-scheduler"] {
         let leads = || {
             let holder = "jsonpath={.spec.holderIdentity}";

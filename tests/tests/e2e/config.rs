@@ -33,7 +33,7 @@ fn no_change_of_the_spec_loses_data_or_leaves_a_host_unsupervised() {
     unusable_files_are_refused_before_any_restart(&cluster);
     a_failed_rollout_of_encryption_halts(&cluster);
     a_key_in_use_cannot_be_removed(&cluster);
-    // The rollout still waits for cp2 to prove itself, so the joiner starts without the flag and needs its turn to become ready.
+    // The rollout still waits for cp2 to become stable, so the joining host starts without the flag and is ready only after its turn.
     a_joining_host_needs_the_same_keys(&cluster);
     a_host_that_cannot_be_checked_blocks_only_encryption(&cluster);
     if tier() > Tier::Quick {
@@ -56,11 +56,11 @@ fn unusable_files_are_refused_before_any_restart(cluster: &Cluster) {
         );
     };
     let (encrypting, on_cp2) = (encryption(ENCRYPTING), format!("cp2: {ENCRYPTING}"));
-    give(cluster, "cp1", ENCRYPTING, [KEY, IDENTITY]);
+    write_encryption(cluster, "cp1", ENCRYPTING, [KEY, IDENTITY]);
     refused(&encrypting, &[&on_cp2, "No such file"]);
-    give(cluster, "cp2", ENCRYPTING, [OTHER_KEY, IDENTITY]);
+    write_encryption(cluster, "cp2", ENCRYPTING, [OTHER_KEY, IDENTITY]);
     refused(&encrypting, &[ENCRYPTING, "on cp1", "on cp2"]);
-    give(cluster, "cp2", ENCRYPTING, [KEY, IDENTITY]);
+    write_encryption(cluster, "cp2", ENCRYPTING, [KEY, IDENTITY]);
     cluster.run("cp2", "chmod", &["600", ENCRYPTING]).ok();
     refused(
         &encrypting,
@@ -77,7 +77,7 @@ fn unusable_files_are_refused_before_any_restart(cluster: &Cluster) {
 
 fn a_failed_rollout_of_encryption_halts(cluster: &Cluster) {
     cluster.step("the file vanishes from cp2 after the check");
-    give(cluster, "cp2", ENCRYPTING, [KEY, IDENTITY]);
+    write_encryption(cluster, "cp2", ENCRYPTING, [KEY, IDENTITY]);
     apply(cluster, &encryption(ENCRYPTING), &[]).ok();
     cluster.run("cp2", "rm", &[ENCRYPTING]).ok();
     let halted = until("the rollout halts", LONG, || cluster.problem("KHA3133"));
@@ -93,7 +93,7 @@ fn a_failed_rollout_of_encryption_halts(cluster: &Cluster) {
             .find(|found| found.crash.as_ref().is_some_and(|crash| crash.ends > 3))
     });
     assert_eq!(cluster.active_spec("cp1").0, 2, "it was rolled back");
-    give(cluster, "cp2", ENCRYPTING, [KEY, IDENTITY]);
+    write_encryption(cluster, "cp2", ENCRYPTING, [KEY, IDENTITY]);
     cluster.await_ready(2);
     assert_secret_readable(cluster, &["cp1", "cp2"]);
 }
@@ -102,7 +102,7 @@ fn a_key_in_use_cannot_be_removed(cluster: &Cluster) {
     cluster.step("a rollback, a stale spec and a replaced key are refused");
     let replaced = "/etc/khactl/replaced.yaml";
     for host in ["cp1", "cp2"] {
-        give(cluster, host, replaced, [OTHER_KEY, IDENTITY]);
+        write_encryption(cluster, host, replaced, [OTHER_KEY, IDENTITY]);
     }
     for outcome in [
         cluster.khactl("cp2", &["config", "rollback", "1"]),
@@ -130,9 +130,9 @@ fn a_joining_host_needs_the_same_keys(cluster: &Cluster) {
             .wrong
     };
     assert!(refused().contains(&format!("cp3: {ENCRYPTING}")));
-    give(cluster, "cp3", ENCRYPTING, [OTHER_KEY, IDENTITY]);
+    write_encryption(cluster, "cp3", ENCRYPTING, [OTHER_KEY, IDENTITY]);
     assert!(refused().contains("on cp3"));
-    give(cluster, "cp3", ENCRYPTING, [KEY, IDENTITY]);
+    write_encryption(cluster, "cp3", ENCRYPTING, [KEY, IDENTITY]);
     cluster.join("cp3", "cp1", &token).ok();
     cluster.await_ready(3);
     assert_secret_readable(cluster, &["cp3"]);
@@ -141,15 +141,15 @@ fn a_joining_host_needs_the_same_keys(cluster: &Cluster) {
 fn a_host_that_cannot_be_checked_blocks_only_encryption(cluster: &Cluster) {
     cluster.step("an unreachable host: a warning, and no change to encryption");
     for host in cluster.names() {
-        give(cluster, &host, DECRYPTING, [IDENTITY, KEY]);
+        write_encryption(cluster, &host, DECRYPTING, [IDENTITY, KEY]);
     }
-    cluster.end_agent("cp3", Signal::TERM);
+    cluster.stop_agent("cp3", Signal::TERM);
     cluster.await_silent("cp3");
     let refusal = apply(cluster, &encryption(DECRYPTING), &[]).refused_with("KHA2334");
     assert!(refusal.wrong.contains("cp3"), "{refusal:?}");
     let other = format!("{}, v: '1'", encryption(ENCRYPTING));
-    let told = apply(cluster, &other, &["--dry-run"]).ok();
-    assert!(told.contains("could not be checked on cp3"), "{told}");
+    let output = apply(cluster, &other, &["--dry-run"]).ok();
+    assert!(output.contains("could not be checked on cp3"), "{output}");
     cluster.start_agent("cp3");
     cluster.await_ready(3);
 }
@@ -251,7 +251,7 @@ fn apply(cluster: &Cluster, arguments: &str, options: &[&str]) -> Outcome {
 
 /// Writes an encryption configuration for Secrets that every user can read.
 #[track_caller]
-fn give(cluster: &Cluster, host: &str, path: &str, providers: [&str; 2]) {
+fn write_encryption(cluster: &Cluster, host: &str, path: &str, providers: [&str; 2]) {
     let text = format!(
         "apiVersion: apiserver.config.k8s.io/v1\nkind: EncryptionConfiguration\n\
          resources:\n- resources: [secrets]\n  providers: [{}]\n",

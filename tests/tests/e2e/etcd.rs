@@ -29,7 +29,7 @@ fn alarms(cluster: &Cluster) -> String {
     cluster.khactl("cp2", &["etcd", "alarms"]).ok()
 }
 
-/// Writes so many values of one megabyte below a prefix, or until etcd refuses.
+/// Writes `count` values of one megabyte, or until etcd refuses.
 fn fill(cluster: &Cluster, key: &str, count: usize) {
     let script = format!(
         "head -c 750000 /dev/urandom | base64 -w0 >/run/khactl/value

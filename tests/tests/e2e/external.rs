@@ -1,7 +1,7 @@
-//! A control plane that something else runs: khactl brings it the VIP and the balancer, and nothing more. Real etcd
-//! and kube-apiserver on three hosts, as kubeadm leaves them; one `init` and one `join` per host.
+//! External mode: khactl provides only the VIP and the balancer for a control plane that it does not manage. Real etcd and
+//! kube-apiserver run on three hosts, configured as kubeadm would.
 //!
-//! Since no certificate of Kubernetes is khactl's here, years can pass for the agents alone.
+//! khactl owns no Kubernetes certificate here, so the test can advance only the agents' clocks by years.
 
 use std::fs;
 
@@ -10,28 +10,27 @@ use khactl_tests::{Cluster, FOREIGN_CA, Foreign, SOON, Writer, quick_start, unti
 use serde_json::Value;
 
 const HOSTS: usize = 3;
-/// 6443 is the API servers' on every address.
+/// The API servers occupy 6443 on every address.
 const PORT: u16 = 8443;
-/// After each fault so many writes must go through.
+/// The number of writes that must succeed after each fault.
 const WRITES: usize = 20;
 /// Past two thirds of a year, and before its end.
 const RENEWAL_DAYS: u64 = 300;
-/// Every certificate has ended by then.
+/// Every certificate has expired by then.
 const LONG_OFF_DAYS: u64 = 4 * 366;
 
 #[test]
-fn a_control_plane_of_somebody_else_gets_a_vip_that_survives_the_loss_of_an_api_server_and_of_a_host()
- {
+fn an_external_control_plane_gets_a_vip_that_survives_the_loss_of_an_api_server_and_of_a_host() {
     let cluster = Cluster::boot("e2eexternal", HOSTS);
     let foreign = Foreign::start(&cluster);
-    what_the_mode_has_no_place_for_is_refused(&cluster);
+    invalid_settings_are_refused(&cluster);
 
     cluster.step("init, while the API servers come up");
-    let told = cluster
+    let output = cluster
         .init_with("cp1", &spec(&cluster, PORT, FOREIGN_CA, ""))
         .ok();
     assert_eq!(
-        steps(&told),
+        steps(&output),
         [
             "check",
             "authorities",
@@ -49,7 +48,7 @@ fn a_control_plane_of_somebody_else_gets_a_vip_that_survives_the_loss_of_an_api_
     let token = cluster.token("cp1", &["--uses", "2"]);
     cluster.join_at_once(&["cp2".to_owned(), "cp3".to_owned()], "cp1", &token);
     cluster.await_ready(HOSTS);
-    nothing_but_khavip_is_khactls(&cluster);
+    khactl_runs_only_khavip(&cluster);
 
     let writer = Writer::start(&cluster);
     writer.await_writes(WRITES);
@@ -82,7 +81,7 @@ fn a_control_plane_of_somebody_else_gets_a_vip_that_survives_the_loss_of_an_api_
     }
     cluster.await_ready(HOSTS);
     writer.await_writes(WRITES);
-    listed_api_servers_take_the_place_of_every_hosts_own(&cluster, &holder);
+    listed_backends_replace_the_default_ones(&cluster, &holder);
     writer.await_writes(WRITES);
     let (acknowledged, lost) = writer.verify(&cluster);
     cluster.step(&format!("{acknowledged} writes were acknowledged"));
@@ -90,13 +89,13 @@ fn a_control_plane_of_somebody_else_gets_a_vip_that_survives_the_loss_of_an_api_
     cluster.assert_there(&["by-one-host"]);
 
     for days in [RENEWAL_DAYS, LONG_OFF_DAYS] {
-        agents_have_other_certificates_after(&cluster, days);
+        agents_renew_their_certificates_after(&cluster, days);
         cluster.await_ready(HOSTS);
     }
 }
 
-/// Its spec names no file of authorities. The lab's hosts have the programs already: e2e/rollout types the line that installs
-/// the package where there is dpkg, among those of the hosts by hand.
+/// The quick start's spec names no CA file. Lab hosts already have the binaries, so the installation is skipped; e2e/rollout runs the
+/// same line as part of the manual quick start.
 #[test]
 fn the_quick_start_of_the_external_mode_works_word_for_word() {
     const INSTALLING: &str = "apt-get install ";
@@ -127,14 +126,19 @@ fn the_quick_start_of_the_external_mode_works_word_for_word() {
     cluster.put("by-the-quick-start");
 }
 
-/// First the leader signs, once its clock is there too; then nobody is believed, and each signs for itself.
-fn agents_have_other_certificates_after(cluster: &Cluster, days: u64) {
+/// Before expiry, the leader signs the renewals once its own clock has advanced. After expiry no agent is trusted, and each signs its
+/// own.
+fn agents_renew_their_certificates_after(cluster: &Cluster, days: u64) {
     cluster.step(&format!("{days} days pass for every agent"));
-    let leaf = |host: &str| {
+    let certificate = |host: &str| {
         let file = cluster.host(host).data_dir().join("pki/khad/tls.crt");
         fs::read_to_string(file).unwrap_or_default()
     };
-    let before: Vec<_> = cluster.names().iter().map(|host| leaf(host)).collect();
+    let before: Vec<_> = cluster
+        .names()
+        .iter()
+        .map(|host| certificate(host))
+        .collect();
     let offset_ms = (days * 24 * 3600 * 1000).to_string();
     for host in cluster.names() {
         let address = cluster.host(&host).address().to_string();
@@ -143,13 +147,13 @@ fn agents_have_other_certificates_after(cluster: &Cluster, days: u64) {
     }
     for (host, before) in cluster.names().iter().zip(before) {
         until(&format!("{host} has another certificate"), SOON, || {
-            (leaf(host) != before).then_some(())
+            (certificate(host) != before).then_some(())
         });
     }
     until("no agent is without a good certificate", SOON, || {
         let problems = cluster.leaders_status()?.problems;
-        let told = problems.iter().any(|problem| problem.code == "KHA3063");
-        (!told).then_some(())
+        let found = problems.iter().any(|problem| problem.code == "KHA3063");
+        (!found).then_some(())
     });
 }
 
@@ -171,7 +175,7 @@ fn spec(cluster: &Cluster, port: u16, ca: &str, control_plane: &str) -> String {
     )
 }
 
-fn what_the_mode_has_no_place_for_is_refused(cluster: &Cluster) {
+fn invalid_settings_are_refused(cluster: &Cluster) {
     cluster.step("init with what something else decides");
     let text = "    kubernetesVersion: v1.20.2\n";
     let refused = cluster.init_with("cp1", &spec(cluster, PORT, FOREIGN_CA, text));
@@ -203,8 +207,8 @@ fn what_the_mode_has_no_place_for_is_refused(cluster: &Cluster) {
     );
 }
 
-/// They may be on other hosts than khactl's; here one of khactl's is left out.
-fn listed_api_servers_take_the_place_of_every_hosts_own(cluster: &Cluster, left_out: &str) {
+/// The listed API servers need not match khactl's hosts; here one host is left out.
+fn listed_backends_replace_the_default_ones(cluster: &Cluster, left_out: &str) {
     const SPEC: &str = "/etc/khactl/listed.yaml";
     let hosts = cluster.lab().hosts().iter();
     let listed: Vec<_> = hosts
@@ -234,8 +238,9 @@ fn listed_api_servers_take_the_place_of_every_hosts_own(cluster: &Cluster, left_
 }
 
 /// The steps in the order in which they were finished, from lines such as `init: vip: finished (1.2 s)`.
-fn steps(told: &str) -> Vec<&str> {
-    told.lines()
+fn steps(output: &str) -> Vec<&str> {
+    output
+        .lines()
         .filter_map(|line| {
             let (step, what) = line.strip_prefix("init: ")?.split_once(": ")?;
             (step == "done" || what.starts_with("finished") || what.starts_with("done"))
@@ -244,7 +249,7 @@ fn steps(told: &str) -> Vec<&str> {
         .collect()
 }
 
-fn nothing_but_khavip_is_khactls(cluster: &Cluster) {
+fn khactl_runs_only_khavip(cluster: &Cluster) {
     cluster.step("khactl runs khavip alone, and has no certificate of Kubernetes");
     let status = until("every API server passes its checks", SOON, || {
         let status = cluster.leaders_status()?;

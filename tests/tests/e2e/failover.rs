@@ -1,5 +1,5 @@
-//! The VIP on real programs: whatever befalls its holder, it is never held twice, it is held again, and
-//! the client is served again.
+//! VIP failover with real binaries: after any fault of the holder, the VIP never has two holders, gets one again, and serves the client
+//! again.
 //!
 //! One cluster for all of it, because it takes most of a minute to form. The outages are printed as a table;
 //! what is asserted are states and counts.
@@ -13,14 +13,14 @@ use khactl_tests::{Cluster, Random, SOON, SPEC, SpecText, by_tier, until};
 
 const HOSTS: usize = 3;
 
-/// Leases, elections and connects that are given up come to a fraction of it, also on busy cores: a client that waits
-/// for longer waits for something that does not come by itself.
+/// Lease expiry, elections and connect timeouts take a fraction of this, even on busy cores. A longer outage means that something does
+/// not recover by itself.
 const UNSERVED_MAX: Duration = Duration::from_secs(5);
 
-/// Every host's lease and every balancer's check are over by then.
-const INTEREST: Duration = Duration::from_secs(4);
+/// All leases and health checks have reacted within this time.
+const FULL_RATE_FOR: Duration = Duration::from_secs(4);
 
-/// Of profile `wan`: the longest that there is.
+/// The lease of profile `wan`, which is the longest.
 const LEASE_MAX: Duration = Duration::from_secs(2);
 
 #[test]
@@ -29,16 +29,16 @@ fn no_fault_of_the_holder_gives_the_vip_two_holders_or_leaves_it_without_one() {
     let mut random = Random::seeded();
     let cluster = Cluster::boot("e2efailover", HOSTS);
     cluster.form(&spec(&cluster));
-    let mut watched = Watched::new(&cluster).sparing(INTEREST);
+    let mut watched = Watched::new(&cluster).throttled_after(FULL_RATE_FOR);
     let mut trials: Vec<Trial> = Vec::new();
     for fault in Fault::chosen(&Fault::ALL) {
-        // Until khad has released for a dead khavip, started the next one and fed it, most of a lease of profile `lan` is
-        // over: the new one would hardly ever meet what it is to respect.
+        // Most of a `lan` lease has passed by the time khad has cleaned up after a dead khavip, and started and configured the next.
+        // The new process would rarely encounter the lease that it must respect.
         let longer = fault == Fault::VoterRestarted;
         if longer {
             change_lease(&cluster, "wan");
         }
-        // Not every voter is back while the lease runs, and one has to be.
+        // At least one voter must be back before the lease expires, and not every round achieves that.
         for _ in 0..if longer { rounds.max(3) } else { rounds } {
             trials.push(watched.trial(fault, &mut random));
         }
@@ -68,10 +68,10 @@ fn no_fault_of_the_holder_gives_the_vip_two_holders_or_leaves_it_without_one() {
         "of {} voters that died {in_time} took part again while the lease ran",
         voters.len()
     ));
-    // Of one that comes later nothing is shown: nobody else holds any more what it could grant.
+    // A voter that returns after the lease has expired proves nothing.
     assert!(in_time > 0 || voters.is_empty(), "none was back in time");
 
-    // The control of it all: without the gate the same oracle sees what the gate prevents.
+    // Negative control: without the gate, the same oracle sees two holders.
     let seen = watched.stopped_without_gate();
     cluster.step(&format!("without the gate: {}", seen.join("; ")));
 }
@@ -81,16 +81,16 @@ fn spec(cluster: &Cluster) -> SpecText {
     cluster.spec().vip(&format!("{VIP}/24, '{VIP6}/64'"))
 }
 
-/// Has every khavip work with the lease of this profile; returns when none runs that was granted for longer.
+/// Switches every khavip to this profile, and waits until all earlier leases have expired.
 fn change_lease(cluster: &Cluster, profile: &str) {
     cluster.step(&format!("the lease becomes that of profile {profile}"));
     let names = cluster.names();
-    let fed = |host: &String| cluster.vip_status(host).map(|status| status.feed_digest);
-    let before: Vec<_> = names.iter().map(fed).collect();
+    let config_digest = |host: &String| cluster.vip_status(host).map(|status| status.feed_digest);
+    let before: Vec<_> = names.iter().map(config_digest).collect();
     cluster.write("cp1", SPEC, &spec(cluster).profile(profile).yaml());
     cluster.khactl("cp1", &["config", "apply", "-f", SPEC]).ok();
     until("every khavip is told of it", SOON, || {
-        let now: Vec<_> = names.iter().map(fed).collect();
+        let now: Vec<_> = names.iter().map(config_digest).collect();
         let all = now
             .iter()
             .zip(&before)

@@ -1,5 +1,4 @@
-//! The lab, as whoever tries khactl meets it first: the quick start's commands, as they are typed. It has the default name,
-//! so an earlier `make lab` of this machine goes, as with any other one.
+//! Runs the quick start's lab commands verbatim. They use the default lab name, so they replace an earlier `make lab` on this machine.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -11,33 +10,33 @@ use khactl_tests::{
 };
 use tempfile::TempDir;
 
-/// `make lab` without what it builds before, which is there.
+/// `make lab` without its prerequisites, which are already built.
 const LAB_ALONE: &str = "make -o build -o kube lab";
 
 #[test]
 fn long_the_quick_starts_lab_works_word_for_word() {
     let blocks = quick_start("A lab on one machine");
-    let Ok([made, looked, ended]) = <[Block; 3]>::try_from(blocks) else {
+    let Ok([create, inspect, destroy]) = <[Block; 3]>::try_from(blocks) else {
         panic!("the page has other blocks");
     };
     let reader = Reader::new();
 
-    assert_eq!(made.script, "make lab");
-    let told = reader.types(LAB_ALONE).ok();
-    assert!(told.contains(" writes acknowledged, 0 lost"), "{told}");
+    assert_eq!(create.script, "make lab");
+    let output = reader.run(LAB_ALONE).ok();
+    assert!(output.contains(" writes acknowledged, 0 lost"), "{output}");
     // `make test-releases` turns the workers off.
     if std::env::var_os("KHACTL_WORKERS").is_none_or(|workers| workers != "0") {
-        assert!(told.contains("w2: the node is Ready"), "{told}");
-        assert!(told.contains("scaled from 2 to 4 replicas"), "{told}");
-        assert!(told.contains(" connections served, 0 failed"), "{told}");
+        assert!(output.contains("w2: the node is Ready"), "{output}");
+        assert!(output.contains("scaled from 2 to 4 replicas"), "{output}");
+        assert!(output.contains(" connections served, 0 failed"), "{output}");
     }
-    assert!(told.contains("delete the lab"), "{told}");
-    // In one shell, as they are typed: the first block says where `khactl` is.
-    let told = reader
-        .types(&format!("{}\n{}", looked.script, ended.script))
+    assert!(output.contains("delete the lab"), "{output}");
+    // Use one shell, because the first block defines where `khactl` is.
+    let output = reader
+        .run(&format!("{}\n{}", inspect.script, destroy.script))
         .ok();
-    assert!(told.contains("kube-system"), "{told}");
-    assert!(told.contains("the lab lab is down"), "{told}");
+    assert!(output.contains("kube-system"), "{output}");
+    assert!(output.contains("the lab lab is down"), "{output}");
 }
 
 #[test]
@@ -80,7 +79,7 @@ fn long_an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
     khactl("lab down --name e2einstalled");
 }
 
-/// Somebody in a clone of the repository. Dropped, his lab goes.
+/// A user in a clone of the repository. Dropping it destroys the lab.
 struct Reader {
     home: TempDir,
 }
@@ -89,16 +88,16 @@ impl Reader {
     #[track_caller]
     fn new() -> Self {
         let home = tempfile::tempdir().expect("a home");
-        // Where the page finds the programs.
+        // The quick start expects the binaries here.
         let target = home.path().join(".cache/khactl/target");
         fs::create_dir_all(&target).expect("a directory for the programs");
         symlink(programs_dir(), target.join("debug")).expect("the programs");
         Self { home }
     }
 
-    /// Runs the lines to their end, or to the first that fails.
+    /// Runs a script, stopping at the first failure.
     #[track_caller]
-    fn types(&self, script: &str) -> Outcome {
+    fn run(&self, script: &str) -> Outcome {
         let mut shell = Command::new("bash");
         shell
             .args(["-ec", script])
@@ -106,7 +105,7 @@ impl Reader {
             .env("HOME", self.home.path())
             .env("KHACTL_PROGRAMS", programs_dir())
             .env("KHACTL_BUNDLE", built_bundle())
-            // Those of a `make` that runs this test.
+            // Do not inherit these from a `make` that runs this test.
             .env_remove("MAKEFLAGS")
             .env_remove("MAKELEVEL");
         Running::start(script, shell).wait(LONG * 2)

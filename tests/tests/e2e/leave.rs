@@ -1,5 +1,5 @@
-//! Leaving, giving that up, and cleaning a host: one cluster, from which the first host goes while it holds the VIP and
-//! leads, comes back clean, and after which nothing is left of khactl but what it says it leaves.
+//! `leave`, its abort, and `reset` on one cluster. The first host leaves while it holds the VIP and leads, and rejoins after a reset. A
+//! reset leaves behind only what it reports.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,7 +24,7 @@ const LEAVE: [&str; 5] = ["leave", "--yes", "--force", "--timeout", "4m"];
 #[test]
 fn the_first_host_leaves_comes_back_clean_and_a_reset_leaves_what_it_says() {
     let cluster = Cluster::boot("e2eleave", 3);
-    let idle = Host::look(&cluster, "cp1");
+    let idle = Host::capture(&cluster, "cp1");
     cluster.form(&cluster.spec());
     cluster.put("before");
     what_would_lower_fault_tolerance_is_refused_with_the_numbers(&cluster);
@@ -32,12 +32,12 @@ fn the_first_host_leaves_comes_back_clean_and_a_reset_leaves_what_it_says() {
     the_first_host_leaves_while_it_holds_and_leads(&cluster);
     having_left_survives_a_restart_and_no_key_stays(&cluster);
     a_host_that_left_is_cleaned_and_joins_again(&cluster, &idle);
-    a_reset_that_is_killed_goes_on_by_itself(&cluster);
+    an_interrupted_reset_resumes(&cluster);
     a_host_without_an_agent_is_cleaned_too(&cluster);
     the_last_host_cannot_leave_and_its_reset_ends_the_cluster(&cluster);
 }
 
-/// What a host has of khactl.
+/// A snapshot of everything that khactl may change on a host.
 #[derive(Debug, PartialEq, Eq)]
 struct Host {
     processes: BTreeSet<String>,
@@ -47,7 +47,7 @@ struct Host {
 
 impl Host {
     #[track_caller]
-    fn look(cluster: &Cluster, host: &str) -> Self {
+    fn capture(cluster: &Cluster, host: &str) -> Self {
         let script = "find /var/lib/khactl /run/khactl -printf '%p %y %m %u\\n' | sort; \
                       ip -o addr | awk '{print $2, $3, $4}'; \
                       ip neigh show nud permanent; \
@@ -64,14 +64,14 @@ impl Host {
     #[track_caller]
     fn await_same(&self, cluster: &Cluster, host: &str) {
         until(&format!("only khad runs on {host}"), SOON, || {
-            (Self::look(cluster, host).processes == self.processes).then_some(())
+            (Self::capture(cluster, host).processes == self.processes).then_some(())
         });
-        let now = Self::look(cluster, host);
+        let now = Self::capture(cluster, host);
         assert_eq!(now, *self, "{host} is not as it was before");
     }
 }
 
-/// The components' cgroups of one host: those of all hosts of a lab lie side by side, and end in the host's own mark.
+/// The cgroups of one host's components. All hosts of a lab share a parent cgroup, and each uses its own suffix.
 struct Cgroups {
     mark: String,
 }
@@ -138,14 +138,14 @@ fn an_aborted_leave_changes_nothing(cluster: &Cluster) {
     assert!(shown.contains("\"aborted\""), "{shown}");
 }
 
-/// A leave or a removal; gives the command once it shows that step, or once it has ended without it.
+/// Starts a leave or a removal, and returns the command once it has reached that step or exited.
 fn begin(cluster: &Cluster, host: &str, operation: &[&str], step: &str) -> Running {
     let arguments = [&["-o", "json"][..], operation].concat();
     let mut running = cluster.start(host, "khactl", &arguments);
     let shown = format!("{}: {step}: ", operation[0]);
     until(&format!("it comes to {step}"), LONG, || {
-        let met = running.lines().iter().any(|line| line.starts_with(&shown));
-        (met || running.has_ended()).then_some(())
+        let reached = running.lines().iter().any(|line| line.starts_with(&shown));
+        (reached || running.has_exited()).then_some(())
     });
     running
 }
@@ -155,7 +155,7 @@ fn the_first_host_leaves_while_it_holds_and_leads(cluster: &Cluster) {
     cluster.khactl("cp1", &["vip", "transfer", "cp1"]).ok();
     cluster.khactl("cp1", &["leader", "transfer", "cp1"]).ok();
     cluster.await_ready(3);
-    // It goes on without this host, so that the last of these may come when all is over.
+    // The leave continues without this host, so the last kill may come after it has finished.
     let steps = if soak() {
         &STEPS[..]
     } else {
@@ -171,8 +171,8 @@ fn the_first_host_leaves_while_it_holds_and_leads(cluster: &Cluster) {
         cluster.start_agent("cp1");
     }
     cluster.step("cp1 leaves to the end");
-    let told = cluster.khactl("cp1", &LEAVE).ok();
-    assert!(told.contains("cp1 has left"), "{told}");
+    let output = cluster.khactl("cp1", &LEAVE).ok();
+    assert!(output.contains("cp1 has left"), "{output}");
     cluster.await_ready(2);
     let again = cluster.khactl("cp1", &LEAVE).ok();
     assert!(again.contains("cp1 has left"), "{again}");
@@ -207,7 +207,7 @@ fn having_left_survives_a_restart_and_no_key_stays(cluster: &Cluster) {
         let problems = cluster.status("cp1")?.problems;
         problems.iter().find(|p| p.code == "KHA3021").map(drop)
     });
-    // What looks into the kernel after a restart has khavip's name, for a moment.
+    // The short-lived helper that inspects the kernel after a restart is also named khavip.
     until("cp1 runs nothing any more", SOON, || {
         cluster.component_pids("cp1").is_empty().then_some(())
     });
@@ -236,8 +236,8 @@ fn files_below(directory: &std::path::Path) -> Vec<String> {
 
 fn a_host_that_left_is_cleaned_and_joins_again(cluster: &Cluster, idle: &Host) {
     cluster.step("cp1 is cleaned");
-    let told = cluster.khactl("cp1", &["reset", "--yes"]).ok();
-    assert!(told.contains("/var/log/khactl"), "{told}");
+    let output = cluster.khactl("cp1", &["reset", "--yes"]).ok();
+    assert!(output.contains("/var/log/khactl"), "{output}");
     cluster.await_idle("cp1");
     idle.await_same(cluster, "cp1");
     cluster.khactl("cp1", &["status"]).refused_with("KHA3050");
@@ -248,7 +248,7 @@ fn a_host_that_left_is_cleaned_and_joins_again(cluster: &Cluster, idle: &Host) {
     cluster.assert_there(&["before", "without-cp1"]);
 }
 
-fn a_reset_that_is_killed_goes_on_by_itself(cluster: &Cluster) {
+fn an_interrupted_reset_resumes(cluster: &Cluster) {
     let leader = cluster.leader();
     let victim = if leader == "cp3" { "cp2" } else { "cp3" };
     cluster.step(&format!(
@@ -267,11 +267,11 @@ fn a_reset_that_is_killed_goes_on_by_itself(cluster: &Cluster) {
     });
     assert_eq!(cgroups.left(), [""; 0]);
     cluster.await_silent(victim);
-    a_removal_goes_on_without_who_began_it(cluster, &leader, victim);
+    a_removal_survives_its_command_and_its_leader(cluster, &leader, victim);
 }
 
-/// By then it may be over: what counts is that it comes to its end, and that asking again is no second one.
-fn a_removal_goes_on_without_who_began_it(cluster: &Cluster, leader: &str, victim: &str) {
+/// The removal may finish before the kill. What matters is that it completes, and that repeating the command starts no second one.
+fn a_removal_survives_its_command_and_its_leader(cluster: &Cluster, leader: &str, victim: &str) {
     cluster.step(&format!(
         "{victim} is removed; khad of {leader}, who leads, and the command are killed meanwhile"
     ));

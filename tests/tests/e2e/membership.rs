@@ -1,5 +1,4 @@
-//! Hosts that leave and come back with what they knew: the VIP has one holder throughout, and it is never
-//! one that was removed, nor one of a minority.
+//! Hosts leave and return with stale state. The VIP never has two holders, and is never held by a removed host or a minority.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener};
@@ -10,9 +9,9 @@ use khactl_lab::oracle::Oracle;
 use khactl_lab::{Signal, VIP};
 use khactl_tests::{Cluster, HostNetwork, SOON, until};
 
-/// So many datagrams are more than a few tries to get the lease.
+/// This many datagrams amount to several attempts to acquire the lease.
 const TRIES: u64 = 20;
-/// Of the API servers that something else runs, and of the balancer before them.
+/// The ports of the external API servers and of the balancer.
 const API_PORT: u16 = 6443;
 const PORT: u16 = 8443;
 
@@ -62,14 +61,14 @@ fn long_a_control_plane_of_three_is_taken_down_to_one_host_by_host() {
     remove(&cluster, &other, &leader);
     cluster.await_ready(1);
     etcd_has(&cluster, 1);
-    is_told_that_it_was_removed(&cluster, &leader);
+    await_removed(&cluster, &leader);
     assert_eq!(cluster.holder(), other);
     cluster.put("on-one-host");
     cluster.assert_there(&["on-two-hosts", "on-one-host"]);
 }
 
 #[test]
-fn the_last_host_that_is_left_goes_on_alone_with_every_acknowledged_write() {
+fn the_last_surviving_host_recovers_with_every_acknowledged_write() {
     let cluster = Cluster::up("e2erecover", 3);
     let oracle = match Oracle::start(cluster.lab(), &[VIP.into()]) {
         Ok(oracle) => oracle,
@@ -117,7 +116,7 @@ fn the_last_host_that_is_left_goes_on_alone_with_every_acknowledged_write() {
     if let Err(error) = cluster.host(&lost).start() {
         panic!("{error}");
     }
-    is_told_that_it_was_removed(&cluster, &lost);
+    await_removed(&cluster, &lost);
     cluster.khactl(&lost, &["reset", "--yes"]).ok();
     cluster.await_idle(&lost);
     let token = cluster.token(&left, &[]);
@@ -131,7 +130,7 @@ fn the_last_host_that_is_left_goes_on_alone_with_every_acknowledged_write() {
     assert!(overlaps.as_ref().is_ok_and(Vec::is_empty), "{overlaps:?}");
 }
 
-/// Five hosts, four of them in the cluster, and somebody who sees every answer for the VIP.
+/// Five hosts, four of them in the cluster, and an oracle that sees every answer for the VIP.
 struct Watched {
     cluster: Cluster,
     oracle: Oracle,
@@ -196,7 +195,7 @@ fn a_host_that_missed_changes_takes_part_in_the_newest_epoch_only(watched: &Watc
     kill(cluster, "cp4");
     cluster.await_silent("cp4");
     remove(cluster, "cp1", "cp3");
-    is_told_that_it_was_removed(cluster, "cp3");
+    await_removed(cluster, "cp3");
     let token = cluster.token("cp1", &[]);
     cluster.join("cp5", "cp1", &token).ok();
     assert_eq!(epoch(), Some(before + 2));
@@ -221,14 +220,14 @@ fn a_removed_host_that_comes_back_never_holds(watched: &Watched) {
     }
     // Its tmpfs has the lease's record of this boot still.
     cluster.start_agent("cp5");
-    tries_in_vain(cluster, "cp5");
+    assert_lease_denied(cluster, "cp5");
     cluster.step("cp5 reaches the others again");
     if let Err(error) = cluster.lab().heal("cp5") {
         panic!("{error}");
     }
-    is_told_that_it_was_removed(cluster, "cp5");
+    await_removed(cluster, "cp5");
     cluster.restart_agent("cp5");
-    is_told_that_it_was_removed(cluster, "cp5");
+    await_removed(cluster, "cp5");
     assert_eq!(watched.answered("cp5"), answered, "cp5 answered for it");
     cluster.await_ready(3);
     watched.one_holder_at_any_time();
@@ -249,21 +248,21 @@ fn neither_an_old_minority_nor_one_of_three_brings_the_vip_up(watched: &Watched)
     for host in removed {
         start(cluster, host);
     }
-    // Nobody is there to tell them: they know.
+    // No member is running, so they must have stored that they were removed.
     for host in removed {
-        is_told_that_it_was_removed(cluster, host);
+        await_removed(cluster, host);
     }
     cluster.step("one of the three starts");
     start(cluster, "cp1");
-    tries_in_vain(cluster, "cp1");
+    assert_lease_denied(cluster, "cp1");
     assert_eq!(cluster.holders(), [""; 0]);
-    // For all that it knows, the others live and count on it.
+    // cp1 cannot rule out that the others are running and need it for quorum.
     cluster
         .khactl("cp1", &["reset", "--yes"])
         .refused_with("KHA2091");
     assert_eq!(answered(), before, "somebody answered for the VIP");
     for host in removed {
-        is_told_that_it_was_removed(cluster, host);
+        await_removed(cluster, host);
     }
     cluster.step("the second one starts");
     start(cluster, "cp2");
@@ -273,8 +272,8 @@ fn neither_an_old_minority_nor_one_of_three_brings_the_vip_up(watched: &Watched)
     cluster.await_ready(3);
 }
 
-/// Its khavip works with what it was told last, asks for the lease, and does not get it.
-fn tries_in_vain(cluster: &Cluster, host: &str) {
+/// The host's khavip runs with its last configuration, requests the lease, and does not get it.
+fn assert_lease_denied(cluster: &Cluster, host: &str) {
     let lease = until(&format!("{host} asks for the lease"), SOON, || {
         let lease = cluster.vip_status(host)?.lease?;
         (lease.running && lease.sent + lease.unsent >= TRIES).then_some(lease)
@@ -282,7 +281,7 @@ fn tries_in_vain(cluster: &Cluster, host: &str) {
     assert!(!lease.holding && lease.acquired == 0, "{host}: {lease:?}");
 }
 
-fn is_told_that_it_was_removed(cluster: &Cluster, host: &str) {
+fn await_removed(cluster: &Cluster, host: &str) {
     until(&format!("{host} says that it was removed"), SOON, || {
         let problems = cluster.status(host)?.problems;
         problems.iter().find(|p| p.code == "KHA3021").map(drop)
@@ -332,7 +331,7 @@ fn start(cluster: &Cluster, host: &str) {
     }
 }
 
-/// What something else runs on the host: it answers every question with "all is well".
+/// Starts a stub API server on the host that answers every request with 200.
 fn serve(cluster: &Cluster, host: &str) {
     let network = match HostNetwork::of(cluster.host(host)) {
         Ok(network) => network,
@@ -353,7 +352,7 @@ fn serve(cluster: &Cluster, host: &str) {
     });
 }
 
-/// A client that goes away in between is none of this server's business.
+/// Ignores errors, because clients may disconnect at any time.
 fn answer(mut client: impl Read + Write) {
     let mut request = [0; 1024];
     let _ = client.read(&mut request);

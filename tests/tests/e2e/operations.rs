@@ -38,10 +38,13 @@ fn a_single_host_asks_first(cluster: &Cluster) {
         .khactl("cp1", &["restart", "kube-scheduler"])
         .refused_with("KHA2353");
     assert_eq!(pids(cluster, "kube-scheduler"), before);
-    let told = cluster
+    let output = cluster
         .khactl("cp1", &["restart", "kube-scheduler", "--yes"])
         .ok();
-    assert!(told.contains("restart: restart/cp1: finished"), "{told}");
+    assert!(
+        output.contains("restart: restart/cp1: finished"),
+        "{output}"
+    );
     assert_ne!(pids(cluster, "kube-scheduler"), before);
 }
 
@@ -168,7 +171,7 @@ fn long_a_joiner_that_vanishes_is_backed_out_and_the_next_one_joins() {
     cluster.await_ready(3);
 }
 
-/// By host.
+/// The PIDs of a component on each host.
 fn pids(cluster: &Cluster, component: &str) -> Vec<Vec<u32>> {
     let of = |host: &String| {
         cluster

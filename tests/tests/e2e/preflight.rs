@@ -4,10 +4,10 @@ use khactl_lab::VIP;
 use khactl_tests::{Cluster, LONG, SPEC, SpecText};
 use serde_json::Value;
 
-/// In the hosts' network, and no host's.
-const NOBODY: &str = "10.77.0.250";
+/// An unused address in the hosts' network.
+const UNUSED_ADDRESS: &str = "10.77.0.250";
 
-/// Drops one of etcd's ports without a word.
+/// Silently drops traffic to etcd's peer port.
 const CLOSED: &str = "\
 table inet closed {
   chain input {
@@ -16,7 +16,7 @@ table inet closed {
   }
 }";
 /// Drops the lease's datagrams.
-const DEAF: &str = "\
+const DROP_LEASE: &str = "\
 table inet closed {
   chain input {
     type filter hook input priority 0
@@ -26,7 +26,7 @@ table inet closed {
 const OPENED: [&str; 4] = ["delete", "table", "inet", "closed"];
 
 #[test]
-fn what_stands_between_hosts_is_found_before_they_are_a_cluster_and_in_one() {
+fn network_problems_are_found_before_and_after_a_cluster_forms() {
     let cluster = Cluster::boot("e2epreflight", 2);
     let spec = cluster.spec();
     cluster.write("cp1", SPEC, &spec.yaml());
@@ -79,8 +79,8 @@ fn what_stands_between_hosts_is_found_before_they_are_a_cluster_and_in_one() {
     twin("del").ok();
 
     cluster.step("a host that is not there");
-    let nobody = format!("--peer={NOBODY}");
-    let found = Found::by(&cluster, &["preflight", "-f", SPEC, &nobody]);
+    let absent = format!("--peer={UNUSED_ADDRESS}");
+    let found = Found::by(&cluster, &["preflight", "-f", SPEC, &absent]);
     assert_eq!(found.codes("paths"), ["KHA1131"], "{found:?}");
     assert_eq!(found.blocking, 0, "{found:?}");
     assert!(!answers(&found), "{found:?}");
@@ -93,7 +93,7 @@ fn what_stands_between_hosts_is_found_before_they_are_a_cluster_and_in_one() {
     cluster.run("cp2", "nft", &OPENED).ok();
 
     cluster.step("a firewall that lets no datagram through");
-    cluster.run("cp2", "nft", &[DEAF]).ok();
+    cluster.run("cp2", "nft", &[DROP_LEASE]).ok();
     let found = Found::by(&cluster, &ask);
     assert_eq!(found.codes("paths"), ["KHA1137"], "{found:?}");
     assert_eq!(found.blocking, 0, "{found:?}");
@@ -141,16 +141,16 @@ fn what_stands_between_hosts_is_found_before_they_are_a_cluster_and_in_one() {
     assert_eq!(found.codes("paths"), ["KHA1131", "KHA1134"], "{found:?}");
 }
 
-/// The other host would have no majority with it, and lose the VIP.
+/// If it became a voter, the first host would lose its majority and the VIP.
 fn a_host_that_no_datagram_reaches_gets_no_vote_on_the_vip(cluster: &Cluster, spec: &SpecText) {
     cluster.step("a host joins behind a firewall that lets no datagram through");
     cluster.init_with("cp1", &spec.yaml()).ok();
     let token = cluster.token("cp1", &["--uses", "1"]);
-    cluster.run("cp2", "nft", &[DEAF]).ok();
+    cluster.run("cp2", "nft", &[DROP_LEASE]).ok();
     let arguments = ["join", &cluster.endpoint("cp1"), "--token", &token];
     let join = cluster.start("cp2", "khactl", &arguments);
-    let told = join.shows(LONG, |line| line.contains("9443/udp must be open"));
-    assert!(told, "{:?}", join.lines());
+    let reported = join.shows(LONG, |line| line.contains("9443/udp must be open"));
+    assert!(reported, "{:?}", join.lines());
     assert_eq!(cluster.holders(), ["cp1"]);
     cluster.step("the firewall is opened");
     cluster.run("cp2", "nft", &OPENED).ok();
@@ -180,7 +180,7 @@ impl Found {
         }
     }
 
-    /// Of a check's findings; empty where one is fine.
+    /// The codes of a check's findings; an empty string for a finding that passed.
     fn codes(&self, check: &str) -> Vec<&str> {
         let of_check = self.findings.iter().filter(|found| found["check"] == check);
         of_check

@@ -68,7 +68,7 @@ fn damaged_files_and_a_rolled_back_disk_are_repaired() {
     a_dead_webhook_is_a_problem(&cluster);
 }
 
-/// Its log begins with a group of its own, and its etcd once started a new cluster.
+/// The first host is a special case: its Raft log begins with a single-member group, and its etcd bootstrapped the cluster.
 fn the_first_host_loses_its_store_and_its_etcd_pages(cluster: &Cluster) {
     let causes = cluster.await_repairs("cp1", 2, || {
         while_off(cluster, "cp1", |data| {
@@ -89,7 +89,7 @@ fn the_first_host_loses_its_store_and_its_etcd_pages(cluster: &Cluster) {
     });
 }
 
-/// Only a leader that has seen the lost entries can tell, so neither leader may be on that host.
+/// Only a leader that has seen the lost entries can detect a rollback, so the host must lead neither the agents nor etcd.
 fn a_disk_is_rolled_back(cluster: &Cluster) {
     let transfer_to_cp2 = || {
         cluster.khactl("cp1", &["leader", "transfer", "cp2"]).ok();
@@ -390,13 +390,13 @@ fn long_a_silently_corrupt_member_is_never_copied() {
     cluster.step("a backup and a removal find the difference");
     cluster.await_repairs("cp3", 1, || {
         corrupt_the_leader(&cluster);
-        let told = cluster.sh(
+        let output = cluster.sh(
             "cp3",
             "khactl backup create --unencrypted --out /run/khactl/backup.tar.zst 2>&1",
         );
         assert!(
-            told.contains("cp3 has hash") && told.contains("taken from the majority"),
-            "{told}"
+            output.contains("cp3 has hash") && output.contains("taken from the majority"),
+            "{output}"
         );
         cluster
             .khactl("cp2", &["remove", "cp1", "--yes", "--force"])

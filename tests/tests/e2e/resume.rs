@@ -1,4 +1,4 @@
-//! init and join, killed in the middle of a step and run again, go on and finish.
+//! An init or a join that is killed during a step resumes and finishes when it is run again.
 
 use khactl_lab::Signal;
 use khactl_tests::{Cluster, LONG, Outcome, SOON, SPEC, soak};
@@ -33,12 +33,11 @@ const JOIN_STEPS: [&str; 11] = [
 /// From here on each step is in the journal when it begins.
 const FIRST_JOURNALED: &str = "certificates";
 
-/// A step may be over before the agent is stopped in it. What was missed is tried again on other hosts,
-/// in so many clusters at most.
+/// A step may finish before the agent is stopped. Missed steps are retried in at most this many clusters.
 const CLUSTERS_MAX: usize = 6;
 
 #[test]
-fn init_and_join_killed_at_a_step_go_on_when_they_are_run_again() {
+fn init_and_join_killed_at_a_step_resume_when_they_are_run_again() {
     let (mut init, mut join) = if soak() {
         (INIT_STEPS.to_vec(), JOIN_STEPS.to_vec())
     } else {
@@ -47,9 +46,9 @@ fn init_and_join_killed_at_a_step_go_on_when_they_are_run_again() {
     let wanted = init.len() + join.len();
     for clusters in 1.. {
         form(&mut init, &mut join);
-        let met = wanted - init.len() - join.len();
-        eprintln!("{met} of {wanted} steps were interrupted, in {clusters} clusters");
-        if met == wanted {
+        let interrupted = wanted - init.len() - join.len();
+        eprintln!("{interrupted} of {wanted} steps were interrupted, in {clusters} clusters");
+        if interrupted == wanted {
             break;
         }
         assert!(
@@ -59,7 +58,7 @@ fn init_and_join_killed_at_a_step_go_on_when_they_are_run_again() {
     }
 }
 
-/// Makes a cluster by an init and a join that are killed at these steps; leaves those that no kill met.
+/// Forms a cluster, killing init and join at these steps. Only the missed steps remain in the lists.
 fn form(init_steps: &mut Vec<&'static str>, join_steps: &mut Vec<&'static str>) {
     let hosts = if join_steps.is_empty() { 1 } else { 2 };
     let cluster = Cluster::boot("e2eresume", hosts);
@@ -74,7 +73,7 @@ fn form(init_steps: &mut Vec<&'static str>, join_steps: &mut Vec<&'static str>) 
         return;
     }
 
-    // One use: going on is not a second one.
+    // Resuming must not count as a second use.
     let token = cluster.token("cp1", &["--uses", "1"]);
     let endpoint = cluster.endpoint("cp1");
     let join = ["join", &endpoint, "--token", &token, "--timeout", "4m"];
@@ -84,8 +83,7 @@ fn form(init_steps: &mut Vec<&'static str>, join_steps: &mut Vec<&'static str>) 
     operation_is_done(&cluster, "join", "cp2");
 }
 
-/// Runs the operation once for each of the steps, killed there, and once to its end; leaves the steps
-/// that no kill met.
+/// Kills the operation once at each step, then runs it to completion. Only the missed steps remain in `steps`.
 fn interrupt_each(
     cluster: &Cluster,
     host: &str,
@@ -93,48 +91,52 @@ fn interrupt_each(
     steps: &mut Vec<&'static str>,
 ) {
     let operation = arguments[0];
-    let tells = |outcome: &Outcome, step: &str, what: &str| {
+    let reports = |outcome: &Outcome, step: &str, what: &str| {
         let line = format!("{operation}: {step}: {what}");
-        outcome.stdout.lines().any(|told| told.starts_with(&line))
+        outcome
+            .stdout
+            .lines()
+            .any(|reported| reported.starts_with(&line))
     };
     let mut missed = Vec::new();
     let mut journaled = false;
-    // Where the run before was killed, and whether it had told that the step was over.
+    // The step at which the previous run was killed, and whether that run had reported it as finished.
     let mut killed: Option<(&str, bool)> = None;
     for step in steps.iter().copied().map(Some).chain([None]) {
         let outcome = match step {
             Some(step) => kill_at(cluster, host, arguments, step),
             None => run_again(cluster, host, arguments),
         };
-        if let Some((before, told)) = killed.take() {
-            // The journal may know of an end that nobody was told of.
-            let met = !told && !was_done(&outcome) && !tells(&outcome, before, "finished earlier");
-            let not = if met { "" } else { "not " };
+        if let Some((before, reported)) = killed.take() {
+            // The journal may record a completion that the command never printed.
+            let interrupted =
+                !reported && !was_done(&outcome) && !reports(&outcome, before, "finished earlier");
+            let not = if interrupted { "" } else { "not " };
             cluster.step(&format!("{operation} was {not}interrupted at {before}"));
-            if !met {
+            if !interrupted {
                 missed.push(before);
             }
         }
         match step {
             Some(step) => {
-                let over = !tells(&outcome, step, "started") || tells(&outcome, step, "finished");
+                let over =
+                    !reports(&outcome, step, "started") || reports(&outcome, step, "finished");
                 killed = Some((step, over));
             }
-            // What a run has told of as finished is not done again.
+            // A step that was reported as finished must not be repeated.
             None => assert!(
                 !journaled
                     || was_done(&outcome)
-                    || tells(&outcome, FIRST_JOURNALED, "finished earlier"),
+                    || reports(&outcome, FIRST_JOURNALED, "finished earlier"),
                 "it began anew: {outcome}"
             ),
         }
-        journaled |= tells(&outcome, FIRST_JOURNALED, "finished");
+        journaled |= reports(&outcome, FIRST_JOURNALED, "finished");
     }
     *steps = missed;
 }
 
-/// Runs the operation and kills the agent as soon as the step begins. Gives all that the command told, which ends
-/// with the agent.
+/// Runs the operation and kills the agent as soon as the step begins. Returns the output of the command, which exits with the agent.
 fn kill_at(cluster: &Cluster, host: &str, arguments: &[&str], step: &str) -> Outcome {
     let operation = arguments[0];
     cluster.step(&format!("{operation} is killed at {step}"));
@@ -142,12 +144,12 @@ fn kill_at(cluster: &Cluster, host: &str, arguments: &[&str], step: &str) -> Out
     let running = cluster.start(host, "khactl", arguments);
     let begins = format!("{operation}: {step}: started");
     if !running.shows(LONG, |line| line == begins) {
-        // A kill may come so late that this step, or all, was complete already, and no more is told of it.
+        // The previous kill may have come after this step, or the whole operation, had completed.
         let outcome = running.wait(SOON);
         assert!(outcome.is_ok() || was_done(&outcome), "{outcome}");
         return outcome;
     }
-    // Stopped first: it does nothing more while it is looked at what runs.
+    // Pause the agent first, so that it changes nothing while the PIDs are read.
     for process in &agent {
         process.signal(Signal::STOP);
     }
@@ -165,7 +167,7 @@ fn kill_at(cluster: &Cluster, host: &str, arguments: &[&str], step: &str) -> Out
     outcome
 }
 
-/// Runs it to its end. A kill at the last step may have come after the last word.
+/// Runs the operation to completion. It may already have completed before the last kill.
 fn run_again(cluster: &Cluster, host: &str, arguments: &[&str]) -> Outcome {
     cluster.step(&format!("{} is run again", arguments[0]));
     let outcome = cluster.run(host, "khactl", arguments);

@@ -1,4 +1,4 @@
-//! What keeps the components alive: one cluster, one fault of a component or of its supervisor after the other.
+//! Supervision of components: a series of faults of a component or of khad, on one cluster.
 
 use khactl_lab::{Signal, VIP};
 use khactl_model::facts::ComponentState;
@@ -11,20 +11,20 @@ use std::net::{SocketAddr, TcpListener};
 use std::thread;
 
 const HOSTS: usize = 2;
-/// The host on which things go wrong; the other one stays as it is.
+/// The host on which faults are injected.
 const HOST: &str = "cp2";
 
 #[test]
-fn components_are_kept_alive_through_what_befalls_them_and_their_supervisor() {
+fn components_survive_their_own_faults_and_those_of_their_supervisor() {
     let cluster = &Cluster::boot("e2esuper", HOSTS);
     cluster.form(&cluster.spec());
-    a_component_that_hangs_is_started_anew(cluster, "kube-apiserver");
-    a_component_that_ends_again_and_again_is_told_with_its_cause(cluster);
-    arguments_go_from_host_to_host_and_bad_ones_no_further_than_the_first(cluster);
+    a_hung_component_is_restarted(cluster, "kube-apiserver");
+    a_crash_loop_is_reported_with_its_cause(cluster);
+    arguments_roll_out_and_bad_ones_stop_at_the_first_host(cluster);
     logs_are_read_from_any_host(cluster);
     an_operators_own_readiness_probe_counts_for_every_balancer(cluster);
-    the_supervisor_comes_and_goes_and_no_request_fails(cluster);
-    a_host_that_goes_down_ends_each_component_before_what_it_needs(cluster);
+    agent_restarts_fail_no_request(cluster);
+    a_shutdown_stops_components_in_dependency_order(cluster);
 }
 
 fn component(cluster: &Cluster, name: &str) -> Option<ComponentStatus> {
@@ -42,7 +42,7 @@ fn await_component_ready(cluster: &Cluster, name: &str) {
     });
 }
 
-fn a_component_that_hangs_is_started_anew(cluster: &Cluster, name: &str) {
+fn a_hung_component_is_restarted(cluster: &Cluster, name: &str) {
     cluster.step(&format!("{name} of {HOST} hangs"));
     let before = cluster.component_pids(HOST);
     assert_eq!(cluster.host(HOST).signal(name, Signal::STOP), 1);
@@ -75,12 +75,12 @@ fn a_component_that_hangs_is_started_anew(cluster: &Cluster, name: &str) {
     );
 }
 
-fn a_component_that_ends_again_and_again_is_told_with_its_cause(cluster: &Cluster) {
+fn a_crash_loop_is_reported_with_its_cause(cluster: &Cluster) {
     const NAME: &str = "kube-scheduler";
     cluster.step(&format!("a stranger has the port of {NAME} on {HOST}"));
     cluster.kill_agent(HOST);
     assert_eq!(cluster.host(HOST).signal(NAME, Signal::KILL), 1);
-    let stranger = listen(cluster, SocketAddr::from(([127, 0, 0, 1], 10259)));
+    let listener = listen(cluster, SocketAddr::from(([127, 0, 0, 1], 10259)));
     cluster.start_agent(HOST);
     let crash = until(
         &format!("{NAME} of {HOST} is in a crash loop"),
@@ -99,7 +99,7 @@ fn a_component_that_ends_again_and_again_is_told_with_its_cause(cluster: &Cluste
     let status = until("`khactl status` shows the crash loop", SOON, || {
         Some(cluster.run(HOST, "khactl", &["status"]).ok()).filter(|text| text.contains("KHA3121"))
     });
-    // The stranger is of another process namespace: only that it is there can be told.
+    // The listener is in another PID namespace, so khad cannot name its process.
     for shown in [
         "its port is in use by an unknown process at 127.0.0.1:10259",
         "address already in use",
@@ -107,11 +107,11 @@ fn a_component_that_ends_again_and_again_is_told_with_its_cause(cluster: &Cluste
     ] {
         assert!(status.contains(shown), "no {shown} in:\n{status}");
     }
-    drop(stranger);
+    drop(listener);
     await_component_ready(cluster, NAME);
 }
 
-fn arguments_go_from_host_to_host_and_bad_ones_no_further_than_the_first(cluster: &Cluster) {
+fn arguments_roll_out_and_bad_ones_stop_at_the_first_host(cluster: &Cluster) {
     const NAME: &str = "kube-scheduler";
     const FIRST: &str = "cp1";
     cluster.await_ready(HOSTS);
@@ -145,8 +145,8 @@ fn arguments_go_from_host_to_host_and_bad_ones_no_further_than_the_first(cluster
     apply("config: /etc/khactl/scheduler.yaml").ok();
     until("the argument is taken back", SOON, || {
         let problems = cluster.leaders_status()?.problems;
-        let told = problems.iter().find(|problem| problem.code == "KHA3130")?;
-        told.text.contains(NAME).then_some(())
+        let entry = problems.iter().find(|problem| problem.code == "KHA3130")?;
+        entry.text.contains(NAME).then_some(())
     });
     cluster.await_ready(HOSTS);
     let now = [pids(FIRST), pids(HOST)];
@@ -190,7 +190,7 @@ fn logs_are_read_from_any_host(cluster: &Cluster) {
         all.extend(arguments);
         cluster.run("cp1", "khactl", &all).ok()
     };
-    // What the crash loop left there some seconds ago.
+    // The crash loop logged this a few seconds ago.
     let last = read(&["--since", "10m"]);
     assert!(last.contains("address already in use"), "{last}");
     assert_eq!(read(&["--lines", "3"]).lines().count(), 3);
@@ -199,25 +199,25 @@ fn logs_are_read_from_any_host(cluster: &Cluster) {
 
     let arguments = ["logs", NAME, "--host", HOST, "--lines", "1", "-f"];
     let mut followed = cluster.start("cp1", "khactl", &arguments);
-    // Its end so far: from then on it gives what comes.
+    // Once the last existing line is printed, the command is following the log.
     assert!(followed.shows(SOON, |line| !line.is_empty()));
     let log = cluster
         .host(HOST)
         .log_dir()
         .join(NAME)
         .with_extension("log");
-    for said in ["the first of two words", "the second of two words"] {
+    for message in ["the first of two words", "the second of two words"] {
         let written = fs::OpenOptions::new()
             .append(true)
             .open(&log)
-            // In one piece: the component writes there too.
-            .and_then(|mut file| file.write_all(format!("{said}\n").as_bytes()));
+            // Use a single write, because the component appends to the same file.
+            .and_then(|mut file| file.write_all(format!("{message}\n").as_bytes()));
         if let Err(error) = written {
             panic!("{}: {error}", log.display());
         }
-        assert!(followed.shows(SOON, |line| line == said));
+        assert!(followed.shows(SOON, |line| line == message));
     }
-    assert!(!followed.has_ended(), "it goes on");
+    assert!(!followed.has_exited(), "it goes on");
     followed.kill();
 }
 
@@ -229,8 +229,8 @@ fn an_operators_own_readiness_probe_counts_for_every_balancer(cluster: &Cluster)
     let shown = cluster.khactl(HOST, &["config", "show"]).ok();
     let shown: Value = serde_json::from_str(&shown).unwrap_or_default();
     let text = shown["spec"].as_str().unwrap_or_default();
-    let asked = text.replace("    apiServer:\n", &format!("    apiServer:\n{PROBE}\n"));
-    assert_ne!(asked, text);
+    let with_probe = text.replace("    apiServer:\n", &format!("    apiServer:\n{PROBE}\n"));
+    assert_ne!(with_probe, text);
     let apply = |text: &str| {
         cluster.write(HOST, SPEC, text);
         cluster.khactl(HOST, &["config", "apply", "-f", SPEC]).ok();
@@ -246,7 +246,7 @@ fn an_operators_own_readiness_probe_counts_for_every_balancer(cluster: &Cluster)
             });
         }
     };
-    apply(&asked);
+    apply(&with_probe);
     cluster.await_ready(HOSTS);
     cluster.step(&format!("the probe of {HOST} fails"));
     cluster.run(HOST, "touch", &[MARK]).ok();
@@ -260,7 +260,7 @@ fn an_operators_own_readiness_probe_counts_for_every_balancer(cluster: &Cluster)
     assert_eq!(after, before, "a probe restarts nothing");
 }
 
-/// A listener inside the host that is none of khactl's, as soon as the port is free.
+/// Binds a port inside the host as soon as it is free.
 #[track_caller]
 fn listen(cluster: &Cluster, at: SocketAddr) -> TcpListener {
     let network = HostNetwork::of(cluster.host(HOST));
@@ -279,7 +279,7 @@ fn listen(cluster: &Cluster, at: SocketAddr) -> TcpListener {
     }
 }
 
-fn the_supervisor_comes_and_goes_and_no_request_fails(cluster: &Cluster) {
+fn agent_restarts_fail_no_request(cluster: &Cluster) {
     let rounds = by_tier(3, 10, 100);
     cluster.step(&format!(
         "khad is ended {rounds} times under load, on one host after the other"
@@ -302,9 +302,9 @@ fn the_supervisor_comes_and_goes_and_no_request_fails(cluster: &Cluster) {
     writer.await_writes(1);
     for round in 0..rounds {
         let host = &hosts[round % HOSTS];
-        let in_order = round / HOSTS % 2 == 1;
-        let signal = if in_order { Signal::TERM } else { Signal::KILL };
-        cluster.end_agent(host, signal);
+        let graceful = round / HOSTS % 2 == 1;
+        let signal = if graceful { Signal::TERM } else { Signal::KILL };
+        cluster.stop_agent(host, signal);
         cluster.start_agent(host);
         until(
             &format!("khad of {host} found its components in round {round}"),
@@ -338,7 +338,7 @@ fn the_supervisor_comes_and_goes_and_no_request_fails(cluster: &Cluster) {
         samples.len(),
         failed.first()
     );
-    // No write is tried again: each of these was refused or not answered within a second.
+    // Writes are not retried, so each failure is a refusal or a timeout of one second.
     let mut failed = writer.samples();
     failed.retain(|sample| !sample.ok);
     assert!(failed.is_empty(), "writes failed: {failed:?}");
@@ -350,7 +350,7 @@ fn the_supervisor_comes_and_goes_and_no_request_fails(cluster: &Cluster) {
     ));
 }
 
-fn a_host_that_goes_down_ends_each_component_before_what_it_needs(cluster: &Cluster) {
+fn a_shutdown_stops_components_in_dependency_order(cluster: &Cluster) {
     cluster.await_ready(HOSTS);
     cluster.step(&format!("{HOST} goes down"));
     let host = cluster.host(HOST);
@@ -360,10 +360,10 @@ fn a_host_that_goes_down_ends_each_component_before_what_it_needs(cluster: &Clus
     cluster.step(&format!("{HOST} is off"));
     let log = fs::read_to_string(host.log_dir().join("khad.log")).unwrap_or_default();
     let lines: Vec<&str> = log.lines().collect();
-    // The last of its kind: each has ended before.
+    // Use the last match, because each component has also stopped earlier in the test.
     let last = |what: &str, component: &str| {
-        let told = format!(": {what} component={component} ");
-        let found = lines.iter().rposition(|line| line.contains(&told));
+        let entry = format!(": {what} component={component} ");
+        let found = lines.iter().rposition(|line| line.contains(&entry));
         found.unwrap_or_else(|| panic!("{component} is not told to be {what} in:\n{log}"))
     };
     for (first, then) in [

@@ -1,10 +1,9 @@
-//! Who acts as the leader of the control plane's controllers and of its scheduling, while their hosts die, stand still and
-//! are cut off: never two at once, and in the end always one.
+//! Leadership of kube-controller-manager and kube-scheduler while hosts die, pause and are partitioned: two never act at once, and one
+//! always takes over.
 //!
-//! A witness runs in the place of every kube-controller-manager and kube-scheduler: khad starts, probes, releases and
-//! fences it like the real one, and it writes down every other millisecond in which it believes that it leads. One that
-//! reaches no API server meanwhile believes in vain, and is held to what it believes once it reaches one again. How long
-//! nobody led is printed; what is asserted are states and counts.
+//! The stub `khactl-witness` replaces both components. khad starts, probes, releases and fences it like the real ones, and it writes a
+//! record every 2 ms while it considers itself the leader. Records from a period without a reachable API server count only if the
+//! witness still leads afterwards. The time without a leader is printed; only states and counts are asserted.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -16,47 +15,46 @@ use std::time::Duration;
 
 use khactl_lab::{Cut, LabError, LabHost, Signal};
 use khactl_sys::clock;
-use khactl_tests::acting::{Blind, Term, overlaps, seeing, terms};
+use khactl_tests::acting::{Disconnection, Term, effective_terms, overlaps, terms};
 use khactl_tests::{BundleCopy, Cluster, HostNetwork, SOON, by_tier, until};
 use serde_json::Value;
 
 const HOSTS: usize = 3;
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
-/// With upstream's own period between two renewals: one that is alive writes so seldom that its silence proves nothing.
+/// Runs with upstream's renewal period, which is so long that a missing renewal does not prove that the leader is dead.
 const SCHEDULER: &str = "kube-scheduler";
-/// As long as a machine may be paused and believe afterwards that nothing happened; and far longer than whoever waits for
-/// silence waits.
+/// A pause after which a leader may still consider its Lease valid, and which far exceeds the timeout for a silent host.
 const STOPPED: Duration = Duration::from_secs(10);
-/// Who has led for so long, with all hosts well, has been seen to lead by its khad (3 s), and its fence was told of to the leader
-/// (1 s) and by that to the others (1 s). Whoever is lost sooner leaves a Lease that runs out, and rightly.
+/// After this time in a healthy cluster, khad has seen its component lead (3 s), and has reported the fence to the leader (1 s), which
+/// has passed it to the others (1 s). The Lease of a leader that is lost sooner is correctly left to expire.
 const KNOWN: Duration = Duration::from_secs(7);
-/// What supervises and what guards, on every host.
+/// The supervisor and the process that enforces the fence.
 const BOTH: [&str; 2] = ["khad", "khavip"];
-/// The balancer's, on every host.
+/// The balancer's port.
 const PORT: u16 = 6443;
 
-/// What befalls the host whose witness leads.
+/// A fault of the host whose witness leads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
     /// SIGKILL to the witness.
     ProcessKilled,
     /// A power cut; the host comes back once another leads.
     HostLost,
-    /// The host goes down in order; it comes back once another leads.
+    /// The host shuts down gracefully; it comes back once another leads.
     HostShutDown,
-    /// No frame between the host and the others until another leads.
+    /// The host is partitioned from the others until another leads.
     CutOff,
-    /// Every process of the host stands still, and goes on as if nothing had been.
+    /// Every process of the host is paused, and later resumed.
     HostStopped,
     /// SIGKILL to khad and khavip; they are started again once another leads.
     BothKilled,
-    /// SIGSTOP to khad and khavip; they go on once another leads.
+    /// SIGSTOP to khad and khavip; they are resumed once another leads.
     BothStopped,
     /// SIGTERM to khavip, which khad starts again.
     KhavipEnded,
     /// The host's own address is taken away until another leads.
     AddressGone,
-    /// Nothing passes at 9443, by UDP or TCP, while the API is in reach: the host's next witness leads unguarded.
+    /// UDP and TCP on port 9443 are dropped while the API stays reachable, so the host's next witness leads without a known fence.
     PortsDropped,
 }
 
@@ -74,15 +72,15 @@ impl Fault {
         Self::HostLost,
     ];
 
-    /// For the second component, which is treated like the first: what tells one process from the next, and what ends one.
+    /// The scheduler is handled like the controller manager, so it gets only the faults that test process identity and termination.
     const SOME: [Self; 3] = [Self::PortsDropped, Self::CutOff, Self::ProcessKilled];
 
-    /// The one that led may go on leading, or be followed by nobody but itself.
+    /// Whether the same leader or host may still lead afterwards.
     fn may_stay(self) -> bool {
         matches!(self, Self::HostStopped | Self::KhavipEnded)
     }
 
-    /// The others count on the host's fence, and do not wait until the Lease has run out.
+    /// Whether the others rely on the host's fence instead of waiting for the Lease to expire.
     fn is_fenced(self) -> bool {
         matches!(
             self,
@@ -96,7 +94,7 @@ impl Fault {
 }
 
 #[test]
-fn never_do_two_act_at_once_and_always_somebody_acts_again() {
+fn two_leaders_never_act_at_once_and_one_always_takes_over() {
     let rounds = by_tier(1, 1, 20);
     let all = (&Fault::ALL[..], &Fault::SOME[..]);
     let quick = (
@@ -127,10 +125,10 @@ fn never_do_two_act_at_once_and_always_somebody_acts_again() {
         }
     }
     for trials in [&controllers, &scheduling] {
-        cluster.step(&format!("takeovers of {}:\n{}", trials.name, trials.told));
+        cluster.step(&format!("takeovers of {}:\n{}", trials.name, trials.report));
         assert_eq!(overlaps(&trials.all()), [""; 0], "two acted at once");
     }
-    controllers.one_that_is_robbed_while_it_stands_still_is_seen_to_act_too();
+    controllers.clearing_a_paused_leaders_lease_causes_an_overlap();
 }
 
 /// The witnesses run as users of their own.
@@ -148,12 +146,12 @@ fn prepare(host: &LabHost) {
 struct Trials<'a> {
     cluster: &'a Cluster,
     name: &'static str,
-    /// Who reached no API server, and when.
-    blind: Vec<Blind>,
-    /// What was before is not known of this component: faults of the other one's leader blind its own too, on the same host.
+    /// The periods in which a witness could reach no API server.
+    disconnected: Vec<Disconnection>,
+    /// Earlier terms are ignored: the other component's trials also disconnected this one's witnesses, without recording it.
     since: Duration,
-    /// A line for each.
-    told: String,
+    /// One line per trial.
+    report: String,
 }
 
 impl<'a> Trials<'a> {
@@ -161,13 +159,13 @@ impl<'a> Trials<'a> {
         Self {
             cluster,
             name,
-            blind: Vec::new(),
+            disconnected: Vec::new(),
             since: clock::monotonic(),
-            told: String::new(),
+            report: String::new(),
         }
     }
 
-    /// Inflicts a fault on the leader's host, waits until somebody acts, mends it, and waits until all is well.
+    /// Injects a fault on the leader's host, waits until a witness acts, undoes the fault, and waits until the cluster is healthy.
     #[track_caller]
     fn run(&mut self, fault: Fault) {
         let cluster = self.cluster;
@@ -179,11 +177,11 @@ impl<'a> Trials<'a> {
             .first()
             .map(|first| first.pid);
         let cleared = self.cleared_for_lost();
-        let struck = clock::monotonic();
-        self.strike(fault, host);
+        let injected_at = clock::monotonic();
+        self.inject(fault, host);
         let next = match fault {
             _ if fault.may_stay() => until("somebody acts", SOON, || self.now_acting()),
-            // That one leads while the fault lasts.
+            // The host's next witness leads while the fault lasts.
             Fault::PortsDropped => self.unguarded(host, &before),
             _ => until("another one acts", SOON, || {
                 self.now_acting()
@@ -191,15 +189,15 @@ impl<'a> Trials<'a> {
             }),
         };
         if fault.is_fenced() {
-            // The next one may act before whoever cleared the Lease has its answer.
+            // The successor may act before the khad that cleared the Lease has logged it.
             until("a khad says that it cleared the Lease", SOON, || {
                 (self.cleared_for_lost() > cleared).then_some(())
             });
         }
-        let blind_from = self.mend(fault, host, (struck, khavip));
-        if let Some(from) = blind_from {
+        let disconnected_from = self.undo(fault, host, (injected_at, khavip));
+        if let Some(from) = disconnected_from {
             let to = served(host);
-            self.blind.push(Blind {
+            self.disconnected.push(Disconnection {
                 identity: before.identity.clone(),
                 from,
                 to,
@@ -208,11 +206,11 @@ impl<'a> Trials<'a> {
         cluster.await_ready(HOSTS);
         let after = self.all();
         assert_eq!(overlaps(&after), [""; 0], "{fault:?}: two acted at once");
-        // The first that began after it; between them nobody acted.
+        // No witness acted between the fault and the first term after it.
         let gap = after
             .iter()
-            .find(|term| term.from > struck)
-            .map(|term| term.from.saturating_sub(struck));
+            .find(|term| term.from > injected_at)
+            .map(|term| term.from.saturating_sub(injected_at));
         let gap = gap.map_or_else(
             || "nobody took over".to_owned(),
             |gap| format!("another began after {:.2} s", gap.as_secs_f64()),
@@ -220,18 +218,18 @@ impl<'a> Trials<'a> {
         let (one, other) = (host_of(&before), host_of(&next));
         let line = format!("{fault:?}: {one} then {other}: {gap}");
         cluster.step(&line);
-        self.told.push_str(&line);
-        self.told.push('\n');
+        self.report.push_str(&line);
+        self.report.push('\n');
     }
 
     #[track_caller]
-    fn strike(&self, fault: Fault, host: &LabHost) {
+    fn inject(&self, fault: Fault, host: &LabHost) {
         match fault {
             Fault::ProcessKilled => assert_eq!(host.signal(self.name, Signal::KILL), 1),
-            Fault::HostLost => done(host.kill()),
+            Fault::HostLost => or_panic(host.kill()),
             Fault::HostShutDown => {
                 let cleared = self.cleared_by(host);
-                done(host.stop(SOON));
+                or_panic(host.stop(SOON));
                 let known = self.cleared_by(host);
                 assert!(known > cleared, "the Lease was left to run out");
             }
@@ -242,22 +240,22 @@ impl<'a> Trials<'a> {
                     .iter()
                     .flat_map(|other| [Cut::new(name, other), Cut::new(other, name)])
                     .collect();
-                done(self.cluster.lab().cut_each(&cuts));
+                or_panic(self.cluster.lab().cut_each(&cuts));
             }
             Fault::HostStopped => {
-                done(host.pause());
+                or_panic(host.pause());
                 thread::sleep(STOPPED);
-                done(host.resume());
+                or_panic(host.resume());
             }
             Fault::BothKilled => assert_eq!(host.signal_each(&BOTH, Signal::KILL), 2),
             Fault::BothStopped => assert_eq!(host.signal_each(&BOTH, Signal::STOP), 2),
             Fault::KhavipEnded => assert_eq!(host.signal("khavip", Signal::TERM), 1),
             Fault::AddressGone => self.address(host, "del"),
             Fault::PortsDropped => {
-                // So that nobody else can lead meanwhile.
+                // Pause the other witnesses, so that they cannot take over.
                 for other in self.others(host) {
                     let other = self.cluster.host(&other);
-                    // One that has just come back may not run everything yet.
+                    // A host that has just returned may not run every component yet.
                     until("the other one stands still", SOON, || {
                         (other.signal(self.name, Signal::STOP) == 1).then_some(())
                     });
@@ -274,24 +272,24 @@ impl<'a> Trials<'a> {
         }
     }
 
-    /// Since when the one that led has reached no API server, if it is alive for all that is known.
+    /// Undoes the fault. If the former leader may still be alive, returns the time since which it has reached no API server.
     #[track_caller]
-    fn mend(
+    fn undo(
         &self,
         fault: Fault,
         host: &LabHost,
-        (struck, khavip): (Duration, Option<u32>),
+        (injected_at, khavip): (Duration, Option<u32>),
     ) -> Option<Duration> {
         match fault {
             Fault::ProcessKilled | Fault::HostStopped => None,
             Fault::HostLost | Fault::HostShutDown => {
-                // Or its last report makes it pass for ready while it boots.
+                // Otherwise its last report would show it as ready while it boots.
                 self.cluster.await_silent(host.name());
-                done(host.start());
+                or_panic(host.start());
                 None
             }
             Fault::CutOff => {
-                done(self.cluster.lab().heal_all());
+                or_panic(self.cluster.lab().heal_all());
                 None
             }
             Fault::BothKilled => {
@@ -299,13 +297,13 @@ impl<'a> Trials<'a> {
                     host.processes_named("khad").is_empty().then_some(())
                 });
                 self.cluster.start_agent(host.name());
-                Some(struck)
+                Some(injected_at)
             }
             Fault::BothStopped => {
                 assert_eq!(host.signal_each(&BOTH, Signal::CONT), 2);
-                Some(struck)
+                Some(injected_at)
             }
-            // It is served until that khavip has ended.
+            // The witness reaches the API until that khavip has exited.
             Fault::KhavipEnded => until("khavip has ended", SOON, || {
                 let processes = host.processes_named("khavip");
                 let ended = processes.iter().all(|process| Some(process.pid) != khavip);
@@ -323,7 +321,7 @@ impl<'a> Trials<'a> {
         }
     }
 
-    /// The witness that leads on a host whose fence nobody hears of, after it was given the time to be robbed in.
+    /// Waits for a new leader on a host that cannot report its fence, and verifies that its Lease is not cleared.
     #[track_caller]
     fn unguarded(&self, host: &LabHost, before: &Term) -> Term {
         let next = until("the host's next witness acts", SOON, || {
@@ -340,20 +338,20 @@ impl<'a> Trials<'a> {
         next
     }
 
-    /// How often the host's khad gave the Lease of an ended process of its own back.
+    /// How often the host's khad has cleared the Lease of one of its own exited processes.
     fn cleared_by(&self, host: &LabHost) -> usize {
-        self.told_by(host, "its Lease was cleared")
+        self.count_logged(host, "its Lease was cleared")
     }
 
-    /// How often a host took the Lease of one that was lost away.
+    /// How often any host has cleared the Lease of a lost host.
     fn cleared_for_lost(&self) -> usize {
         let hosts = self.cluster.lab().hosts().iter();
         hosts
-            .map(|host| self.told_by(host, "a lost host's Lease was cleared"))
+            .map(|host| self.count_logged(host, "a lost host's Lease was cleared"))
             .sum()
     }
 
-    fn told_by(&self, host: &LabHost, text: &str) -> usize {
+    fn count_logged(&self, host: &LabHost, text: &str) -> usize {
         let log = fs::read_to_string(host.log_dir().join("khad.log")).unwrap_or_default();
         log.lines()
             .filter(|line| line.contains(text) && line.contains(self.name))
@@ -373,20 +371,20 @@ impl<'a> Trials<'a> {
         self.cluster.run(host.name(), "ip", &arguments).ok();
     }
 
-    /// The control of it all: a Lease that is taken from a leader that merely stands still gives two that act, and they are
-    /// seen. It would go on until its renewals have failed for long enough; its khad ends it.
+    /// Negative control: clearing the Lease of a leader that is only paused makes two act at once, and the test detects it. The stale
+    /// leader would continue until its renewal deadline, but its khad stops it.
     #[track_caller]
-    fn one_that_is_robbed_while_it_stands_still_is_seen_to_act_too(&self) {
+    fn clearing_a_paused_leaders_lease_causes_an_overlap(&self) {
         let cluster = self.cluster;
         let before = self.known_leader();
         let host = cluster.host(host_of(&before));
-        let ended = self.told_by(host, "has taken over as leader");
+        let ended = self.count_logged(host, "has taken over as leader");
         cluster.step(&format!(
             "control: the Lease of {} is cleared",
             before.identity
         ));
-        let robbed = [self.name, "khad"];
-        assert_eq!(host.signal_each(&robbed, Signal::STOP), 2);
+        let paused = [self.name, "khad"];
+        assert_eq!(host.signal_each(&paused, Signal::STOP), 2);
         let patch = r#"{"spec":{"holderIdentity":""}}"#;
         let arguments = [
             "-n",
@@ -402,31 +400,31 @@ impl<'a> Trials<'a> {
             self.now_acting()
                 .filter(|term| term.identity != before.identity)
         });
-        let gone_on = host.signal(self.name, Signal::CONT);
-        assert_eq!(gone_on, 1, "it was ended meanwhile");
+        let resumed = host.signal(self.name, Signal::CONT);
+        assert_eq!(resumed, 1, "it was ended meanwhile");
         let found = until("two are seen to act at once", SOON, || {
             Some(overlaps(&self.all())).filter(|found| !found.is_empty())
         });
         cluster.step(&format!("control: {}", found.join("; ")));
         assert_eq!(host.signal("khad", Signal::CONT), 1);
         until("the one that was robbed is ended", SOON, || {
-            (self.told_by(host, "has taken over as leader") > ended).then_some(())
+            (self.count_logged(host, "has taken over as leader") > ended).then_some(())
         });
     }
 
-    /// The one that leads, once all hosts know of it and of its fence. What it led for during the fault before does not count:
-    /// nobody may have heard of its host then.
+    /// Waits until all hosts know the leader and its fence. Time before the cluster was healthy does not count, because reports may not
+    /// have arrived.
     #[track_caller]
     fn known_leader(&self) -> Term {
         self.cluster.await_ready(HOSTS);
-        let well = clock::monotonic();
+        let healthy_at = clock::monotonic();
         until("somebody has led for a while", SOON, || {
             let term = self.acting();
-            (term.to.saturating_sub(term.from.max(well)) >= KNOWN).then_some(term)
+            (term.to.saturating_sub(term.from.max(healthy_at)) >= KNOWN).then_some(term)
         })
     }
 
-    /// Whose Lease it is and who acts, once that is the same; waits for it.
+    /// Waits until the acting witness is the Lease's holder, and returns its term.
     #[track_caller]
     fn acting(&self) -> Term {
         until("the one whose Lease it is acts", SOON, || {
@@ -438,25 +436,25 @@ impl<'a> Trials<'a> {
         })
     }
 
-    /// The last that began to act, if it still does.
+    /// The latest term, if its witness is still acting.
     fn now_acting(&self) -> Option<Term> {
-        let first = self.believing().pop()?;
-        let looked = clock::monotonic();
-        // Several of its lines.
+        let first = self.recorded_terms().pop()?;
+        let read_at = clock::monotonic();
+        // Long enough for several records.
         thread::sleep(Duration::from_millis(20));
-        let term = self.believing().pop()?;
-        (term.identity == first.identity && term.to > looked).then_some(term)
+        let term = self.recorded_terms().pop()?;
+        (term.identity == first.identity && term.to > read_at).then_some(term)
     }
 
-    /// All that acted since the trials began.
+    /// The effective terms since the trials began.
     fn all(&self) -> Vec<Term> {
-        let mut terms = seeing(self.believing(), &self.blind);
+        let mut terms = effective_terms(self.recorded_terms(), &self.disconnected);
         terms.retain(|term| term.to >= self.since);
         terms
     }
 
-    /// All that believed that they led.
-    fn believing(&self) -> Vec<Term> {
+    /// All recorded terms, including periods without an API server.
+    fn recorded_terms(&self) -> Vec<Term> {
         let files: Vec<_> = self
             .cluster
             .lab()
@@ -470,22 +468,22 @@ impl<'a> Trials<'a> {
     }
 }
 
-/// When an API server was seen to answer through the host's balancer, which has to be again by then.
+/// Waits until an API server answers through the host's balancer, and returns that time.
 #[track_caller]
 fn served(host: &LabHost) -> Duration {
     let network = HostNetwork::of(host).expect("the host is on");
-    let looking = thread::spawn(move || {
+    let poller = thread::spawn(move || {
         network.enter().expect("root may");
         until("the host's balancer serves", SOON, || {
             answered().then(clock::monotonic)
         })
     });
-    looking
+    poller
         .join()
         .expect("the host's balancer serves again in time")
 }
 
-/// Any word of an API server: that this is not how it is spoken to.
+/// Whether an API server responds at all. Its error about plain HTTP is enough.
 fn answered() -> bool {
     let ask = || -> std::io::Result<usize> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, PORT))?;
@@ -501,7 +499,7 @@ fn host_of(term: &Term) -> &str {
 }
 
 #[track_caller]
-fn done(result: Result<(), LabError>) {
+fn or_panic(result: Result<(), LabError>) {
     if let Err(error) = result {
         panic!("{error}");
     }

@@ -1,6 +1,5 @@
-//! Handing over on purpose, a killed khavip, and a spec that changes while the cluster runs: one cluster, one thing
-//! after the other, each of which must leave the VIP on exactly one host, and none of which may give it two holders
-//! meanwhile.
+//! Planned transfers, khavip failures and live spec changes on one cluster. Each must leave the VIP on exactly one host, and never give
+//! it two holders.
 
 use std::time::Duration;
 
@@ -11,10 +10,10 @@ use serde_json::{Value, json};
 
 const HOSTS: usize = 3;
 
-/// Of a sparse file: more than the cluster ever writes.
+/// The size of a sparse image: more than the cluster ever writes.
 const DISK_MEBIBYTES: u64 = 2048;
 
-/// It goes on by itself, whatever becomes of this program: nobody can end who waits for it.
+/// Thaws the file system even if the test dies, because processes that are blocked on it cannot be killed.
 const STALL: &str = "fsfreeze -f /var/lib/khactl; sleep 3; fsfreeze -u /var/lib/khactl";
 
 #[test]
@@ -24,7 +23,7 @@ fn the_vip_and_the_leadership_go_where_they_are_sent_and_a_killed_khavip_comes_b
         Ok(oracle) => oracle,
         Err(error) => panic!("the oracle does not start: {error}"),
     };
-    // Of its own, so that each can stall alone.
+    // Separate disks, so that one can stall alone.
     for host in cluster.names() {
         SmallDisk::put_under(&cluster, &host, DISK_MEBIBYTES);
     }
@@ -34,15 +33,15 @@ fn the_vip_and_the_leadership_go_where_they_are_sent_and_a_killed_khavip_comes_b
         the_vip_goes_to_every_host,
         a_transfer_that_another_host_wins_is_repeated,
         a_disk_that_stalls_does_not_cost_its_host_the_vip,
-        who_cannot_have_it_is_told_why,
+        an_impossible_transfer_is_refused_with_its_cause,
         the_leadership_goes_to_every_host,
         the_spec_changes_while_the_cluster_runs,
         the_balancers_change_while_the_cluster_runs,
         a_killed_khavip_is_released_and_started_again,
         a_khavip_killed_while_khad_is_dead_is_released_by_the_next_khad,
-        a_khavip_that_stands_still_for_good_is_replaced,
-        a_khavip_that_is_asked_to_end_hands_over,
-        a_host_on_its_way_down_hands_over_and_stands_back,
+        a_hung_khavip_is_replaced,
+        a_terminated_khavip_hands_over,
+        a_host_that_shuts_down_hands_over_and_holds_off,
     ];
     for part in parts {
         // The previous part may have caused an election, or left a khavip in its quiet period.
@@ -67,8 +66,8 @@ fn one_holder_at_any_time(oracle: &Oracle) {
     assert!(overlaps.is_empty(), "two at once: {overlaps:?}");
 }
 
-/// While control planes started beside it and the lease got its members, the first holder lost the VIP to nobody. The leader
-/// may have had it handed over, as it does where the holder cannot serve and another one can.
+/// The holder did not lose the VIP while other control planes started and joined the lease. Transfers by the leader are allowed: it
+/// orders one if the holder cannot serve and another host can.
 fn control_planes_that_start_leave_the_holder_alone(cluster: &Cluster) {
     let (acquired, ordered) = taken(cluster);
     assert!(
@@ -77,7 +76,7 @@ fn control_planes_that_start_leave_the_holder_alone(cluster: &Cluster) {
     );
 }
 
-/// How often any host has taken the VIP, and how often a leader had it handed over.
+/// How often the VIP was acquired, and how often a leader ordered a transfer.
 fn taken(cluster: &Cluster) -> (u64, u64) {
     let acquired = |host: &String| {
         let what = format!("khavip of {host} tells of its lease");
@@ -87,7 +86,7 @@ fn taken(cluster: &Cluster) -> (u64, u64) {
     let acquired = hosts.iter().map(acquired).sum();
     let ordered = hosts
         .iter()
-        .map(|host| told(cluster, host, "transferring the VIP") as u64)
+        .map(|host| count_logged(cluster, host, "transferring the VIP") as u64)
         .sum();
     cluster.step(&format!(
         "the VIP was taken {acquired} times, handed over {ordered} times"
@@ -95,12 +94,12 @@ fn taken(cluster: &Cluster) -> (u64, u64) {
     (acquired, ordered)
 }
 
-/// etcd and khad of that host wait for it; its part in the lease needs no disk.
+/// The host's etcd and khad block on the disk, but the lease does not use it.
 fn a_disk_that_stalls_does_not_cost_its_host_the_vip(cluster: &Cluster) {
     let holder = cluster.holder();
     let before = taken(cluster);
     cluster.step(&format!("the disk of {holder} stalls"));
-    // In a process of its own, which ends the stall also when this test is ended meanwhile.
+    // A detached process thaws the disk even if this test is killed.
     let stall = ["--fork", "--wait", "sh", "-c", STALL];
     let stalled = cluster.run(&holder, "setsid", &stall);
     assert!(stalled.is_ok(), "{stalled}");
@@ -131,7 +130,7 @@ fn the_vip_goes_to_every_host(cluster: &Cluster) {
     for _ in 0..HOSTS {
         let from = cluster.holder();
         let to = next(&from);
-        // Asked of a host that neither has it nor gets it.
+        // Send the request to the third host.
         let asked = next(&to);
         cluster.step(&format!(
             "{asked} is asked to move the VIP from {from} to {to}"
@@ -162,7 +161,7 @@ fn a_transfer_that_another_host_wins_is_repeated(cluster: &Cluster) {
     cluster.await_ready(HOSTS);
 }
 
-fn who_cannot_have_it_is_told_why(cluster: &Cluster) {
+fn an_impossible_transfer_is_refused_with_its_cause(cluster: &Cluster) {
     let holder = cluster.holder();
     let other = next(&holder);
     cluster.step(&format!(
@@ -226,18 +225,18 @@ fn the_spec_changes_while_the_cluster_runs(cluster: &Cluster) {
     ] {
         let changed = text.replace(from, to);
         assert_ne!(changed, text);
-        let fed = || -> Vec<_> {
+        let config_digests = || -> Vec<_> {
             let hosts = cluster.names();
-            let told = |host: &String| cluster.vip_status(host).map(|status| status.feed_digest);
-            hosts.iter().map(told).collect()
+            let digest = |host: &String| cluster.vip_status(host).map(|status| status.feed_digest);
+            hosts.iter().map(digest).collect()
         };
-        let before = fed();
+        let before = config_digests();
         let outcome = apply(&changed).ok();
         let outcome: Value = serde_json::from_str(&outcome).unwrap_or_default();
         assert_eq!(outcome["revision"], revision, "{outcome}");
         until("every host works with the new lease time", SOON, || {
             let status = cluster.leaders_status()?;
-            let now = fed();
+            let now = config_digests();
             let mut hosts = now.iter().zip(&before);
             let all = hosts.all(|(now, before)| now.is_some() && now != before);
             (all && status.revision == revision && status.vip.lease_ms == lease_ms).then_some(())
@@ -274,7 +273,7 @@ fn the_spec_changes_while_the_cluster_runs(cluster: &Cluster) {
     assert_eq!(cluster.holders(), [preferred.as_str()], "the VIP moved");
 }
 
-/// Waits until that host alone says that it has the VIP.
+/// Waits until only that host has the VIP.
 #[track_caller]
 fn has_vip(cluster: &Cluster, host: &str) {
     until(&format!("{host} holds the VIP"), LONG, || {
@@ -337,13 +336,13 @@ fn khavip(cluster: &Cluster, host: &str) -> u32 {
     })
 }
 
-/// How often the host's agent gave up what a dead khavip had held.
+/// How often the host's agent has released the resources of a dead khavip.
 fn releases(cluster: &Cluster, host: &str) -> usize {
-    told(cluster, host, "its resources were released")
+    count_logged(cluster, host, "its resources were released")
 }
 
-/// How often the log of the host's agent says this.
-fn told(cluster: &Cluster, host: &str, what: &str) -> usize {
+/// How often this text occurs in the log of the host's agent.
+fn count_logged(cluster: &Cluster, host: &str, what: &str) -> usize {
     let log = cluster.host(host).log_dir().join("khad.log");
     let text = std::fs::read_to_string(log).unwrap_or_default();
     text.matches(what).count()
@@ -366,7 +365,7 @@ fn a_killed_khavip_is_released_and_started_again(cluster: &Cluster) {
             }
         });
         assert_ne!(successor, holder);
-        // By a process that is named khavip too.
+        // The helper that releases them is also named khavip.
         until("what it held is given up", SOON, || {
             (releases(cluster, &holder) > released).then_some(())
         });
@@ -391,7 +390,7 @@ fn a_khavip_killed_while_khad_is_dead_is_released_by_the_next_khad(cluster: &Clu
     cluster.host(&holder).signal("khavip", Signal::KILL);
     cluster.put("without-khad-and-khavip");
     cluster.start_agent(&holder);
-    // Nobody answers at the address that the dead one left, and it is there until this.
+    // The dead khavip's address is blocked, but stays on the interface until it is released.
     until("the next khad gives up what it held", SOON, || {
         (releases(cluster, &holder) > released).then_some(())
     });
@@ -399,7 +398,7 @@ fn a_khavip_killed_while_khad_is_dead_is_released_by_the_next_khad(cluster: &Clu
     assert_eq!(releases(cluster, &holder), released + 1);
 }
 
-fn a_khavip_that_stands_still_for_good_is_replaced(cluster: &Cluster) {
+fn a_hung_khavip_is_replaced(cluster: &Cluster) {
     let holder = cluster.holder();
     let before = khavip(cluster, &holder);
     cluster.step(&format!(
@@ -418,7 +417,7 @@ fn a_khavip_that_stands_still_for_good_is_replaced(cluster: &Cluster) {
     cluster.await_ready(HOSTS);
 }
 
-fn a_khavip_that_is_asked_to_end_hands_over(cluster: &Cluster) {
+fn a_terminated_khavip_hands_over(cluster: &Cluster) {
     let holder = cluster.holder();
     let before = khavip(cluster, &holder);
     cluster.step(&format!("khavip of {holder} gets SIGTERM"));
@@ -437,7 +436,7 @@ fn a_khavip_that_is_asked_to_end_hands_over(cluster: &Cluster) {
     cluster.await_ready(HOSTS);
 }
 
-fn a_host_on_its_way_down_hands_over_and_stands_back(cluster: &Cluster) {
+fn a_host_that_shuts_down_hands_over_and_holds_off(cluster: &Cluster) {
     let holder = cluster.holder();
     cluster.step(&format!("{holder} hands over for its shutdown"));
     let arguments = ["hand-over", "--rest", "600"];

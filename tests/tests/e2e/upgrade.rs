@@ -163,10 +163,10 @@ fn operations_cross_versions_in_both_directions() {
     cluster.khactl("cp4", &["leave", "--yes", "--force"]).ok();
     lead(cluster, "cp2", 3);
     cluster.step("a new host removes one under an old leader");
-    let told = cluster
+    let output = cluster
         .khactl("cp1", &["remove", "cp3", "--yes", "--force"])
         .ok();
-    assert!(told.contains("remove: record: finished"), "{told}");
+    assert!(output.contains("remove: record: finished"), "{output}");
     cluster.await_ready(2);
 }
 
@@ -225,10 +225,10 @@ fn encryption_waits_for_the_old_hosts(mixed: &MixedCluster) {
     }
     let other = ENCRYPTED.replace("encryption-provider-config", "audit-policy-file");
     cluster.write("cp1", SPEC, &(cluster.spec().yaml() + &other));
-    let told = cluster
+    let output = cluster
         .khactl("cp1", &["config", "apply", "--dry-run", "-f", SPEC])
         .ok();
-    assert!(told.contains("could not be checked on cp2"), "{told}");
+    assert!(output.contains("could not be checked on cp2"), "{output}");
 }
 
 fn hosts_of_both_versions_reboot(mixed: &MixedCluster) {
@@ -272,8 +272,11 @@ fn the_level_is_raised_once_every_host_supports_it(mixed: &MixedCluster) {
         ("--yes", true, 1),
         ("--yes", false, 1),
     ] {
-        let told = cluster.khactl("cp2", &["upgrade", "features", option]).ok();
-        assert!(told.contains(&format!("\"applied\": {applied}")), "{told}");
+        let output = cluster.khactl("cp2", &["upgrade", "features", option]).ok();
+        assert!(
+            output.contains(&format!("\"applied\": {applied}")),
+            "{output}"
+        );
         assert_eq!(
             cluster.leaders_status().expect("a status").feature_level,
             level
@@ -304,8 +307,8 @@ fn the_released_version_refuses_the_raised_log(mixed: &MixedCluster) {
     cluster.step("the released khad no longer starts, and harms nothing");
     // A read through the quorum: cp3 has the entry.
     cluster.active_spec("cp3");
-    cluster.end_agent("cp3", Signal::TERM);
-    let released = Version::V0_1.programs().join("khad");
+    cluster.stop_agent("cp3", Signal::TERM);
+    let released = Version::V0_1.binaries().join("khad");
     let started = cluster.run("cp3", &released.to_string_lossy(), &[]);
     assert!(
         !started.is_ok() && started.stderr.contains("upgrade khad"),
@@ -358,7 +361,7 @@ fn lead(cluster: &Cluster, host: &str, hosts: usize) {
     cluster.await_ready(hosts);
 }
 
-/// As cp1 shows it while it alone is upgraded, whoever leads.
+/// Checks cp1's status while it is the only upgraded host, regardless of the leader.
 #[track_caller]
 fn assert_mixed(cluster: &Cluster) {
     let status = cluster.status("cp1").expect("a status");

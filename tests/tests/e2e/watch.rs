@@ -1,8 +1,7 @@
-//! A watch and a busy writer through the VIP, while everything befalls the host that holds it: whatever was
-//! acknowledged is told to the watch in the end, once it has got over it.
+//! A watch and a busy writer through the VIP, during every fault of the holder: the watch eventually delivers every acknowledged write.
 //!
-//! Two watches run: one as kubectl has it by itself, one with the checks of its connection that khactl gives to
-//! controllers. How long each was silent is printed; what is asserted are states and counts.
+//! Two watches run: one with kubectl's defaults, and one with the connection health checks that khactl sets for controllers. Their gaps
+//! are printed; only states and counts are asserted.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use khactl_tests::failover::Fault;
 use khactl_tests::{CHECKED, Cluster, LONG, SOON, Watch, Writer, soak, until};
 
 const HOSTS: usize = 3;
-/// Writes and events that must follow a fault, before it is mended and after.
+/// The number of writes and events that must follow a fault, both before and after it is undone.
 const EVENTS: usize = 20;
 
 const FAULTS: [Fault; 8] = [
@@ -26,8 +25,8 @@ const FAULTS: [Fault; 8] = [
     Fault::HostLost,
 ];
 
-/// By these nothing new befalls a watch that does not look after its connection: it is in the dark for most of a
-/// minute, as after those above. Only a long run waits for it here too.
+/// These stall a watch without health checks for most of a minute, just like the faults above, so only a soak run waits for that watch
+/// here.
 const MORE_FAULTS: [Fault; 7] = [
     Fault::AddressDeleted,
     Fault::ReceivingOnly,
@@ -38,11 +37,11 @@ const MORE_FAULTS: [Fault; 7] = [
     Fault::HostShutDown,
 ];
 
-/// Those that are waited for.
+/// The watches that the test waits for.
 struct Watches {
-    /// As kubectl has it by itself.
+    /// With kubectl's defaults.
     plain: Option<Watch>,
-    /// As khactl's controllers have it.
+    /// With the health checks of khactl's controllers.
     checked: Watch,
 }
 
@@ -53,7 +52,7 @@ impl Watches {
 }
 
 #[test]
-fn long_whatever_befalls_the_holder_a_watch_is_told_of_every_acknowledged_write() {
+fn long_a_watch_delivers_every_acknowledged_write_through_every_fault_of_the_holder() {
     let rounds = if soak() { 10 } else { 1 };
     let [faults, more_faults] = [&FAULTS[..], &MORE_FAULTS[..]].map(Fault::chosen);
     let cluster = Cluster::up("e2ewatch", HOSTS);
@@ -62,29 +61,29 @@ fn long_whatever_befalls_the_holder_a_watch_is_told_of_every_acknowledged_write(
         plain: Some(Watch::start(&cluster, &[])),
         checked: Watch::start(&cluster, &CHECKED),
     };
-    let mut told = format!(
+    let mut table = format!(
         "{:28} {:>10} {:>10} {:>10}  {}\n",
         "fault (s)", "writer", "watch", "checked", "streams that ended"
     );
-    going_on(&cluster, &writer, &watches, now_us());
+    await_progress(&cluster, &writer, &watches, now_us());
     for fault in &faults {
         for _ in 0..rounds {
-            told += &trial(&cluster, &writer, &watches, *fault);
+            table += &trial(&cluster, &writer, &watches, *fault);
         }
     }
     if !soak()
         && let Some(plain) = watches.plain.take()
     {
-        assert_told_all(&writer, &plain);
+        assert_delivered_all(&writer, &plain);
     }
     for fault in &more_faults {
         for _ in 0..rounds {
-            told += &trial(&cluster, &writer, &watches, *fault);
+            table += &trial(&cluster, &writer, &watches, *fault);
         }
     }
-    cluster.step(&format!("the longest silences\n{told}"));
+    cluster.step(&format!("the longest silences\n{table}"));
     for watch in watches.all() {
-        assert_told_all(&writer, watch);
+        assert_delivered_all(&writer, watch);
     }
     let (acknowledged, lost) = writer.verify(&cluster);
     assert_eq!(lost, [""; 0], "acknowledged and not there");
@@ -92,9 +91,9 @@ fn long_whatever_befalls_the_holder_a_watch_is_told_of_every_acknowledged_write(
     cluster.step(&format!("{acknowledged} writes were acknowledged"));
 }
 
-/// Panics unless the watch tells of every write that was acknowledged so far, and never had to begin anew.
+/// Panics unless the watch delivers every write acknowledged so far, without a relist.
 #[track_caller]
-fn assert_told_all(writer: &Writer, watch: &Watch) {
+fn assert_delivered_all(writer: &Writer, watch: &Watch) {
     let samples = writer.samples();
     let names: Vec<_> = samples
         .iter()
@@ -108,20 +107,19 @@ fn assert_told_all(writer: &Writer, watch: &Watch) {
     assert_eq!(watch.relists(), 0, "a watch had to begin anew");
 }
 
-/// Inflicts a fault on the holder, waits until writer and watches go on, mends it, and waits again. Gives a line about
-/// it.
+/// Injects a fault on the holder, waits until the writer and the watches resume, undoes it, and waits again. Returns a table row.
 #[track_caller]
 fn trial(cluster: &Cluster, writer: &Writer, watches: &Watches, fault: Fault) -> String {
     cluster.await_ready(HOSTS);
-    // A report may be older than the fault before: the khavips themselves are asked.
+    // Query the khavips directly, because a report may predate the previous fault.
     let holder = until("the lease is whole", LONG, || cluster.whole_lease(HOSTS));
     cluster.step(&format!("{}: {holder}", fault.name()));
-    let struck = cluster.strike(fault, &holder);
-    let from_us = struck.at_us();
-    going_on(cluster, writer, watches, now_us());
-    cluster.mend(struck);
+    let injected = cluster.inject(fault, &holder);
+    let from_us = injected.at_us();
+    await_progress(cluster, writer, watches, now_us());
+    cluster.undo(injected);
     cluster.await_ready(HOSTS);
-    going_on(cluster, writer, watches, now_us());
+    await_progress(cluster, writer, watches, now_us());
     let to_us = now_us();
     let mut line = format!(
         "{:28} {}",
@@ -142,10 +140,9 @@ fn trial(cluster: &Cluster, writer: &Writer, watches: &Watches, fault: Fault) ->
     line + " " + &ends + "\n"
 }
 
-/// Waits until the writer writes and the watches tell of it, from a moment on. A client that looks after its connection
-/// only now and then takes a minute to see that it leads nowhere.
+/// Waits for new writes and for their events. A client with infrequent health checks needs a minute to detect a dead connection.
 #[track_caller]
-fn going_on(cluster: &Cluster, writer: &Writer, watches: &Watches, from_us: u64) {
+fn await_progress(cluster: &Cluster, writer: &Writer, watches: &Watches, from_us: u64) {
     writer.await_writes(EVENTS);
     until("the watches tell what happens", LONG, || {
         watches

@@ -1,5 +1,4 @@
-//! What stands behind both balancers: three small HTTP servers on loopback, in this process, much quicker than any
-//! balancer.
+//! The backends of both balancers: three small in-process HTTP servers on loopback, much faster than either balancer.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -9,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
-/// Below the ports that connections get.
+/// Below the ephemeral port range.
 pub(crate) const PORTS: [u16; 3] = [821, 822, 823];
 
 /// Answered with `LONG_CHUNKS` MiB.
@@ -19,7 +18,7 @@ const LONG_CHUNKS: usize = 64;
 const SHORT: &[u8] = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 static CHUNK: [u8; 1 << 20] = [b'x'; 1 << 20];
 
-/// Running servers. Dropped, they end.
+/// The running servers. Dropping them stops them.
 #[derive(Debug)]
 pub(crate) struct Backends {
     _runtime: Runtime,
@@ -62,18 +61,18 @@ async fn accept(listener: TcpListener) {
     }
 }
 
-/// Until the client goes, or asks for the connection to be closed.
+/// Serves requests until the client disconnects or sends `Connection: close`.
 async fn serve(mut stream: TcpStream) {
-    // Without it, short answers would wait for nobody.
+    // Nagle's algorithm would delay short responses.
     let _dead = stream.set_nodelay(true);
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     loop {
-        match stream.read_buf(&mut heard).await {
+        match stream.read_buf(&mut received).await {
             Ok(1..) => {}
             _ => return,
         }
-        while let Some(end) = heard.windows(4).position(|window| window == b"\r\n\r\n") {
-            let request: Vec<u8> = heard.drain(..end + 4).collect();
+        while let Some(end) = received.windows(4).position(|window| window == b"\r\n\r\n") {
+            let request: Vec<u8> = received.drain(..end + 4).collect();
             if answer(&mut stream, &request).await.is_err() {
                 return;
             }

@@ -1,4 +1,4 @@
-//! Who is measured: each a process of its own that listens on loopback.
+//! The balancers under test, each a separate process that listens on loopback.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -36,7 +36,7 @@ impl Contender {
         }
     }
 
-    /// Below the ports that connections get.
+    /// Below the ephemeral port range.
     pub(crate) fn port(self) -> u16 {
         match self {
             Self::Khavip => 811,
@@ -45,7 +45,7 @@ impl Contender {
     }
 }
 
-/// A running one. Dropped, it is killed.
+/// A running balancer. Dropping it kills it.
 #[derive(Debug)]
 pub(crate) struct Proxy {
     child: Child,
@@ -55,7 +55,7 @@ pub(crate) struct Proxy {
 impl Proxy {
     /// Starts it and waits until it serves.
     pub(crate) fn start(contender: Contender) -> anyhow::Result<Self> {
-        // In memory, as both want it. Each has a session of its own, as a service has: some kernels share the processors out
+        // Both expect their runtime directory in memory. Each gets its own session, like a service, because some kernels share CPU time
         // by session.
         let directory =
             tempfile::tempdir_in("/dev/shm").context("cannot create the balancer's directory")?;
@@ -73,7 +73,7 @@ impl Proxy {
             .with_context(|| format!("cannot run {}", contender.name()))?;
         let proxy = Self { child, directory };
         if contender == Contender::Khavip {
-            feed(&proxy.socket(), contender.port())?;
+            push_config(&proxy.socket(), contender.port())?;
         }
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, contender.port()));
         until(&format!("{} listens", contender.name()), SOON, || {
@@ -98,29 +98,29 @@ impl Proxy {
 
 impl Drop for Proxy {
     fn drop(&mut self) {
-        // One that has ended already says so.
+        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// It lies in KHACTL_PROGRAMS, or where cargo put this program.
+/// Finds khavip in KHACTL_PROGRAMS, or next to this binary.
 fn khavip(directory: &Path) -> anyhow::Result<Command> {
-    let program = match std::env::var_os("KHACTL_PROGRAMS") {
-        Some(programs) => PathBuf::from(programs).join("khavip"),
+    let binary = match std::env::var_os("KHACTL_PROGRAMS") {
+        Some(binaries) => PathBuf::from(binaries).join("khavip"),
         None => std::env::current_exe()
             .context("cannot locate this binary")?
             .with_file_name("khavip"),
     };
-    if !program.is_file() {
+    if !binary.is_file() {
         bail!(
             "there is no {}: run `make build`, or `make package` for the release build",
-            program.display()
+            binary.display()
         );
     }
     let mut command = Command::new("setsid");
     command
-        .arg(program)
+        .arg(binary)
         .args(["run", "--run-dir"])
         .arg(directory)
         .arg("--socket")
@@ -146,8 +146,8 @@ fn haproxy(directory: &Path) -> anyhow::Result<Command> {
     Ok(command)
 }
 
-/// Tells khavip what it is to do: no lease, only the balancer.
-fn feed(socket: &Path, port: u16) -> anyhow::Result<()> {
+/// Configures khavip with a balancer and no lease.
+fn push_config(socket: &Path, port: u16) -> anyhow::Result<()> {
     let request = v1::VipFeedRequest {
         balancer: Some(v1::VipBalancer {
             port: port.into(),
@@ -178,12 +178,12 @@ fn feed(socket: &Path, port: u16) -> anyhow::Result<()> {
         .build()
         .context("no runtime to feed khavip")?;
     until("khavip is fed", SOON, || {
-        runtime.block_on(tell(socket, request.clone())).ok()
+        runtime.block_on(send(socket, request.clone())).ok()
     });
     Ok(())
 }
 
-async fn tell(socket: &Path, request: v1::VipFeedRequest) -> anyhow::Result<()> {
+async fn send(socket: &Path, request: v1::VipFeedRequest) -> anyhow::Result<()> {
     let socket = socket.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();

@@ -1,4 +1,4 @@
-//! Connections on which nothing moves.
+//! Idle connections.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -9,13 +9,13 @@ use tokio::net::TcpStream;
 
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: x\r\n\r\n";
 
-/// Opens so many connections, has each answered once, and looks while all of them lie idle.
+/// Opens `count` connections, makes one request on each, and calls `measure` while all are idle.
 pub(crate) fn hold<T>(
     port: u16,
     count: u32,
-    look: impl FnOnce() -> anyhow::Result<T>,
+    measure: impl FnOnce() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    // The clients' ends and those of the backends are this process's.
+    // This process holds both the client and the backend sockets.
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     setrlimit(Resource::Nofile, limit).context("cannot raise the limit of open files")?;
@@ -29,7 +29,7 @@ pub(crate) fn hold<T>(
         for _ in 0..count {
             held.push(answered(address).await?);
         }
-        let seen = look();
+        let seen = measure();
         for stream in &held {
             // No port stays in TIME_WAIT.
             stream.set_zero_linger()?;

@@ -1,7 +1,7 @@
-//! `make bench-balancer`: khavip's balancer beside haproxy in mode tcp, over the same backends, in turns.
+//! `make bench-balancer`: compares khavip's balancer with haproxy in TCP mode, alternating over the same backends.
 //!
-//! Everything runs in a network namespace of its own, on loopback, and shares the machine's cores. It judges nothing: a
-//! target that is missed is shown as missed.
+//! Everything runs on loopback in a separate network namespace, and shares the machine's cores. A missed target is reported and does
+//! not fail the run.
 
 mod backend;
 mod contender;
@@ -25,7 +25,7 @@ use contender::{Contender, Proxy};
 use report::{Figure, Report};
 use wrk::{Load, Outcome};
 
-/// Makes a namespace fit for it: loopback up, ports for some hundred thousand connections, and no wait for them.
+/// Prepares the namespace: loopback up, and enough reusable ports for several hundred thousand connections.
 const PREPARE: &str = "\
 ip link set lo up
 echo '1024 65000' >/proc/sys/net/ipv4/ip_local_port_range
@@ -35,10 +35,9 @@ exec \"$@\"";
 
 /// Connections of one client at a time, enough to keep a balancer busy.
 const CONNECTIONS: u32 = 64;
-/// Long answers keep it busy with fewer.
+/// Large responses saturate a balancer with fewer connections.
 const CONNECTIONS_OF_LONG: u32 = 8;
-/// Connections that lie idle: as many as a process may have where the limit of open files is 20,000. Each takes two of
-/// a balancer's, and two of this process's.
+/// The most idle connections that fit a limit of 20,000 open files. Each takes two descriptors in the balancer and two in this process.
 const IDLE: u32 = 9_500;
 
 /// Measures khavip's balancer and haproxy; needs root, haproxy and wrk.
@@ -71,7 +70,7 @@ fn main() -> anyhow::Result<()> {
     let _backends = Backends::start()?;
     let mut measured = Measured::default();
     for round in 1..=arguments.rounds {
-        // Who comes first has a cooler machine: in turns.
+        // Alternate the order, because the first contender gets a cooler machine.
         let mut order = Contender::ALL;
         if round % 2 == 0 {
             order.reverse();
@@ -97,7 +96,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Becomes itself in a network namespace of its own; gives back why not.
+/// Re-executes this binary in a new network namespace. Returns only on failure.
 fn enter() -> anyhow::Error {
     let own = match std::env::current_exe() {
         Ok(own) => own,
@@ -112,8 +111,8 @@ fn enter() -> anyhow::Error {
     anyhow::Error::new(error).context("cannot run unshare")
 }
 
-/// What came of a load, and what processor time the balancer took for it.
-fn costing(proxy: &Proxy, load: Load) -> anyhow::Result<(Outcome, Duration)> {
+/// Runs a load, and returns its result with the balancer's CPU time.
+fn run_with_cpu_time(proxy: &Proxy, load: Load) -> anyhow::Result<(Outcome, Duration)> {
     let before = proxy.spent()?;
     let outcome = load.run()?;
     Ok((outcome, proxy.spent()?.saturating_sub(before)))
@@ -142,20 +141,20 @@ impl Measured {
             path: "/",
             fresh: false,
         };
-        let (kept, for_kept) = costing(&proxy, load)?;
+        let (kept, for_kept) = run_with_cpu_time(&proxy, load)?;
         let each = Load {
             fresh: true,
             ..load
         };
-        let (fresh, for_fresh) = costing(&proxy, each)?;
+        let (fresh, for_fresh) = run_with_cpu_time(&proxy, each)?;
         let of_long = Load {
             connections: CONNECTIONS_OF_LONG,
             path: backend::LONG_PATH,
             ..load
         };
-        let (long, for_long) = costing(&proxy, of_long)?;
+        let (long, for_long) = run_with_cpu_time(&proxy, of_long)?;
         drop(proxy);
-        // A process that has served nobody else: memory that came with load stays in most allocators.
+        // Use a fresh process, because most allocators keep the memory that a load has needed.
         let proxy = Proxy::start(contender)?;
         let idle = idle::hold(contender.port(), IDLE, || proxy.resident_mib())?;
         let idle = idle * 10_000.0 / f64::from(IDLE);

@@ -1,4 +1,4 @@
-//! What a process has taken of the machine, as the kernel tells it.
+//! CPU time and memory of a process, from `/proc`.
 
 use std::fs;
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(crate) fn resident_mib(pid: u32) -> anyhow::Result<f64> {
     Ok(f64::from(kib) / 1024.0)
 }
 
-/// The first of three numbers: time on a processor, time waited for one, how often.
+/// Parses the first field of `schedstat`: run time, wait time, time slices.
 fn on_processor(schedstat: &str) -> Option<Duration> {
     let first = schedstat.split_whitespace().next()?;
     Some(Duration::from_nanos(first.parse().ok()?))

@@ -1,4 +1,4 @@
-//! All figures, for people as a table and for programs as JSON. Pure.
+//! Formats the results as a table and as JSON.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::contender::Contender;
 
-/// What a figure is meant to be.
+/// The goal for a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Target {
@@ -20,7 +20,7 @@ pub(crate) enum Target {
     ValueMax(f64),
 }
 
-/// One measured thing.
+/// One measurement.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Figure {
     pub(crate) name: &'static str,
@@ -62,8 +62,8 @@ impl Figure {
         }
     }
 
-    /// Khavip's, haproxy's, and the ratio. A machine that is slow for a while is slow for both in the same round, so that the
-    /// rounds' ratios say more than that of the medians.
+    /// The medians of khavip, of haproxy, and of their ratio. A slow phase of the machine affects both in the same round, so per-round
+    /// ratios are more reliable than the ratio of the medians.
     fn medians(&self) -> Option<[f64; 3]> {
         let median = |values: Vec<f64>| Some(Series::new(values)?.median);
         let pairs = self.khavip.iter().zip(&self.haproxy);
@@ -100,7 +100,7 @@ impl Figure {
     }
 }
 
-/// Three digits that mean something.
+/// Formats a value with about three significant digits.
 fn shown(value: f64) -> String {
     if value >= 100.0 {
         format!("{value:.0}")
@@ -109,7 +109,7 @@ fn shown(value: f64) -> String {
     }
 }
 
-/// Where it was measured, and what.
+/// The machine and the results.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) machine: Machine,
@@ -117,7 +117,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// With every single value.
+    /// Includes the individual values.
     pub(crate) fn json(&self) -> anyhow::Result<String> {
         let text = serde_json::to_string_pretty(self).context("the figures have no JSON form")?;
         Ok(text + "\n")

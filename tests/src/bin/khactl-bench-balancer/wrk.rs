@@ -1,4 +1,4 @@
-//! Load by wrk, and what it says of it.
+//! Runs wrk and parses its output.
 
 use std::process::Command;
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub(crate) struct Load {
     pub(crate) fresh: bool,
 }
 
-/// What came of it.
+/// The result of a run.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Outcome {
     pub(crate) per_second: f64,
@@ -104,7 +104,7 @@ fn of_unit(text: &str, units: &[(&str, f64)]) -> Option<f64> {
 mod tests {
     use super::*;
 
-    const SAID: &str = "\
+    const OUTPUT: &str = "\
 Running 4s test @ http://127.0.0.1:811/
   1 threads and 64 connections
   Thread Stats   Avg      Stdev     Max   +/- Stdev
@@ -120,9 +120,9 @@ Transfer/sec:    384.00MB
 ";
 
     #[test]
-    fn what_wrk_says_is_understood() {
+    fn wrk_output_is_parsed() {
         let close = |left: f64, right: f64| (left - right).abs() < 1e-6 * right;
-        let outcome = parse(SAID).unwrap();
+        let outcome = parse(OUTPUT).unwrap();
         assert!(close(outcome.per_second, 50_000.5));
         assert!(close(outcome.p99_ms, 0.9));
         assert!(close(outcome.bytes, 1.5 * 1024.0 * 1024.0 * 1024.0));

@@ -1,4 +1,4 @@
-//! Who is measured, and where each has its address.
+//! The configurations under test, and their virtual addresses.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -34,7 +34,7 @@ impl Contender {
         Self::KhactlFast,
     ];
 
-    /// For people.
+    /// The display name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::KeepalivedUsual => "keepalived, usual",
@@ -45,7 +45,7 @@ impl Contender {
         }
     }
 
-    /// For files and processes.
+    /// The name in files and processes.
     pub(crate) fn word(self) -> &'static str {
         match self {
             Self::KeepalivedUsual => "usual",
@@ -60,7 +60,7 @@ impl Contender {
         matches!(self, Self::KhactlLan | Self::KhactlFast)
     }
 
-    /// Its address. Those of keepalived lie beside the VIP of khactl, on the same hosts.
+    /// The virtual address. keepalived's addresses coexist with khactl's VIP on the same hosts.
     pub(crate) fn vip(self) -> Ipv4Addr {
         match self {
             Self::KeepalivedUsual => Ipv4Addr::new(10, 77, 0, 101),
@@ -70,7 +70,7 @@ impl Contender {
         }
     }
 
-    /// Where a client asks. haproxy cannot have the port of the apiserver on its own host.
+    /// The address that clients connect to. haproxy cannot share the port of its host's API server.
     pub(crate) fn target(self) -> SocketAddr {
         let port = match self {
             Self::KeepalivedHaproxy => 8443,

@@ -1,4 +1,4 @@
-//! What is done to the holder. All of it is undone in the same trial.
+//! The faults of the holder. Each is undone in the same trial.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ const KEEPALIVED_LASTS: Duration = Duration::from_millis(4200);
 /// Five times the lease of profile `lan`.
 const KHACTL_LASTS: Duration = Duration::from_millis(1250);
 
-/// For what is over at once: twice the lease of profile `lan`, in case that it is not.
+/// For instantaneous faults: twice the lease of profile `lan`, in case they have a delayed effect.
 const KHACTL_INSTANT: Duration = Duration::from_millis(500);
 
-/// keepalived's usual script is given up twice, each time after up to 2 s, and the next host takes over a part of an
-/// advertisement later. After 8 s at the earliest khad would end the apiserver and start another.
+/// keepalived's usual script times out twice, after up to 2 s each, and the next host takes over within an advertisement interval. khad
+/// would restart the API server after 8 s at the earliest.
 const KEEPALIVED_HUNG: Duration = Duration::from_secs(7);
 
-/// Checks take up to 1.5 s to condemn an apiserver that says nothing.
+/// Health checks take up to 1.5 s to mark an unresponsive API server unhealthy.
 const KHACTL_HUNG: Duration = Duration::from_secs(2);
 
 /// One fault.
@@ -65,7 +65,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// All, the one that takes longest to recover from at the end.
+    /// All faults, with the slowest to recover from last.
     pub(crate) const ALL: [Self; 16] = [
         Self::CutOff,
         Self::HearsNothing,
@@ -85,7 +85,7 @@ impl Fault {
         Self::HostLost,
     ];
 
-    /// For people.
+    /// The display name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::CutOff => "holder cut off from its peers",
@@ -107,7 +107,7 @@ impl Fault {
         }
     }
 
-    /// Of what follows when the fault is undone; none where that is no event of its own.
+    /// The display name of the recovery; `None` if it is not measured separately.
     pub(crate) fn name_of_end(self) -> Option<&'static str> {
         match self {
             Self::CutOff | Self::HearsNothing | Self::SaysNothing => Some("after the heal"),
@@ -132,19 +132,18 @@ impl Fault {
             )
     }
 
-    /// Whether the client stands on the holder and asks the balancer there, as its own programs do.
+    /// Whether the client runs on the holder and uses the local balancer, as the components do.
     pub(crate) fn is_seen_by_loopback(self) -> bool {
         self == Self::ApiserverKilledLoopback
     }
 
-    /// Whether it lasts exactly as long for all who meet it, served or not; any other lasts at least until they are served.
-    /// Where somebody may go on holding the address, so that their times with two holders compare; and where not all of
-    /// keepalived's may be served before it is undone.
+    /// Whether the fault has a fixed duration; others last at least until clients are served. It is fixed if a stale holder may remain,
+    /// so that the times with two holders are comparable, and if some keepalived configurations may not recover before it is undone.
     pub(crate) fn ends_on_time(self) -> bool {
         self.leaves_a_holder() || matches!(self, Self::AddressDeleted | Self::ApiserverHung)
     }
 
-    /// Whether somebody may go on holding the address who should not.
+    /// Whether a stale holder may keep the address.
     fn leaves_a_holder(self) -> bool {
         matches!(
             self,
@@ -152,7 +151,7 @@ impl Fault {
         )
     }
 
-    /// How long it lasts at the least.
+    /// The fault's minimum duration.
     pub(crate) fn lasts(self, khactl: bool) -> Duration {
         match self {
             Self::ApiserverHung if khactl => KHACTL_HUNG,

@@ -1,5 +1,5 @@
-//! All trials so far, one JSON line each, so that a run that was interrupted goes on where it was. Each line begins with the
-//! digest of the programs that were measured: another build begins anew, and no table mixes two.
+//! Stores each trial as a JSON line, so that an interrupted run can resume. Each line begins with the digest of the measured binaries,
+//! so a new build starts over and no table mixes two builds.
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions};
@@ -12,22 +12,21 @@ use crate::contender::Contender;
 use crate::fault::Fault;
 use crate::trial::Trial;
 
-/// What names a trial.
+/// Identifies a trial.
 pub(crate) type Key = (Contender, Fault, usize);
 
-/// The file, and what it holds of one build.
+/// The journal file and its trials for one build.
 #[derive(Debug)]
 pub(crate) struct Journal {
     path: PathBuf,
-    /// The digest of its programs. Those of keepalived's trials too: all that stand in one table were made in one run.
-    programs: String,
+    /// The digest of the binaries. It also keys keepalived's trials, so that all rows of a table come from one run.
+    digest: String,
     trials: Vec<Trial>,
 }
 
 impl Journal {
-    /// Reads what is there of the programs with this digest; without one, of those that were measured last. With `fresh`
-    /// everything is forgotten first.
-    pub(crate) fn open(path: &Path, programs: Option<String>, fresh: bool) -> anyhow::Result<Self> {
+    /// Reads the trials of the build with this digest, or of the latest build. `fresh` deletes the journal first.
+    pub(crate) fn open(path: &Path, digest: Option<String>, fresh: bool) -> anyhow::Result<Self> {
         let shown = path.display();
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)
@@ -45,38 +44,37 @@ impl Journal {
             Err(error) => return Err(error).with_context(|| format!("cannot read {shown}")),
         };
         if !text.is_empty() && !text.ends_with('\n') {
-            // A line that a kill cut off is measured again, on a line of its own.
+            // Terminate a truncated line. Its trial is repeated.
             append(path, "\n")?;
         }
         let lines: Vec<(String, Trial)> = text
             .lines()
             .filter_map(|line| serde_json::from_str(line).ok())
             .collect();
-        let last = || lines.last().map(|(programs, _)| programs.clone());
-        let programs = programs.or_else(last).unwrap_or_default();
+        let last = || lines.last().map(|(digest, _)| digest.clone());
+        let digest = digest.or_else(last).unwrap_or_default();
         let trials = lines
             .into_iter()
-            .filter(|(of, _)| *of == programs)
+            .filter(|(of, _)| *of == digest)
             .map(|(_, trial)| trial)
             .collect();
         Ok(Self {
             path: path.to_owned(),
-            programs,
+            digest,
             trials,
         })
     }
 
-    /// Adds one.
     pub(crate) fn add(&mut self, trial: Trial) -> anyhow::Result<()> {
         let mut line =
-            serde_json::to_string(&(&self.programs, &trial)).context("a trial has no JSON form")?;
+            serde_json::to_string(&(&self.digest, &trial)).context("a trial has no JSON form")?;
         line.push('\n');
         append(&self.path, &line)?;
         self.trials.push(trial);
         Ok(())
     }
 
-    /// Which are there.
+    /// The keys of the completed trials.
     pub(crate) fn keys(&self) -> BTreeSet<Key> {
         self.trials
             .iter()
@@ -117,8 +115,8 @@ mod tests {
         }
     }
 
-    fn open(path: &Path, programs: Option<&str>) -> Journal {
-        Journal::open(path, programs.map(str::to_owned), false).unwrap()
+    fn open(path: &Path, digest: Option<&str>) -> Journal {
+        Journal::open(path, digest.map(str::to_owned), false).unwrap()
     }
 
     #[test]

@@ -13,7 +13,7 @@ use khactl_tests::{Cluster, LONG, SOON, until};
 use crate::contender::Contender;
 use crate::fault::Fault;
 use crate::khactl::whole;
-use crate::recipe::{self, Place, RUN_DIR};
+use crate::recipe::{self, Instance, RUN_DIR};
 use crate::side::Side;
 use crate::{watcher, wires};
 
@@ -23,7 +23,7 @@ const MASTER: &str = "cp1";
 /// What is started on a host, by the names of their processes.
 const PROGRAMS: [&str; 3] = ["keepalived", "haproxy", watcher::NAME];
 
-/// Running daemons. Dropped, they end.
+/// The running daemons. Dropping them kills them.
 #[derive(Debug)]
 pub(crate) struct Keepalived<'a> {
     cluster: &'a Cluster,
@@ -37,47 +37,54 @@ impl<'a> Keepalived<'a> {
             cluster,
             contenders: contenders.to_vec(),
         };
-        for place in side.places() {
-            side.prepare(place)?;
+        for instance in side.instances() {
+            side.prepare(instance)?;
         }
-        for place in side.places() {
-            side.start_daemons(place)?;
+        for instance in side.instances() {
+            side.start_daemons(instance)?;
         }
         Ok(side)
     }
 
-    /// One for each host.
-    fn places(&self) -> Vec<Place> {
+    fn instances(&self) -> Vec<Instance> {
         (0..)
             .zip(self.cluster.lab().hosts())
-            .map(|(number, host)| Place {
+            .map(|(number, host)| Instance {
                 number,
                 address: host.address(),
             })
             .collect()
     }
 
-    fn place_of(&self, host: &str) -> anyhow::Result<Place> {
+    fn instance_of(&self, host: &str) -> anyhow::Result<Instance> {
         let address = self.cluster.host(host).address();
-        self.places()
+        self.instances()
             .into_iter()
-            .find(|place| place.address == address)
+            .find(|instance| instance.address == address)
             .with_context(|| format!("{host} has no place"))
     }
 
-    fn host_at(&self, place: Place) -> &LabHost {
-        &self.cluster.lab().hosts()[usize::from(place.number)]
+    fn host_at(&self, instance: Instance) -> &LabHost {
+        &self.cluster.lab().hosts()[usize::from(instance.number)]
     }
 
-    /// Everything but keepalived: what it checks is there before it looks.
-    fn prepare(&self, place: Place) -> anyhow::Result<()> {
-        let host = self.host_at(place);
-        let addresses: Vec<Ipv4Addr> = self.places().iter().map(|place| place.address).collect();
-        write(host, "redirection.nft", &recipe::redirection(place.address))?;
+    /// Sets up everything except keepalived, so that its first check passes.
+    fn prepare(&self, instance: Instance) -> anyhow::Result<()> {
+        let host = self.host_at(instance);
+        let addresses: Vec<Ipv4Addr> = self
+            .instances()
+            .iter()
+            .map(|instance| instance.address)
+            .collect();
+        write(
+            host,
+            "redirection.nft",
+            &recipe::redirection(instance.address),
+        )?;
         write(host, "haproxy.cfg", &recipe::haproxy(&addresses))?;
         for contender in &self.contenders {
             let name = format!("{}.conf", contender.word());
-            write(host, &name, &recipe::keepalived(*contender, place))?;
+            write(host, &name, &recipe::keepalived(*contender, instance))?;
         }
         shell(
             host,
@@ -90,21 +97,21 @@ impl<'a> Keepalived<'a> {
             )?;
         }
         if self.contenders.contains(&Contender::KeepalivedFastest) {
-            let line = watcher::command_line(place.address)?;
+            let line = watcher::command_line(instance.address)?;
             shell(host, &detached("watcher", &line))?;
         }
         Ok(())
     }
 
-    fn start_daemons(&self, place: Place) -> anyhow::Result<()> {
+    fn start_daemons(&self, instance: Instance) -> anyhow::Result<()> {
         for contender in &self.contenders {
             let word = contender.word();
-            // VRRP alone, without the part that balances.
+            // Only VRRP, without keepalived's load balancer.
             let line = format!(
                 "keepalived --dont-fork --vrrp --log-console --use-file /etc/khactl/bench-{word}.conf \
                  --pid {RUN_DIR}/{word}.pid --vrrp_pid {RUN_DIR}/{word}-vrrp.pid"
             );
-            shell(self.host_at(place), &detached(word, &line))?;
+            shell(self.host_at(instance), &detached(word, &line))?;
         }
         Ok(())
     }
@@ -157,7 +164,7 @@ fn shell(host: &LabHost, script: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs on when the shell has ended, with a log of its own.
+/// A command line that outlives the shell and has its own log.
 fn detached(name: &str, line: &str) -> String {
     format!("setsid {line} </dev/null >>/var/log/khactl/bench-{name}.log 2>&1 &")
 }
@@ -181,7 +188,7 @@ impl Side for Keepalived<'_> {
         Some(MASTER.to_owned())
     }
 
-    fn inflict(&mut self, fault: Fault, holder: &str) -> anyhow::Result<()> {
+    fn inject(&mut self, fault: Fault, holder: &str) -> anyhow::Result<()> {
         let host = self.cluster.host(holder);
         match fault {
             Fault::CutOff | Fault::HearsNothing | Fault::SaysNothing => {
@@ -189,7 +196,7 @@ impl Side for Keepalived<'_> {
             }
             Fault::Stopped => self.signal(holder, Signal::STOP),
             Fault::Killed => {
-                // Its two processes at one instant: a child that sees its parent die cleans up.
+                // Both processes must die together, because the child cleans up if it sees its parent die.
                 self.signal(holder, Signal::STOP)?;
                 self.signal(holder, Signal::KILL)
             }
@@ -204,7 +211,7 @@ impl Side for Keepalived<'_> {
             }
             Fault::ApiserverHung => self.signal_apiserver(holder, Signal::STOP),
             Fault::ApiserverKilled => {
-                // Whoever supervises it takes longer than keepalived needs: so it stays dead meanwhile.
+                // Pause khad to keep the API server down, as under a supervisor that is slower than keepalived.
                 host.signal("khad", Signal::STOP);
                 self.signal_apiserver(holder, Signal::KILL)
             }
@@ -225,20 +232,20 @@ impl Side for Keepalived<'_> {
         match fault {
             Fault::CutOff | Fault::HearsNothing | Fault::SaysNothing => Ok(lab.heal(holder)?),
             Fault::Stopped => self.signal(holder, Signal::CONT),
-            // Whatever it made of that: started anew it has the address as at the beginning.
+            // A restart restores the address, however keepalived reacted to its deletion.
             Fault::AddressDeleted => {
                 self.signal(holder, Signal::TERM)?;
                 self.await_gone(holder, &["keepalived"]);
-                self.start_daemons(self.place_of(holder)?)
+                self.start_daemons(self.instance_of(holder)?)
             }
-            // khad may have replaced it by now; then there is nobody to go on.
+            // khad may have replaced the process by now, leaving nothing to resume.
             Fault::ApiserverHung => {
                 lab.host(holder)?.signal("kube-apiserver", Signal::CONT);
                 Ok(())
             }
             Fault::Killed | Fault::OrderlyStop => {
                 self.await_gone(holder, &["keepalived"]);
-                self.start_daemons(self.place_of(holder)?)
+                self.start_daemons(self.instance_of(holder)?)
             }
             Fault::ApiserverKilled => {
                 lab.host(holder)?.signal("khad", Signal::CONT);
@@ -249,9 +256,9 @@ impl Side for Keepalived<'_> {
                 until(&format!("the apiserver of {holder} is ready"), LONG, || {
                     whole(self.cluster)
                 });
-                let place = self.place_of(holder)?;
-                self.prepare(place)?;
-                self.start_daemons(place)
+                let instance = self.instance_of(holder)?;
+                self.prepare(instance)?;
+                self.start_daemons(instance)
             }
             Fault::KhadKilled
             | Fault::KhavipKilled
@@ -265,7 +272,7 @@ impl Side for Keepalived<'_> {
 
 impl Drop for Keepalived<'_> {
     fn drop(&mut self) {
-        // What fails here goes with the lab.
+        // Failures are harmless, because leftovers disappear with the lab.
         for host in self.cluster.lab().hosts() {
             for program in PROGRAMS {
                 host.signal(program, Signal::CONT);

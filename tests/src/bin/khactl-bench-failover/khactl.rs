@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use khactl_lab::{LabHost, VIP};
-use khactl_tests::failover::{self, Struck};
+use khactl_tests::failover::{self, InjectedFault};
 use khactl_tests::process::age;
 use khactl_tests::{Cluster, SOON};
 
@@ -13,7 +13,7 @@ use crate::contender::Contender;
 use crate::fault::Fault;
 use crate::side::Side;
 
-/// An agent that starts has hold of all that ran on without it after much less.
+/// A new agent adopts the running components in much less time than this.
 const AGENT_STARTS: Duration = Duration::from_secs(2);
 
 /// A cluster of one profile.
@@ -21,8 +21,8 @@ const AGENT_STARTS: Duration = Duration::from_secs(2);
 pub(crate) struct Khactl<'a> {
     cluster: &'a Cluster,
     profile: [Contender; 1],
-    /// What was inflicted and is not undone yet.
-    struck: Option<Struck>,
+    /// The fault that is currently injected.
+    injected: Option<InjectedFault>,
 }
 
 impl<'a> Khactl<'a> {
@@ -30,11 +30,11 @@ impl<'a> Khactl<'a> {
         Self {
             cluster,
             profile: [profile],
-            struck: None,
+            injected: None,
         }
     }
 
-    /// To the next host, while nothing else happens.
+    /// Transfers the VIP to the next host, without load.
     fn transfer(&self, holder: &str) -> anyhow::Result<()> {
         let names = self.cluster.names();
         let at = names.iter().position(|name| name == holder);
@@ -60,14 +60,14 @@ pub(crate) fn whole(cluster: &Cluster) -> Option<String> {
     served.then_some(holder)
 }
 
-/// The agent has its host in hand: else the next fault would befall a host that the one before it has not left yet.
+/// Whether the agent has adopted its components. Otherwise the next fault would hit a host that is still recovering.
 fn has_its_agent(host: &LabHost) -> bool {
     let agents = host.processes_named("khad");
     let mut ages = agents.iter().filter_map(|khad| age(khad.pid));
     ages.any(|age| age >= AGENT_STARTS)
 }
 
-/// What the tests call it; none for what they do differently: they load the machine during a transfer.
+/// The equivalent fault of the end-to-end tests. They have no transfer without load.
 fn in_the_tests(fault: Fault) -> Option<failover::Fault> {
     Some(match fault {
         Fault::CutOff => failover::Fault::CutOff,
@@ -100,17 +100,17 @@ impl Side for Khactl<'_> {
         (addresses.contains(&IpAddr::V4(VIP)) && has_its_agent(host)).then_some(holder)
     }
 
-    fn inflict(&mut self, fault: Fault, holder: &str) -> anyhow::Result<()> {
+    fn inject(&mut self, fault: Fault, holder: &str) -> anyhow::Result<()> {
         match in_the_tests(fault) {
-            Some(fault) => self.struck = Some(self.cluster.strike(fault, holder)),
+            Some(fault) => self.injected = Some(self.cluster.inject(fault, holder)),
             None => self.transfer(holder)?,
         }
         Ok(())
     }
 
     fn undo(&mut self, _fault: Fault, _holder: &str) -> anyhow::Result<()> {
-        if let Some(struck) = self.struck.take() {
-            self.cluster.mend(struck);
+        if let Some(injected) = self.injected.take() {
+            self.cluster.undo(injected);
         }
         Ok(())
     }

@@ -1,8 +1,7 @@
 //! Whether the VIP stays where it is while the machine is busy and disks stall.
 //!
-//! Four loops that do nothing but run, on a machine whose cores the whole cluster shares; on every host a
-//! program that writes and waits for its disk without a pause; and every half minute one host's file system
-//! stands still for three seconds, the holder's in its turn too.
+//! Four busy loops compete for the cluster's cores, and every host writes and syncs continuously. Every 30 seconds, one host's file
+//! system is frozen for three seconds, including the holder's in its turn.
 
 use std::net::IpAddr;
 use std::process::{Child, Command, Stdio};
@@ -20,21 +19,21 @@ use crate::khactl::whole;
 const HOSTS: usize = 3;
 const BUSY_LOOPS: usize = 4;
 
-/// Room for etcd, Raft and what is written here; the file that holds it is sparse.
+/// Space for etcd, Raft and the write load. The image is sparse.
 const DISK_MIB: u64 = 2048;
 
 const STALL_EVERY: Duration = Duration::from_secs(30);
 
-/// One file system stands still; the shell that stops it also lets it go on, whatever becomes of this
-/// program: nobody can end who waits for it.
+/// Freezes a file system. A detached shell thaws it even if this process dies, because processes that are blocked on it cannot be
+/// killed.
 const STALL: &str = "setsid sh -c 'fsfreeze -f /var/lib/khactl; sleep 3; fsfreeze -u /var/lib/khactl' \
                      </dev/null >/dev/null 2>&1 &";
 
-/// Writes and waits for the disk, for ever.
+/// Writes and syncs in an endless loop.
 const WRITE: &str = "setsid sh -c 'while :; do dd if=/dev/zero of=/var/lib/khactl/written bs=64k count=16 \
                      conv=fsync; done' </dev/null >/dev/null 2>&1 &";
 
-/// What came of it.
+/// The result of a load test.
 #[derive(Debug, Clone)]
 pub(crate) struct Loaded {
     pub(crate) contender: Contender,
@@ -65,7 +64,7 @@ impl std::fmt::Display for Loaded {
     }
 }
 
-/// Makes a cluster with this profile and loads it for so many minutes.
+/// Forms a cluster with this profile and runs the load test.
 pub(crate) fn measure(contender: Contender, minutes: u64) -> anyhow::Result<Loaded> {
     let cluster = Cluster::boot("benchload", HOSTS);
     let names = cluster.names();
@@ -123,7 +122,7 @@ pub(crate) fn measure(contender: Contender, minutes: u64) -> anyhow::Result<Load
 /// How often the processes of khavip that run now have become the holder.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Acquired {
-    /// A process that is another one now has begun to count anew.
+    /// Used to detect a restart, which resets the counter.
     pids: Vec<u32>,
     times: u64,
 }
@@ -154,7 +153,7 @@ impl Acquired {
     }
 }
 
-/// Loops that only run. Dropped, they end.
+/// Busy loops. Dropping them kills them.
 struct Busy {
     loops: Vec<Child>,
 }
@@ -177,7 +176,7 @@ impl Busy {
 impl Drop for Busy {
     fn drop(&mut self) {
         for child in &mut self.loops {
-            // One that has ended already says so, and that is all right.
+            // It may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,9 +1,9 @@
-//! `make bench-failover`: the same faults for keepalived in three configurations and khactl in two profiles,
-//! and what a client of the address has of them.
+//! `make bench-failover`: injects the same faults into three keepalived configurations and two khactl profiles, and measures the effect
+//! on a client.
 //!
-//! It judges no time: whatever the numbers are, it ends well once it has them. What must hold is
-//! asserted by the tests.
+//! The results never fail the run. The tests assert the guarantees.
 
+mod binaries;
 mod clients;
 mod contender;
 mod fault;
@@ -12,7 +12,6 @@ mod keepalived;
 mod khactl;
 mod load;
 mod picture;
-mod programs;
 mod recipe;
 mod report;
 mod row;
@@ -125,10 +124,10 @@ fn bench(arguments: &Arguments) -> anyhow::Result<()> {
     let machine = Machine::read();
     println!("{machine}");
     let path = arguments.journal.clone().unwrap_or_else(default_journal);
-    let programs = (!arguments.show)
-        .then(|| programs::digest(&programs_dir()))
+    let binaries = (!arguments.show)
+        .then(|| binaries::digest(&programs_dir()))
         .transpose()?;
-    let mut journal = Journal::open(&path, programs, arguments.fresh)?;
+    let mut journal = Journal::open(&path, binaries, arguments.fresh)?;
     let mut whole = Ok(());
     if !arguments.show {
         whole = measure(&wanted(arguments)?, arguments.minutes, &mut journal);
@@ -144,7 +143,7 @@ fn bench(arguments: &Arguments) -> anyhow::Result<()> {
     whole.context("not everything was measured")
 }
 
-/// Both profiles, one after the other.
+/// Runs the load test for each chosen profile.
 fn load(minutes: u64, chosen: &[Contender], into: Option<&Path>) -> anyhow::Result<()> {
     let profiles = Contender::ALL
         .into_iter()
@@ -183,7 +182,7 @@ fn wanted(arguments: &Arguments) -> anyhow::Result<Wanted> {
     })
 }
 
-/// Until nothing is left. After a failure it goes on with a new cluster.
+/// Runs all remaining trials. After a failure it continues with a new cluster.
 fn measure(wanted: &Wanted, minutes: Option<u64>, journal: &mut Journal) -> anyhow::Result<()> {
     let mut random = Random::seeded();
     let mut failures = 0;
@@ -196,7 +195,7 @@ fn measure(wanted: &Wanted, minutes: Option<u64>, journal: &mut Journal) -> anyh
         let ended = panic::catch_unwind(AssertUnwindSafe(|| {
             session::run(block, journal, &mut random, end_us)
         }));
-        let Err(error) = ended.unwrap_or_else(|_said_already| Err(anyhow!("see above"))) else {
+        let Err(error) = ended.unwrap_or_else(|_already_printed| Err(anyhow!("see above"))) else {
             continue;
         };
         failures += 1;

@@ -80,11 +80,11 @@ fn lane(svg: &mut String, row: &Row, y: f64) {
         let _ = writeln!(
             svg,
             "<circle cx=\"{:.1}\" cy=\"{:.1}\" r=\"{DOT}\" fill=\"{colour}\" fill-opacity=\"0.4\"/>",
-            place(*value),
+            x_of(*value),
             y + aside
         );
     }
-    let median = place(row.outage_ms.median);
+    let median = x_of(row.outage_ms.median);
     let _ = writeln!(
         svg,
         "<line x1=\"{median:.1}\" x2=\"{median:.1}\" y1=\"{:.1}\" y2=\"{:.1}\" stroke=\"{colour}\" stroke-width=\"2.4\"/>\n\
@@ -120,7 +120,7 @@ fn lane(svg: &mut String, row: &Row, y: f64) {
 fn scale(svg: &mut String, height: f64) {
     let words = ["1 ms", "10 ms", "100 ms", "1 s", "10 s", "100 s"];
     for (power, word) in words.iter().enumerate() {
-        let x = place(10_f64.powf(length(power)));
+        let x = x_of(10_f64.powf(length(power)));
         // Writing into a string does not fail.
         let _ = writeln!(
             svg,
@@ -148,14 +148,14 @@ fn group(rows: &[Row]) -> Vec<&[Row]> {
         .collect()
 }
 
-/// Where a number of milliseconds lies; what is beyond the scale lies at its end.
-fn place(ms: f64) -> f64 {
+/// The x coordinate of a duration, clamped to the scale.
+fn x_of(ms: f64) -> f64 {
     let power = if ms > 0.0 { ms.log10() } else { LEAST_POWER };
     let part = (power - LEAST_POWER) / (MOST_POWER - LEAST_POWER);
     LEFT + part.clamp(0.0, 1.0) * (RIGHT - LEFT)
 }
 
-/// Told apart also by those who see no red or no green (after Okabe and Ito).
+/// Colours that are distinguishable with red-green colour blindness (after Okabe and Ito).
 fn colour(contender: Contender) -> &'static str {
     match contender {
         Contender::KeepalivedUsual => "#8a6d00",
@@ -167,7 +167,7 @@ fn colour(contender: Contender) -> &'static str {
 }
 
 fn length(number: usize) -> f64 {
-    // Rows of one picture.
+    // Row counts always fit.
     u32::try_from(number).map_or(0.0, f64::from)
 }
 
@@ -185,11 +185,11 @@ mod tests {
 
     #[test]
     fn the_scale_is_logarithmic_and_has_ends() {
-        assert!((place(1.0) - LEFT).abs() < 1e-9);
-        assert!((place(0.0) - LEFT).abs() < 1e-9);
-        assert!((place(1e9) - RIGHT).abs() < 1e-9);
-        let step = place(100.0) - place(10.0);
-        assert!((place(1000.0) - place(100.0) - step).abs() < 1e-9);
+        assert!((x_of(1.0) - LEFT).abs() < 1e-9);
+        assert!((x_of(0.0) - LEFT).abs() < 1e-9);
+        assert!((x_of(1e9) - RIGHT).abs() < 1e-9);
+        let step = x_of(100.0) - x_of(10.0);
+        assert!((x_of(1000.0) - x_of(100.0) - step).abs() < 1e-9);
     }
 
     #[test]

@@ -11,10 +11,10 @@ use std::net::Ipv4Addr;
 
 use crate::contender::Contender;
 
-/// Inside a host: gone with its power.
+/// A directory inside a host that does not survive a power cut.
 pub(crate) const RUN_DIR: &str = "/run/khactl/bench";
 
-/// What the watcher writes and keepalived follows.
+/// The watcher writes this file, and keepalived tracks it.
 pub(crate) const HEALTH_FILE: &str = "/run/khactl/bench/health";
 
 /// Where haproxy listens on every host.
@@ -23,23 +23,23 @@ const HAPROXY_PORT: u16 = 8443;
 /// One for each host.
 const PRIORITIES: [u8; 3] = [101, 100, 99];
 
-/// Further apart: whoever has less waits longer, and at 10 ms hosts a point apart come at the same time,
-/// so that the client may remember the one that gives up again.
+/// A lower priority means a longer wait. At 10 ms, hosts with adjacent priorities would take over simultaneously, and the client might
+/// cache the one that then yields.
 const PRIORITIES_FASTEST: [u8; 3] = [250, 200, 100];
 
-/// One daemon's place.
+/// One keepalived instance.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Place {
-    /// 0 is the host that has the address while all is well.
+pub(crate) struct Instance {
+    /// Instance 0 holds the address while all hosts are healthy.
     pub(crate) number: u8,
     /// The host's own address.
     pub(crate) address: Ipv4Addr,
 }
 
 /// keepalived's configuration on a host.
-pub(crate) fn keepalived(contender: Contender, place: Place) -> String {
+pub(crate) fn keepalived(contender: Contender, instance: Instance) -> String {
     let word = contender.word();
-    let state = if place.number == 0 {
+    let state = if instance.number == 0 {
         "MASTER"
     } else {
         "BACKUP"
@@ -55,8 +55,8 @@ pub(crate) fn keepalived(contender: Contender, place: Place) -> String {
     } else {
         PRIORITIES
     };
-    let priority = priorities[usize::from(place.number)];
-    let mut text = format!("global_defs {{\n  router_id {word}_{}\n", place.number);
+    let priority = priorities[usize::from(instance.number)];
+    let mut text = format!("global_defs {{\n  router_id {word}_{}\n", instance.number);
     text.push_str(if fastest {
         "  vrrp_version 3\n  vrrp_rt_priority 50\n  vrrp_no_swap\n}\n"
     } else {
@@ -73,7 +73,7 @@ pub(crate) fn keepalived(contender: Contender, place: Place) -> String {
     } else {
         let asked = match contender {
             Contender::KeepalivedHaproxy => format!("127.0.0.1:{HAPROXY_PORT}"),
-            _ => format!("{}:6443", place.address),
+            _ => format!("{}:6443", instance.address),
         };
         (
             format!(
@@ -112,8 +112,8 @@ pub(crate) fn haproxy(apiservers: &[Ipv4Addr]) -> String {
     text
 }
 
-/// The apiservers listen on their host's own address alone, because khactl's balancer has the port
-/// elsewhere: what comes for a virtual address is led to it, while the host has that address.
+/// DNAT rules from the virtual addresses that a host holds to its API server. The API server binds only the host's address, because
+/// khactl's balancer has the port on the others.
 pub(crate) fn redirection(address: Ipv4Addr) -> String {
     let to = |contender: Contender| {
         format!(
@@ -133,7 +133,7 @@ pub(crate) fn redirection(address: Ipv4Addr) -> String {
 mod tests {
     use super::*;
 
-    const FIRST: Place = Place {
+    const FIRST: Instance = Instance {
         number: 0,
         address: Ipv4Addr::new(10, 77, 0, 11),
     };
@@ -143,7 +143,7 @@ mod tests {
         let usual = keepalived(Contender::KeepalivedUsual, FIRST);
         assert!(usual.contains("  state MASTER\n") && usual.contains("  priority 101\n"));
         assert!(usual.contains("https://10.77.0.11:6443/"));
-        let second = keepalived(Contender::KeepalivedUsual, Place { number: 1, ..FIRST });
+        let second = keepalived(Contender::KeepalivedUsual, Instance { number: 1, ..FIRST });
         assert!(second.contains("  state BACKUP\n") && second.contains("  priority 100\n"));
     }
 

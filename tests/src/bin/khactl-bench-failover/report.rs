@@ -1,4 +1,4 @@
-//! All rows, for people as a table and for programs as JSON. Pure.
+//! Formats the results as a table and as JSON.
 
 use std::fmt;
 
@@ -19,7 +19,7 @@ const HEADER: [&str; 8] = [
     "TARGET",
 ];
 
-/// Where it was measured, and what.
+/// The machine and the results.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) machine: Machine,
@@ -27,7 +27,7 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// With every single value.
+    /// Includes the individual values.
     pub(crate) fn json(&self) -> anyhow::Result<String> {
         let mut text = serde_json::to_string(self).context("the figures have no JSON form")?;
         text.push('\n');

@@ -8,25 +8,25 @@ use crate::fault::Fault;
 use crate::target::Target;
 use crate::trial::{Trial, Watched};
 
-/// What a row is called that is about no fault.
+/// The name of the baseline row.
 const QUIET: &str = "while nothing happens";
 
 /// Which part of a trial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Phase {
-    /// Before the fault, while nothing happened: of all faults together.
+    /// The baseline before a fault, pooled over all faults.
     Before,
     /// From the fault until it is undone.
     During,
-    /// From then until all is as it was.
+    /// From then until full recovery.
     After,
 }
 
 /// A row of the report.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Row {
-    /// For people.
+    /// The display name.
     pub(crate) event: &'static str,
     /// None before any fault.
     pub(crate) fault: Option<Fault>,
@@ -93,7 +93,7 @@ impl Row {
         })
     }
 
-    /// Whether it reaches what it is meant to; none where nothing is meant.
+    /// Whether the row meets its target; `None` if it has none.
     pub(crate) fn is_met(&self) -> Option<bool> {
         let target = self.target?;
         let once = !target.none_twice || self.lost_twice.worst <= 0.0;
@@ -106,7 +106,7 @@ impl Row {
 }
 
 fn count(number: usize) -> f64 {
-    // Tries of some seconds, one every 2 ms: no double is that small.
+    // A few seconds of attempts, one every 2 ms, always fit.
     u32::try_from(number).map_or(f64::INFINITY, f64::from)
 }
 
@@ -167,7 +167,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn whose_own_apiserver_is_killed_is_lost_once_at_the_most() {
+    fn a_retry_after_a_killed_apiserver_must_succeed() {
         let met = |lost_twice| {
             let fault = Fault::ApiserverKilledLoopback;
             let mut trial = trial(Contender::KhactlLan, fault, 9.0, 0.0);

@@ -1,8 +1,8 @@
 //! Which trials are still to be made, in which order. Pure.
 //!
-//! A cluster has one profile from its beginning, so the run goes through several: lan, fast, lan, fast and so on, each
-//! with a part of the rounds. In a round one side meets all its faults, then the other. keepalived's rounds
-//! are dealt out over all clusters. So whatever the machine does meanwhile meets everybody.
+//! A cluster keeps one profile, so the run alternates between clusters (lan, fast, lan, fast, ...), each with some of the rounds. In a
+//! round, one side gets all its faults and then the other. keepalived's rounds are spread over all clusters, so background load affects
+//! all contenders alike.
 
 use std::collections::BTreeSet;
 
@@ -39,7 +39,7 @@ pub(crate) struct Round {
 }
 
 impl Wanted {
-    /// What is left when `done` is there already.
+    /// The trials that are not in `done`.
     pub(crate) fn left(&self, done: &BTreeSet<Key>) -> Vec<Block> {
         let (khactl, keepalived): (Vec<_>, Vec<_>) =
             self.contenders.iter().partition(|one| one.is_khactl());
@@ -52,10 +52,10 @@ impl Wanted {
         let mut blocks = Vec::new();
         for first in (1..=self.rounds).step_by(part) {
             let numbers = first..(first + part).min(self.rounds + 1);
-            for (place, profile) in profiles.iter().enumerate() {
+            for (index, profile) in profiles.iter().enumerate() {
                 let mut rounds = Vec::new();
                 for number in numbers.clone() {
-                    if number % profiles.len() == place {
+                    if number % profiles.len() == index {
                         rounds.extend(self.round(number, &keepalived, done));
                     }
                     if khactl.contains(profile) {

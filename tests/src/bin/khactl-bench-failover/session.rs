@@ -20,14 +20,14 @@ use crate::trial::{Trial, Watched};
 
 const HOSTS: usize = 3;
 
-/// Where a host's own programs ask.
+/// The address that a host's own components use.
 const LOOPBACK: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 6443);
 
 /// Answers in a row that mean that the client is served.
 const SERVED: usize = 50;
 
-/// Between two of haproxy's looks at a backend.
-const HAPROXYS: Duration = Duration::from_secs(2);
+/// The interval of haproxy's health checks.
+const HAPROXY_PERIOD: Duration = Duration::from_secs(2);
 
 /// Samples from before a fault that are kept: the outage begins at the last answer before it.
 const KEPT: Duration = Duration::from_secs(1);
@@ -80,7 +80,7 @@ fn run_round(
         watch.probes.push((*contender, probe));
     }
     for fault in &round.faults {
-        for trial in conduct(side, *fault, round.number, &mut watch, random)? {
+        for trial in run_trial(side, *fault, round.number, &mut watch, random)? {
             eprintln!("  {trial}");
             journal.add(trial)?;
         }
@@ -88,7 +88,7 @@ fn run_round(
     Ok(())
 }
 
-/// Who looks from outside.
+/// The clients and the oracle.
 struct Watch<'a> {
     cluster: &'a Cluster,
     probes: Vec<(Contender, Probe)>,
@@ -96,8 +96,8 @@ struct Watch<'a> {
 }
 
 impl Watch<'_> {
-    /// Lets a client on this host ask at 127.0.0.1 in place of those who ask from outside, which it gives back.
-    fn look_from(&mut self, host: &str) -> anyhow::Result<Vec<(Contender, Probe)>> {
+    /// Replaces the external probes with probes of 127.0.0.1 on this host, and returns the external ones.
+    fn probe_from(&mut self, host: &str) -> anyhow::Result<Vec<(Contender, Probe)>> {
         let mut inside = Vec::new();
         for (contender, _) in &self.probes {
             let probe = Probe::start(self.cluster.host(host), SocketAddr::from(LOOPBACK))?;
@@ -106,10 +106,10 @@ impl Watch<'_> {
         Ok(std::mem::replace(&mut self.probes, inside))
     }
 
-    /// Whether the clients ask nothing from now on.
-    fn rest(&self, rests: bool) {
+    /// Pauses or resumes all probes.
+    fn set_paused(&self, paused: bool) {
         for (_, probe) in &self.probes {
-            probe.rest(rests);
+            probe.set_paused(paused);
         }
     }
 
@@ -149,8 +149,8 @@ impl Watch<'_> {
     }
 }
 
-/// One fault from its beginning until all is as it was; a trial for each who met it.
-fn conduct(
+/// Runs one fault until full recovery. Returns a trial for each contender.
+fn run_trial(
     side: &mut dyn Side,
     fault: Fault,
     round: usize,
@@ -159,7 +159,7 @@ fn conduct(
 ) -> anyhow::Result<Vec<Trial>> {
     let holder = settle(side, watch)?;
     let outside = if fault.is_seen_by_loopback() {
-        let outside = watch.look_from(&holder)?;
+        let outside = watch.probe_from(&holder)?;
         watch.await_served()?;
         Some(outside)
     } else {
@@ -168,22 +168,22 @@ fn conduct(
     let khactl = side.contenders().iter().all(|one| one.is_khactl());
     watch.forget();
     let settled_us = now_us();
-    // Nothing that looks from time to time is met at the same point of its round twice.
-    thread::sleep(random.below(if khactl { PERIOD } else { HAPROXYS }));
+    // Randomize the fault's phase relative to the periodic checks.
+    thread::sleep(random.below(if khactl { PERIOD } else { HAPROXY_PERIOD }));
 
     let began_us = now_us();
-    side.inflict(fault, &holder)?;
+    side.inject(fault, &holder)?;
     let lasted = Duration::from_micros(now_us().saturating_sub(began_us));
     thread::sleep(fault.lasts(khactl).saturating_sub(lasted));
     if !fault.ends_on_time() {
         watch.await_served()?;
     }
     let undone_us = now_us();
-    // Where the end is no event of its own, all is well again the sooner without clients.
+    // If the recovery is not measured, pause the clients to speed it up.
     let counts = fault.name_of_end().is_some();
-    watch.rest(!counts);
+    watch.set_paused(!counts);
     for (_, probe) in outside.iter().flatten() {
-        probe.rest(true);
+        probe.set_paused(true);
     }
     side.undo(fault, &holder)?;
     settle(side, watch)?;
@@ -198,7 +198,7 @@ fn conduct(
     };
     if let Some(outside) = outside {
         watch.probes = outside;
-        watch.rest(false);
+        watch.set_paused(false);
     }
     let contenders = side.contenders().iter().copied();
     Ok(contenders
@@ -216,14 +216,14 @@ fn conduct(
         .collect())
 }
 
-/// Waits until all is well, and the clients have it too.
+/// Waits until all hosts are healthy and the clients are served.
 fn settle(side: &dyn Side, watch: &mut Watch<'_>) -> anyhow::Result<String> {
     let holder = until(
         "one host holds and all others could take over",
         LONG,
         || side.settled(),
     );
-    watch.rest(false);
+    watch.set_paused(false);
     watch.await_served()?;
     Ok(holder)
 }

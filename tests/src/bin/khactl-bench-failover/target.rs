@@ -1,4 +1,4 @@
-//! What khactl is meant to reach, as median and worst case, and where a second try must not be lost. Pure.
+//! khactl's targets for the median and worst outage, and for retries.
 
 use serde::Serialize;
 
@@ -11,12 +11,12 @@ use crate::row::Phase;
 pub(crate) struct Target {
     pub(crate) median_ms_max: f64,
     pub(crate) worst_ms_max: f64,
-    /// Who is lost and tries again at once is answered.
+    /// An immediate retry of a failed request must succeed.
     pub(crate) none_twice: bool,
 }
 
 impl Target {
-    /// None where nothing was promised. Nobody promises anything for keepalived.
+    /// `None` if there is no target, as for keepalived.
     pub(crate) fn of(contender: Contender, fault: Fault, phase: Phase) -> Option<Self> {
         let limits = |median_ms_max, worst_ms_max| {
             Some(Self {
@@ -40,7 +40,7 @@ impl Target {
             ) => None,
             (Phase::During, Fault::KhavipKilled) => limits(30.0, 60.0),
             (Phase::During, Fault::ApiserverKilled | Fault::ApiserverKilledLoopback) => {
-                // By loopback all clients have the one that dies; by the VIP one of three.
+                // On loopback every client uses the killed API server; through the VIP, one in three does.
                 let median_ms_max = if fault == Fault::ApiserverKilled {
                     10.0
                 } else {
@@ -59,7 +59,6 @@ impl Target {
         }
     }
 
-    /// Whether these are within it.
     pub(crate) fn is_met(self, median_ms: f64, worst_ms: f64) -> bool {
         median_ms <= self.median_ms_max && worst_ms <= self.worst_ms_max
     }

@@ -1,4 +1,4 @@
-//! One fault inflicted on one contender, and what its client had of it. Pure.
+//! One fault of one contender, and its effect on the client.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ pub(crate) struct Trial {
     pub(crate) before: Watched,
     /// From the fault until it is undone, or is over by itself.
     pub(crate) during: Watched,
-    /// From then until all is as it was.
+    /// From then until full recovery.
     pub(crate) after: Watched,
 }
 
@@ -31,17 +31,17 @@ pub(crate) struct Watched {
     pub(crate) outage_ms: f64,
     /// Tries that were answered.
     pub(crate) answered: usize,
-    /// Tries that were not.
+    /// Attempts that failed.
     pub(crate) lost: usize,
-    /// Tries that were not, and the next one that began after their failure was not either.
+    /// Attempts that failed, and whose immediate retry failed too.
     pub(crate) lost_twice: usize,
     /// For how long two hosts answered for the address, in milliseconds.
     pub(crate) two_holders_ms: f64,
-    /// Why most of those that were lost were.
+    /// The most frequent error.
     pub(crate) complaint: String,
 }
 
-/// For whoever watches the run.
+/// A line of progress output.
 impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let part = |watched: &Watched| {
@@ -138,7 +138,7 @@ mod tests {
             // Refused at once, and the next one is answered.
             sample(3_000, 100, false),
             sample(5_000, 100, true),
-            // Waited in vain while others failed, and the next one after its end fails too.
+            // A timeout, and the next attempt after it fails too.
             sample(7_000, 300_000, false),
             sample(307_500, 100, false),
             sample(309_000, 100, true),

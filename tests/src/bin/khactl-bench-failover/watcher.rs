@@ -1,5 +1,5 @@
-//! What writes the file that keepalived's fastest configuration follows: whether the host's own apiserver
-//! answers, asked every 10 ms. It runs in the host, as this program by another name.
+//! Checks the local API server every 10 ms, and writes the result to the file that keepalived's fastest configuration tracks. It is
+//! this binary, run in the host under another name.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
@@ -24,7 +24,7 @@ const WITHIN: Duration = Duration::from_millis(500);
 /// Below keepalived itself.
 const PRIORITY: i32 = 40;
 
-/// Anything but nothing: keepalived gives the address up.
+/// Any value other than 0 makes keepalived release the address.
 const FAILED: &str = "1\n";
 const GOOD: &str = "0\n";
 
@@ -39,7 +39,7 @@ pub(crate) fn command_line(address: Ipv4Addr) -> anyhow::Result<String> {
 
 /// Watches for ever.
 pub(crate) fn watch(target: SocketAddr) -> anyhow::Result<()> {
-    // Without it it is as quick as the machine lets it be.
+    // Real-time priority is optional.
     let _ = fifo_thread(PRIORITY);
     let file = Path::new(HEALTH_FILE);
     let mut written = None;

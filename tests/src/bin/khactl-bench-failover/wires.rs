@@ -1,11 +1,11 @@
-//! Faults of the wire between the holder and the other hosts. The client reaches all of them.
+//! Network faults between the holder and the other hosts. The client still reaches every host.
 
 use khactl_lab::Cut;
 use khactl_tests::Cluster;
 
 use crate::fault::Fault;
 
-/// Cuts what the fault cuts, all at one instant; nothing if it is none of the wire's.
+/// Applies all cuts of a fault atomically. Does nothing for other kinds of faults.
 pub(crate) fn cut(cluster: &Cluster, fault: Fault, holder: &str) -> anyhow::Result<()> {
     let mut cuts = Vec::new();
     for peer in cluster.names().iter().filter(|name| *name != holder) {

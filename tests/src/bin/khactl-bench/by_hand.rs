@@ -1,5 +1,5 @@
-//! A control plane without khactl: the same programs with the same arguments and ready certificates, each
-//! started as soon as what it needs is there, as a quick person with a script would.
+//! The baseline without khactl: the same binaries and arguments with pre-generated certificates, each started as soon as its
+//! dependencies are ready.
 
 use std::process::Child;
 
@@ -9,10 +9,10 @@ use khactl_tests::{Cluster, LONG, Outcome, until};
 use serde::Deserialize;
 
 use crate::forming::{Stage, Values};
-use crate::milestone::{Milestone, authorities_of, seconds_between};
+use crate::milestone::{Milestone, ca_file_of, seconds_between};
 use crate::recipe::Recipe;
 
-/// Who may ask the etcd of a host, inside it.
+/// etcdctl's arguments for a host's local member.
 const ETCD_CLIENT: [&str; 4] = [
     "--endpoints=https://127.0.0.1:2379",
     "--cacert=/var/lib/khactl/pki/kube-apiserver/etcd-ca.crt",
@@ -36,7 +36,7 @@ struct Member {
 #[derive(Debug)]
 pub(crate) struct ByHand<'a> {
     cluster: Cluster,
-    /// One for each host, the first one's first.
+    /// One per host, in host order.
     recipes: &'a [Recipe],
     running: Vec<Child>,
 }
@@ -56,14 +56,14 @@ impl<'a> ByHand<'a> {
         })
     }
 
-    /// The first host.
+    /// Bootstraps the first host.
     pub(crate) fn init(&mut self, values: &mut Values) -> anyhow::Result<()> {
         let host = self.cluster.host("cp1").clone();
         let etcd = Milestone::etcd(&host)?;
         let api = Milestone::api(
             self.cluster.lab().client(),
             host.address(),
-            authorities_of(&host),
+            ca_file_of(&host),
         )?;
         let controllers = Milestone::leads(&host, "kube-controller-manager")?;
         let scheduler = Milestone::leads(&host, "kube-scheduler")?;
@@ -85,12 +85,12 @@ impl<'a> ByHand<'a> {
         Ok(())
     }
 
-    /// The next host, by its place: its etcd member learns, gets its vote, and the rest is started.
-    pub(crate) fn join(&mut self, place: usize, values: &mut Values) -> anyhow::Result<()> {
-        let name = format!("cp{}", place + 1);
+    /// Joins the host with this index: adds an etcd learner, promotes it, and starts the other components.
+    pub(crate) fn join(&mut self, index: usize, values: &mut Values) -> anyhow::Result<()> {
+        let name = format!("cp{}", index + 1);
         let host = self.cluster.host(&name).clone();
         let client = self.cluster.lab().client();
-        let api = Milestone::api(client, host.address(), authorities_of(&host))?;
+        let api = Milestone::api(client, host.address(), ca_file_of(&host))?;
 
         let began_us = now_us();
         let peer = format!("--peer-urls=https://{}:2380", host.address());
@@ -100,30 +100,29 @@ impl<'a> ByHand<'a> {
         });
         let added: Added = serde_json::from_str(&added.stdout)
             .with_context(|| format!("`etcdctl member add` printed {:?}", added.stdout))?;
-        self.start(place, "etcd")?;
+        self.start(index, "etcd")?;
         let id = format!("{:x}", added.member.id);
         until(&format!("the member of {name} has a vote"), LONG, || {
             self.etcdctl(&["member", "promote", &id])
                 .is_ok()
                 .then_some(())
         });
-        self.start(place, "kube-apiserver")?;
+        self.start(index, "kube-apiserver")?;
         let api_us = api.at_us()?;
-        self.start(place, "kube-controller-manager")?;
-        self.start(place, "kube-scheduler")?;
+        self.start(index, "kube-controller-manager")?;
+        self.start(index, "kube-scheduler")?;
         values.add(Stage::JoinApi, seconds_between(began_us, api_us));
         Ok(())
     }
 
-    /// The hosts.
     pub(crate) fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
     /// Starts a component again that was killed on a host.
     pub(crate) fn start_on(&mut self, host: &str, component: &str) -> anyhow::Result<()> {
-        let place = self.cluster.names().iter().position(|name| name == host);
-        self.start(place.context("there is no such host")?, component)
+        let index = self.cluster.names().iter().position(|name| name == host);
+        self.start(index.context("there is no such host")?, component)
     }
 
     /// A host that lost power boots, and everything on it is started; returns when its API is ready.
@@ -131,7 +130,7 @@ impl<'a> ByHand<'a> {
         let host = self.cluster.host(name).clone();
         host.boot()?;
         let client = self.cluster.lab().client();
-        let api = Milestone::api(client, host.address(), authorities_of(&host))?;
+        let api = Milestone::api(client, host.address(), ca_file_of(&host))?;
         for component in ["etcd", "kube-apiserver"] {
             self.start_on(name, component)?;
         }
@@ -142,15 +141,15 @@ impl<'a> ByHand<'a> {
         Ok(())
     }
 
-    fn start(&mut self, place: usize, component: &str) -> anyhow::Result<()> {
-        let recipe = self.recipes.get(place).context("there are fewer recipes")?;
-        let hosts = self.cluster.lab().hosts().iter().take(place + 1);
+    fn start(&mut self, index: usize, component: &str) -> anyhow::Result<()> {
+        let recipe = self.recipes.get(index).context("there are fewer recipes")?;
+        let hosts = self.cluster.lab().hosts().iter().take(index + 1);
         let members: Vec<_> = hosts
             .map(|host| format!("{}=https://{}:2380", host.name(), host.address()))
             .collect();
         let command = recipe.command(component, &members)?;
         let (program, arguments) = command.split_first().context("a program has no name")?;
-        let host = format!("cp{}", place + 1);
+        let host = format!("cp{}", index + 1);
         let child = self
             .cluster
             .start_logged(&host, component, program, arguments);
@@ -163,7 +162,7 @@ impl<'a> ByHand<'a> {
         self.cluster.run("cp1", "etcdctl", &all)
     }
 
-    /// Everything ends; panics are for a machine on which nothing can be killed.
+    /// Stops all processes. Fails if one had already exited.
     pub(crate) fn down(mut self) -> anyhow::Result<()> {
         for child in &mut self.running {
             ensure!(
@@ -179,7 +178,7 @@ impl<'a> ByHand<'a> {
 impl Drop for ByHand<'_> {
     fn drop(&mut self) {
         for child in &mut self.running {
-            // One that has ended already says so, and that is all right.
+            // It may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,5 +1,5 @@
-//! How long nobody leads: a leading controller-manager or scheduler is killed, or its host loses power. Beside it the
-//! same programs by hand with the times of upstream.
+//! Measures the time without a leader after a leading controller manager or scheduler is killed or its host loses power. The baseline
+//! is the same binaries, started manually with upstream's election timing.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -19,21 +19,21 @@ use crate::recipe::Recipe;
 
 const HOSTS: usize = 3;
 const LEADERS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
-/// The longest period between two renewals: no two leaders are met at the same point of it.
+/// The longest renewal period, over which the time of the fault is randomized.
 const PERIOD: Duration = Duration::from_secs(2);
-/// Who has led for so long has told the others of its fence.
+/// After leading for this long, a component's fence is known to the other hosts.
 const KNOWN: Duration = Duration::from_secs(7);
 
-/// What ends a leader.
+/// How a leader fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
+enum Fault {
     /// SIGKILL.
     Killed,
     /// Its host loses power.
     HostLost,
 }
 
-impl End {
+impl Fault {
     const ALL: [Self; 2] = [Self::Killed, Self::HostLost];
 
     fn name(self) -> &'static str {
@@ -51,10 +51,10 @@ impl End {
     }
 }
 
-/// Seconds by component and end.
-type Seconds = BTreeMap<(&'static str, End), Vec<f64>>;
+/// Takeover times by component and fault.
+type Seconds = BTreeMap<(&'static str, Fault), Vec<f64>>;
 
-/// What the rounds gave so far.
+/// The results so far.
 #[derive(Debug, Default)]
 pub(crate) struct Takeovers {
     khactl: Seconds,
@@ -62,7 +62,7 @@ pub(crate) struct Takeovers {
 }
 
 impl Takeovers {
-    /// So many ends of each kind for each component, by khactl and by hand.
+    /// Measures each fault of each component `rounds` times, with khactl and without.
     pub(crate) fn measure(&mut self, rounds: usize) -> anyhow::Result<()> {
         let mut random = Random::seeded();
         let mut recipes = Vec::new();
@@ -70,15 +70,15 @@ impl Takeovers {
         for name in cluster.names() {
             recipes.push(Recipe::of(&cluster, &name)?.with_upstream_election());
         }
-        for (round, component, end) in every(rounds) {
+        for (round, component, fault) in every(rounds) {
             eprintln!("takeovers, round {round} of {rounds}: {component}, khactl");
-            let (host, seconds) = ended(&cluster, component, end, &mut random)?;
+            let (host, seconds) = kill_leader(&cluster, component, fault, &mut random)?;
             self.khactl
-                .entry((component, end))
+                .entry((component, fault))
                 .or_default()
                 .push(seconds);
-            if end == End::HostLost {
-                // Or its last report makes it pass for ready while it boots.
+            if fault == Fault::HostLost {
+                // Otherwise its last report would show it as ready while it boots.
                 cluster.await_silent(&host);
                 cluster.host(&host).start()?;
             }
@@ -88,19 +88,19 @@ impl Takeovers {
 
         let mut hosts = ByHand::boot(&recipes)?;
         hosts.init(&mut Values::default())?;
-        for place in 1..HOSTS {
-            hosts.join(place, &mut Values::default())?;
+        for index in 1..HOSTS {
+            hosts.join(index, &mut Values::default())?;
         }
-        for (round, component, end) in every(rounds) {
+        for (round, component, fault) in every(rounds) {
             eprintln!("takeovers, round {round} of {rounds}: {component}, by hand");
-            let (host, seconds) = ended(hosts.cluster(), component, end, &mut random)?;
+            let (host, seconds) = kill_leader(hosts.cluster(), component, fault, &mut random)?;
             self.by_hand
-                .entry((component, end))
+                .entry((component, fault))
                 .or_default()
                 .push(seconds);
-            match end {
-                End::Killed => hosts.start_on(&host, component)?,
-                End::HostLost => hosts.revive(&host)?,
+            match fault {
+                Fault::Killed => hosts.start_on(&host, component)?,
+                Fault::HostLost => hosts.revive(&host)?,
             }
         }
         Ok(())
@@ -109,13 +109,17 @@ impl Takeovers {
     pub(crate) fn figures(mut self) -> Vec<Figure> {
         let mut figures = Vec::new();
         for component in LEADERS {
-            for end in End::ALL {
+            for fault in Fault::ALL {
                 let take =
-                    |seconds: &mut Seconds| seconds.remove(&(component, end)).unwrap_or_default();
-                let name = format!("{}: {}", component.trim_start_matches("kube-"), end.name());
+                    |seconds: &mut Seconds| seconds.remove(&(component, fault)).unwrap_or_default();
+                let name = format!(
+                    "{}: {}",
+                    component.trim_start_matches("kube-"),
+                    fault.name()
+                );
                 let figure = Figure::new(&name, Unit::Seconds, take(&mut self.khactl))
                     .beside(take(&mut self.by_hand))
-                    .target(Target::ValueMax(end.seconds_max()));
+                    .target(Target::ValueMax(fault.seconds_max()));
                 figures.push(figure);
             }
         }
@@ -123,30 +127,30 @@ impl Takeovers {
     }
 }
 
-fn every(rounds: usize) -> impl Iterator<Item = (usize, &'static str, End)> {
+fn every(rounds: usize) -> impl Iterator<Item = (usize, &'static str, Fault)> {
     let kinds = || {
         LEADERS
             .into_iter()
-            .flat_map(|component| End::ALL.map(|end| (component, end)))
+            .flat_map(|component| Fault::ALL.map(|fault| (component, fault)))
     };
-    (1..=rounds).flat_map(move |round| kinds().map(move |(name, end)| (round, name, end)))
+    (1..=rounds).flat_map(move |round| kinds().map(move |(name, fault)| (round, name, fault)))
 }
 
-/// Ends the leader; gives its host, and the seconds until another led.
-fn ended(
+/// Kills the leader. Returns its host, and the seconds until another one leads.
+fn kill_leader(
     cluster: &Cluster,
     component: &str,
-    end: End,
+    fault: Fault,
     random: &mut Random,
 ) -> anyhow::Result<(String, f64)> {
     let names = cluster.names();
     let first = Holders::watch(cluster.host(&names[0]), component)?.holder();
-    // Somebody who stays looks.
-    let stays = names
+    // Watch the Lease from a host that survives.
+    let survivor = names
         .iter()
         .find(|name| **name != host_of(&first))
         .context("there is one host alone")?;
-    let holders = Holders::watch(cluster.host(stays), component)?;
+    let holders = Holders::watch(cluster.host(survivor), component)?;
     let mut leads = (first, now_us());
     until("somebody has led for a while", SOON, || {
         let holder = holders.holder();
@@ -157,15 +161,18 @@ fn ended(
     });
     thread::sleep(random.below(PERIOD));
     let before = holders.holder();
-    anyhow::ensure!(host_of(&before) != stays, "{before} leads since a moment");
+    anyhow::ensure!(
+        host_of(&before) != survivor,
+        "{before} leads since a moment"
+    );
     let host = host_of(&before).to_owned();
     let began_us = now_us();
-    match end {
-        End::Killed => {
+    match fault {
+        Fault::Killed => {
             let killed = cluster.host(&host).signal(component, Signal::KILL);
             anyhow::ensure!(killed == 1, "{host} runs {killed} of {component}");
         }
-        End::HostLost => cluster.host(&host).kill()?,
+        Fault::HostLost => cluster.host(&host).kill()?,
     }
     Ok((
         host,
@@ -173,7 +180,7 @@ fn ended(
     ))
 }
 
-/// The host of who is named in a Lease.
+/// The host in a Lease's holder identity.
 fn host_of(identity: &str) -> &str {
     identity.split('_').next().unwrap_or_default()
 }
@@ -185,13 +192,13 @@ mod tests {
     #[test]
     fn every_round_ends_every_leader_in_every_way() {
         assert_eq!(every(2).count(), 8);
-        assert_eq!(every(1).next(), Some((1, LEADERS[0], End::Killed)));
+        assert_eq!(every(1).next(), Some((1, LEADERS[0], Fault::Killed)));
     }
 
     #[test]
     fn figures_are_given_for_every_leader_and_end_also_without_values() {
         let mut takeovers = Takeovers::default();
-        let key = (LEADERS[0], End::Killed);
+        let key = (LEADERS[0], Fault::Killed);
         takeovers.khactl.insert(key, vec![1.0]);
         takeovers.by_hand.insert(key, vec![16.0]);
         let figures = takeovers.figures();

@@ -1,16 +1,12 @@
-//! One measured thing: its values over all rounds, those of the same by hand where there is such
-//! a thing, and what it is meant to be. Pure.
+//! One measurement: its values over all rounds, the manual baseline if there is one, and its target.
 
 use khactl_tests::Series;
 use serde::Serialize;
 
-/// What the values are counted in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub(crate) enum Unit {
-    /// Seconds.
     #[serde(rename = "s")]
     Seconds,
-    /// Milliseconds.
     #[serde(rename = "ms")]
     Milliseconds,
     /// 2^20 bytes.
@@ -19,13 +15,12 @@ pub(crate) enum Unit {
     /// Hundredths of one core.
     #[serde(rename = "% of a core")]
     PercentOfCore,
-    /// A number of things.
     #[serde(rename = "")]
     Count,
 }
 
 impl Unit {
-    /// A value with as many digits as mean something.
+    /// Formats a value with a precision that suits the unit.
     pub(crate) fn show(self, value: f64) -> String {
         match self {
             Self::Seconds => format!("{value:.2} s"),
@@ -37,15 +32,15 @@ impl Unit {
     }
 }
 
-/// What a figure is meant to be.
+/// The goal for a measurement.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Target {
-    /// The median is at most so many times that by hand.
+    /// The median is at most this multiple of the baseline's.
     RatioMax(f64),
     /// The worst value is at most this.
     ValueMax(f64),
-    /// The median is no more than the worst beside it: what there is more of cannot be told from chance.
+    /// The median does not exceed the baseline's worst value, so any overhead is within the noise.
     WithinBeside,
 }
 
@@ -75,7 +70,7 @@ impl Figure {
         }
     }
 
-    /// With the same by hand.
+    /// Adds the baseline's values.
     pub(crate) fn beside(mut self, by_hand: Vec<f64>) -> Self {
         self.by_hand = Series::new(by_hand);
         self.ratio = match (&self.khactl, &self.by_hand) {
@@ -87,7 +82,7 @@ impl Figure {
         self
     }
 
-    /// With what it is meant to be; after [`Figure::beside`].
+    /// Sets the target. Call it after [`Figure::beside`].
     pub(crate) fn target(mut self, target: Target) -> Self {
         self.target = Some(target);
         self.met = match target {
@@ -107,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ratio_is_judged_by_medians_and_a_value_by_the_worst() {
+    fn a_ratio_target_uses_medians_and_a_value_target_the_worst() {
         let figure = |khactl| Figure::new("x", Unit::Seconds, khactl);
         let ratio = |khactl| {
             figure(khactl)

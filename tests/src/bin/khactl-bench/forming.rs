@@ -1,5 +1,4 @@
-//! From idle hosts to a control plane: `init` and `join` beside the same by hand. The two sides take
-//! turns, so that whatever else the machine does meets both.
+//! Compares `init` and `join` with a manual bootstrap. The two alternate, so that background load affects both.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -12,12 +11,12 @@ use khactl_tests::Cluster;
 
 use crate::by_hand::ByHand;
 use crate::figure::{Figure, Target, Unit};
-use crate::milestone::{Milestone, authorities_of, seconds_between};
+use crate::milestone::{Milestone, ca_file_of, seconds_between};
 use crate::recipe::Recipe;
 
 const HOSTS: usize = 3;
 
-/// Against by hand: what khactl adds to the programs' own time.
+/// The limit of khactl's time relative to the manual bootstrap.
 const INIT_RATIO_MAX: f64 = 1.25;
 
 /// A moment that is timed, from the start of the command or of the first program.
@@ -33,11 +32,11 @@ pub(crate) enum Stage {
     InitScheduler,
     /// The API is ready at the VIP, seen from outside.
     InitVip,
-    /// `khactl init` ends.
+    /// `khactl init` returns.
     InitEnd,
     /// The joined host's apiserver is ready.
     JoinApi,
-    /// `khactl join` ends.
+    /// `khactl join` returns.
     JoinEnd,
 }
 
@@ -81,7 +80,7 @@ impl Values {
     }
 }
 
-/// What the rounds gave so far.
+/// The results so far.
 #[derive(Debug, Default)]
 pub(crate) struct Forming {
     khactl: Values,
@@ -89,7 +88,7 @@ pub(crate) struct Forming {
 }
 
 impl Forming {
-    /// So many whole clusters, and as many by hand.
+    /// Forms `rounds` clusters with khactl, and as many manually.
     pub(crate) fn measure(&mut self, rounds: usize) -> anyhow::Result<()> {
         let mut recipes = Vec::new();
         for round in 1..=rounds {
@@ -109,8 +108,8 @@ impl Forming {
             eprintln!("init and join, round {round} of {rounds}: by hand");
             let mut hosts = ByHand::boot(&recipes)?;
             hosts.init(&mut self.by_hand)?;
-            for place in 1..HOSTS {
-                hosts.join(place, &mut self.by_hand)?;
+            for index in 1..HOSTS {
+                hosts.join(index, &mut self.by_hand)?;
             }
             hosts.down()?;
         }
@@ -133,12 +132,12 @@ impl Forming {
 fn by_khactl(cluster: &Cluster, values: &mut Values) -> anyhow::Result<()> {
     let client = cluster.lab().client();
     let first = cluster.host("cp1");
-    let authorities = authorities_of(first);
+    let ca_file = ca_file_of(first);
     let milestones = [
         (Stage::InitEtcd, Milestone::etcd(first)?),
         (
             Stage::InitApi,
-            Milestone::api(client, first.address(), authorities.clone())?,
+            Milestone::api(client, first.address(), ca_file.clone())?,
         ),
         (
             Stage::InitControllers,
@@ -150,7 +149,7 @@ fn by_khactl(cluster: &Cluster, values: &mut Values) -> anyhow::Result<()> {
         ),
         (
             Stage::InitVip,
-            Milestone::api(client, VIP, authorities.clone())?,
+            Milestone::api(client, VIP, ca_file.clone())?,
         ),
     ];
     let began_us = now_us();
@@ -164,7 +163,7 @@ fn by_khactl(cluster: &Cluster, values: &mut Values) -> anyhow::Result<()> {
     for (before, name) in cluster.names().iter().enumerate().skip(1) {
         cluster.await_ready(before);
         let address = cluster.host(name).address();
-        let api = Milestone::api(client, address, authorities.clone())?;
+        let api = Milestone::api(client, address, ca_file.clone())?;
         let began_us = now_us();
         cluster.join(name, "cp1", &token).ok();
         values.add(Stage::JoinEnd, seconds_between(began_us, now_us()));
@@ -174,7 +173,7 @@ fn by_khactl(cluster: &Cluster, values: &mut Values) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reads the programs once: whoever came first would otherwise wait for the disk.
+/// Loads the binaries into the page cache, so that the first round does not wait for the disk.
 fn warm(cluster: &Cluster) -> anyhow::Result<()> {
     let inside = cluster
         .lab()
@@ -185,8 +184,8 @@ fn warm(cluster: &Cluster) -> anyhow::Result<()> {
     let doing = || format!("cannot read the bundle in {}", bundle.display());
     for entry in fs::read_dir(&bundle).with_context(doing)? {
         let path = entry.with_context(doing)?.path();
-        let mut program = File::open(path).with_context(doing)?;
-        io::copy(&mut program, &mut io::sink()).with_context(doing)?;
+        let mut binary = File::open(path).with_context(doing)?;
+        io::copy(&mut binary, &mut io::sink()).with_context(doing)?;
     }
     Ok(())
 }

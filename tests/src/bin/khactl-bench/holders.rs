@@ -1,5 +1,4 @@
-//! Whose a component's Lease is, looked at from a host that stays: from a thread of its own, over one connection with
-//! that host's own credentials of the component.
+//! Polls the holder of a component's Lease from a surviving host, in a thread with one connection and that component's credentials.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,24 +12,24 @@ use khactl_lab::measure::now_us;
 use khactl_tests::{Api, HostNetwork, LONG, until};
 use serde_json::Value;
 
-/// As the hosts see it.
+/// The path inside the hosts.
 const DATA_DIR: &str = "/var/lib/khactl";
-/// Between two looks: short against every takeover, and next to nothing for the API.
-const LOOK: Duration = Duration::from_millis(20);
-/// For one look; the next one connects anew.
-const ANSWER: Duration = Duration::from_millis(500);
+/// Short compared with any takeover, and a negligible load for the API.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout of one poll. The next poll reconnects.
+const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The holders of one Lease, one after the other.
 #[derive(Debug)]
 pub(crate) struct Holders {
     component: String,
     seen: Arc<Mutex<Vec<(u64, String)>>>,
-    over: Arc<AtomicBool>,
-    looking: Option<JoinHandle<anyhow::Result<()>>>,
+    stopped: Arc<AtomicBool>,
+    poller: Option<JoinHandle<anyhow::Result<()>>>,
 }
 
 impl Holders {
-    /// Of this component, from now on, as its host sees it.
+    /// Starts polling this component's Lease from a host.
     pub(crate) fn watch(host: &LabHost, component: &str) -> anyhow::Result<Self> {
         let path = host
             .data_dir()
@@ -45,32 +44,32 @@ impl Holders {
         let mut api = Api::new(&kubeconfig)?;
         let network = HostNetwork::of(host)?;
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let over = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::new(AtomicBool::new(false));
         let path =
             format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{component}");
-        let (shared, end) = (Arc::clone(&seen), Arc::clone(&over));
-        let looking = thread::spawn(move || {
+        let (shared, end) = (Arc::clone(&seen), Arc::clone(&stopped));
+        let poller = thread::spawn(move || {
             network.enter()?;
             while !end.load(Ordering::Relaxed) {
-                if let Some(holder) = look(&mut api, &path) {
+                if let Some(holder) = poll(&mut api, &path) {
                     let mut seen = shared.lock().unwrap_or_else(PoisonError::into_inner);
                     if seen.last().is_none_or(|(_, last)| *last != holder) {
                         seen.push((now_us(), holder));
                     }
                 }
-                thread::sleep(LOOK);
+                thread::sleep(POLL_INTERVAL);
             }
             Ok(())
         });
         Ok(Self {
             component: component.to_owned(),
             seen,
-            over,
-            looking: Some(looking),
+            stopped,
+            poller: Some(poller),
         })
     }
 
-    /// Who holds it; waits until somebody does.
+    /// Waits until the Lease has a holder, and returns it.
     #[track_caller]
     pub(crate) fn holder(&self) -> String {
         until(&format!("a {} leads", self.component), LONG, || {
@@ -79,7 +78,7 @@ impl Holders {
         })
     }
 
-    /// When somebody else was first seen to hold it, in microseconds since boot; waits for it.
+    /// Waits for another holder. Returns when it was first seen, in microseconds since boot.
     #[track_caller]
     pub(crate) fn another_at_us(&self, before: &str) -> u64 {
         until(&format!("another {} leads", self.component), LONG, || {
@@ -102,17 +101,17 @@ impl Holders {
 
 impl Drop for Holders {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
-        if let Some(looking) = self.looking.take() {
-            // What it could not see was waited for in vain, and said.
-            let _ = looking.join();
+        self.stopped.store(true, Ordering::Relaxed);
+        if let Some(poller) = self.poller.take() {
+            // A failure of the thread has already surfaced as a timeout.
+            let _ = poller.join();
         }
     }
 }
 
-/// The holder's identity, empty if there is none; none if the API does not say.
-fn look(api: &mut Api, path: &str) -> Option<String> {
-    let answer = api.call("GET", path, "", ANSWER).ok()?;
+/// The holder's identity, empty if there is none; `None` if the request fails.
+fn poll(api: &mut Api, path: &str) -> Option<String> {
+    let answer = api.call("GET", path, "", TIMEOUT).ok()?;
     let lease: Value = serde_json::from_slice(&answer.body).ok()?;
     let held = || lease["spec"]["holderIdentity"].as_str();
     (answer.status == 200).then(|| held().unwrap_or_default().to_owned())

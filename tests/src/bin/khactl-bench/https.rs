@@ -1,5 +1,4 @@
-//! One GET on a connection of its own, for the status alone. A program that is run for every look
-//! would cost more than what is looked at.
+//! A GET on a new connection that reads only the status. Running curl for every poll would cost more than the work being measured.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,20 +10,19 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
-/// A connect on a switch takes no millisecond; one to an address that nobody has yet must not keep
-/// the next look waiting.
-const CONNECT: Duration = Duration::from_millis(100);
+/// A local connect takes under a millisecond. One to an unassigned address must not delay the next poll.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// An apiserver that is starting lets requests wait; the next look asks again.
-const ANSWER: Duration = Duration::from_secs(1);
+/// A starting API server stalls requests; the next poll retries.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `HTTP/1.1 200`
 const STATUS_BYTES: usize = 12;
 
-/// Trust in the authorities of a PEM file; none while there is no such file.
-pub(crate) fn trust(authorities: &Path) -> Option<Arc<ClientConfig>> {
+/// A TLS configuration that trusts the CAs in a PEM file; `None` until the file exists.
+pub(crate) fn trust(ca_file: &Path) -> Option<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(authorities).ok()? {
+    for certificate in CertificateDer::pem_file_iter(ca_file).ok()? {
         roots.add(certificate.ok()?).ok()?;
     }
     let config = ClientConfig::builder()
@@ -35,7 +33,7 @@ pub(crate) fn trust(authorities: &Path) -> Option<Arc<ClientConfig>> {
 
 /// Whether `GET path` is answered with 200 in plain text.
 pub(crate) fn http_ok(address: SocketAddr, path: &str) -> bool {
-    connect(address).is_some_and(|stream| asked(stream, address, path).is_some())
+    connect(address).is_some_and(|stream| get(stream, address, path).is_some())
 }
 
 /// Whether `GET path` is answered with 200 over TLS, by a server whose certificate is for this
@@ -46,17 +44,17 @@ pub(crate) fn https_ok(address: SocketAddr, path: &str, trust: &Arc<ClientConfig
     };
     let name = ServerName::IpAddress(address.ip().into());
     ClientConnection::new(Arc::clone(trust), name)
-        .is_ok_and(|tls| asked(StreamOwned::new(tls, stream), address, path).is_some())
+        .is_ok_and(|tls| get(StreamOwned::new(tls, stream), address, path).is_some())
 }
 
 fn connect(address: SocketAddr) -> Option<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, CONNECT).ok()?;
-    stream.set_read_timeout(Some(ANSWER)).ok()?;
-    stream.set_write_timeout(Some(ANSWER)).ok()?;
+    let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok()?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT)).ok()?;
+    stream.set_write_timeout(Some(RESPONSE_TIMEOUT)).ok()?;
     Some(stream)
 }
 
-fn asked(mut stream: impl Read + Write, address: SocketAddr, path: &str) -> Option<()> {
+fn get(mut stream: impl Read + Write, address: SocketAddr, path: &str) -> Option<()> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).ok()?;
     let mut status = [0; STATUS_BYTES];
@@ -94,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_not_ready() {
+    fn a_closed_port_is_not_ready() {
         let address = {
             let listener = TcpListener::bind("127.0.0.1:0").unwrap();
             listener.local_addr().unwrap()

@@ -1,5 +1,5 @@
-//! What khactl's own programs cost on every host of a cluster that nobody uses. khad is judged; khavip, which moves the
-//! traffic, is shown beside it.
+//! The CPU and memory use of khad and khavip on each host of an idle cluster. Only khad has targets, because khavip carries the
+//! traffic.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -18,13 +18,13 @@ use crate::process::{resident_mib, spent};
 /// hosts. Not measured.
 const SETTLE: Duration = Duration::from_secs(20);
 
-/// Processor time comes in hundredths of a second: one of them in it is 0.03 % of a core.
+/// CPU time has a resolution of 10 ms, which is 0.03 % of a core over this window.
 const WINDOW: Duration = Duration::from_secs(30);
 
 const KHAD_MIB_MAX: f64 = 50.0;
 const KHAD_CPU_PERCENT_MAX: f64 = 1.0;
 
-const PROGRAMS: [&str; 2] = ["khad", "khavip"];
+const BINARIES: [&str; 2] = ["khad", "khavip"];
 
 /// The processor time of one program of one host at a moment.
 struct Spent {
@@ -43,24 +43,24 @@ pub(crate) fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
     thread::sleep(WINDOW);
     let after = spent_by_all(cluster)?;
     let mut figures = Vec::new();
-    for program in PROGRAMS {
+    for binary in BINARIES {
         let resident: anyhow::Result<Vec<f64>> = cluster
             .lab()
             .hosts()
             .iter()
-            .map(|host| resident_mib(the_one(host, program)?))
+            .map(|host| resident_mib(only_pid(host, binary)?))
             .collect();
         let memory = Figure::new(
-            &format!("idle: memory of {program}"),
+            &format!("idle: memory of {binary}"),
             Unit::Mebibytes,
             resident?,
         );
         let processor = Figure::new(
-            &format!("idle: processor time of {program}"),
+            &format!("idle: processor time of {binary}"),
             Unit::PercentOfCore,
-            percents(program, &before, &after),
+            percents(binary, &before, &after),
         );
-        if program == "khad" {
+        if binary == "khad" {
             figures.push(memory.target(Target::ValueMax(KHAD_MIB_MAX)));
             figures.push(processor.target(Target::ValueMax(KHAD_CPU_PERCENT_MAX)));
         } else {
@@ -70,11 +70,11 @@ pub(crate) fn measure(cluster: &Cluster) -> anyhow::Result<Vec<Figure>> {
     Ok(figures)
 }
 
-/// Of one program, host by host.
-fn percents(program: &str, before: &SpentByAll, after: &SpentByAll) -> Vec<f64> {
+/// The CPU use of one binary on each host.
+fn percents(binary: &str, before: &SpentByAll, after: &SpentByAll) -> Vec<f64> {
     before
         .iter()
-        .filter(|((_, name), _)| *name == program)
+        .filter(|((_, name), _)| *name == binary)
         .filter_map(|(key, before)| Some((before, after.get(key)?)))
         .map(|(before, after)| {
             let spent = after.time.saturating_sub(before.time);
@@ -86,21 +86,21 @@ fn percents(program: &str, before: &SpentByAll, after: &SpentByAll) -> Vec<f64> 
 fn spent_by_all(cluster: &Cluster) -> anyhow::Result<SpentByAll> {
     let mut by_all = SpentByAll::new();
     for host in cluster.lab().hosts() {
-        for program in PROGRAMS {
-            let time = spent(the_one(host, program)?)?;
+        for binary in BINARIES {
+            let time = spent(only_pid(host, binary)?)?;
             let at_us = now_us();
-            by_all.insert((host.name().to_owned(), program), Spent { at_us, time });
+            by_all.insert((host.name().to_owned(), binary), Spent { at_us, time });
         }
     }
     Ok(by_all)
 }
 
-/// The number of the only process of a program.
-fn the_one(host: &LabHost, program: &str) -> anyhow::Result<u32> {
-    let found = host.processes_named(program);
+/// The PID of the only process with this name.
+fn only_pid(host: &LabHost, binary: &str) -> anyhow::Result<u32> {
+    let found = host.processes_named(binary);
     ensure!(
         found.len() == 1,
-        "{} runs {program} {} times",
+        "{} runs {binary} {} times",
         host.name(),
         found.len()
     );
@@ -113,9 +113,9 @@ mod tests {
 
     #[test]
     fn each_program_is_counted_by_itself_host_by_host() {
-        let of = |host: &str, program, at_us, ms| {
+        let of = |host: &str, binary, at_us, ms| {
             let time = Duration::from_millis(ms);
-            ((host.to_owned(), program), Spent { at_us, time })
+            ((host.to_owned(), binary), Spent { at_us, time })
         };
         let before = SpentByAll::from([
             of("cp1", "khad", 0, 1000),

@@ -1,8 +1,7 @@
-//! `make bench`: how long a control plane takes to come up and to survive, and what it costs,
-//! beside the same programs started by hand with ready certificates.
+//! `make bench`: the startup time, recovery time and resource use of a control plane, compared with the same binaries started manually
+//! with pre-generated certificates.
 //!
-//! It judges no time: whatever the numbers are, it ends well once it has them. What must hold is
-//! asserted by the tests.
+//! The results never fail the run. The tests assert the guarantees.
 
 mod by_hand;
 mod components;
@@ -90,7 +89,7 @@ fn main() -> anyhow::Result<()> {
         report.figures.extend(forming.figures());
     }
     if arguments.wants(Part::Idle) || arguments.wants(Part::Outage) {
-        // With three of each kind, chance alone would have the target missed in one run of five.
+        // With three samples per side, noise alone would miss the target in one run of five.
         let stretches = rounds(5)?.max(10);
         let rounds = rounds(10)?;
         let mut outages = Outages::default();
@@ -159,10 +158,10 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a part. What it had measured when it failed is shown all the same.
+/// Runs a part and turns a panic into an error, so that partial results are still shown.
 fn caught(part: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
     panic::catch_unwind(AssertUnwindSafe(part))
-        .unwrap_or_else(|_said_already| Err(anyhow!("a part failed: see above")))
+        .unwrap_or_else(|_already_printed| Err(anyhow!("a part failed: see above")))
 }
 
 /// KHACTL_BENCH_ROUNDS, or the part's own number.

@@ -1,5 +1,4 @@
-//! When a condition first held: looked at from a thread of its own, inside a lab host's network where
-//! it is about the network.
+//! Measures when a condition first holds. A thread polls it, inside a lab host's network if needed.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -15,11 +14,10 @@ use rustls::ClientConfig;
 
 use crate::https::{http_ok, https_ok, trust};
 
-/// Between two looks. Short against everything that is timed with it, and long enough that looking costs
-/// the starting programs next to nothing.
-const LOOK: Duration = Duration::from_millis(20);
+/// Short compared with everything that is timed, and long enough not to slow the starting components.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Where every component's readiness is asked on an apiserver.
+/// The API server's readiness endpoint.
 const READY: &str = "/readyz";
 const API_PORT: u16 = 6443;
 /// etcd's plain endpoint for health, on loopback.
@@ -32,17 +30,12 @@ const LEADS: &str = "successfully acquired lease";
 #[derive(Debug)]
 pub(crate) struct Milestone {
     name: String,
-    looking: JoinHandle<anyhow::Result<u64>>,
+    poller: JoinHandle<anyhow::Result<u64>>,
 }
 
 impl Milestone {
-    /// The API answers at this address that it is ready, seen from `from`. The file of `authorities` may
-    /// come later.
-    pub(crate) fn api(
-        from: &LabHost,
-        address: Ipv4Addr,
-        authorities: PathBuf,
-    ) -> anyhow::Result<Self> {
+    /// The API is ready at this address, as seen from `from`. `ca_file` need not exist yet.
+    pub(crate) fn api(from: &LabHost, address: Ipv4Addr, ca_file: PathBuf) -> anyhow::Result<Self> {
         let address = SocketAddr::from((address, API_PORT));
         let mut known: Option<Arc<ClientConfig>> = None;
         Self::start(
@@ -50,7 +43,7 @@ impl Milestone {
             Some(from),
             move || {
                 if known.is_none() {
-                    known = trust(&authorities);
+                    known = trust(&ca_file);
                 }
                 known
                     .as_ref()
@@ -59,7 +52,7 @@ impl Milestone {
         )
     }
 
-    /// A host's etcd member says that it is healthy.
+    /// A host's etcd member reports that it is healthy.
     pub(crate) fn etcd(host: &LabHost) -> anyhow::Result<Self> {
         let name = format!("etcd of {} is healthy", host.name());
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ETCD_HEALTH_PORT));
@@ -70,17 +63,17 @@ impl Milestone {
     pub(crate) fn leads(host: &LabHost, component: &str) -> anyhow::Result<Self> {
         let name = format!("{component} of {} leads", host.name());
         let log = host.log_dir().join(format!("{component}.log"));
-        Self::start(name, None, move || says(&log, LEADS))
+        Self::start(name, None, move || log_contains(&log, LEADS))
     }
 
-    /// Looks until `holds`, inside the network of a host if one is given.
+    /// Polls until `holds`, inside the network of a host if one is given.
     fn start(
         name: String,
         inside: Option<&LabHost>,
         mut holds: impl FnMut() -> bool + Send + 'static,
     ) -> anyhow::Result<Self> {
         let network = inside.map(HostNetwork::of).transpose()?;
-        let looking = thread::spawn(move || {
+        let poller = thread::spawn(move || {
             if let Some(network) = network {
                 network.enter()?;
             }
@@ -93,15 +86,15 @@ impl Milestone {
                 if at_us >= end_us {
                     bail!("it did not come about in {} s", LONG.as_secs());
                 }
-                thread::sleep(LOOK);
+                thread::sleep(POLL_INTERVAL);
             }
         });
-        Ok(Self { name, looking })
+        Ok(Self { name, poller })
     }
 
     /// When it was reached, in microseconds since boot; waits for it.
     pub(crate) fn at_us(self) -> anyhow::Result<u64> {
-        match self.looking.join() {
+        match self.poller.join() {
             Ok(at_us) => at_us.with_context(|| format!("waiting until {}", self.name)),
             Err(panic) => std::panic::resume_unwind(panic),
         }
@@ -113,12 +106,12 @@ pub(crate) fn seconds_between(from_us: u64, to_us: u64) -> f64 {
     Duration::from_micros(to_us.saturating_sub(from_us)).as_secs_f64()
 }
 
-/// The authority of a host's API, as a path on the machine.
-pub(crate) fn authorities_of(host: &LabHost) -> PathBuf {
+/// The CA certificate of a host's API server, as a path on the machine.
+pub(crate) fn ca_file_of(host: &LabHost) -> PathBuf {
     host.data_dir().join("pki/kube-apiserver/kubernetes-ca.crt")
 }
 
-fn says(log: &Path, words: &str) -> bool {
+fn log_contains(log: &Path, words: &str) -> bool {
     std::fs::read(log).is_ok_and(|text| String::from_utf8_lossy(&text).contains(words))
 }
 
@@ -129,14 +122,14 @@ mod tests {
     #[test]
     fn a_milestone_is_reached_when_its_condition_first_holds() {
         let before_us = now_us();
-        let mut looks = 0;
+        let mut polls = 0;
         let milestone = Milestone::start("three looks".into(), None, move || {
-            looks += 1;
-            looks == 3
+            polls += 1;
+            polls == 3
         });
         let at_us = milestone.unwrap().at_us().unwrap();
         assert!(
-            at_us >= before_us + 2 * micros(LOOK),
+            at_us >= before_us + 2 * micros(POLL_INTERVAL),
             "two looks were in vain"
         );
         assert!(at_us <= now_us());
@@ -146,12 +139,12 @@ mod tests {
     fn words_are_found_in_a_log_that_appears_later() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("x.log");
-        assert!(!says(&log, LEADS));
+        assert!(!log_contains(&log, LEADS));
         std::fs::write(
             &log,
             "I1 leaderelection.go:253] successfully acquired lease kube-system/x\n",
         )
         .unwrap();
-        assert!(says(&log, LEADS));
+        assert!(log_contains(&log, LEADS));
     }
 }

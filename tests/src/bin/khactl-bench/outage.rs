@@ -12,16 +12,16 @@ use crate::figure::{Figure, Target, Unit};
 
 const HOSTS: usize = 3;
 
-/// Connections that must succeed before an event and after it: it is over when so many do.
+/// The number of connections that must succeed before an event, and after it to count as recovered.
 const CONNECTS: usize = 250;
 
-/// As long as killing an agent and starting it again may take, for comparison.
+/// The length of the baseline: about as long as an agent restart.
 const QUIET: Duration = Duration::from_secs(2);
 
 /// With the lease of profile `lan`.
 const HOST_LOSS_MS_MAX: f64 = 400.0;
 
-/// What the rounds gave so far.
+/// The results so far.
 #[derive(Debug, Default)]
 pub(crate) struct Outages {
     host_loss_ms: Vec<f64>,
@@ -33,7 +33,7 @@ pub(crate) struct Outages {
 }
 
 impl Outages {
-    /// So many lost hosts and so many killed agents.
+    /// Measures `rounds` host losses and agent crashes.
     pub(crate) fn measure(&mut self, cluster: &Cluster, rounds: usize) -> anyhow::Result<()> {
         for round in 1..=rounds {
             eprintln!("outages, round {round} of {rounds}");
@@ -99,12 +99,12 @@ fn host(cluster: &Cluster, outages: &mut Outages) -> anyhow::Result<()> {
     let probe = start(cluster)?;
     await_connects(&probe);
     let killed_us = now_us();
-    carried(cluster.lab().kill(&holder));
+    or_panic(cluster.lab().kill(&holder));
     await_connects(&probe);
-    // Or its last report makes it pass for ready while it boots.
+    // Otherwise its last report would show it as ready while it boots.
     cluster.await_silent(&holder);
     let back_us = now_us();
-    carried(cluster.lab().start(&holder));
+    or_panic(cluster.lab().start(&holder));
     cluster.await_ready(HOSTS);
     await_connects(&probe);
     let over_us = now_us();
@@ -116,10 +116,10 @@ fn host(cluster: &Cluster, outages: &mut Outages) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A host that does not do what it is told is shown with all that is known of its cluster.
+/// Panics on a lab error, so that the cluster's diagnostics are printed.
 #[track_caller]
-fn carried(told: Result<(), LabError>) {
-    if let Err(error) = told {
+fn or_panic(result: Result<(), LabError>) {
+    if let Err(error) = result {
         panic!("{error}");
     }
 }
@@ -139,8 +139,7 @@ fn await_connects(probe: &Measurement) {
     });
 }
 
-/// The longest time without a success, if anything failed in it at all: otherwise it is the pace of the
-/// probe that shows.
+/// The longest time without a success, or 0 if nothing failed: the gap then reflects only the probe's pace.
 fn outage_ms(event: &Tally) -> f64 {
     if event.failed == 0 {
         0.0

@@ -1,4 +1,4 @@
-//! What a process has taken of the machine, as the kernel tells it.
+//! CPU time and memory of a process, from `/proc`.
 
 use std::fs;
 use std::time::Duration;

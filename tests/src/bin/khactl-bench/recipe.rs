@@ -1,5 +1,4 @@
-//! How khactl runs a host's programs: their arguments, and the certificates made for them. Taken from a
-//! living host, so that the same can be done by hand.
+//! Captures the command lines and certificates of a running host's components, so that they can be started without khactl.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,20 +10,19 @@ use khactl_lab::LabHost;
 use khactl_tests::Cluster;
 use tempfile::TempDir;
 
-/// The server in the kubeconfigs that khactl makes: the balancer on loopback, which nobody runs by
-/// hand.
+/// The server in khactl's kubeconfigs: the balancer on loopback, which a manual setup lacks.
 const BALANCER: &str = "https://127.0.0.1:6443";
 
-/// One host's programs and certificates.
+/// One host's command lines and certificates.
 #[derive(Debug)]
 pub(crate) struct Recipe {
-    /// By program: its path and arguments.
+    /// The binary's path and arguments, by component.
     commands: BTreeMap<String, Vec<String>>,
     pki: TempDir,
 }
 
 impl Recipe {
-    /// Of a host on which every component runs.
+    /// Captures a host on which every component runs.
     pub(crate) fn of(cluster: &Cluster, host: &str) -> anyhow::Result<Self> {
         let mut commands = BTreeMap::new();
         for (component, pids) in cluster.component_pids(host) {
@@ -46,8 +44,8 @@ impl Recipe {
         self
     }
 
-    /// A component's program and arguments. `members` are those of etcd with this one, each as `cp1=https://10.77.0.11:2380`, whatever the
-    /// order in which they came to be when khactl made them: the first one begins a cluster, any other meets one.
+    /// A component's command line. `members` lists etcd's members including this one, each as `cp1=https://10.77.0.11:2380`. Regardless
+    /// of the captured flags, the first member bootstraps a cluster and the others join it.
     pub(crate) fn command(
         &self,
         component: &str,
@@ -109,7 +107,7 @@ fn command_line(pid: u32) -> anyhow::Result<Vec<String>> {
     Ok(command)
 }
 
-/// What is in one directory into another, with owners and modes.
+/// Copies a directory's content, with owners and modes.
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     let status = Command::new("cp")
         .arg("-a")

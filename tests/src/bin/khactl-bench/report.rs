@@ -1,4 +1,4 @@
-//! All figures, for people as a table and for programs as JSON.
+//! Formats the results as a table and as JSON.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ const HEADER: [&str; 7] = [
     "WHAT", "KHACTL", "WORST", "BY HAND", "WORST", "RATIO", "TARGET",
 ];
 
-/// Where it was measured, and what.
+/// The machine and the results.
 #[derive(Debug, Serialize)]
 pub(crate) struct Report {
     pub(crate) machine: Machine,
@@ -27,7 +27,7 @@ impl Report {
         }
     }
 
-    /// With every single value.
+    /// Includes the individual values.
     pub(crate) fn json(&self) -> anyhow::Result<String> {
         let mut text =
             serde_json::to_string_pretty(self).context("the figures have no JSON form")?;

@@ -1,7 +1,7 @@
 //! How long `site.yml` takes from three prepared hosts to a cluster that serves, how much of that is khactl's own, and how
 //! large the package is that it installs.
 //!
-//! Prepared is a host with systemd, sshd and Python, with what the package depends on, and with the bundle.
+//! A prepared host has systemd, sshd, Python, the package's dependencies and the bundle.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -19,7 +19,7 @@ const HOSTS: [&str; 3] = ["cp1", "cp2", "cp3"];
 const SITE_S_MAX: f64 = 60.0;
 const OWN_S_MAX: f64 = 25.0;
 const DEB_MIB_MAX: f64 = 30.0;
-/// The tasks in which Ansible waits for khactl. All else is Ansible's own, the copies' and apt's.
+/// The tasks in which Ansible waits for khactl. The remaining time is spent in Ansible, file copies and apt.
 const OWN: [&str; 8] = [
     "Query each agent's cluster status",
     "Run khactl preflight",
@@ -31,10 +31,10 @@ const OWN: [&str; 8] = [
     "Wait until all hosts are ready and one holds the VIP",
 ];
 
-/// What takes longer is shown.
+/// Tasks that take longer than this are printed.
 const LONG_S: f64 = 1.0;
 
-/// What the rounds gave so far.
+/// The results so far.
 #[derive(Debug, Default)]
 pub(crate) struct Rollouts {
     site_s: Vec<f64>,
@@ -43,7 +43,7 @@ pub(crate) struct Rollouts {
 }
 
 impl Rollouts {
-    /// So many roll-outs, each on new hosts.
+    /// Measures `rounds` rollouts, each on new hosts.
     pub(crate) fn measure(&mut self, rounds: usize) -> anyhow::Result<()> {
         let deb = Packages::released().context("there is no package: run `make package` first")?;
         let bytes = fs::metadata(&deb)

@@ -1,5 +1,5 @@
-//! API servers that fail: how long a killed one is out of service, beside a bare start of the same program by hand on the
-//! same host, and how soon one that hangs is left by the balancers and started anew.
+//! API server failures: the downtime of a killed one, compared with a manual start on the same host, and how soon a hung one is removed
+//! from the balancers and restarted.
 
 use std::thread;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use khactl_tests::process::age;
 use khactl_tests::{Cluster, LONG, Random, SOON, until};
 
 use crate::figure::{Figure, Target, Unit};
-use crate::milestone::{Milestone, authorities_of, seconds_between};
+use crate::milestone::{Milestone, ca_file_of, seconds_between};
 use crate::recipe::Recipe;
 
 const HOSTS: usize = 3;
 const SERVER: &str = "kube-apiserver";
 
-/// Twice the period of the balancers' checks: nobody who looks is met at the same point of his round twice.
+/// Twice the period of the balancers' checks. The time of a fault is randomized over it.
 const PERIOD: Duration = Duration::from_secs(1);
 
 const STABLE: Duration = Duration::from_millis(STABLE_MS);
@@ -43,7 +43,7 @@ pub(crate) struct Servers {
 }
 
 impl Servers {
-    /// So many of each kind.
+    /// Measures each fault `rounds` times.
     pub(crate) fn measure(&mut self, rounds: usize) -> anyhow::Result<()> {
         let mut random = Random::seeded();
         let cluster = Cluster::up("bench", HOSTS);
@@ -59,7 +59,7 @@ impl Servers {
         Ok(())
     }
 
-    /// One is killed, and started by khad and by hand; another one hangs. Returns when all is well again.
+    /// Measures a restart by khad and a manual start on one host, and a hang on another. Returns when the cluster is healthy again.
     fn round(
         &mut self,
         cluster: &Cluster,
@@ -69,7 +69,7 @@ impl Servers {
     ) -> anyhow::Result<()> {
         let host = in_turn(cluster.lab().hosts(), round)?;
         await_whole(cluster);
-        await_stable(&the_one(host)?);
+        await_stable(&only_server(host)?);
         thread::sleep(random.below(PERIOD));
         let killed_us = kill(host)?;
         let ready_us = ready(cluster, host)?;
@@ -79,20 +79,22 @@ impl Servers {
         self.bare
             .push(by_hand(cluster, host, in_turn(recipes, round)?)?);
 
-        // The one whose turn to be killed is farthest away.
+        // Use the host whose API server will not be killed for the longest time.
         let host = in_turn(cluster.lab().hosts(), round + 2)?;
         await_whole(cluster);
-        let before = the_one(host)?;
+        let before = only_server(host)?;
         thread::sleep(random.below(PERIOD));
         let hung_us = now_us();
         before.signal(Signal::STOP);
         let since = |us| seconds_between(hung_us, us);
         let doing = format!("no balancer uses the API server of {}", host.name());
-        let left_us = until(&doing, SOON, || is_left(cluster, host).then(now_us));
+        let left_us = until(&doing, SOON, || {
+            is_marked_unhealthy(cluster, host).then(now_us)
+        });
         self.left.push(since(left_us));
         let doing = format!("{} has another API server", host.name());
         let restarted_us = until(&doing, SOON, || {
-            let now = the_one(host).ok()?;
+            let now = only_server(host).ok()?;
             (now.pid != before.pid).then(now_us)
         });
         self.restarted.push(since(restarted_us));
@@ -116,14 +118,14 @@ impl Servers {
     }
 }
 
-/// Another one in every round.
+/// Selects an element round-robin.
 fn in_turn<T>(all: &[T], round: usize) -> anyhow::Result<&T> {
     all.get(round % all.len().max(1))
         .context("there are no hosts")
 }
 
-/// Kills a host's API server and starts the same program with the same arguments, while khad of that host is dead: all that
-/// runs beside it is as it was when khad did it. Gives the seconds from the start until it is ready.
+/// Kills a host's khad and API server, and starts the same command line under otherwise equal conditions. Returns the seconds until it
+/// is ready.
 fn by_hand(cluster: &Cluster, host: &LabHost, recipe: &Recipe) -> anyhow::Result<f64> {
     let command = recipe.command(SERVER, &[])?;
     let (program, arguments) = command.split_first().context("a program has no name")?;
@@ -140,7 +142,7 @@ fn by_hand(cluster: &Cluster, host: &LabHost, recipe: &Recipe) -> anyhow::Result
 }
 
 /// The only API server of a host.
-fn the_one(host: &LabHost) -> anyhow::Result<Process> {
+fn only_server(host: &LabHost) -> anyhow::Result<Process> {
     let mut found = host.processes_named(SERVER);
     ensure!(
         found.len() == 1,
@@ -151,17 +153,16 @@ fn the_one(host: &LabHost) -> anyhow::Result<Process> {
     Ok(found.remove(0))
 }
 
-/// Waits until its end is none that delays the next start: a program that ends soon after its start does not get
-/// another one at once, and is not what is measured.
+/// Waits until the process has run long enough that its exit causes no restart backoff, which would distort the measurement.
 fn await_stable(process: &Process) {
     until("the API server has run for a minute", SOON, || {
         (age(process.pid)? >= STABLE).then_some(())
     });
 }
 
-/// SIGKILL; returns when it is gone. Gives the moment before.
+/// Kills the API server and waits until it has exited. Returns the time just before the signal.
 fn kill(host: &LabHost) -> anyhow::Result<u64> {
-    let process = the_one(host)?;
+    let process = only_server(host)?;
     let at_us = now_us();
     process.signal(Signal::KILL);
     until("the API server is gone", SOON, || {
@@ -172,11 +173,11 @@ fn kill(host: &LabHost) -> anyhow::Result<u64> {
 
 /// When a host's own API server is ready; waits for it.
 fn ready(cluster: &Cluster, host: &LabHost) -> anyhow::Result<u64> {
-    Milestone::api(cluster.lab().client(), host.address(), authorities_of(host))?.at_us()
+    Milestone::api(cluster.lab().client(), host.address(), ca_file_of(host))?.at_us()
 }
 
-/// Whether every balancer has given up a host's API server.
-fn is_left(cluster: &Cluster, host: &LabHost) -> bool {
+/// Whether every balancer has marked a host's API server unhealthy.
+fn is_marked_unhealthy(cluster: &Cluster, host: &LabHost) -> bool {
     cluster.names().iter().all(|balancer| {
         cluster.vip_status(balancer).is_some_and(|status| {
             let mut backends = status.backends.iter();
@@ -204,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_restart_is_judged_beside_the_bare_start_and_a_hang_by_its_time() {
+    fn a_restart_has_a_relative_target_and_a_hang_an_absolute_one() {
         let servers = Servers {
             killed: vec![4.8, 4.9],
             bare: vec![4.1, 4.2],

@@ -1,5 +1,5 @@
-//! What supervision costs those who are supervised: the components' own processor time while khad works on every host,
-//! beside as long a time while it stands still everywhere. In turns, so that whatever else the machine does meets both.
+//! The cost of supervision to the components: their CPU time with khad running, compared with khad paused on every host. The two
+//! alternate, so that background load affects both.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -14,16 +14,16 @@ use crate::figure::{Figure, Target, Unit};
 use crate::milestone::seconds_between;
 use crate::process::spent;
 
-/// Of either kind. Processor time comes in hundredths of a second: one of them in it is 0.07 % of a core.
-const STRETCH: Duration = Duration::from_secs(15);
+/// The length of a sample. CPU time has a resolution of 10 ms, which is 0.07 % of a core over it.
+const WINDOW: Duration = Duration::from_secs(15);
 
-/// What was under way when khad stopped comes to its end. Not measured, on either side.
+/// Lets requests in flight finish before each sample.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// When khad goes on it elects a leader and reports what it missed. Not measured.
+/// Lets the resumed agents elect a leader and catch up. Not measured.
 const SETTLE: Duration = Duration::from_secs(5);
 
-/// Hundredths of a core that all components of all hosts took together, stretch by stretch.
+/// The total CPU use of all components per sample, in percent of a core.
 #[derive(Debug, Default)]
 pub(crate) struct Supervision {
     supervised: Vec<f64>,
@@ -31,18 +31,18 @@ pub(crate) struct Supervision {
 }
 
 impl Supervision {
-    /// So many stretches of each kind, on a cluster that nobody uses.
+    /// Takes `rounds` samples per side on an idle cluster.
     pub(crate) fn measure(&mut self, cluster: &Cluster, rounds: usize) -> anyhow::Result<()> {
         for round in 1..=rounds {
             eprintln!("supervision, round {round} of {rounds}");
             let first = round % 2 == 1;
             for supervised in [first, !first] {
                 if supervised {
-                    self.supervised.push(stretch(cluster)?);
+                    self.supervised.push(sample(cluster)?);
                     continue;
                 }
                 let halted = Halted::all(cluster)?;
-                self.alone.push(stretch(cluster)?);
+                self.alone.push(sample(cluster)?);
                 drop(halted);
                 cluster.await_ready(cluster.names().len());
                 thread::sleep(SETTLE);
@@ -61,7 +61,7 @@ impl Supervision {
     }
 }
 
-/// khad of every host, which stands still until this is dropped.
+/// Keeps khad paused on every host until it is dropped.
 struct Halted<'a>(&'a Cluster);
 
 impl<'a> Halted<'a> {
@@ -83,11 +83,11 @@ impl Drop for Halted<'_> {
     }
 }
 
-/// Hundredths of a core that all components of all hosts take together.
-fn stretch(cluster: &Cluster) -> anyhow::Result<f64> {
+/// Measures the total CPU use of all components, in percent of a core.
+fn sample(cluster: &Cluster) -> anyhow::Result<f64> {
     thread::sleep(PAUSE);
     let (began_us, before) = (now_us(), components(cluster)?);
-    thread::sleep(STRETCH);
+    thread::sleep(WINDOW);
     let (ended_us, after) = (now_us(), components(cluster)?);
     ensure!(
         before.keys().eq(after.keys()),
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_added_is_judged_by_what_the_components_take_by_themselves() {
+    fn the_overhead_is_compared_with_unsupervised_components() {
         let met = |supervised: &[f64]| {
             let supervision = Supervision {
                 supervised: supervised.to_vec(),

@@ -1,4 +1,4 @@
-//! For how long a watch through the VIP tells nothing, while its holder meets faults and a writer writes all the time.
+//! Measures the gaps in a watch through the VIP during faults of the holder, under a continuous writer.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use khactl_tests::{CHECKED, Cluster, LONG, Watch, Writer, until};
 use crate::figure::{Figure, Unit};
 
 const HOSTS: usize = 3;
-/// Events that must follow a fault, before it is mended and after.
+/// The number of events that must follow a fault, both before and after it is undone.
 const EVENTS: usize = 20;
 const FAULTS: [Fault; 7] = [
     Fault::KhavipKilled,
@@ -21,12 +21,12 @@ const FAULTS: [Fault; 7] = [
     Fault::HostLost,
 ];
 
-/// What the rounds gave so far: seconds for the watch as controllers have it, and as kubectl has it by itself.
+/// The gaps in seconds: with the controllers' health checks, and with kubectl's defaults.
 #[derive(Debug, Default)]
 pub(crate) struct Silences(BTreeMap<Fault, [Vec<f64>; 2]>);
 
 impl Silences {
-    /// So many faults of each kind.
+    /// Measures each fault `rounds` times.
     pub(crate) fn measure(&mut self, rounds: usize) {
         let cluster = Cluster::up("bench", HOSTS);
         let writer = Writer::start(&cluster);
@@ -39,10 +39,10 @@ impl Silences {
                 eprintln!("watches, round {round} of {rounds}: {}", fault.name());
                 cluster.await_ready(HOSTS);
                 await_events(&writer, &watches);
-                let struck = cluster.strike(fault, &cluster.holder());
-                let from_us = struck.at_us();
+                let injected = cluster.inject(fault, &cluster.holder());
+                let from_us = injected.at_us();
                 await_events(&writer, &watches);
-                cluster.mend(struck);
+                cluster.undo(injected);
                 cluster.await_ready(HOSTS);
                 await_events(&writer, &watches);
                 let silences = self.0.entry(fault).or_default();

@@ -15,7 +15,7 @@ use crate::schedule::{Harm, PARTS, Part};
 const IMAGE: &str = "/var/log/khactl/disk/image";
 const DATA: &str = "/var/lib/khactl";
 /// `nobody`
-const STRANGER: u32 = 65_534;
+const NOBODY_UID: u32 = 65_534;
 /// Covers the header of every format, and both of bbolt's meta pages.
 const CORRUPT_BYTES: u64 = 16 << 10;
 
@@ -153,7 +153,7 @@ fn inflict(harm: Harm, path: &Path) -> Result<()> {
                 .open(path)?
                 .write_all(&garbage)?;
         }
-        Harm::WrongOwner => chown(path, Some(STRANGER), Some(STRANGER))?,
+        Harm::WrongOwner => chown(path, Some(NOBODY_UID), Some(NOBODY_UID))?,
         Harm::WrongMode => fs::set_permissions(path, Permissions::from_mode(0o000))?,
     }
     Ok(())

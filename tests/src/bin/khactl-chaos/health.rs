@@ -6,7 +6,7 @@ use khactl_tests::Cluster;
 /// Problems that describe the machine and its load: weak fencing, a short lease, and an even number of hosts.
 const OF_THE_MACHINE: [&str; 3] = ["KHA3004", "KHA3005", "KHA3103"];
 
-/// The first reason why it has not.
+/// The first reason why the cluster has not converged.
 pub(crate) fn unconverged(cluster: &Cluster) -> Option<String> {
     let names = cluster.names();
     names.iter().find_map(|host| {

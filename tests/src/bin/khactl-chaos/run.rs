@@ -182,7 +182,7 @@ impl<'a> Run<'a> {
 
     fn await_command(&mut self, verb: &str, mut running: Running, round: &Round) {
         let deadline = boottime() + COMMAND_LIMIT;
-        while !running.has_ended() {
+        while !running.has_exited() {
             if boottime() > deadline {
                 return self.report.violation(format!("`khactl {verb}` hangs"));
             }

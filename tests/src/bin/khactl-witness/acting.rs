@@ -1,5 +1,4 @@
-//! Acting: a line in a file every other millisecond, from a thread that knows nothing of the election, as controllers
-//! know nothing of it.
+//! Simulates a leader's work by writing a record every 2 ms. Like a real controller, the thread is unaware of the election.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -11,10 +10,10 @@ use anyhow::Context;
 use khactl_sys::clock;
 use khactl_tests::acting::{record, records};
 
-/// Short against everything that could overlap.
+/// Shorter than any possible overlap.
 const EVERY: Duration = Duration::from_millis(2);
 
-/// Acts from now on until the process ends.
+/// Writes records until the process exits.
 pub(crate) fn begin(component: &str, identity: String) -> anyhow::Result<()> {
     let path = records(component);
     let mut file = OpenOptions::new()
@@ -27,7 +26,7 @@ pub(crate) fn begin(component: &str, identity: String) -> anyhow::Result<()> {
         loop {
             let line = record(clock::monotonic(), &identity, pid);
             if let Err(error) = file.write_all(line.as_bytes()) {
-                // One that acts unseen proves nothing.
+                // Leading without records would hide an overlap.
                 eprintln!("cannot write {path}: {error}");
                 process::exit(1);
             }

@@ -1,6 +1,5 @@
-//! One participant's part in the election, as client-go 0.20 plays it: when it reads the Lease, when it writes, when
-//! it gives up. Every step is that library's, its weaknesses too: one that was replaced goes on as the leader until its
-//! renewal deadline.
+//! Leader election as client-go 0.20 implements it, including its weaknesses: a replaced leader keeps acting until its renewal
+//! deadline.
 
 use std::thread;
 use std::time::Duration;
@@ -14,10 +13,10 @@ use crate::flags::Times;
 use crate::observed::{Observed, Record};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
-/// A follower waits up to so many times its period longer than that.
+/// A follower adds up to this multiple of the retry period to each wait.
 const JITTER: f64 = 1.2;
-/// A connection that does not answer for so long is given up: what HTTP/2's checks do for the real one.
-const ANSWER: Duration = Duration::from_secs(10);
+/// Closes an unresponsive connection, as HTTP/2 health checks do for the real component.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A participant.
 #[derive(Debug)]
@@ -69,7 +68,7 @@ impl Elector {
     }
 
     fn tried(&mut self, within: Duration) -> bool {
-        match self.try_acquire_or_renew(within.clamp(Duration::from_millis(1), ANSWER)) {
+        match self.try_acquire_or_renew(within.clamp(Duration::from_millis(1), RESPONSE_TIMEOUT)) {
             Ok(led) => led,
             Err(error) => {
                 eprintln!("lease {}: {error:#}", self.name);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-/// Of the election; upstream's own where nothing is said.
+/// The election's timing, with upstream's defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Times {
     pub(crate) lease: Duration,
@@ -12,7 +12,6 @@ pub(crate) struct Times {
     pub(crate) retry: Duration,
 }
 
-/// What was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Flags {
     pub(crate) kubeconfig: String,
@@ -20,7 +19,7 @@ pub(crate) struct Flags {
 }
 
 impl Flags {
-    /// All others are passed over.
+    /// Ignores unknown arguments.
     pub(crate) fn parse(arguments: impl IntoIterator<Item = String>) -> anyhow::Result<Self> {
         let mut kubeconfig = None;
         let mut times = Times {
@@ -48,7 +47,7 @@ impl Flags {
     }
 }
 
-/// As Go writes them: `1m30s`, `1.5s`, `500ms`.
+/// Parses a Go duration: `1m30s`, `1.5s`, `500ms`.
 fn duration(text: &str) -> Option<Duration> {
     let mut whole = Duration::ZERO;
     let mut rest = text;

@@ -1,4 +1,4 @@
-//! The port that probes ask: every question is answered with 200.
+//! The health endpoint, which answers every request with 200.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -10,11 +10,11 @@ use anyhow::Context;
 use khactl_tests::Credentials;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-/// For who connects and asks nothing.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Limits how long a silent client is kept.
+const TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER: &str = "HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nok";
 
-/// Begins to answer. Nobody verifies whose certificate it is.
+/// Starts the server. Probes do not verify its certificate.
 pub(crate) fn serve(port: u16, (chain, key): Credentials) -> anyhow::Result<()> {
     let config = ServerConfig::builder()
         .with_no_client_auth()
@@ -25,7 +25,7 @@ pub(crate) fn serve(port: u16, (chain, key): Credentials) -> anyhow::Result<()> 
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             let config = Arc::clone(&config);
-            // Who asks wrongly is nobody's concern but its own.
+            // Errors affect only that client.
             thread::spawn(move || answer(stream, config));
         }
     });
@@ -33,12 +33,12 @@ pub(crate) fn serve(port: u16, (chain, key): Credentials) -> anyhow::Result<()> 
 }
 
 fn answer(stream: TcpStream, config: Arc<ServerConfig>) -> anyhow::Result<()> {
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
+    stream.set_write_timeout(Some(TIMEOUT))?;
     let mut stream = StreamOwned::new(ServerConnection::new(config)?, stream);
-    // A question without a body fits.
-    let mut question = [0; 4096];
-    let _ = stream.read(&mut question)?;
+    // Large enough for a request without a body.
+    let mut request = [0; 4096];
+    let _ = stream.read(&mut request)?;
     stream.write_all(ANSWER.as_bytes())?;
     stream.conn.send_close_notify();
     stream.flush()?;

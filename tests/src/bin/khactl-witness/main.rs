@@ -1,8 +1,8 @@
-//! A witness in the place of kube-controller-manager or kube-scheduler, by whichever name it is called: it takes that program's arguments, takes part in its leader
-//! election as client-go does, is probed like it, and while it believes that it leads writes down that it acts.
+//! A stub for kube-controller-manager or kube-scheduler, selected by the name it is run under. It accepts that component's arguments
+//! and probes, joins its leader election as client-go does, and writes records while it considers itself the leader.
 //!
-//! It controls nothing. It never gives its Lease back and never doubts what the election told it: whoever wants no
-//! two to act at once must see to it from outside.
+//! It controls nothing, never releases its Lease, and trusts the election's result, so only external fencing can keep two from acting
+//! at once.
 //!
 //! ```text
 //!  follows ──Lease free or run out──▶ leads (acts) ──no renewal within the deadline──▶ ends
@@ -26,8 +26,8 @@ use khactl_tests::{Api, credentials};
 use election::Elector;
 use flags::Flags;
 
-/// In whose place it can be, and the port at which that one is asked how it is.
-const PLACES: [(&str, u16); 2] = [
+/// The components that it can replace, with their health ports.
+const COMPONENTS: [(&str, u16); 2] = [
     ("kube-controller-manager", 10257),
     ("kube-scheduler", 10259),
 ];
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
 fn run() -> anyhow::Result<()> {
     let mut arguments = env::args();
     let program = arguments.next().unwrap_or_default();
-    let (component, port) = PLACES
+    let (component, port) = COMPONENTS
         .into_iter()
         .find(|(name, _)| Path::new(&program).ends_with(name))
         .with_context(|| format!("{program} is no program of a control plane that elects"))?;

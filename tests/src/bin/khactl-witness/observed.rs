@@ -1,7 +1,7 @@
-//! What one participant has seen of the Lease, and whether it may try to have it. Pure.
+//! One participant's view of the Lease, and whether it may try to acquire it. No I/O.
 //!
-//! As client-go judges: a Lease is another's until its record has not changed for the whole lease time as this
-//! participant itself watched it; clocks of two hosts are never compared.
+//! As in client-go, a Lease expires once this participant has seen it unchanged for the whole lease duration. Clocks of different hosts
+//! are never compared.
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Of a Lease's `spec`.
+    /// Parses a Lease's `spec`.
     pub(crate) fn of(spec: &Value) -> Self {
         let text = |name: &str| spec[name].as_str().unwrap_or_default();
         let second = |name: &str| text(name).get(..19).unwrap_or_default().to_owned();

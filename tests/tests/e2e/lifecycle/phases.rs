@@ -133,7 +133,7 @@ impl<'a> Source<'a> {
         let deadline_ms = now_ms() + i64::try_from(ROLLING.as_millis()).unwrap();
         loop {
             assert!(now_ms() < deadline_ms, "{:?}", command.lines());
-            let ended = command.has_ended();
+            let ended = command.has_exited();
             let status = status(cluster, "cp1");
             let Some(operation) = running(&status) else {
                 if ended {

@@ -35,13 +35,13 @@ pub(crate) fn the_vip_and_the_names_change_without_a_restart(cluster: &Cluster, 
 
     (spec.vip, spec.sans) = (NEW_VIP, "new.example.org");
     for command in [&["diff"][..], &["apply", "--dry-run"], &["apply"]] {
-        let told = spec.config(cluster, command).ok();
+        let output = spec.config(cluster, command).ok();
         let parts = [
             "kubelet.conf",
             "https://10.77.0.101:6443",
             "as old.example.org",
         ];
-        assert!(parts.iter().all(|part| told.contains(part)), "{told}");
+        assert!(parts.iter().all(|part| output.contains(part)), "{output}");
     }
     await_answer(cluster, NEW_VIP, &[]);
     for host in cluster.lab().hosts() {

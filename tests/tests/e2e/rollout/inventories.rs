@@ -1,4 +1,4 @@
-//! Inventories that cannot work, or are unwise: what is said of them, and that nothing was changed by then.
+//! Invalid or risky inventories are reported before anything is changed.
 
 use std::fs;
 
@@ -7,17 +7,20 @@ use serde_json::{Value, json};
 
 use super::HOSTS;
 
-/// `good` is laid over what every inventory has; with it alone a roll-out works.
+/// `good` holds the variables of a working rollout.
 #[track_caller]
 pub(crate) fn that_cannot_work_change_nothing(hosts: &Hosts, good: &Value) {
     let inventory = hosts.inventory(&HOSTS, good);
-    let told = hosts.playbook("site", &inventory, &["--check"]).ok();
-    assert!(!told.contains("WARNING: "), "three hosts are fine: {told}");
-    let inventory = hosts.inventory(&HOSTS[..2], good);
-    let told = hosts.playbook("site", &inventory, &["--check"]).ok();
+    let output = hosts.playbook("site", &inventory, &["--check"]).ok();
     assert!(
-        told.contains("WARNING: 2 hosts tolerate the loss of none"),
-        "{told}"
+        !output.contains("WARNING: "),
+        "three hosts are fine: {output}"
+    );
+    let inventory = hosts.inventory(&HOSTS[..2], good);
+    let output = hosts.playbook("site", &inventory, &["--check"]).ok();
+    assert!(
+        output.contains("WARNING: 2 hosts tolerate the loss of none"),
+        "{output}"
     );
     // The others may be a cluster already.
     let inventory = hosts.inventory(&HOSTS, good);
@@ -31,12 +34,12 @@ pub(crate) fn that_cannot_work_change_nothing(hosts: &Hosts, good: &Value) {
         "the cluster would have three hosts: {refused}"
     );
     for (changes, words) in [
-        // apt takes any version of it for the right one.
+        // apt would accept any version of the package.
         (
             json!({ "khactl_package": "", "khactl_package_name": "khactl" }),
             "cannot determine the khactl version",
         ),
-        // Taken for a number it is none, and the first host would have its package before that shows.
+        // This is not a number, which would otherwise show only after the first host was upgraded.
         (
             json!({ "khactl_timeout_seconds": "5m" }),
             "argument 'khactl_timeout_seconds' is of type",
@@ -78,7 +81,7 @@ pub(crate) fn that_cannot_work_change_nothing(hosts: &Hosts, good: &Value) {
             json!({ "khactl_role": "witnes" }),
             "value of khactl_role must be one of",
         ),
-        // There is no such host on the wire.
+        // cp4 does not exist.
         (&["cp1", "cp2", "cp4"][..], json!({}), "[cp4]: UNREACHABLE!"),
         (
             &HOSTS[..],

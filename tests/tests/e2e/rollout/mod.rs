@@ -1,5 +1,4 @@
-//! What people meet first, as they meet it: the package, the playbooks and the quick start, on hosts with a real systemd
-//! and sshd, from nothing.
+//! Installation from scratch: the package, the playbooks and the quick start, on hosts with a real systemd and sshd.
 
 mod backup;
 mod inventories;
@@ -25,19 +24,19 @@ use recap::{changed_nothing, shows_a_token};
 use traces::Traces;
 
 const HOSTS: [&str; 3] = ["cp1", "cp2", "cp3"];
-/// Where the roll-out's bundle comes to lie.
+/// Where the playbook installs the bundle.
 const BUNDLE: &str = "/var/lib/khactl/bundles/v1.34.3";
 /// Where clients find the API.
 const VIP: &str = "10.77.0.100:6443";
 /// Outlives each khavip.
 const KHAVIP_LOG: &str = "/var/log/khactl/khavip.log";
-/// The first task that changes a host: the run has the turn.
+/// The first task that changes a host. The run holds the cluster's lock by then.
 const INSTALLING: &str = "Configure the agent's identity";
-/// A task during which a run is killed: the first host is made a cluster.
-const FOUNDING: &str = "Bootstrap the cluster, or resume the bootstrap";
-/// The same, of the others.
+/// The task that bootstraps the first host, during which a run is killed.
+const BOOTSTRAPPING: &str = "Bootstrap the cluster, or resume the bootstrap";
+/// The task that joins the other hosts, during which another run is killed.
 const JOINING: &str = ": Join]";
-/// What the package has for people; fails where something is missing or cannot be read.
+/// Fails if a man page or a shell completion is missing or unreadable.
 const PAGES_AND_COMPLETIONS: &str = "set -e; cd /usr/share; \
     for page in man1/khactl.1 man1/khactl-init.1 man8/khad.8 man8/khavip.8; do zcat man/$page.gz | grep -q '^.TH'; done; \
     bash -n bash-completion/completions/khactl; \
@@ -65,29 +64,29 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
     let newer = hosts.inventory(&HOSTS, &newer_vars);
 
     inventories::that_cannot_work_change_nothing(&hosts, &vars);
-    a_host_that_is_not_fit_keeps_all_from_being_founded(&hosts, &inventory);
-    let idle = a_run_is_killed_when_the_first_host_is_founded(&hosts, &inventory);
+    a_failed_preflight_prevents_the_bootstrap(&hosts, &inventory);
+    let idle = a_run_is_killed_during_the_bootstrap(&hosts, &inventory);
     other_runs_are_refused_while_it_is_repeated(&hosts, &inventory);
     hosts.await_ready("cp1", HOSTS.len());
     controllers_act_within_what_the_unit_allows(&hosts);
     upgrade::is_left_to_its_own_playbook(&hosts, &newer);
-    let looked = hosts.playbook("site", &inventory, &["--check"]).ok();
+    let checked = hosts.playbook("site", &inventory, &["--check"]).ok();
     assert!(
-        changed_nothing(&looked),
-        "a check of what is there would change it: {looked}"
+        changed_nothing(&checked),
+        "a check of what is there would change it: {checked}"
     );
     every_host_has_the_bundle(&hosts, &digest);
     no_host_wrote_a_token_down(&hosts);
-    the_units_are_as_closed_as_their_page_says(&hosts);
-    systemd_goes_on_hearing_of_the_agent(&hosts);
+    the_units_are_hardened_as_documented(&hosts);
+    the_agent_notifies_the_watchdog(&hosts);
     hosts.sh("cp1", PAGES_AND_COMPLETIONS).ok();
     tarball::is_refused_beside_the_package(&hosts, &tarball);
     the_package_is_removed_and_installed_again(&hosts, &first);
 
     agents_are_restarted_and_no_client_notices(&hosts);
-    upgrade::waits_for_a_cluster_that_is_well(&hosts, &inventory, &newer);
+    upgrade::waits_for_a_healthy_cluster(&hosts, &inventory, &newer);
     upgrade::loses_no_write(&hosts, &newer);
-    upgrade::can_be_taken_back(&hosts, &inventory, &newer);
+    upgrade::can_be_rolled_back(&hosts, &inventory, &newer);
     upgrade::cannot_be_rolled_back_after_the_feature_level_is_raised(&hosts, &inventory);
     a_host_is_rebooted(&hosts);
     a_host_loses_its_power(&hosts, "cp1");
@@ -97,7 +96,7 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
         a_host_loses_its_power(&hosts, "cp1");
     }
     a_dead_host_is_replaced(&hosts, &inventory, &newer, "cp1");
-    a_host_goes_and_comes_again(&hosts, &newer, &idle);
+    a_host_is_removed_and_rejoins(&hosts, &newer, &idle);
 
     let refused = hosts.playbook("reset", &newer, &[]);
     assert!(
@@ -105,7 +104,7 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
         "{refused}"
     );
     let really = ["-e", "khactl_really=rollout"];
-    // There is no cp4: the others stay what they are.
+    // cp4 does not exist, so the other hosts must not be reset.
     let unreached = hosts.inventory(&["cp1", "cp2", "cp4"], &newer_vars);
     let refused = hosts.playbook("reset", &unreached, &really);
     assert!(
@@ -118,7 +117,7 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
         let left = "ls -d /run/khactl-turn* /opt/khactl/release 2>/dev/null || true";
         assert_eq!(hosts.sh(host, left).ok(), "", "left on {host}");
     }
-    // As on hosts that have the package by other ways than a playbook.
+    // Simulate a host on which the package was installed without a playbook.
     hosts.sh("cp1", "rm /etc/khactl/cluster.yaml").ok();
     hosts.playbook("site", &newer, &["--check"]).ok();
     a_purged_package_says_what_it_left(&hosts);
@@ -126,33 +125,33 @@ fn playbooks_make_keep_change_and_end_a_cluster() {
     assert!(changed_nothing(&again), "nothing was there: {again}");
 }
 
-/// One of them is enough. What it lacks is told, and the next run goes on from there.
-fn a_host_that_is_not_fit_keeps_all_from_being_founded(hosts: &Hosts, inventory: &Path) {
+/// One failing host is enough. The cause is reported, and the next run continues from there.
+fn a_failed_preflight_prevents_the_bootstrap(hosts: &Hosts, inventory: &Path) {
     const HOST: &str = "cp2";
     let taker = "systemd-run --collect --unit=taker python3 -m http.server 2379";
     hosts.sh(HOST, taker).ok();
     let refused = hosts.playbook("site", inventory, &[]);
-    for said in [
+    for message in [
         "cp2 failed the preflight checks",
         "port 2379 is needed for etcd",
     ] {
-        assert!(refused.stdout.contains(said), "{said}: {refused}");
+        assert!(refused.stdout.contains(message), "{message}: {refused}");
     }
     assert!(
-        !refused.is_ok() && !refused.stdout.contains(FOUNDING),
+        !refused.is_ok() && !refused.stdout.contains(BOOTSTRAPPING),
         "{refused}"
     );
     hosts.sh(HOST, "systemctl stop taker").ok();
 }
 
-/// Gives what an idle agent has on its host: by then all are installed, and the others are still no members.
-fn a_run_is_killed_when_the_first_host_is_founded(hosts: &Hosts, inventory: &Path) -> Traces {
+/// Returns a snapshot of a host with an idle agent: by then the package is installed everywhere, and the others have not joined.
+fn a_run_is_killed_during_the_bootstrap(hosts: &Hosts, inventory: &Path) -> Traces {
     let run = hosts.start_playbook("admin", "site", inventory, &[]);
-    assert!(run.shows(LONG, |line| line.contains(FOUNDING)));
+    assert!(run.shows(LONG, |line| line.contains(BOOTSTRAPPING)));
     hosts.step("killing the run while the first host is founded");
     let printed = run.lines().join("\n");
     run.kill();
-    // What each host was found fit by is told before.
+    // The preflight results are printed before the bootstrap.
     assert!(printed.contains("ok      ports: "), "{printed}");
     assert!(
         printed.contains("pending bundle: ") && !printed.contains("BLOCKS"),
@@ -161,9 +160,9 @@ fn a_run_is_killed_when_the_first_host_is_founded(hosts: &Hosts, inventory: &Pat
     Traces::of(hosts, "cp2")
 }
 
-/// The same person takes the killed run up. Another one, and that person in a second terminal, are told who is at work.
+/// The same user resumes the killed run. Concurrent runs, by another user or the same one, are refused with the lock's holder.
 fn other_runs_are_refused_while_it_is_repeated(hosts: &Hosts, inventory: &Path) {
-    // As talkative as somebody makes it who looks for a fault.
+    // Use the verbosity of a debugging session, which must not reveal tokens.
     let run = hosts.start_playbook("admin", "site", inventory, &["-vvv"]);
     assert!(run.shows(LONG, |line| line.contains(INSTALLING)));
     let others =
@@ -186,7 +185,7 @@ fn other_runs_are_refused_while_it_is_repeated(hosts: &Hosts, inventory: &Path) 
     hosts.step("killing the repeated run while the others join");
     let killed = run.lines().join("\n");
     run.kill();
-    // The agents go on meanwhile, and may be done when it comes to them.
+    // The agents continue joining meanwhile, and may finish before this run reaches that task.
     let again = hosts.start_playbook("admin", "site", inventory, &["-vvv"]);
     let again = again.wait(LONG * 2).ok();
     hosts.step("the third run has ended");
@@ -195,7 +194,7 @@ fn other_runs_are_refused_while_it_is_repeated(hosts: &Hosts, inventory: &Path) 
     }
 }
 
-/// Ansible brought it to one; the others fetched it there.
+/// Ansible copied the bundle to one host; the others fetched it from there.
 fn every_host_has_the_bundle(hosts: &Hosts, digest: &str) {
     for host in HOSTS {
         let listed = hosts.sh(host, "khactl -o json bundle list").ok();
@@ -219,40 +218,40 @@ fn no_host_wrote_a_token_down(hosts: &Hosts) {
     }
 }
 
-/// systemd's own judgement, from 0 for closed to 10 for open.
-fn the_units_are_as_closed_as_their_page_says(hosts: &Hosts) {
+/// Compares systemd's exposure score, from 0 (hardened) to 10 (exposed), with the documentation.
+fn the_units_are_hardened_as_documented(hosts: &Hosts) {
     let page = fs::read_to_string(repository().join("docs/install.md")).expect("the page");
     for unit in ["khad", "khactl-shutdown"] {
         let begins = format!("`systemd-analyze security {unit}.service` gives it ");
         let (_, rest) = page.split_once(&begins).expect("the page names it");
         let named = rest.split_whitespace().next().unwrap_or_default();
         let named = named.trim_end_matches('.');
-        let judged = format!("systemd-analyze security --no-pager {unit}.service | tail -n 1");
-        let judged = hosts.sh("cp1", &judged).ok();
-        assert!(judged.contains(&format!(": {named} ")), "{named}: {judged}");
+        let score = format!("systemd-analyze security --no-pager {unit}.service | tail -n 1");
+        let score = hosts.sh("cp1", &score).ok();
+        assert!(score.contains(&format!(": {named} ")), "{named}: {score}");
     }
 }
 
-/// One that falls silent is ended and started anew, so that the watchdog has to be armed and fed.
-fn systemd_goes_on_hearing_of_the_agent(hosts: &Hosts) {
-    let heard = || {
+/// systemd restarts a hung agent only if the watchdog is enabled and notified.
+fn the_agent_notifies_the_watchdog(hosts: &Hosts) {
+    let notified_at = || {
         let shown = "systemctl show khad.service --property WatchdogTimestampMonotonic --value";
         hosts.sh("cp1", shown).ok()
     };
-    let before = heard();
+    let before = notified_at();
     until("khad tells systemd that it lives", SOON, || {
-        (heard() != before).then_some(())
+        (notified_at() != before).then_some(())
     });
 }
 
-/// What runs goes on without it; the agent that comes again finds all of that, khavip too, whose program is no other one.
+/// The components keep running without the package. The reinstalled agent adopts them all, including khavip, whose binary is unchanged.
 fn the_package_is_removed_and_installed_again(hosts: &Hosts, package: &Path) {
     const HOST: &str = "cp3";
     let pid = |program: &str| hosts.pid(HOST, program);
     let components = ["etcd", "kube-apiserver", "kube-scheduler", "khavip"];
     let before = components.map(pid);
-    let said = hosts.sh(HOST, "dpkg --remove khactl 2>&1").ok();
-    assert!(said.contains("remains a cluster member"), "{said}");
+    let message = hosts.sh(HOST, "dpkg --remove khactl 2>&1").ok();
+    assert!(message.contains("remains a cluster member"), "{message}");
     assert!(!hosts.sh(HOST, "pgrep -x khad").is_ok(), "khad runs on");
     assert_eq!(components.map(pid), before, "a component ended");
     api_answers_at_the_vip(hosts, "cp1");
@@ -265,7 +264,7 @@ fn the_package_is_removed_and_installed_again(hosts: &Hosts, package: &Path) {
     assert_eq!(components.map(pid), before, "a component ended");
 }
 
-/// What an upgrade is for khad: the VIP stays where it is, and takes every connection.
+/// Restarts khad as an upgrade does. The VIP stays in place and accepts every connection.
 fn agents_are_restarted_and_no_client_notices(hosts: &Hosts) {
     const RESTARTED: &str = "systemctl restart khad";
     // An upgrade that brings the same khavip.
@@ -294,8 +293,8 @@ fn agents_are_restarted_and_no_client_notices(hosts: &Hosts) {
     );
 }
 
-/// It hands the VIP over and ends its components in order on its way down, as its journal and khavip's log tell: without
-/// that the others would have the VIP a moment later all the same. It comes back by itself.
+/// During shutdown the host hands the VIP over and stops its components gracefully. Only the logs can show that, because another host
+/// would take the VIP a moment later anyway. The host returns by itself.
 fn a_host_is_rebooted(hosts: &Hosts) {
     const HOST: &str = "cp2";
     hosts.await_ready("cp1", HOSTS.len());
@@ -327,11 +326,11 @@ fn a_host_is_rebooted(hosts: &Hosts) {
         "journalctl --no-pager -o cat -b {boot} --since=@{began_s} -u khactl-shutdown.service -u khad.service"
     );
     let journal = hosts.sh(HOST, &journal).ok();
-    for said in [
+    for message in [
         "this host does not hold the VIP held=true",
         "this host is shutting down; stopping its components",
     ] {
-        assert!(journal.contains(said), "{said:?} is not in {journal}");
+        assert!(journal.contains(message), "{message:?} is not in {journal}");
     }
     for warned in [
         "the VIP handover failed",
@@ -339,7 +338,7 @@ fn a_host_is_rebooted(hosts: &Hosts) {
     ] {
         assert!(!journal.contains(warned), "{journal}");
     }
-    let khavip = khavip_said(hosts, HOST, logged);
+    let khavip = khavip_log_since(hosts, HOST, logged);
     let (before_its_end, _) = khavip
         .split_once("shutting down: handing over the VIP")
         .expect("khavip was not told to end");
@@ -353,9 +352,9 @@ fn a_host_is_rebooted(hosts: &Hosts) {
     ));
 }
 
-/// What khavip logged on a host since its log had as many lines as `wc -l` told.
+/// khavip's log on a host after the first `logged` lines, as printed by `wc -l`.
 #[track_caller]
-fn khavip_said(hosts: &Hosts, host: &str, logged: &str) -> String {
+fn khavip_log_since(hosts: &Hosts, host: &str, logged: &str) -> String {
     let since = logged.trim().parse::<usize>().map_or(1, |lines| lines + 1);
     let tail = format!("tail -n +{since} {KHAVIP_LOG}");
     hosts.sh(host, &tail).ok()
@@ -374,7 +373,7 @@ fn a_host_loses_its_power(hosts: &Hosts, lost: &str) {
     api_answers_at_the_vip(hosts, "cp2");
 }
 
-/// Waits until the others miss that host's agent.
+/// Waits until the status shows that host as silent.
 #[track_caller]
 fn await_silence(hosts: &Hosts, of: &str) {
     until(&format!("the status calls {of} silent"), SOON, || {
@@ -385,8 +384,7 @@ fn await_silence(hosts: &Hosts, of: &str) {
     });
 }
 
-/// Removed by the others while it does not answer; then a machine with a new disk has its name and address. It joins with the
-/// version that the others have.
+/// The dead host is removed, and a machine with a new disk takes its name and address. It joins with the members' version.
 fn a_dead_host_is_replaced(hosts: &Hosts, older: &Path, inventory: &Path, dead: &str) {
     let leaving = format!("khactl_leaving={dead}");
     let remove = || hosts.playbook("remove_host", inventory, &["-e", &leaving]);
@@ -406,8 +404,9 @@ fn a_dead_host_is_replaced(hosts: &Hosts, older: &Path, inventory: &Path, dead: 
     hosts.await_ready(dead, HOSTS.len());
 }
 
-/// Refused with the numbers, then done, and nothing of it stays; and the same machine joins as a new host.
-fn a_host_goes_and_comes_again(hosts: &Hosts, inventory: &Path, idle: &Traces) {
+/// The removal is refused because it lowers fault tolerance, then forced. It leaves nothing behind, and the machine rejoins as a new
+/// host.
+fn a_host_is_removed_and_rejoins(hosts: &Hosts, inventory: &Path, idle: &Traces) {
     let leaving = ["-e", "khactl_leaving=cp3"];
     let refused = hosts.playbook("remove_host", inventory, &leaving);
     assert!(
@@ -425,10 +424,10 @@ fn a_host_goes_and_comes_again(hosts: &Hosts, inventory: &Path, idle: &Traces) {
 }
 
 fn a_purged_package_says_what_it_left(hosts: &Hosts) {
-    let said = hosts.sh("cp1", "dpkg --purge khactl 2>&1").ok();
+    let message = hosts.sh("cp1", "dpkg --purge khactl 2>&1").ok();
     assert!(
-        said.contains("kept these directories") && said.contains("/etc/khactl"),
-        "{said}"
+        message.contains("kept these directories") && message.contains("/etc/khactl"),
+        "{message}"
     );
     let found = hosts
         .sh(
@@ -436,10 +435,10 @@ fn a_purged_package_says_what_it_left(hosts: &Hosts) {
             "ls -d /usr/bin/khad /usr/lib/khactl /etc/khactl 2>/dev/null || true",
         )
         .ok();
-    assert_eq!(found.trim(), "/etc/khactl", "{said}");
+    assert_eq!(found.trim(), "/etc/khactl", "{message}");
 }
 
-/// A Deployment comes to a Pod, for which the scheduler finds no node.
+/// A Deployment produces a Pod, which the scheduler marks as unschedulable.
 fn controllers_act_within_what_the_unit_allows(hosts: &Hosts) {
     api_answers_at_the_vip(hosts, "cp1");
     kubectl(
@@ -464,7 +463,7 @@ fn api_answers_at_the_vip(hosts: &Hosts, by: &str) {
     });
 }
 
-/// On a host, through the VIP.
+/// Runs kubectl on a host, through the VIP.
 #[track_caller]
 fn kubectl(hosts: &Hosts, by: &str, arguments: &str) -> Outcome {
     let script = format!(

@@ -71,28 +71,28 @@ fn with_ansible_it_works_word_for_word() {
         "it is another line with Vagrant: {collection}"
     );
     let clone = a_clone(&hosts);
-    hosts.admin_types(&clone, &prepared.script).ok();
+    hosts.run_as_admin(&clone, &prepared.script).ok();
     let inventory = clone.join("inventory.yml");
     let example = fs::read_to_string(&inventory).expect("the inventory");
-    // The hosts are those of the example; the reader says where his files are. `make kube` has left him a directory.
-    let said = example
+    // The hosts match the example, so only the file paths change. `make kube` produces a directory instead of an archive.
+    let edited = example
         .replace(
             "/srv/khactl/v1.34.3.tar.gz",
             &built_bundle().to_string_lossy(),
         )
         .replace("/srv/khactl/", &files);
-    assert_ne!(said, example, "the example names no files");
-    fs::write(&inventory, said).expect("the inventory is changed");
-    let told = hosts.admin_types(&clone, &rolled_out.script).ok();
+    assert_ne!(edited, example, "the example names no files");
+    fs::write(&inventory, edited).expect("the inventory is changed");
+    let output = hosts.run_as_admin(&clone, &rolled_out.script).ok();
     assert!(
-        told.contains("ok      ports: all required ports are free"),
-        "{told}"
+        output.contains("ok      ports: all required ports are free"),
+        "{output}"
     );
     hosts.await_ready("cp1", HOSTS.len());
     api_answers_at_the_vip(&hosts, "cp1");
 }
 
-/// What a clone of the repository has for Ansible.
+/// Copies the Ansible files of the repository.
 #[track_caller]
 fn a_clone(hosts: &Hosts) -> PathBuf {
     let clone = hosts.scratch().join("clone");

@@ -1,8 +1,8 @@
-//! What a playbook says at its end of each host, and what it must not say at all.
+//! Parses a playbook's recap, and searches its output for tokens.
 
 use std::collections::BTreeMap;
 
-/// Changes by host, of a run that failed nowhere; panics if there was none.
+/// The number of changed tasks per host; panics without a recap.
 #[track_caller]
 fn changes(printed: &str) -> BTreeMap<String, u32> {
     let (_, recap) = printed
@@ -27,7 +27,7 @@ fn of_line(line: &str) -> Option<(String, u32)> {
     Some((host.trim().to_owned(), changed.parse().ok()?))
 }
 
-/// Whether a token's secret and pin stand somewhere: 32 hexadecimal digits, a dot, and 64 more.
+/// Whether the text contains a token's secret and pin: 32 hexadecimal digits, a dot, and 64 more.
 pub(crate) fn shows_a_token(printed: &str) -> bool {
     let bytes = printed.as_bytes();
     let hex = |from: usize, to: usize| {

@@ -11,14 +11,14 @@ use super::inventories::but;
 use super::traces::Traces;
 
 const HOST: &str = "cp1";
-/// What an administrator may say for the agent, as docs/install.md has it.
+/// An administrator's own agent setting, as in docs/install.md.
 const OWN: &str = "dataDir: /var/lib/khactl";
-/// An upgrade leaves them alone.
+/// The processes that an upgrade does not restart.
 const STAY: [&str; 3] = ["etcd", "kube-apiserver", "kube-scheduler"];
-/// It replaces these.
+/// The processes that an upgrade replaces.
 const REPLACED: [&str; 2] = ["khad", "khavip"];
-/// The configuration's directory, the mark by which an agent knows its processes, and what any tool that makes a user leaves of
-/// the files before.
+/// What may remain after removal: the configuration directory, the ID by which an agent recognizes its processes, and the backup files
+/// that creating a user leaves.
 const STAYS: [&str; 8] = [
     "/etc/khactl",
     "/var/lib/khactl/state/processes",
@@ -48,12 +48,15 @@ fn the_tarball_is_installed_upgraded_and_removed() {
         "khactl_bundle": BUNDLE,
         "khactl_etcd_version": etcd,
         "khactl_bundle_mirror": mirror.url(),
-        // As Ansible is by itself: then what a task reads may be a terminal.
+        // Ansible's default, with which a task's stdin may be a terminal.
         "ansible_pipelining": false,
     });
     let inventory = hosts.inventory(&[HOST], &vars);
-    let told = hosts.playbook("site", &inventory, &[]).ok();
-    assert!(told.contains("WARNING: a cluster of one host"), "{told}");
+    let output = hosts.playbook("site", &inventory, &[]).ok();
+    assert!(
+        output.contains("WARNING: a cluster of one host"),
+        "{output}"
+    );
     hosts.await_ready(HOST, 1);
     let own = format!("grep -x '{OWN}' /etc/khactl/khad.yaml");
     hosts.sh(HOST, &own).ok();
@@ -63,7 +66,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     let pid = |program: &str| hosts.pid(HOST, program);
     let stayed = STAY.map(pid);
     let replaced = REPLACED.map(pid);
-    // A run that was killed had unpacked it, and installed nothing.
+    // Simulate a run that was killed after unpacking the tarball.
     hosts.bring(HOST, &next, "khactl.tar.gz");
     let unpacked = "tar -xzf khactl.tar.gz -C /opt/khactl/release";
     hosts.sh(HOST, unpacked).ok();
@@ -82,7 +85,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     assert!(!hosts.sh(HOST, "pgrep -x khad").is_ok(), "khad runs on");
     assert_eq!(STAY.map(pid), stayed, "a component ended");
 
-    // Installed again it finds its host as it was, and cleans it.
+    // After a reinstallation, the agent adopts the components and can reset the host.
     let khavip = pid("khavip");
     run(&hosts, &next, "0.2.0", "");
     let not_of_root = "find /usr/local /etc/systemd/system ! -user root";
@@ -99,7 +102,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     assert!(left.is_empty(), "left, or gone: {left:#?}");
 }
 
-/// Its units would win over the package's.
+/// The tarball's units would override the package's.
 #[track_caller]
 pub(crate) fn is_refused_beside_the_package(hosts: &Hosts, tarball: &Path) {
     hosts.bring(HOST, tarball, "khactl.tar.gz");
@@ -111,7 +114,7 @@ pub(crate) fn is_refused_beside_the_package(hosts: &Hosts, tarball: &Path) {
     );
 }
 
-/// Waits until a program runs that has not that number.
+/// Waits until the program runs with another PID.
 #[track_caller]
 fn await_another(hosts: &Hosts, program: &str, before: &str) {
     until(&format!("{program} is the new one"), SOON, || {
@@ -120,7 +123,7 @@ fn await_another(hosts: &Hosts, program: &str, before: &str) {
     });
 }
 
-/// Unpacks a tarball as somebody else, and runs its script as root.
+/// Unpacks a tarball with an unprivileged owner, and runs its script as root.
 #[track_caller]
 fn run(hosts: &Hosts, tarball: &Path, version: &str, option: &str) {
     hosts.bring(HOST, tarball, "khactl.tar.gz");

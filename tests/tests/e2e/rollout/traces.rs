@@ -6,7 +6,7 @@ use khactl_tests::{Hosts, SOON, until};
 
 /// The components, to `pgrep -x`: the kernel keeps 15 characters of a name.
 const COMPONENTS: &str = "etcd|kube-apiserver|kube-controller|kube-scheduler|khavip";
-/// What Ansible brought to install from, which an idle host has and a clean one has not, and what others write all the time.
+/// Ignored paths: the installation files that Ansible copies, and files that other software changes constantly.
 const NOT_OURS: [&str; 9] = [
     // All but khactl's.
     "/var/log/[!k]*",
@@ -21,7 +21,7 @@ const NOT_OURS: [&str; 9] = [
     "*/__pycache__",
 ];
 
-/// One line for each thing, as its own tool shows it; a host's own address is the same on all.
+/// One line per item, as its tool prints it. The host's own address is normalized, so that hosts can be compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Traces(BTreeSet<String>);
 
@@ -51,7 +51,7 @@ impl Traces {
         more.chain(less).collect()
     }
 
-    /// Waits until khad is alone on a host again, which then has these traces and no others.
+    /// Waits until only khad runs on a host, and asserts that the host matches this snapshot.
     #[track_caller]
     pub(crate) fn await_again(&self, hosts: &Hosts, host: &str, after: &str) {
         let alone = format!("test -S /run/khactl/khad.sock && ! pgrep -x '{COMPONENTS}'");
@@ -69,7 +69,7 @@ impl Traces {
 }
 
 #[test]
-fn what_came_and_what_went_are_both_told() {
+fn additions_and_removals_are_both_reported() {
     let traces = |lines: &[&str]| Traces(lines.iter().map(|line| (*line).to_owned()).collect());
     let before = traces(&["f /etc/kept", "f /etc/gone"]);
     let after = traces(&["f /etc/kept", "khavip"]);

@@ -1,4 +1,4 @@
-//! The upgrade of the agents: by its own playbook alone, one host after the other, and only while all is well.
+//! Agents are upgraded only by their own playbook, one host at a time, and only while the cluster is healthy.
 
 use std::path::Path;
 
@@ -6,12 +6,12 @@ use khactl_tests::{Hosts, LONG, Running};
 
 use super::recap::changed_nothing;
 use super::writer::Writer;
-use super::{HOSTS, KHAVIP_LOG, await_silence, khavip_said};
+use super::{HOSTS, KHAVIP_LOG, await_silence, khavip_log_since};
 
-/// The last one that is upgraded.
+/// The host that is upgraded last.
 const LAST: &str = "cp3";
 
-/// Whoever runs the roll-out again changes nothing, also with a newer package, and is told how that comes to members.
+/// Running `site` again changes nothing, even with a newer package, and explains how to upgrade members.
 pub(crate) fn is_left_to_its_own_playbook(hosts: &Hosts, newer: &Path) {
     let agents = || HOSTS.map(|host| hosts.pid(host, "khad"));
     let before = agents();
@@ -27,8 +27,8 @@ pub(crate) fn is_left_to_its_own_playbook(hosts: &Hosts, newer: &Path) {
     assert_eq!(agents(), before, "an agent was replaced");
 }
 
-/// An agent that does not run keeps even the first host from being upgraded. It is itself brought a package, and runs again.
-pub(crate) fn waits_for_a_cluster_that_is_well(hosts: &Hosts, present: &Path, newer: &Path) {
+/// A stopped agent blocks the upgrade of the other hosts. Its own host can still get a package, which starts it again.
+pub(crate) fn waits_for_a_healthy_cluster(hosts: &Hosts, present: &Path, newer: &Path) {
     hosts.sh(LAST, "systemctl stop khad").ok();
     await_silence(hosts, LAST);
     let soon = ["-e", "khactl_timeout_seconds=5"];
@@ -44,14 +44,14 @@ pub(crate) fn waits_for_a_cluster_that_is_well(hosts: &Hosts, present: &Path, ne
     hosts.await_ready("cp1", HOSTS.len());
 }
 
-/// The next host that it comes to is asked whether all is well, and not that one.
+/// A host that is not a member is skipped, and the next host is asked for the cluster's health.
 pub(crate) fn leaves_a_host_aside_that_is_no_member(hosts: &Hosts, newer: &Path, other: &str) {
-    let looked = hosts.playbook("upgrade_agent", newer, &["--check"]).ok();
-    let said = format!("{other} is not a cluster member");
-    assert!(looked.contains(&said), "{looked}");
+    let checked = hosts.playbook("upgrade_agent", newer, &["--check"]).ok();
+    let expected = format!("{other} is not a cluster member");
+    assert!(checked.contains(&expected), "{checked}");
 }
 
-/// No component but khavip is another one afterwards, the VIP was handed over, and every acknowledged write is there.
+/// No component but khavip restarts, the VIP is handed over, and no acknowledged write is lost.
 pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
     let running = |program: &str| HOSTS.map(|host| hosts.pid(host, program));
     let stay = [
@@ -68,9 +68,9 @@ pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
 
     let writer = Writer::start(hosts);
     let run = hosts.start_playbook("admin", "upgrade_agent", newer, &[]);
-    it_keeps_its_turn(hosts, &run);
+    the_run_refreshes_its_lock(hosts, &run);
     run.wait(LONG * 2).ok();
-    let (acknowledged, lost) = writer.judge(hosts);
+    let (acknowledged, lost) = writer.verify(hosts);
     hosts.step(&format!("{acknowledged} writes through the upgrades"));
     assert!(
         acknowledged > 0 && lost == 0,
@@ -83,7 +83,7 @@ pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
             assert_ne!(before, &after, "it is still the old one");
         }
     }
-    let khavip = khavip_said(hosts, holder, &logged);
+    let khavip = khavip_log_since(hosts, holder, &logged);
     // The khavip that stopped is the released one, with its own wording.
     assert!(
         khavip.contains("asked to end: handing the VIP over")
@@ -97,8 +97,8 @@ pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
     );
 }
 
-/// What is bad about an agent shows when it runs: the package before it mends that.
-pub(crate) fn can_be_taken_back(hosts: &Hosts, older: &Path, newer: &Path) {
+/// A faulty agent version is fixed by installing the previous package.
+pub(crate) fn can_be_rolled_back(hosts: &Hosts, older: &Path, newer: &Path) {
     for (inventory, version) in [(older, "0.1.0"), (newer, "0.2.0")] {
         let alone = ["--limit", LAST];
         hosts.playbook("upgrade_agent", inventory, &alone).ok();
@@ -108,8 +108,8 @@ pub(crate) fn can_be_taken_back(hosts: &Hosts, older: &Path, newer: &Path) {
     }
 }
 
-/// However long all of it takes, its turn is never so old that it counts as given up.
-fn it_keeps_its_turn(hosts: &Hosts, run: &Running) {
+/// The run refreshes its lock, so that the lock never counts as abandoned.
+fn the_run_refreshes_its_lock(hosts: &Hosts, run: &Running) {
     assert!(run.shows(LONG, |line| line == "changed: [cp1]"));
     let age = "touch -d '1 hour ago' /run/khactl-turn";
     hosts.sh(LAST, age).ok();

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use khactl_tests::{Hosts, LONG, Running, SOON, programs_dir, until};
 use serde::Deserialize;
 
-/// So many writes must have gone through before the test goes on.
+/// The number of writes to wait for at the start.
 const WRITES: usize = 10;
 
 /// What `khactl lab verify -o json` prints.
@@ -17,7 +17,7 @@ struct Verdict {
     lost: Vec<String>,
 }
 
-/// `khactl lab write`. Dropped, it ends.
+/// A running `khactl lab write`. Dropping it kills it.
 #[derive(Debug)]
 pub(crate) struct Writer {
     child: Child,
@@ -53,9 +53,9 @@ impl Writer {
         writer
     }
 
-    /// Ends it; says how many writes were acknowledged, and how many of those are not there.
+    /// Stops the writer. Returns the numbers of acknowledged and of lost writes.
     #[track_caller]
-    pub(crate) fn judge(mut self, hosts: &Hosts) -> (usize, usize) {
+    pub(crate) fn verify(mut self, hosts: &Hosts) -> (usize, usize) {
         drop(self.child.stdin.take());
         until("the writer ends", SOON, || {
             self.child.try_wait().ok().flatten()
@@ -75,7 +75,7 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // One that has ended already says so, and that is all right.
+        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

@@ -45,7 +45,7 @@ impl Pace {
 /// Its threads end soon after it is dropped. Times are microseconds since boot.
 pub(super) struct Traffic(Arc<Mutex<Vec<u64>>>);
 
-/// Notes a success; false once nobody listens.
+/// Records a success; returns false once the `Traffic` is dropped.
 fn note(times: &Weak<Mutex<Vec<u64>>>) -> bool {
     times
         .upgrade()

@@ -1,19 +1,19 @@
-//! Which build is measured, told by its programs.
+//! Identifies the measured build by its binaries.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-const PROGRAMS: [&str; 3] = ["khad", "khavip", "khactl"];
+const BINARIES: [&str; 3] = ["khad", "khavip", "khactl"];
 
-/// Of each program's SHA-256, in hexadecimal: enough to tell one build from another.
+/// How many hexadecimal digits of each binary's SHA-256 are used.
 const DIGITS: usize = 12;
 
-/// A digest of khactl's programs in this directory.
+/// A digest of khactl's binaries in this directory.
 pub(crate) fn digest(directory: &Path) -> anyhow::Result<String> {
     let output = Command::new("sha256sum")
-        .args(PROGRAMS)
+        .args(BINARIES)
         .current_dir(directory)
         .output()
         .context("cannot run sha256sum")?;
@@ -37,20 +37,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_build_differs_from_another_if_any_program_does() {
+    fn the_digest_changes_with_any_binary() {
         let directory = tempfile::tempdir().unwrap();
-        let write = |program: &str, text: &str| {
-            fs::write(directory.path().join(program), text).unwrap();
+        let write = |binary: &str, text: &str| {
+            fs::write(directory.path().join(binary), text).unwrap();
         };
-        for program in PROGRAMS {
-            write(program, "one");
+        for binary in BINARIES {
+            write(binary, "one");
         }
         let one = digest(directory.path()).unwrap();
-        for program in PROGRAMS {
-            write(program, "another");
-            assert_ne!(digest(directory.path()).unwrap(), one, "{program}");
-            write(program, "one");
-            assert_eq!(digest(directory.path()).unwrap(), one, "{program}");
+        for binary in BINARIES {
+            write(binary, "another");
+            assert_ne!(digest(directory.path()).unwrap(), one, "{binary}");
+            write(binary, "one");
+            assert_eq!(digest(directory.path()).unwrap(), one, "{binary}");
         }
         fs::remove_file(directory.path().join("khad")).unwrap();
         assert!(digest(directory.path()).is_err());

@@ -1,4 +1,4 @@
-//! Where the programs under test and the bundle lie.
+//! Locates the binaries under test and the bundle.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,10 +26,10 @@ pub fn programs_dir() -> PathBuf {
             Err(error) => panic!("cannot tell where this test lies: {error}"),
         },
     };
-    for program in ["khad", "khavip", "khactl"] {
+    for binary in ["khad", "khavip", "khactl"] {
         assert!(
-            dir.join(program).is_file(),
-            "there is no {program} in {}: run `cargo build --workspace` first",
+            dir.join(binary).is_file(),
+            "there is no {binary} in {}: run `cargo build --workspace` first",
             dir.display()
         );
     }
@@ -62,7 +62,7 @@ pub fn bundle_of(release: &str) -> PathBuf {
 
 /// The directory with the binaries of a released commit.
 #[track_caller]
-pub(crate) fn released_programs(commit: &str) -> PathBuf {
+pub(crate) fn released_binaries(commit: &str) -> PathBuf {
     let dir = cache().join("released").join(commit);
     assert!(
         dir.join("khad").is_file(),
@@ -87,7 +87,7 @@ pub(crate) fn versions_in(bundle: &Path) -> (String, String) {
     (word("kubernetes"), word("etcd"))
 }
 
-/// Where builds and tests keep what outlives them: KHACTL_CACHE.
+/// The persistent cache of builds and tests: KHACTL_CACHE.
 pub(crate) fn cache() -> PathBuf {
     match std::env::var_os("KHACTL_CACHE") {
         Some(cache) => PathBuf::from(cache),

@@ -1,4 +1,4 @@
-//! Doing it: each fault on the lab's hosts, and its undoing.
+//! Injects and undoes each fault on lab hosts.
 
 use std::net::IpAddr;
 
@@ -10,31 +10,31 @@ use crate::cluster::Cluster;
 use crate::running::Running;
 use crate::{SOON, until};
 
-/// The agent first: it must not live to see the other one die.
+/// khad comes first, so that it cannot react to khavip's death.
 const BOTH: [&str; 2] = ["khad", "khavip"];
 const APISERVER: &str = "kube-apiserver";
 
 /// Two for each core of the machine that CI has.
 const BUSY_LOOPS: usize = 4;
 
-/// A fault that was inflicted and is to be mended.
+/// An injected fault that must still be undone.
 #[derive(Debug)]
-#[must_use = "a fault that is not mended befalls the next trial too"]
-pub struct Struck {
+#[must_use = "a fault that is not undone affects the next trial too"]
+pub struct InjectedFault {
     fault: Fault,
     host: String,
-    /// Just before it happened, in microseconds since boot.
+    /// The time just before the injection, in microseconds since boot.
     at_us: u64,
-    /// The host's khavip before that.
+    /// The PIDs of the host's khavip before the fault.
     khavip: Option<Vec<u32>>,
     /// When another voter that died too could grant the lease again, in microseconds since boot; none if none died.
     voter_back_us: Option<u64>,
-    /// What keeps the processors busy, until this is mended.
+    /// Busy loops that run until the fault is undone.
     load: Vec<Running>,
 }
 
-impl Struck {
-    /// Just before it happened, in microseconds since boot.
+impl InjectedFault {
+    /// The time just before the injection, in microseconds since boot.
     pub fn at_us(&self) -> u64 {
         self.at_us
     }
@@ -46,9 +46,9 @@ impl Struck {
 }
 
 impl Cluster {
-    /// Inflicts a fault on a host.
+    /// Injects a fault on a host.
     #[track_caller]
-    pub fn strike(&self, fault: Fault, host: &str) -> Struck {
+    pub fn inject(&self, fault: Fault, host: &str) -> InjectedFault {
         let victim = self.host(host);
         let others: Vec<String> = self
             .names()
@@ -68,28 +68,28 @@ impl Cluster {
         let at_us = now_us();
         match fault {
             Fault::KhadKilled => self.kill_agent(host),
-            Fault::KhavipKilled => self.signalled(host, &["khavip"], Signal::KILL),
-            Fault::BothKilled => self.signalled(host, &BOTH, Signal::KILL),
-            Fault::BothStopped => self.signalled(host, &BOTH, Signal::STOP),
-            Fault::ApiserverKilled => self.signalled(host, &[APISERVER], Signal::KILL),
-            Fault::ApiserverHung => self.signalled(host, &[APISERVER], Signal::STOP),
-            Fault::KhavipEnded => self.signalled(host, &["khavip"], Signal::TERM),
+            Fault::KhavipKilled => self.signal_all(host, &["khavip"], Signal::KILL),
+            Fault::BothKilled => self.signal_all(host, &BOTH, Signal::KILL),
+            Fault::BothStopped => self.signal_all(host, &BOTH, Signal::STOP),
+            Fault::ApiserverKilled => self.signal_all(host, &[APISERVER], Signal::KILL),
+            Fault::ApiserverHung => self.signal_all(host, &[APISERVER], Signal::STOP),
+            Fault::KhavipEnded => self.signal_all(host, &["khavip"], Signal::TERM),
             Fault::Transferred => {
                 self.khactl(host, &["vip", "transfer", &others[0]]).ok();
             }
-            Fault::CutOff => done(self.lab().cut_each(&both_ways)),
-            Fault::ReceivingOnly => done(self.lab().cut_each(&from)),
-            Fault::SendingOnly => done(self.lab().cut_each(&to)),
-            Fault::AddressDeleted => done(victim.remove_address(IpAddr::V4(VIP))),
-            Fault::HostLost => done(victim.kill()),
-            Fault::HostShutDown => done(victim.stop(SOON)),
+            Fault::CutOff => or_panic(self.lab().cut_each(&both_ways)),
+            Fault::ReceivingOnly => or_panic(self.lab().cut_each(&from)),
+            Fault::SendingOnly => or_panic(self.lab().cut_each(&to)),
+            Fault::AddressDeleted => or_panic(victim.remove_address(IpAddr::V4(VIP))),
+            Fault::HostLost => or_panic(victim.kill()),
+            Fault::HostShutDown => or_panic(victim.stop(SOON)),
             Fault::VoterRestarted => {
-                done(self.lab().cut_each(&both_ways));
-                self.signalled(&others[0], &["khavip"], Signal::KILL);
+                or_panic(self.lab().cut_each(&both_ways));
+                self.signal_all(&others[0], &["khavip"], Signal::KILL);
             }
         }
         let voter_back_us = voter.map(|before| self.await_other_khavip(&others[0], before));
-        Struck {
+        InjectedFault {
             fault,
             host: host.to_owned(),
             at_us,
@@ -99,11 +99,11 @@ impl Cluster {
         }
     }
 
-    /// Undoes what does not mend itself.
+    /// Undoes a fault, unless the cluster recovers from it by itself.
     #[track_caller]
-    pub fn mend(&self, struck: Struck) {
-        let host = &struck.host;
-        match struck.fault {
+    pub fn undo(&self, injected: InjectedFault) {
+        let host = &injected.host;
+        match injected.fault {
             Fault::KhadKilled => self.start_agent(host),
             Fault::BothKilled => {
                 until(&format!("khad of {host} is gone"), SOON, || {
@@ -114,29 +114,29 @@ impl Cluster {
                 });
                 self.start_agent(host);
             }
-            Fault::BothStopped => self.signalled(host, &BOTH, Signal::CONT),
-            // The agent may have replaced it by now; then there is nobody to go on.
+            Fault::BothStopped => self.signal_all(host, &BOTH, Signal::CONT),
+            // The agent may have replaced the process by now, leaving nothing to resume.
             Fault::ApiserverHung => drop(self.host(host).signal(APISERVER, Signal::CONT)),
             Fault::CutOff | Fault::ReceivingOnly | Fault::SendingOnly | Fault::VoterRestarted => {
-                done(self.lab().heal_all());
+                or_panic(self.lab().heal_all());
             }
-            Fault::HostLost | Fault::HostShutDown => done(self.host(host).start()),
-            // It serves its clients' short requests to their end before it goes; until then it looks like one that stays.
+            Fault::HostLost | Fault::HostShutDown => or_panic(self.host(host).start()),
+            // khavip drains short requests before it exits, and appears healthy until then.
             Fault::KhavipEnded => until(&format!("{host} has another khavip"), SOON, || {
                 let now = self.component_pids(host).remove("khavip");
-                (now.is_some() && now != struck.khavip).then_some(())
+                (now.is_some() && now != injected.khavip).then_some(())
             }),
             Fault::KhavipKilled
             | Fault::Transferred
             | Fault::ApiserverKilled
             | Fault::AddressDeleted => {}
         }
-        for busy in struck.load {
+        for busy in injected.load {
             busy.kill();
         }
     }
 
-    /// The khavip that answers at a host's socket, as the host numbers it.
+    /// The PID, in the host's namespace, of the khavip that answers on the host's socket.
     #[track_caller]
     fn khavip_of(&self, host: &str) -> u32 {
         until(&format!("khavip of {host} answers"), SOON, || {
@@ -144,7 +144,7 @@ impl Cluster {
         })
     }
 
-    /// Waits until another khavip than this one could grant the lease; gives the moment, in microseconds since boot.
+    /// Waits until a new khavip could grant the lease. Returns that time, in microseconds since boot.
     #[track_caller]
     fn await_other_khavip(&self, host: &str, before: u32) -> u64 {
         until(
@@ -157,7 +157,7 @@ impl Cluster {
         )
     }
 
-    /// More than the machine has cores.
+    /// Starts more busy loops than the machine has cores.
     #[track_caller]
     fn busy_loops(&self) -> Vec<Running> {
         (0..BUSY_LOOPS)
@@ -166,7 +166,7 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn signalled(&self, host: &str, programs: &[&str], signal: Signal) {
+    fn signal_all(&self, host: &str, programs: &[&str], signal: Signal) {
         let found = self.host(host).signal_each(programs, signal);
         assert!(
             found >= programs.len(),
@@ -176,7 +176,7 @@ impl Cluster {
 }
 
 #[track_caller]
-fn done(result: Result<(), LabError>) {
+fn or_panic(result: Result<(), LabError>) {
     if let Err(error) = result {
         panic!("{error}");
     }
