@@ -1,11 +1,11 @@
-//! Counts what each thread allocates, for tests that hold a thread to allocating nothing. It takes effect only in a
-//! program that makes [`Counting`] its global allocator.
+//! Counts allocations per thread, for tests that assert that a thread does not allocate. The binary must use [`Counting`] as its global
+//! allocator.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 thread_local! {
-    // Without a destructor and with a constant beginning: looking at it allocates nothing itself.
+    // Const-initialized and without a destructor, so accessing it does not allocate.
     static COUNT: Cell<u64> = const { Cell::new(0) };
 }
 
@@ -13,17 +13,17 @@ thread_local! {
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counting;
 
-/// How often the calling thread has asked for memory, new or more.
+/// The number of allocations and reallocations by the calling thread.
 pub fn of_this_thread() -> u64 {
     COUNT.get()
 }
 
-// SAFETY: every call is passed on unchanged to the system's allocator, which keeps the trait's promises; counting touches
-// nothing but a number of the calling thread's own.
+// SAFETY: every call is forwarded unchanged to the system allocator, which upholds the trait's contract. Counting touches only a
+// thread-local integer.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         COUNT.set(COUNT.get() + 1);
-        // SAFETY: the caller's promises are the same.
+        // SAFETY: the caller upholds the same contract.
         unsafe { System.alloc(layout) }
     }
 

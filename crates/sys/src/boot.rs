@@ -1,4 +1,4 @@
-//! Which boot this is: times since boot and process ids mean nothing in another one.
+//! The boot ID. PIDs and times since boot are only meaningful within one boot.
 
 use std::io;
 

@@ -1,7 +1,7 @@
 //! BPF programs for packets, and the one word of memory that such a program shares with a process.
 //!
-//! Made by bare `bpf(2)`: no object files, no loader, no compiler. What a program does is its
-//! author's business; the kernel verifies that it can do no harm before it accepts it.
+//! Uses `bpf(2)` directly, with no object files, loader or compiler. The caller supplies the instructions, and the kernel's verifier
+//! checks their safety.
 
 mod call;
 mod chain;

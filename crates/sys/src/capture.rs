@@ -1,7 +1,7 @@
-//! Sockets that hear whole Ethernet frames (`AF_PACKET`), each with the kernel's own time of it.
+//! Captures Ethernet frames (`AF_PACKET`) with kernel timestamps.
 //!
-//! They hear what comes in by any interface of the network namespace in which they were opened, and
-//! never what goes out. They send nothing.
+//! A socket receives incoming frames on all interfaces of the network namespace in which it was opened. It ignores outgoing frames and
+//! sends nothing.
 
 use std::io;
 use std::mem::{size_of, size_of_val, zeroed};
@@ -13,17 +13,16 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::clock;
 
-/// For the frames of a second or more in which nobody reads, in bytes.
+/// The receive buffer size in bytes: enough for at least a second of unread frames.
 const BUFFER: libc::c_int = 16 << 20;
 
-/// Room for one time stamp and its header.
+/// A control buffer for one timestamp and its header.
 type Control = [u64; 16];
 
-/// One step of a classic BPF program, as `tcpdump -dd` prints it: the kernel keeps the first so many
-/// bytes of a frame as the program returns.
+/// A classic BPF instruction, as `tcpdump -dd` prints it. The program returns the number of bytes of the frame to keep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Instruction {
-    /// What to do.
+    /// The opcode.
     pub code: u16,
     /// How many instructions to skip if the comparison holds.
     pub if_true: u8,
@@ -33,37 +32,36 @@ pub struct Instruction {
     pub value: u32,
 }
 
-/// One frame that was heard.
+/// Metadata of a captured frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Heard {
+pub struct CapturedFrame {
     /// The index of the interface by which it came in.
     pub interface: u32,
-    /// When the kernel took it in (`CLOCK_BOOTTIME`).
+    /// When the kernel received it (`CLOCK_BOOTTIME`).
     pub at: Duration,
     /// How many bytes of the buffer hold it; a longer frame is cut off there.
     pub len: usize,
 }
 
-/// A socket that hears.
 #[derive(Debug)]
 pub struct Capture {
     socket: OwnedFd,
 }
 
 impl Capture {
-    /// Hears from now on what `filter` lets pass.
+    /// Starts capturing the frames that `filter` accepts.
     ///
     /// Needs CAP_NET_RAW and, for its buffer, CAP_NET_ADMIN. Errors are the kernel's: EPERM without
     /// them, EINVAL for a filter that it does not accept.
     pub fn open(filter: &[Instruction]) -> io::Result<Self> {
         let kind = libc::SOCK_RAW | libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
-        // Without a protocol it hears nothing until it is bound, when the filter is in force.
+        // With protocol 0, the socket receives nothing until it is bound, by which time the filter is attached.
         // SAFETY: takes numbers only; the result is checked before it is used.
         let raw = unsafe { libc::socket(libc::AF_PACKET, kind, 0) };
         if raw < 0 {
             return Err(io::Error::last_os_error());
         }
-        // SAFETY: the descriptor was just returned by the kernel and nobody else owns it.
+        // SAFETY: the kernel has just returned the descriptor, so it has no other owner.
         let socket = unsafe { OwnedFd::from_raw_fd(raw) };
         let capture = Self { socket };
         capture.attach(filter)?;
@@ -75,9 +73,9 @@ impl Capture {
         Ok(capture)
     }
 
-    /// Waits until there is a frame, or until `most` has passed; tells which.
-    pub fn wait(&self, most: Duration) -> io::Result<bool> {
-        let timeout = Timespec::try_from(most).map_err(io::Error::other)?;
+    /// Waits up to `timeout` for a frame. Returns true if one is ready.
+    pub fn wait(&self, timeout: Duration) -> io::Result<bool> {
+        let timeout = Timespec::try_from(timeout).map_err(io::Error::other)?;
         let mut fds = [PollFd::from_borrowed_fd(self.socket.as_fd(), PollFlags::IN)];
         match poll(&mut fds, Some(&timeout)) {
             Ok(ready) => Ok(ready > 0),
@@ -86,9 +84,8 @@ impl Capture {
         }
     }
 
-    /// The next frame; none if nothing is left to be read. ENETDOWN tells once that an interface
-    /// went down; what comes in by others is heard all the same.
-    pub fn next(&self, buffer: &mut [u8]) -> io::Result<Option<Heard>> {
+    /// Returns the next frame, if any. Fails once with ENETDOWN when an interface goes down; capture continues on the others.
+    pub fn next(&self, buffer: &mut [u8]) -> io::Result<Option<CapturedFrame>> {
         let mut part = libc::iovec {
             iov_base: buffer.as_mut_ptr().cast(),
             iov_len: buffer.len(),
@@ -114,14 +111,14 @@ impl Capture {
         };
         // SAFETY: the kernel has just filled `message`, and `control` is still there.
         let stamp = unsafe { stamp(&message) };
-        Ok(Some(Heard {
+        Ok(Some(CapturedFrame {
             interface: u32::try_from(from.sll_ifindex).unwrap_or(0),
             at: stamp.map_or_else(clock::boottime, clock::boottime_of),
             len: len.min(buffer.len()),
         }))
     }
 
-    /// How many frames the kernel had to drop since the last call because nobody read.
+    /// The number of frames dropped since the last call because the buffer was full.
     pub fn dropped(&self) -> io::Result<u32> {
         // SAFETY: plain data, for which all zeroes is a valid value.
         let mut counted: libc::tpacket_stats = unsafe { zeroed() };

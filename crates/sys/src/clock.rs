@@ -25,8 +25,7 @@ pub fn monotonic_raw() -> Duration {
     read(ClockId::MonotonicRaw)
 }
 
-/// The boot time at which the machine's real-time clock showed `stamp`, a time since 1970 that the
-/// kernel put on something a moment ago. A step of that clock in between shifts it.
+/// Converts a recent kernel timestamp (`CLOCK_REALTIME`) to boot time. A clock step since the timestamp skews the result.
 pub fn boottime_of(stamp: Duration) -> Duration {
     let (real, boot) = (read(ClockId::Realtime), boottime());
     boot.saturating_sub(real.saturating_sub(stamp))
@@ -34,8 +33,7 @@ pub fn boottime_of(stamp: Duration) -> Duration {
 
 /// The time of day. It steps; use it for certificates, logs and people only.
 ///
-/// `KHACTL_CLOCK_OFFSET_MS` shifts it for this process alone: tests give a host a wrong wall
-/// clock by it, which no namespace can.
+/// `KHACTL_CLOCK_OFFSET_MS` shifts it for this process. Tests use that to simulate clock skew, which namespaces cannot do.
 pub fn wall() -> SystemTime {
     let now = clock_gettime(ClockId::Realtime);
     let nanos = u32::try_from(now.tv_nsec).unwrap_or(0);

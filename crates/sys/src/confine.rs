@@ -1,5 +1,5 @@
-//! What a child gives up between fork and exec, where only system calls are allowed: root, every capability that it
-//! has no need of or could ever get back, and new privileges by whatever it executes.
+//! Drops a child's privileges between fork and exec, where only system calls are allowed: switches the user, permanently drops unneeded
+//! capabilities, and sets no_new_privs.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -7,20 +7,19 @@ use std::process::Command;
 
 use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
-/// Above the highest capability there is, or will be: the kernel counts them in 64 bits.
+/// Capability sets have 64 bits.
 const CAPABILITIES_MAX: libc::c_ulong = 64;
 
-/// What a child may be and have.
+/// A child's identity and limits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Confinement {
-    /// The user and group that it becomes, without capabilities. `None`: it stays who its parent is.
+    /// The UID and GID to switch to, without capabilities. `None` keeps the parent's.
     pub user: Option<(u32, u32)>,
     /// The supplementary groups of that user. It gets no others.
     pub groups: Vec<u32>,
-    /// What it may have of its parent's capabilities if it stays root: its bounding set. Neither a file's capabilities nor a
-    /// set-user-id bit give it any other again.
+    /// The bounding set: the capabilities that a root child keeps. File capabilities and setuid bits cannot restore others.
     pub capabilities: CapabilitySet,
-    /// Descriptors that it may have open, as its soft and its hard limit; fewer where the kernel allows no more.
+    /// The soft and hard limit on open files, capped at what the kernel allows.
     pub files_max: u64,
 }
 
@@ -51,8 +50,8 @@ pub fn confine(command: &mut Command, confinement: Confinement) {
                 unsafe { libc::prctl(libc::PR_CAPBSET_DROP, capability, 0, 0, 0) };
             }
         }
-        // What is inherited passes by the bounding set. All else that it has goes with the exec, and until then it may need
-        // it: to reach the program, or to become that user.
+        // Inheritable capabilities bypass the bounding set. The others are dropped at exec, and may be needed until then to access the
+        // binary or to switch the user.
         if let Ok(mut sets) = capabilities(None) {
             sets.inheritable &= confinement.capabilities;
             let _stays = set_capabilities(None, sets);
@@ -84,7 +83,7 @@ pub fn run_as(command: &mut Command, user: u32, group: u32, groups: Vec<u32>) {
 
 /// Between fork and exec only.
 fn switch_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
-    // SAFETY: the kernel reads that many ids of the slice; the child has one thread, so that the C library tells no other.
+    // SAFETY: the kernel reads `groups.len()` IDs from the slice. The child is single-threaded, so libc signals no other thread.
     if unsafe { libc::setgroups(groups.len(), groups.as_ptr()) } == -1 {
         return Err(io::Error::last_os_error());
     }
@@ -92,7 +91,7 @@ fn switch_user(user: u32, group: u32, groups: &[u32]) -> io::Result<()> {
     if unsafe { libc::setgid(group) } == -1 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: takes a number only. Last: from here on nothing else could be given up.
+    // SAFETY: takes a number only. Must come last, because the calls above need root.
     if unsafe { libc::setuid(user) } == -1 {
         return Err(io::Error::last_os_error());
     }

@@ -12,14 +12,14 @@ use std::process::Command;
 /// inherited descriptor above stderr at exec, and move itself into the cgroup whose `cgroup.procs`
 /// is open for writing in `cgroup_procs`.
 ///
-/// The move is the child's first act, so that no moment exists at which it runs its program in the
-/// parent's cgroup. Being refused the move is not an error: the child then stays where it is.
+/// The child moves first, so that its binary never runs in the parent's cgroup. If the move is denied, the child stays in that cgroup
+/// and no error is reported.
 pub fn detach(command: &mut Command, cgroup_procs: Option<OwnedFd>) {
     let act = move || {
         if let Some(procs) = &cgroup_procs {
             // SAFETY: the descriptor is owned by the closure and open; the buffer is a constant of
             // the given length. "0" stands for the writer itself (cgroups(7)). The kernel checks the
-            // credentials of whoever opened the file, so it works after the change of user too.
+            // credentials of the process that opened the file, so this also works after switching the user.
             unsafe { libc::write(procs.as_raw_fd(), c"0".as_ptr().cast(), 1) };
         }
         // SAFETY: takes and changes no memory. It fails only for a group leader, which a freshly

@@ -11,7 +11,7 @@ use std::ptr;
 pub struct Interface {
     /// Its name, for example `eth0`.
     pub name: String,
-    /// The kernel's number for it; 0 where the kernel names an interface without a link layer.
+    /// The interface index; 0 for an interface without a link layer.
     pub index: u32,
     /// Administratively up.
     pub up: bool,

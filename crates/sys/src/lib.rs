@@ -1,5 +1,5 @@
-//! Thin, safe faces of what only the kernel can give: clocks, entropy, process descriptors,
-//! real-time scheduling, locked memory, BPF, the interface list, what happens between fork and exec.
+//! Thin, safe wrappers for kernel interfaces: clocks, entropy, pidfds, real-time scheduling, locked memory, BPF, network interfaces,
+//! and child setup between fork and exec.
 //!
 //! This is the only crate of the workspace with `unsafe` code. It takes no decisions, keeps no
 //! state and knows nothing of clusters.

@@ -1,11 +1,11 @@
-//! A network of one thread's own, with a loopback and nothing else, which is gone with the thread.
+//! A private network namespace for one thread. It has only a loopback interface and is destroyed with the thread.
 
 use std::io;
 use std::panic::resume_unwind;
 
-/// Does `work` on a thread that has such a network, and waits for it.
+/// Runs `work` on a thread in a new network namespace, and waits for it.
 ///
-/// Needs CAP_SYS_ADMIN. The error is the kernel's refusal of the network; a panic of `work` goes on here.
+/// Needs CAP_SYS_ADMIN. Fails if the namespace cannot be created. A panic in `work` is propagated.
 pub fn within_own_network<T: Send>(work: impl FnOnce() -> T + Send) -> io::Result<T> {
     std::thread::scope(|scope| {
         let thread = scope.spawn(|| {
@@ -26,8 +26,8 @@ pub fn raise_loopback() -> io::Result<()> {
     let socket = std::os::unix::net::UnixDatagram::unbound()?;
     // SAFETY: the structure holds numbers and a pointer, for which zero is valid.
     let mut request: libc::ifreq = unsafe { std::mem::zeroed() };
-    for (place, byte) in request.ifr_name.iter_mut().zip(b"lo") {
-        *place = libc::c_char::from_ne_bytes([*byte]);
+    for (slot, byte) in request.ifr_name.iter_mut().zip(b"lo") {
+        *slot = libc::c_char::from_ne_bytes([*byte]);
     }
     request.ifr_ifru.ifru_flags =
         libc::c_short::try_from(libc::IFF_UP).map_err(io::Error::other)?;
@@ -53,7 +53,7 @@ mod tests {
     #[test]
     fn there_is_a_loopback_and_nothing_else_and_the_caller_stays_where_it_was() {
         let before = std::fs::read_link("/proc/thread-self/ns/net").unwrap();
-        // Which of both depends on the host.
+        // The host may not permit a new namespace.
         if let Ok(found) = within_own_network(list) {
             let names: Vec<String> = found.unwrap().into_iter().map(|found| found.name).collect();
             assert!(names.iter().all(|name| name == "lo"), "{names:?}");

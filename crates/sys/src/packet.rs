@@ -1,5 +1,4 @@
-//! Sockets of whole Ethernet frames (`AF_PACKET`): one that sends, for announcing an address, and one that receives what
-//! a filter lets through, for noticing who else has it.
+//! Raw Ethernet sockets (`AF_PACKET`): a sender for address announcements, and a filtered receiver for conflict detection.
 
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
@@ -16,14 +15,13 @@ pub fn frame_socket(index: u32) -> io::Result<OwnedFd> {
     Ok(socket)
 }
 
-/// A socket that receives the frames of one kind (`ethertype`, 0x0806 for ARP) that arrive at the interface `index` and
-/// that `filter` does not cut to nothing; it never receives what this host sends.
+/// A socket that receives the incoming frames of `ethertype` (0x0806 for ARP) on interface `index` that `filter` accepts.
 ///
 /// The filter sees a frame from its destination address on. Reads never block. Errors are the kernel's: EPERM without
-/// CAP_NET_RAW, ENODEV for an interface that is not there, EINVAL for a program that is none.
+/// CAP_NET_RAW, ENODEV for a missing interface, EINVAL for an invalid filter.
 pub fn listening_socket(index: u32, ethertype: u16, filter: &[Instruction]) -> io::Result<OwnedFd> {
     let socket = unbound()?;
-    // Before the binding: until then nothing arrives, and afterwards nothing unfiltered.
+    // Attach before binding, so that no unfiltered frame is queued.
     attach(&socket, filter)?;
     bind(&socket, index, ethertype)?;
     Ok(socket)
@@ -37,7 +35,7 @@ fn unbound() -> io::Result<OwnedFd> {
     if raw < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the descriptor was just returned by the kernel and nobody else owns it.
+    // SAFETY: the kernel has just returned the descriptor, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(raw) })
 }
 

@@ -1,4 +1,4 @@
-//! A process held by a descriptor: unlike a number, it never comes to mean another process.
+//! A process handle that, unlike a PID, can never refer to another process.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -10,32 +10,32 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::ioctl::{Opcode, Updater, ioctl, opcode};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-/// A process descriptor (`pidfd_open(2)`), readable once the process has ended.
+/// A process descriptor (`pidfd_open(2)`), readable once the process has exited.
 #[derive(Debug)]
 pub struct PidFd {
     fd: OwnedFd,
     pid: u32,
 }
 
-/// What the kernel tells of a process by its descriptor: `struct pidfd_info` of `linux/pidfd.h` in its first version.
+/// The first version of `struct pidfd_info` (`linux/pidfd.h`).
 #[repr(C)]
 #[derive(Debug, Default)]
 struct Info {
-    /// What is asked for, and then what was told.
+    /// The requested fields on input, and the valid fields on output.
     mask: u64,
     cgroup: u64,
     ids: [u32; 11],
-    /// As wait(2) has it.
+    /// In the format of wait(2).
     exit_code: i32,
 }
 
 /// `PIDFD_INFO_EXIT`
-const ITS_EXIT: u64 = 1 << 3;
+const INFO_EXIT: u64 = 1 << 3;
 /// `PIDFD_GET_INFO`
 const GET_INFO: Opcode = opcode::read_write::<Info>(0xFF, 11);
 
 impl PidFd {
-    /// Opens the process that has the number `pid` now. `NotFound` if there is none.
+    /// Opens the process that currently has `pid`. Fails with `NotFound` if there is none.
     ///
     /// The caller has to compare the start time *after* this, to be sure which process it got.
     pub fn open(pid: u32) -> io::Result<Self> {
@@ -45,7 +45,7 @@ impl PidFd {
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "not a process id"))?;
         match pidfd_open(number, PidfdFlags::NONBLOCK) {
             Ok(fd) => Ok(Self { fd, pid }),
-            // Some kernels say INVAL of a number that is only a thread's, a group's or a session's any more.
+            // Some kernels return EINVAL for an ID that is only in use by a thread, process group or session.
             Err(rustix::io::Errno::SRCH | rustix::io::Errno::INVAL) => {
                 Err(io::ErrorKind::NotFound.into())
             }
@@ -53,17 +53,16 @@ impl PidFd {
         }
     }
 
-    /// The number it was opened by.
     pub fn pid(&self) -> u32 {
         self.pid
     }
 
-    /// The same descriptor once more, to wait on elsewhere.
+    /// Duplicates the descriptor, for waiting elsewhere.
     pub fn descriptor(&self) -> io::Result<OwnedFd> {
         self.fd.try_clone()
     }
 
-    /// Sends a signal to this very process. `false` if it has ended already.
+    /// Returns `false` if the process no longer exists.
     pub fn send(&self, signal: Signal) -> io::Result<bool> {
         match pidfd_send_signal(&self.fd, signal) {
             Ok(()) => Ok(true),
@@ -72,36 +71,36 @@ impl PidFd {
         }
     }
 
-    /// Whether the process has ended (it may still be a zombie).
+    /// Whether the process has exited (it may still be a zombie).
     pub fn has_ended(&self) -> io::Result<bool> {
         self.wait(Duration::ZERO)
     }
 
-    /// Blocks until the process has ended, `timeout` at the most; says whether it has.
+    /// Waits up to `timeout` for the process to exit. Returns true if it has.
     pub fn wait(&self, timeout: Duration) -> io::Result<bool> {
         self.poll(PollFlags::IN, timeout)
     }
 
-    /// How a process ended that may be another one's child. The kernel tells it once the parent has taken note, which is
-    /// waited for, `timeout` at the most; `None` if the parent has not, or if the kernel is older than Linux 6.15.
+    /// The exit status of a process that need not be our child. It is available once the parent has reaped the process, which this
+    /// waits up to `timeout` for. Returns `None` on timeout, and before Linux 6.15.
     pub fn exit_status(&self, timeout: Duration) -> Option<ExitStatus> {
-        if let Some(status) = self.told_exit().ok()? {
+        if let Some(status) = self.query_exit_status().ok()? {
             return Some(status);
         }
-        // It hangs up then, which needs no asking for.
+        // Reaping raises POLLHUP, which is reported without being requested.
         self.poll(PollFlags::empty(), timeout).ok()?;
-        self.told_exit().ok()?
+        self.query_exit_status().ok()?
     }
 
-    fn told_exit(&self) -> rustix::io::Result<Option<ExitStatus>> {
+    fn query_exit_status(&self) -> rustix::io::Result<Option<ExitStatus>> {
         let mut info = Info {
-            mask: ITS_EXIT,
+            mask: INFO_EXIT,
             ..Info::default()
         };
         // SAFETY: the opcode is that of this structure and holds its size, beyond which the kernel writes nothing.
         unsafe { ioctl(&self.fd, Updater::<GET_INFO, Info>::new(&mut info)) }?;
-        let told = info.mask & ITS_EXIT != 0;
-        Ok(told.then(|| ExitStatus::from_raw(info.exit_code)))
+        let reported = info.mask & INFO_EXIT != 0;
+        Ok(reported.then(|| ExitStatus::from_raw(info.exit_code)))
     }
 
     fn poll(&self, flags: PollFlags, timeout: Duration) -> io::Result<bool> {
@@ -136,7 +135,7 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn pidfd_tells_a_running_process_from_one_that_ended() {
+    fn pidfd_distinguishes_a_running_process_from_an_exited_one() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         let fd = PidFd::open(child.id()).unwrap();
         assert!(!fd.has_ended().unwrap());
@@ -147,15 +146,18 @@ mod tests {
     }
 
     #[test]
-    fn how_a_process_ended_is_told_once_its_parent_knows() {
+    fn the_exit_status_is_available_once_the_process_is_reaped() {
         let mut child = Command::new("sh").args(["-c", "exit 7"]).spawn().unwrap();
         let fd = PidFd::open(child.id()).unwrap();
         assert!(fd.wait(Duration::from_secs(10)).unwrap());
         assert_eq!(fd.exit_status(Duration::ZERO), None);
         let status = child.wait().unwrap();
-        // An older kernel tells nobody but the parent.
-        let told = fd.exit_status(Duration::from_secs(10));
-        assert!(told.is_none_or(|told| told == status), "{told:?}");
+        // Older kernels report the status only to the parent.
+        let reported = fd.exit_status(Duration::from_secs(10));
+        assert!(
+            reported.is_none_or(|reported| reported == status),
+            "{reported:?}"
+        );
     }
 
     #[test]

@@ -1,14 +1,13 @@
-//! What the kernel says of a process in one line, /proc/PID/stat: the only place that takes it apart.
+//! The workspace's only parser of /proc/PID/stat.
 //!
-//! Only reading: what is found here is of a number, and a number may mean another process a moment later. Whoever signals
-//! holds a [`crate::pidfd::PidFd`] and compares the start after opening it.
+//! A PID may be reused at any time. To signal a process, open a [`crate::pidfd::PidFd`] and then compare the start time.
 
 use std::fs;
 
-/// One line of /proc/PID/stat, as far as anybody asks for it (proc_pid_stat(5)).
+/// The fields of /proc/PID/stat that are in use (proc_pid_stat(5)).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProcessStat {
-    /// The program's short name, 15 bytes at the most.
+    /// The command name, at most 15 bytes.
     pub name: String,
     /// `R`, `S`, `D`, `T`, `Z`, …
     pub state: char,
@@ -16,19 +15,19 @@ pub struct ProcessStat {
     pub session: u32,
     /// Processor time spent so far, user's and system's, in clock ticks.
     pub spent_ticks: u64,
-    /// From -20, which comes first, to 19.
+    /// From -20 (highest priority) to 19.
     pub niceness: i32,
     /// Clock ticks between boot and start; with the id it names a process of this boot.
     pub start_ticks: u64,
 }
 
 impl ProcessStat {
-    /// The process that has this number now; `None` if there is none.
+    /// Returns `None` if no process has this PID.
     pub fn of(pid: u32) -> Option<Self> {
         Self::read(&format!("/proc/{pid}/stat"))
     }
 
-    /// The same of one thread of it: the name, the state, the times and the niceness are the thread's own.
+    /// Like `of`, but the name, state, times and niceness are those of one thread.
     pub fn of_thread(pid: u32, thread: u32) -> Option<Self> {
         Self::read(&format!("/proc/{pid}/task/{thread}/stat"))
     }
@@ -38,7 +37,7 @@ impl ProcessStat {
         !matches!(self.state, 'Z' | 'X' | 'x')
     }
 
-    /// It stands still after SIGSTOP.
+    /// Whether the process is paused by SIGSTOP.
     pub fn is_stopped(&self) -> bool {
         self.state == 'T'
     }
@@ -49,7 +48,7 @@ impl ProcessStat {
     }
 
     fn parse(line: &str) -> Option<Self> {
-        // The name stands in parentheses and may itself hold spaces and parentheses.
+        // The name is in parentheses and may itself contain spaces and parentheses.
         let (head, rest) = line.rsplit_once(')')?;
         let (_, name) = head.split_once('(')?;
         // Field 3 of the manual page is the first one here.
@@ -71,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_line_of_a_program_with_parentheses_in_its_name_is_read() {
+    fn a_name_with_parentheses_is_parsed() {
         let line =
             "4242 (a) (b) c) Z 1 4242 4200 0 -1 4194304 1 2 3 4 250 50 7 8 10 -10 1 0 987654 0 0";
         let stat = ProcessStat::parse(line).unwrap();
@@ -84,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn who_stands_still_lives() {
+    fn a_stopped_process_is_alive() {
         let line = "7 (sh) T 1 7 7 0 -1 4194560 100 0 0 0 0 0 3 4 20 0 1 0 99";
         let stat = ProcessStat::parse(line).unwrap();
         assert!(stat.is_alive() && stat.is_stopped());

@@ -1,4 +1,4 @@
-//! Waiting for a descriptor of the kernel's own kinds (pidfd, inotify) in an async task.
+//! Async waiting on special descriptors such as pidfd and inotify.
 
 use std::io;
 use std::os::fd::OwnedFd;

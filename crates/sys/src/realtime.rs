@@ -1,70 +1,68 @@
-//! Being scheduled at once and never waiting for a page: asked for, and told honestly if refused.
+//! Real-time scheduling and memory locking. A denied request is reported with its reason.
 
 use std::io;
 
 use crate::realtime_group;
 use rustix::mm::{MlockAllFlags, mlockall};
 
-/// What the kernel answered to a request that a host may not permit.
+/// The result of a request that the host may deny.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Permit {
-    /// In force.
     Granted,
-    /// Not permitted on this host; the text says by what, for `preflight` and `status`.
+    /// The reason is shown by `preflight` and `status`.
     Refused(String),
 }
 
 impl Permit {
-    /// Whether it is in force.
     pub fn is_granted(&self) -> bool {
         matches!(self, Self::Granted)
     }
 }
 
-/// Whom a thread's real-time priority goes to besides itself.
+/// Whether children inherit a thread's real-time priority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Heirs {
-    /// Nobody: what it starts has ordinary priority.
+enum Inheritance {
+    /// Children have normal priority.
     None,
-    /// The threads and processes that it starts.
-    Started,
+    /// Child threads and processes inherit the priority.
+    Children,
 }
 
-/// Puts the calling thread under `SCHED_FIFO` with `priority` (1–99), and nothing that it starts.
+/// Puts the calling thread under `SCHED_FIFO` with `priority` (1–99). Its children do not inherit that.
 ///
 /// On kernels with real-time group scheduling it also needs `cpu.rt_runtime_us` in the thread's cpu cgroup, without which
 /// the kernel answers EPERM even to root; then the group is given some, if this process may.
 pub fn fifo_thread(priority: i32) -> Permit {
-    fifo(priority, Heirs::None)
+    fifo(priority, Inheritance::None)
 }
 
-/// The same, and the threads and processes that it starts have that priority too: for a program that must not wait for the
-/// processor before it could ask for it.
+/// Like `fifo_thread`, but child threads and processes inherit the priority. Otherwise a child would have to wait for the CPU before it
+/// could raise its own.
 pub fn fifo_thread_and_started(priority: i32) -> Permit {
-    fifo(priority, Heirs::Started)
+    fifo(priority, Inheritance::Children)
 }
 
-/// Runs a few microseconds of `work` on a thread of ordinary priority, and lets no other such thread have its processor meanwhile,
-/// not even one that it wakes. Where real-time priority is not permitted, it runs like anything else.
+/// Runs a few microseconds of `work` without preemption by normal-priority threads, even those that it wakes. The caller must have
+/// normal priority. If real-time priority is denied, `work` runs without this guarantee.
 pub fn uninterrupted<T>(work: impl FnOnce() -> T) -> T {
-    let raised = set_fifo(1, Heirs::None).is_ok();
+    let raised = set_fifo(1, Inheritance::None).is_ok();
     let result = work();
     if raised {
-        // Every thread may step down. The flag stays, since clearing it takes a privilege.
+        // Lowering the priority is always allowed. The flag stays, because clearing it needs a privilege.
         let _ = set_scheduler(libc::SCHED_OTHER | libc::SCHED_RESET_ON_FORK, 0);
     }
     result
 }
 
-fn fifo(priority: i32, heirs: Heirs) -> Permit {
-    let mut refusal = match set_fifo(priority, heirs) {
+fn fifo(priority: i32, inheritance: Inheritance) -> Permit {
+    let mut refusal = match set_fifo(priority, inheritance) {
         Ok(()) => return Permit::Granted,
         Err(refusal) => refusal,
     };
     let mut group = String::new();
     if refusal.kind() == io::ErrorKind::PermissionDenied {
         match realtime_group::grant() {
-            Ok(()) => match set_fifo(priority, heirs) {
+            Ok(()) => match set_fifo(priority, inheritance) {
                 Ok(()) => return Permit::Granted,
                 Err(again) => refusal = again,
             },
@@ -76,10 +74,10 @@ fn fifo(priority: i32, heirs: Heirs) -> Permit {
     ))
 }
 
-fn set_fifo(priority: i32, heirs: Heirs) -> io::Result<()> {
-    let policy = match heirs {
-        Heirs::None => libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK,
-        Heirs::Started => libc::SCHED_FIFO,
+fn set_fifo(priority: i32, inheritance: Inheritance) -> io::Result<()> {
+    let policy = match inheritance {
+        Inheritance::None => libc::SCHED_FIFO | libc::SCHED_RESET_ON_FORK,
+        Inheritance::Children => libc::SCHED_FIFO,
     };
     set_scheduler(policy, priority)
 }
@@ -97,14 +95,13 @@ fn set_scheduler(policy: libc::c_int, priority: i32) -> io::Result<()> {
     }
 }
 
-/// Locks every page into memory as it is first touched (`mlockall` with `MCL_ONFAULT`, without
-/// which every thread's whole stack would be made resident), and the program and its libraries at once: what runs for the first
-/// time in an emergency must not wait for a disk that may be what fails.
+/// Locks each page into memory on first use (`MCL_ONFAULT`; otherwise every thread's whole stack would become resident). The binary and
+/// its libraries are loaded and locked immediately, so that code first run during a failure does not wait for a possibly failing disk.
 pub fn lock_memory() -> Permit {
     let flags = MlockAllFlags::CURRENT | MlockAllFlags::FUTURE | MlockAllFlags::ONFAULT;
     match mlockall(flags)
         .map_err(io::Error::from)
-        .and_then(|()| lock_program())
+        .and_then(|()| lock_file_mappings())
     {
         Ok(()) => Permit::Granted,
         Err(error) => Permit::Refused(format!(
@@ -113,19 +110,19 @@ pub fn lock_memory() -> Permit {
     }
 }
 
-/// Reads everything that is mapped from files, and keeps it.
-fn lock_program() -> io::Result<()> {
+/// Loads and locks all file-backed mappings.
+fn lock_file_mappings() -> io::Result<()> {
     let maps = std::fs::read_to_string("/proc/self/maps")?;
-    for (start, end) in maps.lines().filter_map(of_file) {
+    for (start, end) in maps.lines().filter_map(file_mapping) {
         let start = std::ptr::without_provenance_mut(start);
-        // SAFETY: `mlock` changes nothing that the program could see, and refuses what is not mapped.
+        // SAFETY: `mlock` does not change memory contents, and rejects unmapped ranges.
         unsafe { rustix::mm::mlock(start, end - start.addr()) }?;
     }
     Ok(())
 }
 
 /// Start and end of a mapping that can be read and comes from a file, out of its line in `/proc/self/maps` (proc(5)).
-fn of_file(line: &str) -> Option<(usize, usize)> {
+fn file_mapping(line: &str) -> Option<(usize, usize)> {
     let mut words = line.split_ascii_whitespace();
     let (start, end) = words.next()?.split_once('-')?;
     let readable = words.next()?.starts_with('r');
@@ -147,22 +144,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_mapped_from_files_is_told_from_the_rest() {
-        let program = "5581-55a0 r-xp 00001000 fe:00 1234    /usr/bin/khavip";
-        assert_eq!(of_file(program), Some((0x5581, 0x55a0)));
+    fn only_readable_file_mappings_are_selected() {
+        let binary = "5581-55a0 r-xp 00001000 fe:00 1234    /usr/bin/khavip";
+        assert_eq!(file_mapping(binary), Some((0x5581, 0x55a0)));
         for other in [
             "7f00-7f10 rw-p 00000000 00:00 0 ",
             "7ffc-7ffd rw-p 00000000 00:00 0                  [stack]",
             "7f10-7f20 ---p 00001000 fe:00 1234               /usr/lib/libc.so.6",
             "",
         ] {
-            assert_eq!(of_file(other), None, "{other}");
+            assert_eq!(file_mapping(other), None, "{other}");
         }
     }
 
     #[test]
     fn a_thread_under_fifo_is_reported_by_the_kernel() {
-        // Which answer comes depends on the host; that the kernel agrees with it does not.
+        // The result depends on the host, but must match the scheduling class.
         std::thread::spawn(|| {
             let permit = fifo_thread(1);
             // SAFETY: takes a number and returns one.

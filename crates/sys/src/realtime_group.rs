@@ -1,10 +1,10 @@
-//! The real-time budget of the calling thread's cgroup. With real-time group scheduling a group of the old cpu hierarchy
-//! has none unless it is given one, and then the kernel refuses real-time priority even to root.
+//! The real-time budget of the calling thread's cgroup. With real-time group scheduling, a cgroup v1 cpu group has no budget by
+//! default, so the kernel denies real-time priority even to root.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Of each second, in microseconds: the lease thread takes less than a hundredth.
+/// Microseconds per second. The lease thread uses less than 1 % of a CPU.
 const BUDGET_US: u32 = 50_000;
 
 const FILE: &str = "cpu.rt_runtime_us";
@@ -12,10 +12,10 @@ const FILE: &str = "cpu.rt_runtime_us";
 /// Gives the thread's group a budget, and those above it if they have none; does nothing where there are no such groups.
 /// Fails with the kernel's reason if one of them may not be given any.
 pub(crate) fn grant() -> io::Result<()> {
-    // Of the thread, since each may be in a group of its own in this hierarchy.
+    // In cgroup v1, each thread can be in a different group.
     let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo")?;
     let groups = std::fs::read_to_string("/proc/thread-self/cgroup")?;
-    for group in above_and_including(&mounts, &groups) {
+    for group in group_and_ancestors(&mounts, &groups) {
         let file = group.join(FILE);
         match std::fs::read_to_string(&file) {
             Ok(text) if text.trim() == "0" => std::fs::write(&file, BUDGET_US.to_string())?,
@@ -26,8 +26,8 @@ pub(crate) fn grant() -> io::Result<()> {
     Ok(())
 }
 
-/// The directories of the thread's group in the old cpu hierarchy, from below the root down to its own.
-fn above_and_including(mountinfo: &str, cgroup: &str) -> Vec<PathBuf> {
+/// The directories of the thread's cgroup v1 cpu group and its ancestors, top down, without the root.
+fn group_and_ancestors(mountinfo: &str, cgroup: &str) -> Vec<PathBuf> {
     let Some((mounted, root)) = mountinfo.lines().find_map(cpu_mount) else {
         return Vec::new();
     };
@@ -49,7 +49,7 @@ fn above_and_including(mountinfo: &str, cgroup: &str) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Where the old cpu hierarchy is mounted, and which group of it (proc_pid_mountinfo(5)).
+/// The mount point and root group of a cgroup v1 cpu mount (proc_pid_mountinfo(5)).
 fn cpu_mount(line: &str) -> Option<(&str, &str)> {
     let (about, kind) = line.split_once(" - ")?;
     let mut kind = kind.split(' ');
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn every_group_above_the_threads_own_is_found_from_the_top() {
         let groups = "5:cpuset:/x\n4:cpu,cpuacct:/system.slice/khad.service\n0::/y\n";
-        let found = above_and_including(MOUNTS, groups);
+        let found = group_and_ancestors(MOUNTS, groups);
         let cpu = Path::new("/sys/fs/cgroup/cpu,cpuacct");
         assert_eq!(
             found,
@@ -86,14 +86,14 @@ mod tests {
     #[test]
     fn a_part_of_the_hierarchy_that_is_mounted_alone_counts_from_there() {
         let mounts = "32 31 0:29 /pod /cpu rw - cgroup cgroup rw,cpu\n";
-        let found = above_and_including(mounts, "4:cpu:/pod/inner\n");
+        let found = group_and_ancestors(mounts, "4:cpu:/pod/inner\n");
         assert_eq!(found, [Path::new("/cpu/inner")]);
     }
 
     #[test]
     fn the_root_and_the_unified_hierarchy_need_nothing() {
-        assert!(above_and_including(MOUNTS, "4:cpu,cpuacct:/\n").is_empty());
+        assert!(group_and_ancestors(MOUNTS, "4:cpu,cpuacct:/\n").is_empty());
         let unified = "32 31 0:29 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n";
-        assert!(above_and_including(unified, "0::/khactl/khavip\n").is_empty());
+        assert!(group_and_ancestors(unified, "0::/khactl/khavip\n").is_empty());
     }
 }

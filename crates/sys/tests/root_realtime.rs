@@ -1,4 +1,4 @@
-//! Real-time priority: where the thread's own cgroup has no budget for it, and of what a thread starts. Needs root.
+//! Tests cgroup budgets for real-time priority, and its inheritance. Needs root.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ use khactl_sys::realtime::{Permit, fifo_thread, fifo_thread_and_started, uninter
 fn a_group_without_a_budget_is_given_one() {
     let cpu = Path::new("/sys/fs/cgroup/cpu");
     let group = cpu.join(format!("khactl-test-{}", std::process::id()));
-    // Without the old cpu hierarchy there are no budgets, and root is granted at once.
+    // Without the cgroup v1 cpu controller there are no budgets, and root always gets the priority.
     let has_groups = cpu.join("cpu.rt_runtime_us").exists();
     if has_groups {
         std::fs::create_dir(&group).expect("a cgroup");
@@ -31,7 +31,7 @@ fn a_group_without_a_budget_is_given_one() {
     .expect("no panic");
     if has_groups {
         let budget = std::fs::read_to_string(group.join("cpu.rt_runtime_us")).expect("readable");
-        // The kernel keeps a thread in its group for a moment after its end.
+        // A thread stays in its group briefly after it exits.
         let end = monotonic() + Duration::from_secs(10);
         while let Err(error) = std::fs::remove_dir(&group) {
             assert!(monotonic() < end, "{}: {error}", group.display());
@@ -43,10 +43,10 @@ fn a_group_without_a_budget_is_given_one() {
 }
 
 #[test]
-fn what_a_thread_starts_has_its_priority_only_if_that_was_asked_for() {
+fn children_inherit_the_priority_only_on_request() {
     let of_child = || {
-        let told = Command::new("cat").arg("/proc/self/stat").output();
-        priority(&String::from_utf8(told.expect("cat runs").stdout).expect("text"))
+        let output = Command::new("cat").arg("/proc/self/stat").output();
+        priority(&String::from_utf8(output.expect("cat runs").stdout).expect("text"))
     };
     let started = |ask: fn(i32) -> Permit| {
         let thread = std::thread::spawn(move || (ask(3), of_child()));
@@ -57,7 +57,7 @@ fn what_a_thread_starts_has_its_priority_only_if_that_was_asked_for() {
 }
 
 #[test]
-fn work_that_is_not_to_be_interrupted_has_real_time_priority_and_nothing_after_it() {
+fn uninterrupted_raises_the_priority_only_during_the_work() {
     // As in khavip, another thread has seen to the group's budget.
     let budget = std::thread::spawn(|| fifo_thread(1)).join();
     assert_eq!(budget.expect("no panic"), Permit::Granted);

@@ -1,4 +1,4 @@
-//! The system call itself and the commands that are used of it (`linux/bpf.h`).
+//! The `bpf(2)` system call and shared commands (`linux/bpf.h`).
 
 use std::io;
 use std::os::fd::{FromRawFd, OwnedFd, RawFd};
@@ -9,14 +9,12 @@ use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 /// `Self` has C layout without padding, begins like the union member of `bpf_attr` that `COMMAND`
 /// reads, and every address in it is valid for what the command does with it, or zero.
 pub(super) unsafe trait Command {
-    /// Its number.
     const COMMAND: libc::c_int;
 }
 
-/// Gives back what the kernel answered, which is not negative.
+/// Returns the kernel's non-negative result.
 pub(super) fn call<C: Command>(argument: &mut C) -> io::Result<libc::c_long> {
-    // SAFETY: `argument` is live and writable for exactly the size given, and what it contains is
-    // the implementor's promise.
+    // SAFETY: `argument` is live and writable for exactly the size given, and `Command` guarantees that its contents are valid.
     let answer = unsafe {
         libc::syscall(
             libc::SYS_bpf,
@@ -34,7 +32,7 @@ pub(super) fn call<C: Command>(argument: &mut C) -> io::Result<libc::c_long> {
 /// For the commands that answer with a descriptor; the kernel sets close-on-exec on all of them.
 pub(super) fn descriptor<C: Command>(argument: &mut C) -> io::Result<OwnedFd> {
     let raw = RawFd::try_from(call(argument)?).map_err(io::Error::other)?;
-    // SAFETY: the kernel has just made this descriptor, and nobody else knows of it.
+    // SAFETY: the kernel has just created this descriptor, so it has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(raw) })
 }
 

@@ -1,6 +1,5 @@
-//! The chain of programs that an interface asks about each packet before any other filter (TCX,
-//! since Linux 6.6). What is in it stays there until it is taken out, whatever becomes of the
-//! process that put it there.
+//! An interface's TCX program chain (Linux 6.6 and later), which runs before any other filter. A program stays attached until it is
+//! detached, even after the attaching process exits.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
@@ -10,16 +9,16 @@ use super::program::Program;
 
 /// `BPF_F_BEFORE`: at the head, if nothing else is named.
 const BEFORE: u32 = 1 << 3;
-/// More than anybody chains.
+/// Exceeds any realistic chain length.
 const PROGRAMS_MAX: usize = 64;
 
-/// Which packets.
+/// The traffic direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u32)]
 pub enum Chain {
-    /// Those that come in (`BPF_TCX_INGRESS`).
+    /// `BPF_TCX_INGRESS`.
     In = 46,
-    /// Those that go out (`BPF_TCX_EGRESS`).
+    /// `BPF_TCX_EGRESS`.
     Out = 47,
 }
 
@@ -55,15 +54,13 @@ struct Query {
     revision: u64,
 }
 
-// SAFETY: the layout is that of `bpf_attr.query`; `programs` sets the one address that is not zero
-// to room for as many numbers as `count` says.
+// SAFETY: the layout is that of `bpf_attr.query`; `programs` points the only nonzero address at a buffer of `count` IDs.
 unsafe impl Command for Query {
     const COMMAND: libc::c_int = 16;
 }
 
 impl Chain {
-    /// The kernel's numbers of the programs of an interface, in the order in which they are asked.
-    /// `InvalidInput` from a kernel without such chains.
+    /// The IDs of an interface's programs, in execution order. Fails with `InvalidInput` on a kernel without TCX.
     pub fn programs(self, interface: u32) -> io::Result<Vec<u32>> {
         let mut ids = [0_u32; PROGRAMS_MAX];
         let mut query = Query {
@@ -88,12 +85,12 @@ impl Chain {
     }
 
     /// Puts a program at the head. `AlreadyExists` if it is in the chain.
-    pub fn put_first(self, interface: u32, program: &Program) -> io::Result<()> {
+    pub fn attach_first(self, interface: u32, program: &Program) -> io::Result<()> {
         call(&mut self.change::<8>(interface, program, BEFORE)).map(|_| ())
     }
 
-    /// Takes a program out. `NotFound` if it is not in the chain.
-    pub fn take_out(self, interface: u32, program: &Program) -> io::Result<()> {
+    /// Fails with `NotFound` if the program is not in the chain.
+    pub fn detach(self, interface: u32, program: &Program) -> io::Result<()> {
         call(&mut self.change::<9>(interface, program, 0)).map(|_| ())
     }
 

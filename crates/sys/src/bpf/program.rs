@@ -1,4 +1,4 @@
-//! A program that judges packets (`BPF_PROG_TYPE_SCHED_CLS`), as the kernel has accepted it.
+//! A loaded packet classifier program (`BPF_PROG_TYPE_SCHED_CLS`).
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -9,23 +9,23 @@ use super::call::{ById, Command, GetInfo, call, descriptor, name};
 const PACKETS: u32 = 3;
 /// `BPF_PROG_GET_FD_BY_ID`.
 const PROGRAM_BY_ID: libc::c_int = 13;
-/// Where the kernel writes why it refuses a program.
+/// The size of the verifier's log buffer.
 const LOG_BYTES: usize = 64 * 1024;
 /// More than any program of ours refers to.
 const MAPS_MAX: usize = 8;
 
-/// The loaded program; it goes once neither a descriptor nor an interface refers to it.
+/// The kernel frees the program once no descriptor or interface refers to it.
 #[derive(Debug)]
 pub struct Program {
     descriptor: OwnedFd,
 }
 
-/// Why the kernel does not take a program.
+/// The kernel rejected a program.
 #[derive(Debug)]
 pub struct LoadError {
     /// EPERM: no CAP_BPF or CAP_NET_ADMIN; EINVAL: it asks for what this kernel does not have.
     pub cause: io::Error,
-    /// The last line of the verifier's words; empty if it was not asked.
+    /// The last line of the verifier's log; empty if no log was requested.
     pub verdict: String,
 }
 
@@ -61,7 +61,7 @@ struct TestRun {
     duration_ns: u32,
 }
 
-// SAFETY: the layout is that of `bpf_attr.test`; `judge` sets the one address that is not zero.
+// SAFETY: the layout is that of `bpf_attr.test`; `test_run` sets the one address that is not zero.
 unsafe impl Command for TestRun {
     const COMMAND: libc::c_int = 10;
 }
@@ -134,19 +134,18 @@ impl Program {
         Ok(Self { descriptor })
     }
 
-    /// The kernel's number for it.
     pub fn id(&self) -> io::Result<u32> {
         Ok(self.info(&mut [])?.id)
     }
 
-    /// The name that it was loaded by, or what of it the kernel kept.
+    /// The name given to `load`, possibly truncated.
     pub fn label(&self) -> io::Result<String> {
         let name = self.info(&mut [])?.name;
         let text = name.split(|byte| *byte == 0).next().unwrap_or_default();
         Ok(String::from_utf8_lossy(text).into_owned())
     }
 
-    /// The numbers of the maps that it refers to.
+    /// The IDs of the maps that the program uses.
     pub fn map_ids(&self) -> io::Result<Vec<u32>> {
         let mut ids = [0; MAPS_MAX];
         let found = self.info(&mut ids)?.maps as usize;
@@ -170,9 +169,8 @@ impl Program {
         Ok(info)
     }
 
-    /// What the program answers to an Ethernet frame, without sending or receiving it
-    /// (`BPF_PROG_TEST_RUN`).
-    pub fn judge(&self, frame: &[u8]) -> io::Result<i32> {
+    /// Returns the program's verdict on an Ethernet frame, without sending or receiving it (`BPF_PROG_TEST_RUN`).
+    pub fn test_run(&self, frame: &[u8]) -> io::Result<i32> {
         let mut run = TestRun {
             descriptor: self.descriptor.as_raw_fd(),
             answer: 0,

@@ -1,5 +1,5 @@
-//! One 64-bit word that lives in the kernel: a program reads it for each packet, a process writes
-//! it by one store to mapped memory. It lives as long as anybody, program or process, refers to it.
+//! A 64-bit word shared with the kernel. A BPF program reads it for each packet, and a process writes it with one store to mapped
+//! memory. It exists as long as a program or a process refers to it.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -17,7 +17,7 @@ const MAPPABLE: u32 = 1 << 10;
 /// `BPF_MAP_GET_FD_BY_ID`.
 const MAP_BY_ID: libc::c_int = 14;
 
-/// What is mapped; the kernel makes a page of it.
+/// The mapping's length, which the kernel rounds up to a page.
 const BYTES: usize = size_of::<AtomicU64>();
 
 /// The map: an array of a single word.
@@ -29,7 +29,7 @@ pub struct WordMap {
 /// The word itself, in this process's memory.
 #[derive(Debug)]
 pub struct Word {
-    place: NonNull<AtomicU64>,
+    pointer: NonNull<AtomicU64>,
 }
 
 #[repr(C)]
@@ -112,11 +112,11 @@ impl WordMap {
                 0,
             )?
         };
-        let place = NonNull::new(start.cast()).ok_or(io::ErrorKind::AddrNotAvailable)?;
-        Ok(Word { place })
+        let pointer = NonNull::new(start.cast()).ok_or(io::ErrorKind::AddrNotAvailable)?;
+        Ok(Word { pointer })
     }
 
-    /// For a program's reference to it.
+    /// The descriptor to embed in a program's instructions.
     pub fn raw(&self) -> RawFd {
         self.descriptor.as_raw_fd()
     }
@@ -134,12 +134,11 @@ unsafe impl Send for Word {}
 unsafe impl Sync for Word {}
 
 impl Word {
-    /// One store; the next packet that any processor judges sees it.
+    /// A single store, visible to the next packet on any CPU.
     pub fn store(&self, value: u64) {
         self.get().store(value, Ordering::SeqCst);
     }
 
-    /// What stands in it.
     pub fn load(&self) -> u64 {
         self.get().load(Ordering::SeqCst)
     }
@@ -147,7 +146,7 @@ impl Word {
     fn get(&self) -> &AtomicU64 {
         // SAFETY: the mapping is page-aligned, at least a word long, readable and writable, and
         // lives until `self` is dropped; all who share it use atomic accesses of eight bytes.
-        unsafe { self.place.as_ref() }
+        unsafe { self.pointer.as_ref() }
     }
 }
 
@@ -155,7 +154,7 @@ impl Drop for Word {
     fn drop(&mut self) {
         // SAFETY: the mapping was made by `WordMap::word` with this length, and the only
         // references into it are bounded by borrows of `self`.
-        let unmapped = unsafe { munmap(self.place.as_ptr().cast(), BYTES) };
+        let unmapped = unsafe { munmap(self.pointer.as_ptr().cast(), BYTES) };
         debug_assert!(unmapped.is_ok(), "a mapping of our own can be unmapped");
     }
 }
