@@ -1,4 +1,4 @@
-//! The acceptor: what one host has promised and locked. It never starts anything and never reads a clock.
+//! The acceptor: one host's promises and lock. It only responds to requests and never reads a clock.
 
 use crate::rules::Rules;
 use crate::{Ballot, Message, NackReason, T_MAX};
@@ -6,9 +6,8 @@ use crate::{Ballot, Message, NackReason, T_MAX};
 /// A lease as one acceptor granted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lock {
-    /// Whose.
     pub ballot: Ballot,
-    /// Until when, on this host's `CLOCK_BOOTTIME` in nanoseconds.
+    /// On this host's `CLOCK_BOOTTIME`, in nanoseconds.
     pub expiry: u64,
 }
 
@@ -24,19 +23,19 @@ pub(crate) struct Acceptor {
     pub(crate) lock: Option<Lock>,
     pub(crate) floor: Ballot,
     pub(crate) fence: u64,
-    pub(crate) silent_until: u64,
+    pub(crate) quiet_until: u64,
     pub(crate) ready: bool,
     pub(crate) rules: Rules,
 }
 
 impl Acceptor {
-    /// A1: silent and unready acceptors say nothing at all.
+    /// A1: an acceptor responds only when it is ready and past its quiet period.
     pub(crate) fn answers(&self, now: u64) -> bool {
-        self.past_silence(now) && (self.ready || !self.rules.ready())
+        self.past_quiet_period(now) && (self.ready || !self.rules.ready())
     }
 
-    pub(crate) fn past_silence(&self, now: u64) -> bool {
-        now >= self.silent_until || !self.rules.silence()
+    pub(crate) fn past_quiet_period(&self, now: u64) -> bool {
+        now >= self.quiet_until || !self.rules.silence()
     }
 
     /// The unexpired lock of a host other than `host`.
@@ -45,7 +44,7 @@ impl Acceptor {
             .filter(|lock| lock.ballot.host != host && lock.left(now) > 0)
     }
 
-    /// The highest ballot that nobody can come below any more.
+    /// The highest ballot promised or released. Lower ballots are rejected.
     pub(crate) fn highest(&self) -> Ballot {
         self.promised.max(self.floor)
     }
@@ -62,7 +61,7 @@ impl Acceptor {
         }
     }
 
-    /// A2, A3, A5. `fitness` is said along: this host's own.
+    /// A2, A3, A5. `fitness` is this host's own, and is included in the response.
     pub(crate) fn propose(
         &mut self,
         now: u64,
@@ -106,8 +105,9 @@ impl Acceptor {
         }
     }
 
-    /// A6. True if a lock was cleared. One of a lower ballot of that process goes too: it has taken a higher one since (P6). One
-    /// of another process does not: rounds begin anew with the hosts, and a release of before may be replayed.
+    /// A6. Returns true if a lock was cleared. A lower ballot's lock is cleared too if the process matches, because the holder may have
+    /// raised its ballot (P6). Another process's lock stays: rounds start over when all hosts restart, and an old release may be
+    /// replayed.
     pub(crate) fn release(&mut self, ballot: Ballot) -> bool {
         self.floor = self.floor.max(ballot);
         let mine = self.lock.is_some_and(|lock| {
@@ -121,13 +121,13 @@ impl Acceptor {
         mine
     }
 
-    /// A8: locks of before a jump may have expired too early by this clock, as if they had been forgotten.
-    pub(crate) fn fall_silent(&mut self, now: u64) {
-        let until = now.saturating_add(self.rules.silence_span());
-        self.silent_until = self.silent_until.max(until);
+    /// A8: a clock jump may have expired locks early, which is equivalent to losing the record.
+    pub(crate) fn restart_quiet_period(&mut self, now: u64) {
+        let until = now.saturating_add(self.rules.quiet_period());
+        self.quiet_until = self.quiet_until.max(until);
     }
 
-    /// A9: never falls.
+    /// A9: the minimum epoch never decreases.
     pub(crate) fn raise_fence(&mut self, epoch: u64) {
         self.fence = self.fence.max(epoch);
     }
@@ -142,7 +142,7 @@ impl Acceptor {
         if self.lock_of_other(ballot.host, now).is_some() {
             return Some(NackReason::Leased);
         }
-        // The floor counts for a prepare too: what could never be accepted is not worth a promise.
+        // The floor also applies to a prepare, because such a ballot could never be accepted.
         (ballot < self.promised || ballot <= self.floor).then_some(NackReason::Ballot)
     }
 
@@ -178,7 +178,7 @@ mod tests {
             lock: None,
             floor: Ballot::NONE,
             fence: 0,
-            silent_until: 0,
+            quiet_until: 0,
             ready: true,
             rules: Rules::all(),
         }
@@ -253,7 +253,7 @@ mod tests {
         acceptor.propose(100, ballot(3, 1), 1, 1, 50, 255);
         assert!(!acceptor.release(ballot(2, 1)));
         assert!(!acceptor.release(ballot(3, 2)));
-        // Replayed, of a process before all hosts were started anew.
+        // A replayed release from a process that ran before all hosts restarted.
         let earlier = Ballot {
             incarnation: ballot(3, 1).incarnation + 1,
             ..ballot(2, 1)
@@ -275,7 +275,7 @@ mod tests {
     #[test]
     fn a1_a_silent_or_unready_acceptor_does_not_answer() {
         let silent = Acceptor {
-            silent_until: 10,
+            quiet_until: 10,
             ..acceptor()
         };
         assert!(!silent.answers(9));

@@ -1,4 +1,4 @@
-//! Who answered one question, counted in the configuration it was asked under (P5).
+//! Counts the responses to one request, in the configuration under which it was sent (P5).
 
 use crate::Configuration;
 
@@ -27,12 +27,12 @@ impl Answers {
         self.no |= self.bit(host) & !self.yes;
     }
 
-    /// How many said yes.
+    /// The number of positive responses.
     pub(crate) fn count(&self) -> usize {
         count(self.yes)
     }
 
-    /// What the configuration of the question needs.
+    /// The quorum size of the request's configuration.
     pub(crate) fn majority(&self) -> usize {
         self.configuration.majority()
     }
@@ -41,18 +41,18 @@ impl Answers {
         self.count() >= self.majority()
     }
 
-    /// A majority of yes cannot come any more.
+    /// Whether rejections have made a quorum impossible.
     pub(crate) fn lost(&self) -> bool {
         self.configuration.members().len() - count(self.no) < self.configuration.majority()
     }
 
-    /// A majority answered, whatever it said (P2).
-    pub(crate) fn heard(&self) -> bool {
+    /// Whether a quorum responded, positively or not (P2).
+    pub(crate) fn quorum_responded(&self) -> bool {
         count(self.yes | self.no) >= self.configuration.majority()
     }
 
     fn bit(&self, host: u64) -> u16 {
-        self.configuration.place(host).map_or(0, |place| 1 << place)
+        self.configuration.index(host).map_or(0, |index| 1 << index)
     }
 }
 
@@ -66,7 +66,7 @@ mod tests {
     use crate::Member;
 
     #[test]
-    fn a_host_counts_once_and_a_stranger_never() {
+    fn a_member_counts_once_and_a_non_member_never() {
         let members = [1, 2, 3].map(|id| Member {
             id,
             preference: 0,
@@ -76,9 +76,9 @@ mod tests {
         answers.yes(1);
         answers.yes(1);
         answers.yes(9);
-        assert!(!answers.won() && !answers.lost() && !answers.heard());
+        assert!(!answers.won() && !answers.lost() && !answers.quorum_responded());
         answers.no(2);
-        assert!(answers.heard() && !answers.lost());
+        assert!(answers.quorum_responded() && !answers.lost());
         answers.no(3);
         assert!(answers.lost());
         answers.yes(3);

@@ -1,4 +1,4 @@
-//! CRC-64 (ECMA-182, reflected), for records. It finds torn writes, not forgers.
+//! CRC-64 (ECMA-182, reflected), for records. It detects torn writes, not tampering.
 
 const TABLE: [u64; 256] = table();
 

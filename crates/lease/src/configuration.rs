@@ -1,6 +1,5 @@
-//! Who takes part in the lease, under which epoch. Fixed size, so that a step copies it without allocating.
+//! The lease's members and epoch. Fixed size, so that a step can copy it without allocating.
 
-/// The most members of one configuration.
 pub const MEMBERS_MAX: usize = 9;
 
 /// One host of a configuration.
@@ -8,36 +7,27 @@ pub const MEMBERS_MAX: usize = 9;
 pub struct Member {
     /// The host's id, never 0.
     pub id: u64,
-    /// Place in the order of preference; 0 is the most preferred. Equal places are ordered by id.
+    /// 0 is the most preferred. Ties are broken by ID.
     pub preference: u8,
     /// False for a witness, which accepts only.
     pub proposer: bool,
 }
 
-/// A configuration that cannot be one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigurationError {
     /// Epoch 0 is "no configuration".
     #[error("a lease configuration needs an epoch of 1 or more")]
     NoEpoch,
-    /// Nobody takes part.
     #[error("a lease configuration needs at least one member")]
     NoMembers,
     /// More than [`MEMBERS_MAX`].
     #[error("a lease supports at most 9 hosts, not {count}")]
-    TooManyMembers {
-        /// How many were given.
-        count: usize,
-    },
+    TooManyMembers { count: usize },
     /// Host id 0 is "no host".
     #[error("host ID 0 cannot be a member of the lease")]
     HostZero,
-    /// The same host twice.
     #[error("host {id} is listed twice in the lease configuration")]
-    Twice {
-        /// The host.
-        id: u64,
-    },
+    Twice { id: u64 },
 }
 
 /// The members under one epoch.
@@ -62,11 +52,11 @@ impl Configuration {
                 count: members.len(),
             });
         }
-        for (place, member) in members.iter().enumerate() {
+        for (index, member) in members.iter().enumerate() {
             if member.id == 0 {
                 return Err(ConfigurationError::HostZero);
             }
-            if members[..place].iter().any(|other| other.id == member.id) {
+            if members[..index].iter().any(|other| other.id == member.id) {
                 return Err(ConfigurationError::Twice { id: member.id });
             }
         }
@@ -79,7 +69,7 @@ impl Configuration {
         })
     }
 
-    /// The epoch; 0 only before the first feed.
+    /// 0 only before the first config push.
     pub fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -94,7 +84,7 @@ impl Configuration {
         self.count / 2 + 1
     }
 
-    pub(crate) fn place(&self, id: u64) -> Option<usize> {
+    pub(crate) fn index(&self, id: u64) -> Option<usize> {
         self.members().iter().position(|member| member.id == id)
     }
 
@@ -104,7 +94,7 @@ impl Configuration {
             .any(|member| member.id == id && member.proposer)
     }
 
-    /// How many proposers come before `id`, not counting `gone`, who is being replaced.
+    /// The number of proposers ranked before `id`, excluding `gone`, the holder being replaced.
     pub(crate) fn rank(&self, id: u64, gone: u64) -> u64 {
         let Some(own) = self.members().iter().find(|member| member.id == id) else {
             return 0;

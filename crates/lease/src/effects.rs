@@ -1,16 +1,16 @@
-//! What a step asks for. The order is part of the rules, so it is fixed here and not left to who fills the buffer.
+//! The side effects of a step. Safety depends on their order, so the buffer enforces it regardless of insertion order.
 
 use crate::Message;
 
 /// More than any one step sends: two rounds to eight peers, a release, a survey and an answer.
 const SENDS_MAX: usize = 64;
 
-/// One thing to do. The caller does them in the order of [`Effects::iter`] and stops at the first that fails.
+/// The caller applies effects in the order of [`Effects::iter`] and stops at the first failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Effect {
     /// Close the gate; done when the kernel has acknowledged it.
     CloseGate,
-    /// Take the address away; done when it is gone, or on its way behind a closed gate that is exact (G2).
+    /// Remove the address. Behind a closed exact gate (G2), it is enough that the removal has been requested.
     RemoveAddress,
     /// Write `Lease::record` (A7). Nothing may be sent and no gate opened before it is written.
     Record,
@@ -24,14 +24,13 @@ pub enum Effect {
     Send {
         /// The member's id.
         to: u64,
-        /// What.
         message: Message,
     },
-    /// Answer the datagram of this step to where it came from.
+    /// Reply to the source address of this step's datagram.
     Answer(Message),
 }
 
-/// The effects of one step. Made once and used again for every step.
+/// The effects of one step. Allocated once and reused.
 #[derive(Debug, Clone)]
 pub struct Effects {
     close: bool,
@@ -51,7 +50,6 @@ impl Default for Effects {
 }
 
 impl Effects {
-    /// An empty buffer.
     pub fn new() -> Self {
         Self {
             close: false,
@@ -65,8 +63,8 @@ impl Effects {
         }
     }
 
-    /// What to do, in the order to do it in: close before the record, the record before everything that others or the
-    /// kernel can see, the address before the messages.
+    /// Yields the effects in the required order: closing before the record, the record before anything visible to peers or the kernel,
+    /// and the address before the messages.
     pub fn iter(&self) -> impl Iterator<Item = Effect> + '_ {
         let close = self
             .close
@@ -118,10 +116,10 @@ impl Effects {
         self.answer = Some(message);
     }
 
-    /// A message too many is a message lost, which the protocol bears.
+    /// Drops the message if the buffer is full. The protocol tolerates message loss.
     pub(crate) fn send(&mut self, to: u64, message: Message) {
-        if let Some(place) = self.sends.get_mut(self.count) {
-            *place = (to, message);
+        if let Some(index) = self.sends.get_mut(self.count) {
+            *index = (to, message);
             self.count += 1;
         }
     }

@@ -7,7 +7,6 @@ use crate::rules::Rules;
 use crate::timing::GRACE;
 use crate::{Ballot, Configuration, Message, Record, Timing};
 
-/// Who this process is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     /// The host's id, never 0.
@@ -18,10 +17,10 @@ pub struct Identity {
     pub seed: u64,
 }
 
-/// What happened.
+/// An event that drives the state machine.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Input {
-    /// The time of [`Lease::wake`] has come, or nothing in particular happened.
+    /// The time from [`Lease::wake`] was reached. Spurious ticks are harmless.
     Tick,
     /// An authenticated datagram, seen for the first time.
     Datagram {
@@ -29,11 +28,10 @@ pub enum Input {
         sender: u64,
         /// The sender's incarnation.
         incarnation: u64,
-        /// What it said.
         message: Message,
     },
-    /// `khad` feeds a configuration (A9, P6). An older epoch than the present, or the same with other voters, is ignored.
-    Feed {
+    /// A config push from `khad` (A9, P6). Ignored if its epoch is older, or equal but with different voters.
+    Configure {
         /// Epoch and members.
         configuration: Configuration,
         /// The lease time.
@@ -41,47 +39,46 @@ pub enum Input {
         /// Learned by a linearizable read made after this boot (A8).
         confirmed: bool,
     },
-    /// Whether this host can serve. One that cannot does not try to become the holder, but stays it.
+    /// Whether this host can serve. An unfit host does not acquire the lease, but keeps one that it holds.
     Fit {
-        /// It can.
         fit: bool,
-        /// For one that can serve but not well: it stands back behind all that have less, whatever their preference.
-        handicap: u8,
+        /// Penalty for a degraded host. It ranks after all hosts with a lower penalty, regardless of preference.
+        penalty: u8,
     },
-    /// Give the lease away (P9). Nothing happens unless this host holds it or is about to.
+    /// Hand over the lease (P9). Ignored unless this host holds it or is acquiring it.
     HandOver {
-        /// Who may take it at once; the others wait a little. `None`: the fittest of those that this holder hears.
+        /// The host that may acquire it immediately while the others wait. `None` selects the fittest responsive host.
         successor: Option<u64>,
     },
-    /// `CLOCK_BOOTTIME` jumped against `CLOCK_MONOTONIC`: the machine was suspended (P7). How long it slept may be known
-    /// only roughly, so the acceptor is silent as after a start.
+    /// `CLOCK_BOOTTIME` jumped relative to `CLOCK_MONOTONIC`: the machine was suspended (P7). The measured suspend time may be inexact,
+    /// so the acceptor restarts its quiet period.
     ClockJump,
-    /// The gate could not be opened, so the lease is of no use here (P7).
+    /// The gate could not be opened, so this host must release the lease (P7).
     OpenFailed,
 }
 
 /// What a host knows about the lease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct View {
-    /// Whose unexpired lock this host's acceptor has.
+    /// The owner of the local acceptor's unexpired lock.
     pub holder: Option<u64>,
-    /// Until when, as far as this host knows; 0 if nobody holds.
+    /// When that lock expires; 0 if there is no holder.
     pub holder_until: u64,
-    /// This host holds.
+    /// Whether this host is the holder.
     pub holding: bool,
-    /// The earned deadline; 0 unless holding.
+    /// The holder's deadline (P5); 0 unless holding.
     pub deadline: u64,
     /// The epoch in use.
     pub epoch: u64,
-    /// The fenced epoch; the only one to report (A9).
+    /// The minimum epoch. This is the only epoch that may be reported to the leader (A9).
     pub fence: u64,
-    /// The end of the silence after the start (A8).
-    pub silent_until: u64,
-    /// Fed a confirmed epoch since boot (A8).
+    /// The end of the quiet period (A8).
+    pub quiet_until: u64,
+    /// Whether a confirmed epoch has been pushed since boot (A8).
     pub ready: bool,
     /// The ballot in use or last used.
     pub ballot: Ballot,
-    /// While this host holds: who could take it over, by what the others said of themselves of late.
+    /// While holding: the best successor, by recently reported fitness.
     pub successor: Option<u64>,
 }
 
@@ -92,13 +89,13 @@ pub struct Lease {
     incarnation: u64,
     acceptor: Acceptor,
     proposer: Proposer,
-    /// An epoch that becomes the fence at a time (A9).
+    /// The next minimum epoch, and when it takes effect (A9).
     fence_next: Option<(u64, u64)>,
 }
 
 impl Lease {
-    /// Starts with the record of this boot, or silent without one (A8). The effects close whatever an earlier process
-    /// left open and write the record; they come before anything else.
+    /// Resumes from this boot's record, or starts a quiet period if there is none (A8). The caller must apply the effects first: they
+    /// close a gate that an earlier process left open, and write the record.
     pub fn start(
         identity: Identity,
         now: u64,
@@ -123,11 +120,11 @@ impl Lease {
             rules,
         );
         let mut record = record.copied().unwrap_or(Record {
-            silent_until: now.saturating_add(rules.silence_span()),
+            quiet_until: now.saturating_add(rules.quiet_period()),
             ..Record::default()
         });
         if !rules.silence_in_record() {
-            record.silent_until = 0;
+            record.quiet_until = 0;
         }
         let Record {
             configuration,
@@ -149,7 +146,7 @@ impl Lease {
         }
     }
 
-    /// One step. `now` was read before the step and only rises; `effects` is cleared, then filled.
+    /// Processes one input. `now` is read before the step and never decreases. `effects` is cleared, then filled.
     pub fn step(&mut self, now: u64, input: Input, effects: &mut Effects) {
         effects.clear();
         let before = self.record();
@@ -171,7 +168,7 @@ impl Lease {
                     received(&mut self.proposer, &mut step, sender, incarnation, message);
                 }
             }
-            Input::Feed {
+            Input::Configure {
                 configuration,
                 timing,
                 confirmed,
@@ -179,11 +176,11 @@ impl Lease {
                 let (present, epoch) = (self.proposer.configuration, configuration.epoch());
                 let same = epoch == present.epoch() && configuration.same_voters(&present);
                 if epoch > present.epoch() || same {
-                    self.proposer.feed(&mut step, configuration, timing);
+                    self.proposer.configure(&mut step, configuration, timing);
                     if confirmed && !step.acceptor.ready {
                         step.acceptor.ready = true;
-                        // A8: the fence of before the boot is forgotten, and may have been reported. GRACE would be a
-                        // second in which an epoch that others count as over finds an answer here.
+                        // A8: the reboot lost the minimum epoch, which may already have been reported. Waiting for GRACE would let this
+                        // acceptor vote for a second in an epoch that others consider retired.
                         if rules.fence_when_ready() {
                             step.acceptor.raise_fence(epoch);
                         }
@@ -194,15 +191,15 @@ impl Lease {
                     }
                 }
             }
-            Input::Fit { fit, handicap } => self.proposer.fit(now, fit, handicap),
+            Input::Fit { fit, penalty } => self.proposer.fit(now, fit, penalty),
             Input::HandOver { successor } => self.proposer.hand_over(&mut step, successor),
             Input::ClockJump => {
-                self.proposer.give_way(&mut step);
+                self.proposer.relinquish(&mut step);
                 if rules.silence_after_jump() {
-                    step.acceptor.fall_silent(now);
+                    step.acceptor.restart_quiet_period(now);
                 }
             }
-            Input::OpenFailed => self.proposer.give_way(&mut step),
+            Input::OpenFailed => self.proposer.relinquish(&mut step),
         }
         if let Some((epoch, _)) = self.fence_next.filter(|(_, at)| now >= *at) {
             step.acceptor.raise_fence(epoch);
@@ -227,7 +224,7 @@ impl Lease {
             lock,
             floor,
             fence,
-            silent_until,
+            quiet_until,
             ready,
             ..
         } = self.acceptor;
@@ -243,7 +240,7 @@ impl Lease {
             lock,
             floor,
             fence,
-            silent_until,
+            quiet_until,
             ready,
             configuration,
             highest_round,
@@ -252,7 +249,6 @@ impl Lease {
         }
     }
 
-    /// What this host knows.
     pub fn view(&self, now: u64) -> View {
         let lock = self.acceptor.lock.filter(|lock| lock.left(now) > 0);
         let (holder, holder_until) = if self.proposer.holding() {
@@ -270,7 +266,7 @@ impl Lease {
             deadline: self.proposer.deadline(),
             epoch: self.proposer.configuration.epoch(),
             fence: self.acceptor.fence,
-            silent_until: self.acceptor.silent_until,
+            quiet_until: self.acceptor.quiet_until,
             ready: self.acceptor.ready,
             ballot: self.proposer.ballot,
             successor: self.proposer.successor(now),
@@ -291,7 +287,7 @@ fn received(
     message: Message,
 ) {
     let now = step.now;
-    // Nobody speaks for another host, nor for another process of its own; a release may come from khad (K5).
+    // A ballot must belong to the sending process. A release only has to match the host, because khad may send it (K5).
     let own = |ballot: Ballot| {
         ballot.is_some() && ballot.host == sender && ballot.incarnation == incarnation
     };
@@ -301,7 +297,7 @@ fn received(
             if step.acceptor.answers(now) {
                 let answer = step.acceptor.prepare(now, ballot, epoch);
                 if let Message::Promise { .. } = answer {
-                    proposer.stand_back(now);
+                    proposer.defer_to_proposer(now);
                 }
                 step.effects.answer(answer);
             }

@@ -5,22 +5,22 @@
 //! nanoseconds of `CLOCK_BOOTTIME` passed in, randomness is seeded from outside, effects go into a buffer of the
 //! caller, who carries them out in the buffer's order. So the simulation in this crate runs the code that ships.
 //!
-//! The rules are numbered, here and in the tests, as in the specification: A acceptor, P proposer, K release for a dead
-//! process, M membership, G gate. Safety is A3 (an unexpired lock of another host refuses everything) together with
-//! overlapping majorities; promises only settle duels.
+//! Rule numbers refer to docs/lease.md: A acceptor, P proposer, K release for a dead process, M membership, G gate. Safety follows from
+//! A3 (an unexpired lock rejects all other hosts) and overlapping majorities; promises only resolve contention between proposers. In
+//! this crate, `fence` is an acceptor's minimum epoch.
 //!
 //! ```text
-//!               fit, voter, fed, no other's lock, time come (P1)
+//!               fit, configured voter; no foreign lock; start time reached (P1)
 //!         ┌──────┐  query first (P2)  ┌───────┐
 //!     ┌──►│ Idle ├───────────────────►│ Probe │
 //!     │   └──┬───┘                    └───┬───┘
-//!     │      │ nothing lost before        │ a majority says free
+//!     │      │ no earlier failure         │ a majority reports free
 //!     │      ▼                            ▼
 //!     │   ┌─────────┐  majority (P4)  ┌─────────┐  majority (P5)  ┌──────┐
 //!     │   │ Prepare ├────────────────►│ Propose ├────────────────►│ Hold ├─┐ renew (P6)
 //!     │   └──┬──────┘                 └───┬─────┘                 └─┬──▲─┘ │
 //!     └──────┴────────────────────────────┴─────────────────────────┘  └───┘
-//!       limit passed      given up: release (P8)      deadline, clock jump (P7), hand-over (P9)
+//!       timed out        abandoned: release (P8)      deadline, clock jump (P7), hand-over (P9)
 //! ```
 
 mod acceptor;

@@ -1,4 +1,4 @@
-//! What hosts say to each other. Fixed size on the wire; see `wire`.
+//! The protocol's messages. See `wire` for their fixed-size encoding.
 
 use crate::Ballot;
 
@@ -9,68 +9,66 @@ pub enum NackReason {
     Leased,
     /// A higher ballot was promised, or this one was released (A4, A5), or it asks for more than `T_MAX` (A5).
     Ballot,
-    /// The epoch is fenced off (A2).
+    /// The epoch is below the minimum epoch (A2).
     Epoch,
 }
 
 /// One message. Times are durations in nanoseconds: no host reads another's clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Message {
-    /// "May I propose?"
+    /// Requests a promise for a new ballot.
     Prepare {
         /// The new ballot.
         ballot: Ballot,
         /// The sender's epoch.
         epoch: u64,
     },
-    /// "You may."
+    /// Grants a prepare.
     Promise {
         /// Echo of the prepare.
         ballot: Ballot,
-        /// The acceptor's fence.
+        /// The acceptor's minimum epoch.
         fence: u64,
     },
-    /// "Lock for me for this long."
+    /// Requests or renews a lock for the duration `lease`.
     Propose {
         /// The prepared ballot.
         ballot: Ballot,
-        /// This propose alone.
+        /// Unique per proposal.
         seq: u64,
         /// The sender's epoch.
         epoch: u64,
-        /// T.
+        /// The lease duration T.
         lease: u64,
     },
-    /// "Locked."
+    /// Grants a proposal.
     Accepted {
         /// Echo of the propose.
         ballot: Ballot,
         /// Echo of the propose.
         seq: u64,
-        /// How well this host itself could serve: 0 not at all, 255 without a handicap. A holder that hands over names
-        /// the fittest (P9).
+        /// The acceptor's own ability to serve: 0 is unable, 255 has no penalty. The holder uses it to choose a successor (P9).
         fitness: u8,
     },
-    /// "No."
+    /// Rejects a prepare or a proposal.
     Nack {
         /// Echo of the refused prepare or propose.
         ballot: Ballot,
         /// Echo of the propose; 0 for a prepare.
         seq: u64,
-        /// Why.
         reason: NackReason,
-        /// Whose lock it is, 0 if there is none.
+        /// The lock's owner; 0 if there is no lock.
         holder: u64,
         /// How long that lock still lasts.
         left: u64,
         /// The highest ballot promised or released here.
         promised: Ballot,
-        /// The acceptor's fence.
+        /// The acceptor's minimum epoch.
         fence: u64,
     },
-    /// "What do you know?" Changes nothing.
+    /// A read-only request for the acceptor's state.
     Query {
-        /// This query alone.
+        /// Unique per query.
         seq: u64,
     },
     /// Answer to a query.
@@ -84,11 +82,11 @@ pub enum Message {
         /// The highest ballot promised or released here.
         promised: Ballot,
     },
-    /// "My lock of exactly this ballot is void."
+    /// Clears the lock of this ballot (A6).
     Release {
-        /// The ballot, dead from now on.
+        /// Never used again.
         ballot: Ballot,
-        /// Who may prepare at once (P9); 0 for nobody in particular.
+        /// The host that may prepare immediately (P9); 0 for none.
         successor: u64,
     },
 }

@@ -1,10 +1,9 @@
-//! The proposer: how one host comes to hold the lease, keeps it and lets it go. It judges no other host's request and
-//! reads no clock.
+//! The proposer: acquires, renews and releases the lease. It handles no requests from other hosts and reads no clock.
 //!
-//! The picture is in the crate's header. A ballot that was given up in Propose or lost in Hold is dead for ever (P7, P8).
+//! The crate documentation has the state diagram. A ballot abandoned in Propose or lost in Hold is never reused (P7, P8).
 
-mod asking;
-mod ending;
+mod acquire;
+mod release;
 
 use crate::acceptor::Acceptor;
 use crate::answers::Answers;
@@ -16,10 +15,10 @@ use crate::rules::Rules;
 use crate::timing::{JITTER, MS};
 use crate::{Ballot, Configuration, Message, Timing};
 
-/// Proposes whose answers may still earn something: a propose every T/5 is worthless after T.
+/// Outstanding proposals to track. One is sent every T/5, and its responses are useless after T.
 const PROPOSES_MAX: usize = 8;
 
-/// How often a host that does not hold asks around, to know round trips and rounds.
+/// Interval at which a non-holder queries its peers to learn round-trip times and rounds.
 const SURVEY: u64 = 1_000 * MS;
 
 /// When the address is announced after it was taken, then every [`ANNOUNCE_AGAIN`].
@@ -35,14 +34,14 @@ struct Sent {
     answers: Answers,
 }
 
-/// A question whose answers are counted.
+/// A request whose responses are being counted.
 #[derive(Debug, Clone, Copy)]
 struct Round {
     seq: u64,
     sent: u64,
     limit: u64,
     answers: Answers,
-    /// The latest time at which an answer said to come back (P8).
+    /// The latest retry time implied by a rejection (P8).
     again_at: Option<u64>,
 }
 
@@ -55,7 +54,7 @@ enum Phase {
     Hold,
 }
 
-/// What one step gives the proposer to work with.
+/// The context of one step.
 pub(crate) struct Step<'a> {
     pub(crate) now: u64,
     pub(crate) acceptor: &'a mut Acceptor,
@@ -69,17 +68,17 @@ pub(crate) struct Proposer {
     pub(crate) configuration: Configuration,
     timing: Option<Timing>,
     fit: bool,
-    handicap: u8,
-    /// Since it has a handicap; 0 without one.
-    stands_back_until: u64,
+    penalty: u8,
+    /// The earliest start time that this host's penalty allows.
+    deferred_until: u64,
     phase: Phase,
     pub(crate) ballot: Ballot,
     pub(crate) highest_round: u64,
     pub(crate) released: Ballot,
-    /// A ballot of an earlier process of this host that nobody released yet.
+    /// An unreleased ballot of an earlier process on this host.
     inherited: Option<Ballot>,
     deadline: u64,
-    /// An acceptor refuses the ballot in Hold for a higher one (P6).
+    /// An acceptor rejected the holder's ballot because it promised a higher one (P6).
     outbid: bool,
     proposes: [Option<Sent>; PROPOSES_MAX],
     next_seq: u64,
@@ -106,8 +105,8 @@ impl Proposer {
             configuration: Configuration::default(),
             timing: None,
             fit: false,
-            handicap: 0,
-            stands_back_until: 0,
+            penalty: 0,
+            deferred_until: 0,
             phase: Phase::Idle,
             ballot: Ballot::NONE,
             highest_round: 0,
@@ -120,7 +119,7 @@ impl Proposer {
             next_try: now,
             jitter: 0,
             fails: 0,
-            // Nothing is known yet: asking disturbs nobody (P2).
+            // The lease state is unknown, and a query cannot disrupt a holder (P2).
             query_first: true,
             next_renew: 0,
             survey: (0, 0),
@@ -151,7 +150,7 @@ impl Proposer {
         }
     }
 
-    /// What a process that breaks P10 goes on with.
+    /// The inherited ballot to reuse. Only set in the negative control for P10.
     fn adopted(&self) -> Option<Ballot> {
         self.inherited.filter(|_| !self.rules.new_ballot())
     }
@@ -168,28 +167,28 @@ impl Proposer {
         if self.holding() { self.deadline } else { 0 }
     }
 
-    /// P3: every round that anybody mentions.
+    /// P3: tracks the highest round seen in any message.
     pub(crate) fn learn(&mut self, ballot: Ballot) {
         self.highest_round = self.highest_round.max(ballot.round);
     }
 
-    pub(crate) fn fit(&mut self, now: u64, fit: bool, handicap: u8) {
-        (self.fit, self.handicap) = (fit, handicap);
-        // Also where nobody has held: one that lacks nothing may be about to say so.
-        self.stands_back_until = now + self.behind();
+    pub(crate) fn fit(&mut self, now: u64, fit: bool, penalty: u8) {
+        (self.fit, self.penalty) = (fit, penalty);
+        // The delay applies even without a previous holder, because a fully healthy host may be about to become eligible.
+        self.deferred_until = now + self.penalty_delay();
     }
 
-    /// How well this host can serve, as others are told: 0 not at all.
+    /// The fitness reported to peers; 0 means that this host cannot serve.
     pub(crate) fn fitness(&self) -> u8 {
         if self.fit {
-            u8::MAX - self.handicap.min(u8::MAX - 1)
+            u8::MAX - self.penalty.min(u8::MAX - 1)
         } else {
             0
         }
     }
 
     /// P6. The epoch is newer than the present one, or the same with the same voters.
-    pub(crate) fn feed(
+    pub(crate) fn configure(
         &mut self,
         step: &mut Step<'_>,
         configuration: Configuration,
@@ -207,8 +206,8 @@ impl Proposer {
             self.candidates.keep(&configuration);
             self.next_survey = step.now;
             self.next_renew = step.now;
-            self.redraw();
-            self.next_try = self.next_try.max(step.now + self.order(self.host));
+            self.redraw_jitter();
+            self.next_try = self.next_try.max(step.now + self.rank_delay(self.host));
         }
         if let Some(ballot) = self.inherited.take_if(|_| self.rules.new_ballot()) {
             self.release(step, ballot, 0);
@@ -218,7 +217,7 @@ impl Proposer {
         }
     }
 
-    /// What has run out. Comes before the step's input: an answer after the deadline revives nothing (P7, P4).
+    /// Handles timeouts. Runs before the step's input, so that a late response cannot revive an expired lease or round (P7, P4).
     pub(crate) fn expire(&mut self, step: &mut Step<'_>) {
         match self.phase {
             Phase::Hold if step.now >= self.deadline => self.lose(step),
@@ -231,7 +230,7 @@ impl Proposer {
         }
     }
 
-    /// What is due. Comes after the step's input.
+    /// Performs due work. Runs after the step's input.
     pub(crate) fn act(&mut self, step: &mut Step<'_>) {
         let now = step.now;
         if matches!(self.phase, Phase::Idle)
@@ -274,7 +273,7 @@ impl Proposer {
         }
     }
 
-    /// P1.
+    /// The earliest time to start acquiring the lease, or `None` if this host is not eligible (P1).
     fn start_at(&self, acceptor: &Acceptor) -> Option<u64> {
         if !self.fit || self.timing.is_none() || !self.configuration.is_proposer(self.host) {
             return None;
@@ -283,30 +282,31 @@ impl Proposer {
             .lock
             .filter(|lock| lock.ballot.host != self.host && self.rules.lock_check());
         let free = other.map_or(0, |lock| {
-            lock.expiry.saturating_add(self.order(lock.ballot.host))
+            lock.expiry
+                .saturating_add(self.rank_delay(lock.ballot.host))
         });
-        Some(free.max(self.next_try).max(self.stands_back_until))
+        Some(free.max(self.next_try).max(self.deferred_until))
     }
 
-    /// What this host waits longer than the first in the ranking.
-    fn order(&self, gone: u64) -> u64 {
+    /// How much longer this host waits than the first-ranked one.
+    fn rank_delay(&self, gone: u64) -> u64 {
         let slot = Timing::slot(self.round_trip());
-        self.configuration.rank(self.host, gone) * slot + self.behind() + self.jitter
+        self.configuration.rank(self.host, gone) * slot + self.penalty_delay() + self.jitter
     }
 
-    /// Behind everybody's place, and from there on for a time that hangs on the handicap alone: where machines are slow it is easily
-    /// all of them that lack something.
-    fn behind(&self) -> u64 {
+    /// Delays a penalized host past all ranks, plus a time that depends only on the penalty. That part does not scale with the round
+    /// trip, because on slow machines every host may be penalized.
+    fn penalty_delay(&self) -> u64 {
         let members = self.configuration.members().len() as u64;
-        match self.handicap {
+        match self.penalty {
             0 => 0,
-            handicap => {
-                members * (Timing::slot(self.round_trip()) + u64::from(handicap) * Timing::slot(0))
+            penalty => {
+                members * (Timing::slot(self.round_trip()) + u64::from(penalty) * Timing::slot(0))
             }
         }
     }
 
-    fn redraw(&mut self) {
+    fn redraw_jitter(&mut self) {
         self.jitter = self.random.below(JITTER);
     }
 
@@ -315,7 +315,7 @@ impl Proposer {
     }
 
     fn measured(&mut self, from: u64, now: u64, sent: u64) {
-        if from != self.host && self.configuration.place(from).is_some() {
+        if from != self.host && self.configuration.index(from).is_some() {
             self.round_trips.measured(from, now.saturating_sub(sent));
         }
     }

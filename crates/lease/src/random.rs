@@ -24,16 +24,16 @@ impl Random {
         if bound == 0 { 0 } else { self.next() % bound }
     }
 
-    /// True so often.
+    /// Returns true with the given probability.
     #[cfg(test)]
     pub(crate) fn percent(&mut self, percent: u64) -> bool {
         self.below(100) < percent
     }
 
-    /// One of these, of which there is at least one.
+    /// `from` must not be empty.
     #[cfg(test)]
     pub(crate) fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
-        let place = self.below(from.len() as u64);
-        &from[usize::try_from(place).unwrap_or(0)]
+        let index = self.below(from.len() as u64);
+        &from[usize::try_from(index).unwrap_or(0)]
     }
 }

@@ -1,4 +1,4 @@
-//! What survives the process (not the boot): the acceptor's whole state, the configuration, and the ballots used.
+//! The state that survives a process restart but not a reboot: the acceptor, the configuration, and the ballots used.
 
 use crate::acceptor::Acceptor;
 use crate::rules::Rules;
@@ -13,13 +13,13 @@ pub struct Record {
     pub lock: Option<Lock>,
     /// The highest ballot released.
     pub floor: Ballot,
-    /// The fenced epoch.
+    /// The minimum epoch.
     pub fence: u64,
-    /// The end of the silence (A8).
-    pub silent_until: u64,
-    /// A confirmed epoch was fed since boot (A8).
+    /// The end of the quiet period (A8).
+    pub quiet_until: u64,
+    /// Whether a confirmed epoch has been pushed since boot (A8).
     pub ready: bool,
-    /// What was last fed.
+    /// The last pushed configuration.
     pub configuration: Configuration,
     /// The highest round ever seen (P3).
     pub highest_round: u64,
@@ -30,8 +30,8 @@ pub struct Record {
 }
 
 impl Record {
-    /// K4: what the record becomes when this host's process is proven dead, its gate closed and its address removed.
-    /// Gives the ballot to release under K5, if one was in use.
+    /// K4: updates the record after the process is confirmed dead, its gate closed and its address removed. Returns the ballot to
+    /// release (K5), if one was in use.
     pub fn release_for_dead_process(&mut self) -> Option<Ballot> {
         if self.ballot <= self.released {
             return None;
@@ -50,7 +50,7 @@ impl Record {
             lock,
             floor,
             fence,
-            silent_until,
+            quiet_until,
             ready,
             ..
         } = *self;
@@ -59,7 +59,7 @@ impl Record {
             lock,
             floor,
             fence,
-            silent_until,
+            quiet_until,
             ready,
             rules,
         }

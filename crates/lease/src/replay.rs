@@ -1,8 +1,8 @@
-//! Lets every datagram through once, by its sender's incarnation and counter.
+//! Replay protection: accepts each datagram once, by sender, incarnation and counter.
 //!
-//! A datagram of an incarnation that is not remembered (any more) counts as new: after a restart nothing is remembered.
-//! What an attacker gains by replaying is delay alone. Every answer echoes a ballot and a sequence number of the
-//! process that asked, a release voids locks of its own process alone, and a lock of an old ballot expires.
+//! A datagram from an unknown incarnation counts as new, and a restart forgets all incarnations. A replay can therefore succeed, but
+//! only causes delay: each response echoes the requester's ballot and sequence number, a release clears only its own process's locks,
+//! and an old ballot's lock expires.
 
 /// Nine hosts with three processes each, and some to spare.
 const WINDOWS: usize = 32;
@@ -17,7 +17,7 @@ struct Window {
     used: u64,
 }
 
-/// What was seen lately. Fixed size; the window that was used least recently makes room.
+/// Sliding windows of recent counters. Fixed size; the least recently used window is evicted.
 #[derive(Debug, Default)]
 pub struct Replay {
     windows: [Window; WINDOWS],
@@ -32,7 +32,7 @@ impl Replay {
             .windows
             .iter()
             .position(|w| w.used > 0 && (w.sender, w.incarnation) == (sender, incarnation));
-        let Some(place) = known else {
+        let Some(index) = known else {
             let oldest = self.windows.iter_mut().min_by_key(|window| window.used);
             if let Some(window) = oldest {
                 *window = Window {
@@ -45,7 +45,7 @@ impl Replay {
             }
             return true;
         };
-        let window = &mut self.windows[place];
+        let window = &mut self.windows[index];
         if counter > window.highest {
             let ahead = u32::try_from(counter - window.highest).unwrap_or(u32::MAX);
             window.seen = window.seen.checked_shl(ahead).unwrap_or(0) | 1;
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_used_least_recently_makes_room() {
+    fn the_least_recently_used_window_is_evicted() {
         let mut replay = Replay::default();
         for incarnation in 0..32 {
             assert!(replay.is_new(1, incarnation, 1));

@@ -3,7 +3,7 @@
 use crate::timing::MS;
 use crate::{Configuration, MEMBERS_MAX};
 
-/// A slower answer than this was a stall, not a path.
+/// Samples are capped, because a slower response indicates a stall rather than network latency.
 const CAP: u64 = 400 * MS;
 
 /// Per peer the recent peak, which falls by an eighth with every quicker answer.
@@ -15,14 +15,14 @@ pub(crate) struct RoundTrips {
 impl RoundTrips {
     pub(crate) fn measured(&mut self, host: u64, nanoseconds: u64) {
         let sample = nanoseconds.min(CAP);
-        let Some(place) = self
+        let Some(index) = self
             .peaks
             .iter()
             .position(|(id, _)| *id == host || *id == 0)
         else {
             return;
         };
-        let peak = &mut self.peaks[place];
+        let peak = &mut self.peaks[index];
         let quicker = peak
             .1
             .saturating_sub((peak.1.saturating_sub(sample)).div_ceil(8));
@@ -35,7 +35,7 @@ impl RoundTrips {
         for (id, peak) in self
             .peaks
             .iter()
-            .filter(|(id, _)| configuration.place(*id).is_some())
+            .filter(|(id, _)| configuration.index(*id).is_some())
         {
             kept.measured(*id, *peak);
         }
@@ -49,7 +49,7 @@ impl RoundTrips {
         for (id, peak) in self
             .peaks
             .iter()
-            .filter(|(id, _)| *id != host && configuration.place(*id).is_some())
+            .filter(|(id, _)| *id != host && configuration.index(*id).is_some())
         {
             if *id != 0 {
                 peaks[count] = *peak;

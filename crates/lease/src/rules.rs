@@ -1,16 +1,16 @@
-//! The rules whose absence the simulation must notice. In shipped code every one of them is on, and is no choice: there
-//! `Rules` is an empty type whose answers are constants. The tests' `Rules` leaves one rule out, for a negative control.
+//! Switches for the simulation's negative controls, each of which disables one rule. Outside tests, `Rules` is a zero-sized type and
+//! every rule is always enabled.
 
 #[cfg(test)]
 use crate::timing::MS;
-use crate::timing::SILENCE;
+use crate::timing::QUIET_PERIOD;
 
-/// Which rules are kept: all.
+/// All rules are enabled.
 #[cfg(not(test))]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rules;
 
-/// Which rules are kept: a negative control leaves one out.
+/// A negative control disables one rule.
 #[cfg(test)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rules {
@@ -24,10 +24,10 @@ impl Rules {
         Self
     }
 
-    /// S, from T_MAX and not from the lease in use (A8).
+    /// The quiet period S, derived from T_MAX rather than the current lease duration (A8).
     #[expect(clippy::unused_self, reason = "the tests' rules have a choice")]
-    pub(crate) const fn silence_span(self) -> u64 {
-        SILENCE
+    pub(crate) const fn quiet_period(self) -> u64 {
+        QUIET_PERIOD
     }
 }
 
@@ -40,7 +40,7 @@ impl Rules {
         }
     }
 
-    /// All rules but this one. `present_lease` is the lease time in use, for the silence that is too short.
+    /// Disables `off`. `present_lease` is the current lease duration, for the control that shortens the quiet period.
     pub(crate) fn without(off: Rule, present_lease: u64) -> Self {
         Self {
             off: Some(off),
@@ -48,11 +48,11 @@ impl Rules {
         }
     }
 
-    pub(crate) fn silence_span(self) -> u64 {
+    pub(crate) fn quiet_period(self) -> u64 {
         if self.off == Some(Rule::SilenceFromTheLongest) {
             self.present_lease + self.present_lease / 25 + MS
         } else {
-            SILENCE
+            QUIET_PERIOD
         }
     }
 }
@@ -64,7 +64,7 @@ macro_rules! rules {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub(crate) enum Rule {
             $($(#[$doc])* $rule,)*
-            /// The silence follows from T_MAX, not from the T in use (A8).
+            /// The quiet period is derived from T_MAX, not from the current T (A8).
             SilenceFromTheLongest,
         }
         #[cfg(not(test))]
@@ -75,7 +75,7 @@ macro_rules! rules {
 }
 
 rules!(
-    /// An older epoch than the fence is refused (A2).
+    /// An epoch below the minimum is rejected (A2).
     fence Fence,
     /// A3 and the promise of A5.
     lock_check LockCheck,
@@ -85,21 +85,21 @@ rules!(
     bounded_release BoundedRelease,
     /// A8 without a record.
     silence Silence,
-    /// A8 with a record that was written during the silence.
+    /// A8 with a record that was written during the quiet period.
     silence_in_record SilenceInRecord,
     /// Only a confirmed epoch makes an acceptor answer (A8).
     ready Ready,
-    /// The epoch that makes an acceptor ready is its fence at once (A8).
+    /// The epoch that makes an acceptor ready immediately becomes its minimum epoch (A8).
     fence_when_ready FenceWhenReady,
-    /// An acceptor whose clock jumped is as silent as one that starts (A8).
+    /// A clock jump restarts the quiet period (A8).
     silence_after_jump SilenceAfterJump,
-    /// Only an accepted with a propose's own seq counts for it (P5).
+    /// A response counts only for the proposal with the same seq (P5).
     seq_echo SeqEcho,
     /// The deadline counts from before the sending, not from the answer (P5).
     deadline_from_sending DeadlineFromSending,
     /// A propose needs the majority of the configuration that it was sent under (P5).
     configuration_at_sending ConfigurationAtSending,
-    /// A lease that ran out takes its ballot with it (P7).
+    /// The ballot of an expired lease is retired (P7).
     dead_ballot DeadBallot,
     /// A lease that ran out is released (P7).
     release_of_the_lost ReleaseOfTheLost,

@@ -1,29 +1,29 @@
-//! Single stories on a perfect network with one clock: what each rule does when nothing else goes wrong.
+//! Tests each rule in isolation, on a perfect network with a single clock.
 
+mod cluster;
 mod placement;
-mod table;
 
-use table::{T, Table, configuration, feed};
+use cluster::{Cluster, T, configuration, configure};
 
-use crate::timing::{GRACE, MS, SILENCE};
+use crate::timing::{GRACE, MS, QUIET_PERIOD};
 use crate::{Effect, Effects, Identity, Input, Lease, Message, Timing};
 
 #[test]
 fn p1_a_lost_holder_is_replaced_by_the_first_in_rank_soon_after_the_lease() {
-    let mut table = Table::with_a_holder();
-    table.seat(1).lease = None;
-    let (holder, took) = table.takeover_from(1);
+    let mut cluster = Cluster::with_a_holder();
+    cluster.host(1).lease = None;
+    let (holder, took) = cluster.takeover_from(1);
     assert_eq!(holder, 2);
     assert!(took <= T + 5 * MS, "{took} ns");
 }
 
 #[test]
 fn p3_a_ballot_is_recorded_before_it_leaves() {
-    let mut table = Table::with_a_holder();
-    table.seat(1).lease = None;
-    table.takeover_from(1);
-    let asked = table.asked_since(2, 0);
-    let sent = asked.iter().position(|e| {
+    let mut cluster = Cluster::with_a_holder();
+    cluster.host(1).lease = None;
+    cluster.takeover_from(1);
+    let effect_log = cluster.effects_since(2, 0);
+    let sent = effect_log.iter().position(|e| {
         matches!(
             e,
             Effect::Send {
@@ -32,7 +32,7 @@ fn p3_a_ballot_is_recorded_before_it_leaves() {
             }
         )
     });
-    let before = &asked[..sent.expect("prepared")];
+    let before = &effect_log[..sent.expect("prepared")];
     assert_eq!(
         before
             .iter()
@@ -43,19 +43,19 @@ fn p3_a_ballot_is_recorded_before_it_leaves() {
 }
 
 #[test]
-fn p7_a_holder_that_is_heard_but_hears_nothing_closes_and_is_replaced() {
-    let mut table = Table::with_a_holder();
-    let dead = table.ballot_of(1);
-    table.cut = vec![(2, 1), (3, 1)];
-    let start = table.now;
-    let (holder, took) = table.takeover_from(1);
+fn p7_a_holder_that_can_send_but_not_receive_closes_and_is_replaced() {
+    let mut cluster = Cluster::with_a_holder();
+    let dead = cluster.ballot_of(1);
+    cluster.cut = vec![(2, 1), (3, 1)];
+    let start = cluster.now;
+    let (holder, took) = cluster.takeover_from(1);
     assert_eq!(holder, 2);
     assert!(
         took <= T + 20 * MS,
         "its release frees the locks: {took} ns"
     );
-    let asked = table.asked_since(1, start);
-    let place = |wanted: Effect| asked.iter().position(|effect| *effect == wanted);
+    let effect_log = cluster.effects_since(1, start);
+    let index = |wanted: Effect| effect_log.iter().position(|effect| *effect == wanted);
     let release = Effect::Send {
         to: 2,
         message: Message::Release {
@@ -63,10 +63,10 @@ fn p7_a_holder_that_is_heard_but_hears_nothing_closes_and_is_replaced() {
             successor: 0,
         },
     };
-    assert!(place(Effect::CloseGate) < place(Effect::RemoveAddress));
-    assert!(place(Effect::RemoveAddress) < place(release));
-    table.run(10 * T);
-    assert_eq!(table.holder(), Some(2));
+    assert!(index(Effect::CloseGate) < index(Effect::RemoveAddress));
+    assert!(index(Effect::RemoveAddress) < index(release));
+    cluster.run(10 * T);
+    assert_eq!(cluster.holder(), Some(2));
     let prepared = |effect: &Effect| {
         matches!(
             effect,
@@ -77,24 +77,24 @@ fn p7_a_holder_that_is_heard_but_hears_nothing_closes_and_is_replaced() {
         )
     };
     assert!(
-        !table.asked_since(1, start).iter().any(prepared),
+        !cluster.effects_since(1, start).iter().any(prepared),
         "P2: it only asks"
     );
 }
 
 #[test]
 fn p7_a_clock_jump_closes_at_once() {
-    let mut table = Table::with_a_holder();
-    table.step(1, Input::ClockJump);
-    assert_eq!(table.holder(), None);
-    assert_ne!(table.takeover_from(1).0, 1);
+    let mut cluster = Cluster::with_a_holder();
+    cluster.step(1, Input::ClockJump);
+    assert_eq!(cluster.holder(), None);
+    assert_ne!(cluster.takeover_from(1).0, 1);
 }
 
 #[test]
 fn p9_a_hand_over_closes_removes_records_releases_and_its_successor_takes_it_at_once() {
-    let mut table = Table::with_a_holder();
-    let (start, ballot) = (table.now, table.ballot_of(1));
-    table.step(1, Input::HandOver { successor: Some(3) });
+    let mut cluster = Cluster::with_a_holder();
+    let (start, ballot) = (cluster.now, cluster.ballot_of(1));
+    cluster.step(1, Input::HandOver { successor: Some(3) });
     let release = |to| Effect::Send {
         to,
         message: Message::Release {
@@ -109,9 +109,9 @@ fn p9_a_hand_over_closes_removes_records_releases_and_its_successor_takes_it_at_
         release(2),
         release(3),
     ];
-    let asked = table.asked_since(1, start);
+    let effect_log = cluster.effects_since(1, start);
     assert_eq!(
-        asked
+        effect_log
             .iter()
             .filter(|e| !matches!(
                 e,
@@ -124,19 +124,19 @@ fn p9_a_hand_over_closes_removes_records_releases_and_its_successor_takes_it_at_
             .collect::<Vec<_>>(),
         expected
     );
-    assert_eq!(table.seat(1).record.released, ballot);
-    let (holder, took) = table.takeover_from(1);
+    assert_eq!(cluster.host(1).record.released, ballot);
+    let (holder, took) = cluster.takeover_from(1);
     assert_eq!(holder, 3);
     assert!(took <= 2 * MS, "{took} ns");
 }
 
 #[test]
-fn p9_the_successor_hears_of_the_release_last() {
-    let mut table = Table::with_a_holder();
-    let start = table.now;
-    table.step(1, Input::HandOver { successor: Some(2) });
-    let told = table
-        .asked_since(1, start)
+fn p9_the_successor_is_notified_last() {
+    let mut cluster = Cluster::with_a_holder();
+    let start = cluster.now;
+    cluster.step(1, Input::HandOver { successor: Some(2) });
+    let notified = cluster
+        .effects_since(1, start)
         .into_iter()
         .filter_map(|effect| match effect {
             Effect::Send {
@@ -145,39 +145,39 @@ fn p9_the_successor_hears_of_the_release_last() {
             } => Some(to),
             _ => None,
         });
-    assert_eq!(told.collect::<Vec<_>>(), [3, 2]);
+    assert_eq!(notified.collect::<Vec<_>>(), [3, 2]);
 }
 
 #[test]
 fn p9_without_its_successor_another_takes_over_after_a_quarter() {
-    let mut table = Table::with_a_holder();
-    table.seat(3).lease = None;
-    table.step(1, Input::HandOver { successor: Some(3) });
-    let (holder, took) = table.takeover_from(1);
+    let mut cluster = Cluster::with_a_holder();
+    cluster.host(3).lease = None;
+    cluster.step(1, Input::HandOver { successor: Some(3) });
+    let (holder, took) = cluster.takeover_from(1);
     assert_eq!(holder, 2);
     assert!((T / 4..T / 4 + 10 * MS).contains(&took), "{took} ns");
 }
 
 #[test]
 fn p10_a_new_process_closes_first_and_takes_a_new_ballot() {
-    let mut table = Table::with_a_holder();
+    let mut cluster = Cluster::with_a_holder();
     for id in 2..=3 {
-        table.step(
+        cluster.step(
             id,
             Input::Fit {
                 fit: false,
-                handicap: 0,
+                penalty: 0,
             },
         );
     }
-    let (old, start) = (table.ballot_of(1), table.now);
-    table.start(1);
-    let first = table.asked_since(1, start);
+    let (old, start) = (cluster.ballot_of(1), cluster.now);
+    cluster.start(1);
+    let first = cluster.effects_since(1, start);
     assert_eq!(
         first,
         [Effect::CloseGate, Effect::RemoveAddress, Effect::Record]
     );
-    table.step(1, feed(configuration(1, &[1, 2, 3])));
+    cluster.step(1, configure(configuration(1, &[1, 2, 3])));
     let release = Effect::Send {
         to: 2,
         message: Message::Release {
@@ -185,35 +185,35 @@ fn p10_a_new_process_closes_first_and_takes_a_new_ballot() {
             successor: 0,
         },
     };
-    assert!(table.asked_since(1, start).contains(&release));
-    table.step(
+    assert!(cluster.effects_since(1, start).contains(&release));
+    cluster.step(
         1,
         Input::Fit {
             fit: true,
-            handicap: 0,
+            penalty: 0,
         },
     );
-    table.run(T / 10);
+    cluster.run(T / 10);
     assert_eq!(
-        table.holder(),
+        cluster.holder(),
         Some(1),
         "what its dead process held is free at once"
     );
-    assert_ne!(table.ballot_of(1).incarnation, old.incarnation);
+    assert_ne!(cluster.ballot_of(1).incarnation, old.incarnation);
 }
 
 #[test]
-fn p6_a_new_epoch_keeps_the_earned_deadline_and_goes_on_under_it() {
-    let mut table = Table::with_a_holder();
-    let (ballot, start) = (table.ballot_of(1), table.now);
+fn p6_the_holder_keeps_its_deadline_across_an_epoch_change() {
+    let mut cluster = Cluster::with_a_holder();
+    let (ballot, start) = (cluster.ballot_of(1), cluster.now);
     for id in 1..=3 {
-        table.step(id, feed(configuration(2, &[1, 2])));
+        cluster.step(id, configure(configuration(2, &[1, 2])));
     }
-    table.run(2 * GRACE);
-    assert_eq!((table.holder(), table.ballot_of(1)), (Some(1), ballot));
-    let asked = table.asked_since(1, start);
-    assert!(!asked.contains(&Effect::CloseGate));
-    let strangers = |e: &Effect| {
+    cluster.run(2 * GRACE);
+    assert_eq!((cluster.holder(), cluster.ballot_of(1)), (Some(1), ballot));
+    let effect_log = cluster.effects_since(1, start);
+    assert!(!effect_log.contains(&Effect::CloseGate));
+    let to_removed_host = |e: &Effect| {
         matches!(
             e,
             Effect::Send {
@@ -223,102 +223,101 @@ fn p6_a_new_epoch_keeps_the_earned_deadline_and_goes_on_under_it() {
         )
     };
     assert!(
-        !asked.iter().any(strangers),
+        !effect_log.iter().any(to_removed_host),
         "the removed host is not asked any more"
     );
 }
 
-/// Host 2 holds, and host 3 believes that it may take over without asking: it was named, and heard of it too late.
-fn named_too_late() -> Table {
-    let mut table = Table::with_a_holder();
-    let ballot = table.ballot_of(1);
-    table.cut = vec![(1, 3)];
-    table.step(1, Input::HandOver { successor: Some(3) });
-    assert_eq!(table.takeover_from(1).0, 2);
-    table.cut = Vec::new();
+/// Host 2 holds the lease. Host 3 learned too late that it was the successor, so it will prepare without querying first.
+fn named_too_late() -> Cluster {
+    let mut cluster = Cluster::with_a_holder();
+    let ballot = cluster.ballot_of(1);
+    cluster.cut = vec![(1, 3)];
+    cluster.step(1, Input::HandOver { successor: Some(3) });
+    assert_eq!(cluster.takeover_from(1).0, 2);
+    cluster.cut = Vec::new();
     let release = Message::Release {
         ballot,
         successor: 3,
     };
-    table.flying.push_front((table.now, 1, 3, release));
-    table.run(T);
-    assert_eq!(table.holder(), Some(2));
-    table
+    cluster.in_flight.push_front((cluster.now, 1, 3, release));
+    cluster.run(T);
+    assert_eq!(cluster.holder(), Some(2));
+    cluster
 }
 
 #[test]
-fn p6_who_promised_itself_a_higher_ballot_while_it_was_cut_off_has_the_holders_lock_again_afterwards()
- {
-    let mut table = named_too_late();
-    let (start, ballot) = (table.now, table.ballot_of(2));
-    table.cut = vec![(1, 3), (2, 3), (3, 1), (3, 2)];
-    table.run(2 * T);
-    assert!(table.seat(3).record.promised > ballot, "it has tried");
-    table.cut = Vec::new();
-    table.run(T);
-    let now = table.now;
-    let lock = table.seat(3).record.lock.expect("locked");
+fn p6_a_host_that_promised_a_higher_ballot_while_partitioned_accepts_the_holder_again() {
+    let mut cluster = named_too_late();
+    let (start, ballot) = (cluster.now, cluster.ballot_of(2));
+    cluster.cut = vec![(1, 3), (2, 3), (3, 1), (3, 2)];
+    cluster.run(2 * T);
+    assert!(cluster.host(3).record.promised > ballot, "it has tried");
+    cluster.cut = Vec::new();
+    cluster.run(T);
+    let now = cluster.now;
+    let lock = cluster.host(3).record.lock.expect("locked");
     assert_eq!((lock.ballot.host, lock.expiry > now), (2, true));
 
-    // What it never proposed is released when its next process begins, above what the holder had.
-    table.start(3);
-    table.step(3, feed(configuration(1, &[1, 2, 3])));
-    table.run(2 * T);
-    assert_eq!(table.holder(), Some(2));
-    assert!(!table.asked_since(2, start).contains(&Effect::CloseGate));
+    // On restart, host 3 releases the ballot that it never proposed, which is above the holder's original one.
+    cluster.start(3);
+    cluster.step(3, configure(configuration(1, &[1, 2, 3])));
+    cluster.run(2 * T);
+    assert_eq!(cluster.holder(), Some(2));
+    assert!(!cluster.effects_since(2, start).contains(&Effect::CloseGate));
 }
 
 #[test]
 fn a_holder_announces_the_address_in_a_burst_and_then_every_ten_seconds() {
-    let mut table = Table::with_a_holder();
-    table.run(25_000 * MS);
-    let announced = |table: &mut Table, id: u64| -> Vec<u64> {
-        let asked = table.seat(id).asked.iter();
-        let announcements = asked.filter(|(_, effect)| *effect == Effect::Announce);
+    let mut cluster = Cluster::with_a_holder();
+    cluster.run(25_000 * MS);
+    let announced = |cluster: &mut Cluster, id: u64| -> Vec<u64> {
+        let effect_log = cluster.host(id).effect_log.iter();
+        let announcements = effect_log.filter(|(_, effect)| *effect == Effect::Announce);
         announcements.map(|(at, _)| *at / MS).collect()
     };
-    let at = announced(&mut table, 1);
+    let at = announced(&mut cluster, 1);
     let pauses: Vec<u64> = at.windows(2).map(|pair| pair[1] - pair[0]).collect();
     assert_eq!(pauses, [20, 80, 400, 10_000, 10_000]);
     for other in 2..=3 {
         assert!(
-            announced(&mut table, other).is_empty(),
+            announced(&mut cluster, other).is_empty(),
             "{other} holds none"
         );
     }
 
-    // Who takes over begins with the burst again, and who lost it is silent.
-    let left = table.now / MS;
-    table.step(1, Input::HandOver { successor: Some(2) });
-    table.run(11_000 * MS);
-    assert_eq!(table.holder(), Some(2));
-    assert_eq!(announced(&mut table, 2).len(), 5);
-    assert!(announced(&mut table, 1).iter().all(|at| *at <= left));
+    // The new holder starts a new burst, and the old one stops announcing.
+    let left = cluster.now / MS;
+    cluster.step(1, Input::HandOver { successor: Some(2) });
+    cluster.run(11_000 * MS);
+    assert_eq!(cluster.holder(), Some(2));
+    assert_eq!(announced(&mut cluster, 2).len(), 5);
+    assert!(announced(&mut cluster, 1).iter().all(|at| *at <= left));
 }
 
 #[test]
 fn p6_a_holder_that_was_removed_hands_over() {
-    let mut table = Table::with_a_holder();
+    let mut cluster = Cluster::with_a_holder();
     for id in 1..=3 {
-        table.step(id, feed(configuration(2, &[2, 3])));
+        cluster.step(id, configure(configuration(2, &[2, 3])));
     }
-    assert_eq!(table.holder(), None);
-    assert!(table.takeover_from(1).1 <= T / 4);
+    assert_eq!(cluster.holder(), None);
+    assert!(cluster.takeover_from(1).1 <= T / 4);
 }
 
 #[test]
-fn a9_the_fence_follows_the_feed_after_the_grace_and_never_falls() {
-    let mut table = Table::with_a_holder();
-    table.run(GRACE);
-    assert_eq!(table.seat(2).record.fence, 1);
-    table.step(2, feed(configuration(5, &[1, 2, 3])));
-    table.run(GRACE - MS);
-    assert_eq!(table.seat(2).record.fence, 1);
-    table.run(2 * MS);
-    assert_eq!(table.seat(2).record.fence, 5);
-    table.step(2, feed(configuration(4, &[1, 2, 3])));
-    table.run(2 * GRACE);
-    let lease = table.seat(2).lease.as_ref().expect("runs");
+fn a9_the_minimum_epoch_follows_the_pushed_epoch_after_grace_and_never_decreases() {
+    let mut cluster = Cluster::with_a_holder();
+    cluster.run(GRACE);
+    assert_eq!(cluster.host(2).record.fence, 1);
+    cluster.step(2, configure(configuration(5, &[1, 2, 3])));
+    cluster.run(GRACE - MS);
+    assert_eq!(cluster.host(2).record.fence, 1);
+    cluster.run(2 * MS);
+    assert_eq!(cluster.host(2).record.fence, 5);
+    cluster.step(2, configure(configuration(4, &[1, 2, 3])));
+    cluster.run(2 * GRACE);
+    let lease = cluster.host(2).lease.as_ref().expect("runs");
     assert_eq!(
         (lease.record().fence, lease.record().configuration.epoch()),
         (5, 5)
@@ -326,7 +325,7 @@ fn a9_the_fence_follows_the_feed_after_the_grace_and_never_falls() {
 }
 
 #[test]
-fn a8_silence_and_readiness_come_back_from_the_record_and_else_begin_anew() {
+fn a8_quiet_period_and_readiness_are_restored_from_the_record_or_reset() {
     let identity = Identity {
         host: 1,
         incarnation: 5,
@@ -339,18 +338,18 @@ fn a8_silence_and_readiness_come_back_from_the_record_and_else_begin_anew() {
         [Effect::CloseGate, Effect::RemoveAddress, Effect::Record]
     );
     assert_eq!(
-        (fresh.record().silent_until, fresh.record().ready),
-        (1_000 + SILENCE, false)
+        (fresh.record().quiet_until, fresh.record().ready),
+        (1_000 + QUIET_PERIOD, false)
     );
     let again = Lease::start(identity, 5_000, Some(&fresh.record()), &mut effects);
     assert_eq!(
-        (again.record().silent_until, again.record().ready),
-        (1_000 + SILENCE, false)
+        (again.record().quiet_until, again.record().ready),
+        (1_000 + QUIET_PERIOD, false)
     );
 }
 
 #[test]
-fn a1_an_unconfirmed_feed_makes_nobody_ready() {
+fn a1_an_unconfirmed_config_does_not_make_an_acceptor_ready() {
     let mut effects = Effects::new();
     let identity = Identity {
         host: 1,
@@ -364,7 +363,7 @@ fn a1_an_unconfirmed_feed_makes_nobody_ready() {
     );
     lease.step(
         2,
-        Input::Feed {
+        Input::Configure {
             configuration,
             timing,
             confirmed: false,
@@ -375,35 +374,35 @@ fn a1_an_unconfirmed_feed_makes_nobody_ready() {
         2,
         Input::Fit {
             fit: true,
-            handicap: 0,
+            penalty: 0,
         },
         &mut effects,
     );
-    lease.step(2 * SILENCE, Input::Tick, &mut effects);
-    assert!(!lease.view(2 * SILENCE).holding);
+    lease.step(2 * QUIET_PERIOD, Input::Tick, &mut effects);
+    assert!(!lease.view(2 * QUIET_PERIOD).holding);
     lease.step(
-        2 * SILENCE,
-        Input::Feed {
+        2 * QUIET_PERIOD,
+        Input::Configure {
             configuration,
             timing,
             confirmed: true,
         },
         &mut effects,
     );
-    for now in (2 * SILENCE..3 * SILENCE).step_by(1_000_000) {
+    for now in (2 * QUIET_PERIOD..3 * QUIET_PERIOD).step_by(1_000_000) {
         lease.step(now, Input::Tick, &mut effects);
     }
     assert!(
-        lease.view(3 * SILENCE - MS).holding,
+        lease.view(3 * QUIET_PERIOD - MS).holding,
         "one host alone is its own majority"
     );
 }
 
 #[test]
-fn nobody_speaks_for_another_host() {
-    let mut table = Table::with_a_holder();
-    let ballot = table.ballot_of(1);
-    let start = table.now;
+fn a_ballot_sent_by_another_host_is_ignored() {
+    let mut cluster = Cluster::with_a_holder();
+    let ballot = cluster.ballot_of(1);
+    let start = cluster.now;
     for message in [
         Message::Release {
             ballot,
@@ -417,7 +416,7 @@ fn nobody_speaks_for_another_host() {
         },
         Message::Prepare { ballot, epoch: 1 },
     ] {
-        table.step(
+        cluster.step(
             2,
             Input::Datagram {
                 sender: 3,
@@ -427,10 +426,10 @@ fn nobody_speaks_for_another_host() {
         );
     }
     let answered = |effect: &Effect| matches!(effect, Effect::Answer(_));
-    assert!(!table.asked_since(2, start).iter().any(answered));
+    assert!(!cluster.effects_since(2, start).iter().any(answered));
     assert!(
-        table
-            .seat(2)
+        cluster
+            .host(2)
             .lease
             .as_ref()
             .is_some_and(|lease| lease.record().lock.is_some())

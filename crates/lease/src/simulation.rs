@@ -1,11 +1,10 @@
-//! Runs the lease on many hosts with everything that goes wrong, by seeds, and looks for two that answer at once.
+//! Seeded fault simulation that checks that no two hosts ever answer for the VIP at once.
 //!
-//! It runs the shipped code: `Lease::step`, the datagram's and the record's bytes, the window against replays, the
-//! release for a dead process. The clock, the network, the kernel and the control side are simulated. A seed gives the
-//! same run every time.
+//! It runs the production code: `Lease::step`, the datagram and record codecs, replay protection, and the release for a dead process.
+//! Clocks, network, kernel and `khad` are simulated. Each seed is deterministic.
 //!
-//! Environment: `KHACTL_SIM_SEEDS` how many seeds at least, `KHACTL_SIM_SECONDS` for how long at least, `KHACTL_SIM_FIRST`
-//! the first of them, `KHACTL_SIM_SEED` one seed alone, with its trace.
+//! Environment: `KHACTL_SIM_SEEDS` is the minimum number of seeds, `KHACTL_SIM_SECONDS` the minimum duration, and `KHACTL_SIM_FIRST`
+//! the first seed. `KHACTL_SIM_SEED` replays one seed with its trace.
 
 mod biases;
 mod control;
@@ -14,6 +13,7 @@ mod faults;
 mod host;
 mod khad;
 mod leader;
+mod membership;
 mod network;
 mod process;
 mod queue;
@@ -22,6 +22,7 @@ mod scenario;
 mod tmpfs;
 mod trace;
 mod verdict;
+mod violation;
 mod world;
 
 use std::time::Duration;
@@ -30,15 +31,14 @@ use control::Control;
 use runner::{number, replay, run_for};
 use scenario::Scenario;
 
-/// No simulated cluster has more hosts.
 const HOSTS_MAX: usize = 8;
 
-/// No simulated host sleeps for less, in nanoseconds.
+/// The shortest simulated suspend, in nanoseconds.
 const SLEEP_MIN: u64 = 100_000_000;
 
 const CLUSTER: [u8; 16] = *b"simulated leases";
 
-/// What every test run has; `make test-all` continues for three minutes.
+/// The default number of seeds; `make test-all` continues for three minutes.
 const SEEDS: u64 = 100_000;
 
 #[test]

@@ -1,7 +1,7 @@
-//! The record as bytes: two slots, written in turn, so that one is always whole.
+//! The record's encoding: two slots, written alternately so that one is always intact.
 //!
-//! A slot is bound to the boot, the cluster and the host; its checksum comes last and covers the rest. The newest valid
-//! slot counts. A process killed while it wrote leaves the older one, and what it had not finished it had not answered.
+//! A slot is bound to the boot, the cluster and the host, and has a trailing checksum. The newest valid slot wins. A torn write leaves
+//! the older slot, which is safe because no response is sent before the write completes.
 
 use crate::checksum::crc64;
 use crate::wire::{at, ballot_at, put, put_ballot};
@@ -17,7 +17,7 @@ const CHECKSUM_AT: usize = SLOT_LEN - 8;
 const MEMBERS_AT: usize = 256;
 const MEMBER_LEN: usize = 16;
 
-/// What a record belongs to. Another boot's, cluster's or host's record is no record (A8).
+/// A record from another boot, cluster or host is ignored (A8).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordBinding {
     /// The kernel's boot id.
@@ -33,16 +33,15 @@ pub struct RecordBinding {
 pub struct Stamp {
     /// Rises with every write.
     pub sequence: u64,
-    /// For how long the host had slept since boot, in nanoseconds: CLOCK_BOOTTIME less CLOCK_MONOTONIC. If it has slept again
-    /// since ([`has_slept`]), the clock may have jumped ahead of the times in the record, and who starts with it starts
-    /// with a jump (P7).
+    /// Total suspend time since boot, in nanoseconds: CLOCK_BOOTTIME minus CLOCK_MONOTONIC. After a later suspend ([`has_slept`]), the
+    /// clock may have jumped past the record's times, so a process that loads it must handle a clock jump (P7).
     pub slept: u64,
 }
 
-/// The clocks are not read at one moment; no machine sleeps for less than this.
+/// Tolerance for reading the two clocks at different instants. Any real suspend is longer.
 const SLEEP_MIN: u64 = 1_000_000;
 
-/// Whether a host that had slept for so long then, and for so long now, has slept in between. In nanoseconds.
+/// Whether the host was suspended between two readings of its total suspend time, in nanoseconds.
 pub fn has_slept(then: u64, now: u64) -> bool {
     then.abs_diff(now) > SLEEP_MIN
 }
@@ -56,7 +55,6 @@ pub fn slot_offset(sequence: u64) -> usize {
     }
 }
 
-/// One slot.
 pub fn encode_slot(binding: &RecordBinding, stamp: Stamp, record: &Record) -> [u8; SLOT_LEN] {
     let mut bytes = [0; SLOT_LEN];
     let b = &mut bytes;
@@ -74,14 +72,14 @@ pub fn encode_slot(binding: &RecordBinding, stamp: Stamp, record: &Record) -> [u
         put(b, 176, lock.expiry);
     }
     put(b, 184, record.fence);
-    put(b, 192, record.silent_until);
+    put(b, 192, record.quiet_until);
     put(b, 200, record.highest_round);
     put(b, 208, u64::from(record.ready));
     put(b, 216, record.configuration.epoch());
     put(b, 224, record.configuration.members().len() as u64);
     put(b, 232, stamp.slept);
-    for (place, member) in record.configuration.members().iter().enumerate() {
-        let start = MEMBERS_AT + place * MEMBER_LEN;
+    for (index, member) in record.configuration.members().iter().enumerate() {
+        let start = MEMBERS_AT + index * MEMBER_LEN;
         put(b, start, member.id);
         b[start + 8] = member.preference;
         b[start + 9] = u8::from(member.proposer);
@@ -118,8 +116,8 @@ fn decode_slot(binding: &RecordBinding, bytes: &[u8; SLOT_LEN]) -> Option<(Stamp
         .ok()
         .filter(|count| *count <= MEMBERS_MAX)?;
     let mut members = [Member::default(); MEMBERS_MAX];
-    for (place, member) in members[..count].iter_mut().enumerate() {
-        let start = MEMBERS_AT + place * MEMBER_LEN;
+    for (index, member) in members[..count].iter_mut().enumerate() {
+        let start = MEMBERS_AT + index * MEMBER_LEN;
         *member = Member {
             id: at(bytes, start),
             preference: bytes[start + 8],
@@ -135,7 +133,7 @@ fn decode_slot(binding: &RecordBinding, bytes: &[u8; SLOT_LEN]) -> Option<(Stamp
         lock,
         floor: ballot(80)?,
         fence: at(bytes, 184),
-        silent_until: at(bytes, 192),
+        quiet_until: at(bytes, 192),
         ready: at(bytes, 208) == 1,
         configuration,
         highest_round: at(bytes, 200),
@@ -197,7 +195,7 @@ mod tests {
                 lock,
                 floor,
                 fence,
-                silent_until: silent,
+                quiet_until: silent,
                 ready,
                 configuration: configuration.unwrap_or_default(),
                 highest_round: highest,
@@ -207,7 +205,7 @@ mod tests {
         )
     }
 
-    /// Each with a sleep of its own.
+    /// Gives each sequence number a distinct suspend time.
     fn stamp(sequence: u64) -> Stamp {
         Stamp {
             sequence,

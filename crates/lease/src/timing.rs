@@ -3,8 +3,8 @@
 /// Nanoseconds in a millisecond.
 pub(crate) const MS: u64 = 1_000_000;
 
-/// The longest lease that may be asked for. Part of the wire format: acceptors refuse more (A5), and silences are
-/// computed from it, so it is not "the T in use".
+/// The longest allowed lease, regardless of the current T. Part of the wire format: acceptors reject longer ones (A5), and the quiet
+/// period is derived from it.
 pub const T_MAX: u64 = 2_000 * MS;
 
 /// The shortest lease time: below it the timers' own lateness (up to 5 ms under load) eats the margin.
@@ -13,13 +13,13 @@ const T_MIN: u64 = 40 * MS;
 /// Bound on the relative rate of any two clocks, in percent: each may err by one.
 const RHO_PERCENT: u64 = 2;
 
-/// S: silence of an acceptor that starts without its record, and the wait between membership changes.
-pub(crate) const SILENCE: u64 = T_MAX + T_MAX * 2 * RHO_PERCENT / 100 + MS;
+/// S: the quiet period of an acceptor that starts without its record, and the wait between membership changes.
+pub(crate) const QUIET_PERIOD: u64 = T_MAX + T_MAX * 2 * RHO_PERCENT / 100 + MS;
 
-/// From learning an epoch to fencing it. Liveness only.
+/// The delay before a new epoch becomes the minimum epoch. Affects only liveness.
 pub(crate) const GRACE: u64 = 1_000 * MS;
 
-/// The largest jitter added to a start, so that equals do not meet.
+/// The maximum jitter added to a start time, so that equally ranked hosts do not collide.
 pub(crate) const JITTER: u64 = 200_000;
 
 /// Named lease times.
@@ -29,7 +29,7 @@ pub enum Profile {
     Fast,
     /// 250 ms, the default.
     Lan,
-    /// 2 s: hosts in several places.
+    /// 2 s: hosts at several sites.
     Wan,
 }
 
@@ -74,28 +74,28 @@ impl Timing {
         self.lease
     }
 
-    /// DELTA: kept back from every deadline, for short queues below the gate.
+    /// DELTA: subtracted from every deadline, for packets queued below the gate.
     pub fn delta(self) -> u64 {
         (3 * MS).min(self.lease / 10)
     }
 
-    /// RENEW: between two proposes of a holder.
+    /// RENEW: the holder's renewal interval.
     pub fn renew(self) -> u64 {
         self.lease / 5
     }
 
-    /// SLOT: what one place in the ranking waits longer than the one before.
+    /// SLOT: the additional wait per rank.
     pub fn slot(round_trip: u64) -> u64 {
         (2 * MS).max(2 * round_trip)
     }
 
-    /// LIM: limit of one phase.
+    /// LIM: the timeout of one phase.
     pub fn limit(self, round_trip: u64) -> u64 {
         (2 * round_trip).max(self.lease / 20).max(3 * MS)
     }
 
     /// How long a majority's answer to a propose may be relied on, counted from before its sending (P5).
-    pub fn earned(lease: u64) -> u64 {
+    pub fn safe_duration(lease: u64) -> u64 {
         lease - lease * RHO_PERCENT / 100 - (3 * MS).min(lease / 10)
     }
 }
@@ -114,17 +114,17 @@ mod tests {
     }
 
     #[test]
-    fn the_silence_outlasts_the_longest_lease_on_the_slowest_clock() {
-        assert_eq!(SILENCE, 2_081 * MS);
+    fn the_quiet_period_outlasts_the_longest_lease_on_the_slowest_clock() {
+        assert_eq!(QUIET_PERIOD, 2_081 * MS);
         // The acceptor's clock runs 1 % fast, the holder's 1 % slow.
-        const { assert!(SILENCE * 99 / 101 > T_MAX) };
+        const { assert!(QUIET_PERIOD * 99 / 101 > T_MAX) };
     }
 
     #[test]
     fn a_holder_on_the_slowest_clock_stops_before_an_acceptor_on_the_fastest_forgets() {
         for lease_ms in [40_u32, 60, 250, 2_000] {
             let t = u64::from(lease_ms) * MS;
-            assert!(Timing::earned(t) * 101 / 99 <= t, "{lease_ms}");
+            assert!(Timing::safe_duration(t) * 101 / 99 <= t, "{lease_ms}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The datagram: 168 bytes, whatever the message, so that nothing has a length to lie about.
+//! The datagram format. Every message has 168 bytes, so there is no length field to validate.
 //!
 //! ```text
 //!   0 version  1 kind  2 reason  3 fitness   4 cluster(16)   20 sender   28 incarnation   36 counter
@@ -6,8 +6,8 @@
 //! 100 promised(24)   124 zero(12)   136 HMAC-SHA256 over bytes 0..136
 //! ```
 //!
-//! Numbers are little-endian. The HMAC is the caller's: nothing here holds a key. What a kind does not use is zero, and
-//! whatever does not encode back to the same bytes is refused.
+//! Numbers are little-endian. The caller computes the HMAC; this crate holds no key. Unused fields are zero, and a datagram that does
+//! not re-encode to the same bytes is rejected.
 
 use crate::{Ballot, Message, NackReason};
 
@@ -20,10 +20,10 @@ pub const AUTHENTICATED_LEN: usize = DATAGRAM_LEN - MAC_LEN;
 
 const VERSION: u8 = 1;
 
-/// No honest host gets near this round; refusing it keeps one more round always possible.
+/// No correct host approaches this round. Rejecting higher ones keeps the increment from overflowing.
 const ROUND_MAX: u64 = 1 << 62;
 
-/// A message with what makes it this sender's and unique.
+/// A message with its sender's identity and replay counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Datagram {
     /// The cluster's id.
@@ -34,49 +34,27 @@ pub struct Datagram {
     pub incarnation: u64,
     /// Rises with every datagram of one incarnation.
     pub counter: u64,
-    /// What is said.
     pub message: Message,
 }
 
-/// Why bytes are no datagram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// Truncated or oversized.
     #[error("a lease datagram must have 168 bytes, not {length}")]
-    Length {
-        /// What it has.
-        length: usize,
-    },
+    Length { length: usize },
     /// From another release of the protocol.
     #[error("unsupported lease protocol version {version}: upgrade the older host")]
-    Version {
-        /// The version found.
-        version: u8,
-    },
-    /// No such message.
+    Version { version: u8 },
     #[error("unknown lease message kind {kind}")]
-    Kind {
-        /// The kind found.
-        kind: u8,
-    },
-    /// No such reason of a nack.
+    Kind { kind: u8 },
     #[error("unknown lease refusal reason {reason}")]
-    Reason {
-        /// The reason found.
-        reason: u8,
-    },
+    Reason { reason: u8 },
     /// A round that no host can have reached.
     #[error("lease ballot round {round} is out of bounds")]
-    Round {
-        /// The round found.
-        round: u64,
-    },
-    /// Something set that this kind does not use.
+    Round { round: u64 },
+    /// A field that this kind does not use is nonzero.
     #[error("a lease datagram of kind {kind} has fields set that it does not use")]
-    NotCanonical {
-        /// The kind.
-        kind: u8,
-    },
+    NotCanonical { kind: u8 },
 }
 
 /// Encodes; the HMAC is left zero for the caller to fill.
@@ -168,7 +146,7 @@ pub fn encode(datagram: &Datagram) -> [u8; DATAGRAM_LEN] {
     bytes
 }
 
-/// Decodes. The caller has checked the HMAC, or checks it next; it is not looked at here.
+/// Does not verify the HMAC; the caller must.
 pub fn decode(bytes: &[u8]) -> Result<Datagram, WireError> {
     let bytes: &[u8; DATAGRAM_LEN] = bytes.try_into().map_err(|_| WireError::Length {
         length: bytes.len(),

@@ -1,10 +1,10 @@
-//! For every control the scenario that shows it soonest, and a seed from which it takes but a few.
+//! For each negative control, a scenario and a starting seed that expose it quickly.
 
 use super::control::Control;
 use super::scenario::{Fault, Scenario};
 use crate::rules::Rule;
 
-/// What is left out, where it shows, and from which seed on to look.
+/// A scenario, including its control, and the first seed to try.
 pub(super) type Bias = (Scenario, u64);
 
 /// Every negative control.
@@ -37,7 +37,7 @@ pub(super) const ALL: [Control; 26] = [
     Control::None,
 ];
 
-/// The bias of a control; of none, everything at once.
+/// `Control::None` uses all faults.
 pub(super) fn bias(control: Control) -> Bias {
     let everything = Scenario::everything(control);
     match control {
@@ -224,7 +224,7 @@ fn of_rule(control: Control, rule: Rule) -> Bias {
     }
 }
 
-/// These faults, and nobody joins or leaves.
+/// Only the given faults, with no membership changes.
 fn only(control: Control, faults: &'static [(Fault, u64)]) -> Scenario {
     Scenario {
         faults,
@@ -234,7 +234,7 @@ fn only(control: Control, faults: &'static [(Fault, u64)]) -> Scenario {
     }
 }
 
-/// Fast changes of the members, and everything that goes with them.
+/// Rapid membership changes, with all faults.
 fn changes(control: Control) -> Scenario {
     Scenario {
         members: &[2, 3, 3, 4],
@@ -247,7 +247,7 @@ fn changes(control: Control) -> Scenario {
     }
 }
 
-/// Hosts that missed changes, and hosts that forgot them.
+/// Hosts miss membership changes, or lose them in a reboot.
 fn forgetful(control: Control) -> Scenario {
     Scenario {
         faults: &[

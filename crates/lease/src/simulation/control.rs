@@ -1,16 +1,16 @@
-//! What a negative control leaves out: a rule of the lease, or of those who carry it out.
+//! Negative controls. Each disables one rule of the state machine or of the code that drives it.
 
 use crate::rules::{Rule, Rules};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Control {
-    /// Nothing: the rules as they ship.
+    /// All rules are enabled, as in production.
     None,
     /// A rule of the state machine.
     Without(Rule),
-    /// No gate: who has the address answers (G1).
+    /// No gate: any host that has the address answers (G1).
     NoGate,
-    /// The gate is told how long, not until when; a stall in between opens it late (G2).
+    /// The gate takes a duration instead of a deadline, so a stall extends it (G2).
     RelativeGate,
     /// Others see the answer before the record is written (A7).
     RecordAfterAnswer,
@@ -18,15 +18,15 @@ pub(super) enum Control {
     ReleaseBeforeClose,
     /// A host whose gate did not close answers others as if it had (P9).
     AnswerWhileOpen,
-    /// A process that starts with the record of before a sleep takes the clock for one that ran on (P7).
+    /// A new process ignores a suspend that happened after its record was written (P7).
     SleepBetweenProcesses,
     /// `khad` releases for a dead process and leaves the gate as it is (K2).
     ReleaseWithoutClose,
     /// `khad` releases for a process that it only believes to be dead (K1).
     UnprovenDeath,
-    /// Changes of the members as fast as they come (M2).
+    /// Membership changes do not wait for each other (M2).
     ChangeAtOnce,
-    /// A new leader takes over the reports, and nobody waits S (M2).
+    /// A new leader keeps the old leader's reports, and the wait of S is skipped (M2).
     ChangeWithoutSilence,
     /// Several members in one change (M1).
     SeveralVoters,

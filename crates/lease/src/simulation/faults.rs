@@ -1,28 +1,29 @@
-//! What goes wrong, drawn at random, and how everything becomes well again.
+//! Random fault injection and recovery.
 
+use super::queue::Event;
 use super::scenario::Fault;
-use super::world::{Event, World};
+use super::world::World;
 use crate::Timing;
 use crate::timing::MS;
 
 impl World {
-    /// Something goes wrong, or right again.
+    /// Injects one fault or repair, chosen by weight.
     pub(super) fn fault(&mut self) {
         let total: u64 = self.faults.iter().map(|(_, weight)| weight).sum();
         let mut draw = self.random.below(total);
-        for place in 0..self.faults.len() {
-            let (fault, weight) = self.faults[place];
+        for index in 0..self.faults.len() {
+            let (fault, weight) = self.faults[index];
             if draw < weight {
                 let host = self.pick_host();
                 let id = self.hosts[host].id;
                 self.note(|| format!("-- {fault:?}, host {id}"));
-                return self.inflict(fault, host);
+                return self.inject(fault, host);
             }
             draw -= weight;
         }
     }
 
-    fn inflict(&mut self, fault: Fault, host: usize) {
+    fn inject(&mut self, fault: Fault, host: usize) {
         let lease = self.timing.lease();
         match fault {
             Fault::Kill => self.kill(host),
@@ -82,7 +83,7 @@ impl World {
                 machine.fit = fit;
                 if let Some(process) = &mut machine.process {
                     process.fit = Some(fit);
-                    self.attend(host);
+                    self.run_process(host);
                 }
             }
             Fault::Replay => self.replay(),
@@ -99,7 +100,7 @@ impl World {
         }
     }
 
-    /// Recorded datagrams arrive once more, at whoever they were for or at anybody.
+    /// Redelivers recorded datagrams to their original recipient or a random host.
     fn replay(&mut self) {
         for _ in 0..8 {
             if let Some((arrival, to)) = self.network.recorded(&mut self.random) {
@@ -117,7 +118,7 @@ impl World {
     fn hand_over(&mut self, host: usize, successor: Option<u64>) {
         if let Some(process) = &mut self.hosts[host].process {
             process.hand_over = Some(successor.unwrap_or(0));
-            self.attend(host);
+            self.run_process(host);
         }
     }
 
@@ -155,7 +156,7 @@ impl World {
         self.schedule(after, Event::KhadStart { host });
     }
 
-    /// Stands still, for an instant or until the faults end.
+    /// Pauses the process for a random time, possibly for the rest of the fault phase.
     pub(super) fn stall(&mut self, host: usize) {
         let lease = self.timing.lease();
         let spans = [
@@ -186,10 +187,10 @@ impl World {
         let id = machine.id;
         if let Some(process) = &mut machine.process {
             process.stalled = false;
-            // Its timer rang meanwhile.
+            // Treat the timer as having fired during the stall.
             machine.timer = self.now;
             self.note(|| format!("{id} goes on"));
-            self.attend(host);
+            self.run_process(host);
         }
     }
 
@@ -202,7 +203,7 @@ impl World {
         }
     }
 
-    /// The clock counted the sleep, to the second: it may be ahead, and the process sees that it jumped.
+    /// Resumes from suspend. The suspend time is only accurate to a second, so the clock may be ahead. The process sees a jump.
     pub(super) fn wake(&mut self, host: usize) {
         if !std::mem::take(&mut self.hosts[host].asleep) {
             return;
@@ -222,10 +223,10 @@ impl World {
         }
         self.note(|| format!("{id} wakes, its clock {} ms ahead", ahead / MS));
         self.check(host);
-        self.attend(host);
+        self.run_process(host);
     }
 
-    /// Everything is well again, but for a minority: from here on there must soon be a holder. True if nobody is left out.
+    /// Repairs all hosts except a random minority, after which a holder must emerge. Returns true if all hosts were repaired.
     pub(super) fn end_faults(&mut self) -> bool {
         self.note(|| "-- all is well".to_owned());
         self.faulty = false;
@@ -240,7 +241,7 @@ impl World {
             }
             self.wake(host);
             self.hosts[host].fit = true;
-            let member = members.place(self.hosts[host].id).is_some();
+            let member = members.index(self.hosts[host].id).is_some();
             self.hosts[host].khad.enrolled |= member;
             self.hosts[host].khad.lags = false;
             if !self.hosts[host].khad.up {
@@ -257,22 +258,22 @@ impl World {
         broken.is_empty()
     }
 
-    /// A minority that stays broken; the majority keeps somebody who can hold.
+    /// Picks a minority that stays broken. The remaining majority includes a proposer.
     fn choose_broken(&mut self, members: usize) -> Vec<usize> {
         let most = (members - 1) / 2;
         let count = usize::try_from(self.random.below(most as u64 + 1)).unwrap_or(0);
         let all = self.configuration();
-        let mut places: Vec<_> = all
+        let mut indexes: Vec<_> = all
             .members()
             .iter()
-            .filter_map(|member| self.place_of(member.id))
+            .filter_map(|member| self.index_of(member.id))
             .collect();
-        for last in (1..places.len()).rev() {
+        for last in (1..indexes.len()).rev() {
             let other = usize::try_from(self.random.below(last as u64 + 1)).unwrap_or(0);
-            places.swap(last, other);
+            indexes.swap(last, other);
         }
-        places.truncate(count);
-        places
+        indexes.truncate(count);
+        indexes
     }
 
     fn break_down(&mut self, host: usize) {

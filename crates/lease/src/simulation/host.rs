@@ -5,14 +5,14 @@ use std::collections::VecDeque;
 use super::tmpfs::Tmpfs;
 use crate::{Configuration, Datagram, Effect, Input, Lease, Replay, Timing};
 
-/// The machine; what is in here survives the process, and a reboot makes a new one.
+/// Machine state, which survives a process restart but not a reboot.
 pub(super) struct Host {
     pub(super) id: u64,
     /// A witness accepts only.
     pub(super) witness: bool,
     /// Error of the clock in parts per million, at most 10,000 either way.
     rate_error_ppm: i64,
-    /// A pair of the real and the local time, from which the clock runs on.
+    /// The clock's origin, as (real time, local time).
     since: (u64, u64),
     boots: u64,
     pub(super) tmpfs: Tmpfs,
@@ -24,15 +24,15 @@ pub(super) struct Host {
     /// CLOCK_BOOTTIME less CLOCK_MONOTONIC.
     pub(super) slept: u64,
     pub(super) process: Option<Process>,
-    /// Rises with every start and death, so that events of an earlier process are known as such.
+    /// Incremented at each process start and exit, to detect stale events.
     pub(super) generation: u64,
-    /// The real time at which the process' timer rings.
+    /// The real time at which the process's timer fires.
     pub(super) timer: u64,
     pub(super) fit: bool,
     pub(super) khad: Khad,
 }
 
-/// What the control side knows. It survives the lease's process.
+/// The state of `khad`, which survives a restart of `khavip`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Khad {
     pub(super) up: bool,
@@ -58,17 +58,17 @@ pub(super) struct Process {
     pub(super) stalled: bool,
     /// Until when a gate that did not close may be open.
     pub(super) unclosed_until: u64,
-    /// The clock was read for this step, which is yet to be made.
+    /// A pending step whose clock reading was taken before a stall.
     pub(super) read: Option<(u64, Input, Option<usize>)>,
-    /// Effects that a stall left undone: it goes on with these first.
-    pub(super) undone: VecDeque<(Effect, Option<usize>)>,
+    /// Effects interrupted by a stall. They are applied first on resume.
+    pub(super) pending_effects: VecDeque<(Effect, Option<usize>)>,
     pub(super) socket: VecDeque<Arrival>,
     pub(super) jumped: bool,
-    pub(super) fed: Option<(Configuration, Timing, bool)>,
+    pub(super) pending_config: Option<(Configuration, Timing, bool)>,
     pub(super) fit: Option<bool>,
-    /// The successor's id, 0 for nobody in particular.
+    /// The successor's ID; 0 for the default.
     pub(super) hand_over: Option<u64>,
-    /// What `khad` sees: fence, and whether it would answer.
+    /// The status visible to `khad`: the minimum epoch, and whether the acceptor would respond.
     pub(super) published: (u64, bool),
 }
 
@@ -110,7 +110,7 @@ impl Host {
         self.since.0 + run.cast_unsigned()
     }
 
-    /// The clock leaps forward at the end of a sleep. How long that was makes no difference but that it shows.
+    /// Advances the clock after a suspend. The suspend only has to be long enough to be detected.
     pub(super) fn leap(&mut self, now: u64, nanoseconds: u64) {
         self.since = (now, self.local(now) + nanoseconds);
         self.slept += super::SLEEP_MIN + nanoseconds;
@@ -133,7 +133,7 @@ impl Host {
         self.end_process();
     }
 
-    /// The record is gone.
+    /// Deletes the record.
     pub(super) fn forget(&mut self) {
         self.tmpfs = Tmpfs::new(self.id, self.boots);
     }

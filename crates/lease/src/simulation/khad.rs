@@ -1,36 +1,37 @@
-//! The control side of every host: what it knows of Raft, when it learns it, and what it feeds (A8, A9, K1 to K6).
+//! Simulates `khad`: its view of Raft, its config pushes, and its release for a dead process (A8, A9, K1 to K6).
 
 use super::control::Control;
-use super::world::{Event, World};
+use super::queue::Event;
+use super::world::World;
 use crate::timing::MS;
 use crate::{Message, Record};
 
 impl World {
-    pub(super) fn feed(&mut self, host: usize) {
+    pub(super) fn configure(&mut self, host: usize) {
         let machine = &mut self.hosts[host];
         let khad = machine.khad;
         let configuration = khad
             .epoch
             .checked_sub(1)
-            .and_then(|place| self.epochs.get(place));
+            .and_then(|index| self.epochs.get(index));
         if let (true, Some(configuration), Some(process)) =
             (khad.up, configuration, &mut machine.process)
         {
-            process.fed = Some((*configuration, khad.timing, khad.confirmed));
+            process.pending_config = Some((*configuration, khad.timing, khad.confirmed));
             process.fit = Some(machine.fit);
-            self.attend(host);
+            self.run_process(host);
         }
     }
 
-    /// Raft tells what it has committed. A host that was removed may or may not hear of it.
+    /// Delivers the committed Raft state. A removed host may or may not receive it.
     pub(super) fn learn(&mut self, host: usize) {
-        let hears = self.hosts[host].khad.enrolled || self.random.percent(50);
+        let receives = self.hosts[host].khad.enrolled || self.random.percent(50);
         let khad = &mut self.hosts[host].khad;
-        if khad.up && !khad.lags && hears {
+        if khad.up && !khad.lags && receives {
             khad.epoch = self.epochs.len();
             khad.timing = self.timing;
             let after = self.random.below(3 * MS);
-            self.schedule(after, Event::Feed { host });
+            self.schedule(after, Event::Configure { host });
         }
     }
 
@@ -47,7 +48,7 @@ impl World {
         self.learn(host);
     }
 
-    /// A new `khad` reads its disk, which may be behind what the one before knew, and nothing of it is confirmed.
+    /// A restarted `khad` loads its state from disk. That state is unconfirmed and may be older than before the restart.
     pub(super) fn khad_start(&mut self, host: usize) {
         let known = self.hosts[host].khad.epoch as u64;
         let lost = if self.random.percent(30) {
@@ -59,7 +60,7 @@ impl World {
         khad.up = true;
         khad.confirmed = false;
         khad.epoch -= usize::try_from(lost).unwrap_or(0);
-        self.schedule(0, Event::Feed { host });
+        self.schedule(0, Event::Configure { host });
         let reach = if self.scenario.prompt { MS } else { 500 * MS };
         let after = self.random.below(reach);
         self.schedule(after, Event::Confirm { host });
@@ -90,8 +91,7 @@ impl World {
         }
     }
 
-    /// K2 to K5, by a process of its own: between its start and its end nobody else has the record. It may be killed
-    /// before its end too.
+    /// K2 to K5, run by a separate process with exclusive access to the record. That process may itself be killed partway.
     pub(super) fn release_for_dead(&mut self, host: usize) {
         let control = self.scenario.control;
         let unproven = control == Control::UnprovenDeath;
@@ -121,7 +121,7 @@ impl World {
         let members = self.epochs[known];
         if let (Some(ballot), 3) = (ballot, steps) {
             for (counter, member) in (1..).zip(members.members()) {
-                let to = self.place_of(member.id).filter(|to| *to != host);
+                let to = self.index_of(member.id).filter(|to| *to != host);
                 let message = Message::Release {
                     ballot,
                     successor: 0,

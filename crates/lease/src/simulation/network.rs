@@ -1,25 +1,23 @@
-//! Datagrams between simulated hosts: lost, delayed, doubled, overtaken, cut off one way, recorded and played again.
+//! The simulated network: loss, delay, duplication, reordering, one-way partitions and replay.
 
 use super::host::Arrival;
-use super::world::{Event, World};
 use crate::random::Random;
 use crate::timing::MS;
-use crate::{Datagram, Message, decode, encode};
 
 /// How many datagrams the recorder keeps; newer ones take the place of random older ones.
 const TAPE: usize = 64;
 
-/// A recorded datagram and for whom it was.
+/// A recorded datagram and its recipient.
 type Recorded = (Arrival, usize);
 
-/// Directed links and their weather.
+/// Directed links and their fault settings.
 #[derive(Default)]
 pub(super) struct Network {
-    /// By the sending host: a bit for everyone who does not hear it.
+    /// Per sender, a bit mask of the hosts that it cannot reach.
     cut: [u16; super::HOSTS_MAX],
     pub(super) loss_percent: u64,
     pub(super) late_percent: u64,
-    /// How late the late ones are at the most, in nanoseconds.
+    /// The maximum delay of a late datagram, in nanoseconds.
     pub(super) latest: u64,
     tape: Vec<Recorded>,
 }
@@ -32,7 +30,7 @@ impl Network {
         }
     }
 
-    /// Stops what `from` says to `to`.
+    /// Drops messages from `from` to `to`.
     pub(super) fn cut(&mut self, from: usize, to: usize) {
         self.cut[from] |= 1 << to;
     }
@@ -41,22 +39,27 @@ impl Network {
         self.cut = [0; super::HOSTS_MAX];
     }
 
-    fn record(&mut self, random: &mut Random, recorded: Recorded) {
+    pub(super) fn record(&mut self, random: &mut Random, recorded: Recorded) {
         if self.tape.len() < TAPE {
             self.tape.push(recorded);
         } else if random.below(8) == 0 {
-            let place = usize::try_from(random.below(TAPE as u64)).unwrap_or(0);
-            self.tape[place] = recorded;
+            let index = usize::try_from(random.below(TAPE as u64)).unwrap_or(0);
+            self.tape[index] = recorded;
         }
     }
 
     pub(super) fn recorded(&self, random: &mut Random) -> Option<Recorded> {
-        let place = usize::try_from(random.below(self.tape.len() as u64)).ok()?;
-        self.tape.get(place).copied()
+        let index = usize::try_from(random.below(self.tape.len() as u64)).ok()?;
+        self.tape.get(index).copied()
     }
 
     /// After how long the copies of one datagram arrive: none, one or two.
-    fn deliveries(&self, random: &mut Random, from: usize, to: usize) -> [Option<u64>; 2] {
+    pub(super) fn deliveries(
+        &self,
+        random: &mut Random,
+        from: usize,
+        to: usize,
+    ) -> [Option<u64>; 2] {
         let draw = random.next();
         if self.cut[from] & (1 << to) != 0 || draw % 100 < self.loss_percent {
             return [None, None];
@@ -77,38 +80,5 @@ impl Network {
         };
         let (once, again) = (delay(), delay());
         [Some(once), (draw >> 40).is_multiple_of(16).then_some(again)]
-    }
-}
-
-impl World {
-    /// Sends a message as the bytes it ships as.
-    pub(super) fn transmit(
-        &mut self,
-        from: usize,
-        to: usize,
-        (incarnation, counter): (u64, u64),
-        message: Message,
-    ) {
-        let bytes = encode(&Datagram {
-            cluster: super::CLUSTER,
-            sender: self.hosts[from].id,
-            incarnation,
-            counter,
-            message,
-        });
-        let datagram = decode(&bytes).expect("what is sent can be read");
-        if self.scenario.replays() {
-            self.network
-                .record(&mut self.random, ((datagram, from), to));
-        }
-        for delay in self
-            .network
-            .deliveries(&mut self.random, from, to)
-            .into_iter()
-            .flatten()
-        {
-            let arrival = (datagram, from);
-            self.schedule(delay, Event::Deliver { to, arrival });
-        }
     }
 }

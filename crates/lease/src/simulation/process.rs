@@ -5,21 +5,24 @@ use std::collections::VecDeque;
 
 use super::control::Control;
 use super::host::{Arrival, Process};
+use super::queue::Event;
 use super::trace;
-use super::world::{Event, World};
+use super::world::World;
 use crate::timing::MS;
-use crate::{Effect, Identity, Input, Lease, Message, Replay, SLOT_LEN, has_slept};
+use crate::{
+    Datagram, Effect, Identity, Input, Lease, Message, Replay, SLOT_LEN, decode, encode, has_slept,
+};
 
-/// Datagrams that a socket keeps for a process that stands still.
+/// The socket buffer size, in datagrams.
 const SOCKET: usize = 256;
 
-/// Marks the deadline of a relative gate as "so much longer from when it is applied".
+/// Marks a gate deadline as a duration from the time when it is applied.
 const RELATIVE: u64 = 1 << 63;
 
 /// How often a gate cannot be opened, in a million.
 const OPENING_FAILS_PPM: u64 = 200;
 
-/// A machine's process between two instructions.
+/// A fault between two instructions.
 enum Interruption {
     Stall,
     Kill,
@@ -54,10 +57,10 @@ impl World {
             stalled: false,
             unclosed_until: 0,
             read: None,
-            undone: VecDeque::new(),
+            pending_effects: VecDeque::new(),
             socket: VecDeque::new(),
             jumped,
-            fed: None,
+            pending_config: None,
             fit: None,
             hand_over: None,
             published: (0, false),
@@ -68,11 +71,11 @@ impl World {
             "no record"
         };
         self.note(|| format!("{id} starts with {found}"));
-        self.carry_out(host, None);
-        self.attend(host);
+        self.apply_effects(host, None);
+        self.run_process(host);
         let reach = if self.scenario.prompt { MS } else { 100 * MS };
         let after = self.random.below(reach);
-        self.schedule(after, Event::Feed { host });
+        self.schedule(after, Event::Configure { host });
     }
 
     pub(super) fn deliver(&mut self, to: usize, arrival: Arrival) {
@@ -84,12 +87,12 @@ impl World {
         };
         if process.socket.len() < SOCKET {
             process.socket.push_back(arrival);
-            self.attend(to);
+            self.run_process(to);
         }
     }
 
-    /// Goes on with what is there to be done, in the thread's order, until nothing is left or something comes between.
-    pub(super) fn attend(&mut self, host: usize) {
+    /// Handles pending work in the same order as the real thread, until idle or interrupted.
+    pub(super) fn run_process(&mut self, host: usize) {
         let limit = self.now;
         let id = self.hosts[host].id;
         loop {
@@ -102,8 +105,8 @@ impl World {
                 machine.timer = u64::MAX;
                 return;
             }
-            if !process.undone.is_empty() {
-                self.go_on(host);
+            if !process.pending_effects.is_empty() {
+                self.apply_pending(host);
                 continue;
             }
             if let Some((read, input, from)) = process.read.take() {
@@ -117,7 +120,7 @@ impl World {
                 machine.timer = u64::MAX;
                 (Input::Tick, None)
             } else if let Some((datagram, from)) = process.socket.pop_front() {
-                // Before the first feed the key is not known, and nothing is believed.
+                // Before the first config push, the key is unknown and no datagram is trusted.
                 let (sender, incarnation) = (datagram.sender, datagram.incarnation);
                 if sender == id || !process.replay.is_new(sender, incarnation, datagram.counter) {
                     continue;
@@ -129,15 +132,15 @@ impl World {
                     message,
                 };
                 (input, Some(from))
-            } else if let Some((configuration, timing, confirmed)) = process.fed.take() {
-                let input = Input::Feed {
+            } else if let Some((configuration, timing, confirmed)) = process.pending_config.take() {
+                let input = Input::Configure {
                     configuration,
                     timing,
                     confirmed,
                 };
                 (input, None)
             } else if let Some(fit) = process.fit.take() {
-                (Input::Fit { fit, handicap: 0 }, None)
+                (Input::Fit { fit, penalty: 0 }, None)
             } else if let Some(successor) = process.hand_over.take() {
                 let successor = (successor != 0).then_some(successor);
                 (Input::HandOver { successor }, None)
@@ -187,10 +190,10 @@ impl World {
                 self.note(|| format!("{id} {}", trace::input(&input)));
             }
         }
-        self.carry_out(host, from);
+        self.apply_effects(host, from);
     }
 
-    fn carry_out(&mut self, host: usize, from: Option<usize>) {
+    fn apply_effects(&mut self, host: usize, from: Option<usize>) {
         self.script.clear();
         self.script.extend(self.effects.iter());
         match self.scenario.control {
@@ -204,13 +207,13 @@ impl World {
         }
         let script = std::mem::take(&mut self.script);
         let mut failed = false;
-        for (place, &effect) in script.iter().enumerate() {
+        for (index, &effect) in script.iter().enumerate() {
             match self.interruption() {
                 None => {}
                 Some(Interruption::Stall) => {
                     if let Some(process) = &mut self.hosts[host].process {
-                        let rest = script[place..].iter().map(|&effect| (effect, from));
-                        process.undone.extend(rest);
+                        let rest = script[index..].iter().map(|&effect| (effect, from));
+                        process.pending_effects.extend(rest);
                     }
                     self.half_done(host, effect);
                     self.stall(host);
@@ -234,13 +237,13 @@ impl World {
         }
     }
 
-    /// What a stall left undone.
-    fn go_on(&mut self, host: usize) {
+    /// Applies the effects that a stall interrupted.
+    fn apply_pending(&mut self, host: usize) {
         loop {
             let Some(process) = &mut self.hosts[host].process else {
                 return;
             };
-            let Some((effect, from)) = process.undone.pop_front() else {
+            let Some((effect, from)) = process.pending_effects.pop_front() else {
                 break;
             };
             match self.interruption() {
@@ -251,7 +254,7 @@ impl World {
                 }
                 Some(Interruption::Stall) => {
                     if let Some(process) = &mut self.hosts[host].process {
-                        process.undone.push_front((effect, from));
+                        process.pending_effects.push_front((effect, from));
                     }
                     return self.stall(host);
                 }
@@ -263,12 +266,12 @@ impl World {
         self.publish(host);
     }
 
-    /// What comes after a failed opening is left out.
+    /// Discards the remaining effects and reports the failure to the state machine.
     fn opening_failed(&mut self, host: usize) {
         let machine = &mut self.hosts[host];
         let now = machine.local(self.now);
         if let Some(process) = &mut machine.process {
-            process.undone.clear();
+            process.pending_effects.clear();
             self.step(host, now, Input::OpenFailed, None);
         }
     }
@@ -277,14 +280,14 @@ impl World {
         let machine = &mut self.hosts[host];
         let now = machine.local(self.now);
         if let Some(process) = &mut machine.process
-            && process.undone.is_empty()
+            && process.pending_effects.is_empty()
         {
             let view = process.lease.view(now);
-            process.published = (view.fence, view.ready && now >= view.silent_until);
+            process.published = (view.fence, view.ready && now >= view.quiet_until);
         }
     }
 
-    /// A relative gate: how long was computed, and is used after the stall.
+    /// Models a relative gate whose duration is computed before a stall and applied after it.
     fn half_done(&mut self, host: usize, effect: Effect) {
         let machine = &mut self.hosts[host];
         let now = machine.local(self.now);
@@ -292,7 +295,7 @@ impl World {
             (self.scenario.control, effect, &mut machine.process)
         {
             let left = until.saturating_sub(now);
-            if let Some(first) = process.undone.front_mut() {
+            if let Some(first) = process.pending_effects.front_mut() {
                 first.0 = Effect::OpenGate(left | RELATIVE);
             }
         }
@@ -313,7 +316,7 @@ impl World {
         if self.trace.is_some() {
             self.note(|| format!("    {id} {}", trace::effect(&effect)));
         }
-        let stuck = self.faulty && self.misfortune.below(1_000_000) < self.scenario.stuck_ppm;
+        let stuck = self.faulty && self.kernel_random.below(1_000_000) < self.scenario.stuck_ppm;
         let answers = self.scenario.control == Control::AnswerWhileOpen;
         let opening = matches!(effect, Effect::OpenGate(_)) && self.faulty;
         if opening && self.random.below(1_000_000) < OPENING_FAILS_PPM {
@@ -351,12 +354,43 @@ impl World {
             } if local < process.unclosed_until => {}
             Effect::Answer(_) if local < process.unclosed_until && !answers => {}
             Effect::Send { to, message } => {
-                let place = self.place_of(to);
-                self.send(host, place, message);
+                let index = self.index_of(to);
+                self.send(host, index, message);
             }
             Effect::Answer(message) => self.send(host, from, message),
         }
         true
+    }
+
+    /// Sends a message through the real wire encoding.
+    pub(super) fn transmit(
+        &mut self,
+        from: usize,
+        to: usize,
+        (incarnation, counter): (u64, u64),
+        message: Message,
+    ) {
+        let bytes = encode(&Datagram {
+            cluster: super::CLUSTER,
+            sender: self.hosts[from].id,
+            incarnation,
+            counter,
+            message,
+        });
+        let datagram = decode(&bytes).expect("what is sent can be read");
+        if self.scenario.replays() {
+            self.network
+                .record(&mut self.random, ((datagram, from), to));
+        }
+        for delay in self
+            .network
+            .deliveries(&mut self.random, from, to)
+            .into_iter()
+            .flatten()
+        {
+            let arrival = (datagram, from);
+            self.schedule(delay, Event::Deliver { to, arrival });
+        }
     }
 
     fn send(&mut self, host: usize, to: Option<usize>, message: Message) {
@@ -367,7 +401,7 @@ impl World {
         }
     }
 
-    /// Sets the timer; it rings up to a millisecond late while things go wrong.
+    /// Sets the timer. During the fault phase, it fires up to a millisecond late.
     fn sleep(&mut self, host: usize) {
         let late = self.random.below(if self.faulty { MS } else { MS / 10 });
         let machine = &mut self.hosts[host];

@@ -1,12 +1,61 @@
-//! What is to happen, in the order of time. Places are used again, so that a long run allocates nothing.
+//! The event queue, ordered by time. Slots are reused so that a long run does not allocate.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-use super::world::Event;
+use super::host::Arrival;
 
-/// How many bits of a key name the place; the rest keep the order of events of the same time.
-const PLACE_BITS: u32 = 16;
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Event {
+    Deliver {
+        to: usize,
+        arrival: Arrival,
+    },
+    Start {
+        host: usize,
+    },
+    Resume {
+        host: usize,
+        generation: u64,
+    },
+    Wake {
+        host: usize,
+    },
+    /// `khad` pushes its configuration to `khavip`.
+    Configure {
+        host: usize,
+    },
+    /// `khad` receives the committed Raft state.
+    Learn {
+        host: usize,
+    },
+    /// `khad` tries a linearizable read.
+    Confirm {
+        host: usize,
+    },
+    KhadStart {
+        host: usize,
+    },
+    /// `khad` reports `khavip`'s status to the current leader.
+    Report {
+        host: usize,
+    },
+    Reported {
+        host: usize,
+        term: u64,
+        fence: u64,
+        would_answer: bool,
+    },
+    /// The leader considers a membership change.
+    Lead,
+    ReleaseForDead {
+        host: usize,
+    },
+    Fault,
+}
+
+/// The key bits that hold the slot index. The other bits order simultaneous events.
+const INDEX_BITS: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct Queue {
@@ -18,19 +67,19 @@ pub(super) struct Queue {
 
 impl Queue {
     pub(super) fn push(&mut self, at: u64, event: Event) {
-        let place = if let Some(place) = self.free.pop() {
-            self.events[place] = event;
-            place
+        let index = if let Some(index) = self.free.pop() {
+            self.events[index] = event;
+            index
         } else {
             self.events.push(event);
             self.events.len() - 1
         };
         assert!(
-            place < 1 << PLACE_BITS,
+            index < 1 << INDEX_BITS,
             "the simulation floods its own network"
         );
         self.order += 1;
-        let key = (self.order << PLACE_BITS) | place as u64;
+        let key = (self.order << INDEX_BITS) | index as u64;
         self.heap.push(Reverse((at, key)));
     }
 
@@ -41,8 +90,8 @@ impl Queue {
 
     pub(super) fn pop(&mut self) -> Option<Event> {
         let Reverse((_, key)) = self.heap.pop()?;
-        let place = usize::try_from(key & ((1 << PLACE_BITS) - 1)).ok()?;
-        self.free.push(place);
-        Some(self.events[place])
+        let index = usize::try_from(key & ((1 << INDEX_BITS) - 1)).ok()?;
+        self.free.push(index);
+        Some(self.events[index])
     }
 }

@@ -5,21 +5,20 @@ use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
 use super::scenario::Scenario;
-use super::verdict::Violation;
+use super::violation::Violation;
 use super::world::World;
 
-/// What came of many seeds.
+/// Totals over all seeds.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) seeds: u64,
     pub(super) takeovers: u64,
     pub(super) epochs: u64,
-    /// The lowest seed known to violate what the run looked for.
+    /// The lowest seed found with a matching violation.
     pub(super) found: Option<(u64, Violation)>,
 }
 
-/// Runs `count` seeds from `first`, in order but for what cores do at the same time; ends at the first violation that
-/// `wanted` asks for.
+/// Runs `count` seeds from `first` in parallel. Stops at the first violation that matches `wanted`.
 pub(super) fn run(
     scenario: &Scenario,
     first: u64,
@@ -29,7 +28,7 @@ pub(super) fn run(
     run_for(scenario, first, count, Duration::ZERO, wanted)
 }
 
-/// The same, and goes on with the seeds that follow until so much time has passed.
+/// Like `run`, but continues with further seeds until `at_least` has elapsed.
 pub(super) fn run_for(
     scenario: &Scenario,
     first: u64,
@@ -80,14 +79,14 @@ pub(super) fn run_for(
             });
         }
         drop(working);
-        // Nobody says anything: the time passes, or all have ended before it, at a violation.
+        // Nothing is sent on this channel. The call returns on timeout, or when all workers have exited after a violation.
         let _ = ended.recv_timeout(at_least);
         long_enough.store(true, Ordering::Relaxed);
     });
     total.into_inner().expect("no worker panicked")
 }
 
-/// One seed again, with everything that happens in it.
+/// Runs one seed with tracing.
 pub(super) fn replay(scenario: &Scenario, seed: u64) -> (Vec<String>, Result<(), Violation>) {
     let mut world = World::new(seed, *scenario, true);
     let result = world.run();

@@ -1,24 +1,24 @@
-//! What a run draws from: how many hosts, which lease times, which faults and how often. A negative control has a bias
-//! towards what shows its rule's absence; the rules as they ship are run under everything.
+//! Simulation parameters: host counts, lease durations, faults and their rates. A negative control uses a biased scenario; the
+//! production rules run under all faults.
 
 use super::control::Control;
 
-/// What can go wrong, or right again.
+/// A fault or a repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fault {
     /// SIGKILL, then perhaps a release by `khad` (K1 to K6), then a new process.
     Kill,
     /// SIGKILL, and the record is gone.
     KillAndForget,
-    /// SIGTERM: hand-over and end.
+    /// SIGTERM: handover, then exit.
     Stop,
     Reboot,
     Stall,
     /// The whole machine sleeps; the clock may then be ahead of the real time.
     Suspend,
-    /// Hears but is not heard.
+    /// The host can receive but not send.
     Mute,
-    /// Is heard but does not hear.
+    /// The host can send but not receive.
     Deaf,
     CutLink,
     CutOff,
@@ -31,9 +31,9 @@ pub(super) enum Fault {
     Fit,
     /// A recorded datagram once more.
     Replay,
-    /// `khad` ends and is started again.
+    /// `khad` restarts.
     Khad,
-    /// `khad` hears nothing of Raft for a while.
+    /// `khad` is temporarily cut off from Raft.
     Lag,
     /// Another leader of Raft.
     Leader,
@@ -44,14 +44,14 @@ pub(super) enum Fault {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) control: Control,
-    /// How many members there are at the start: one of these.
+    /// Choices for the initial member count.
     pub(super) members: &'static [u64],
     /// How many other hosts may join, at the most.
     pub(super) spare: u64,
     pub(super) leases_ms: &'static [u32],
-    /// How long things go wrong, in milliseconds: at least and at most.
+    /// Minimum and maximum length of the fault phase, in milliseconds.
     pub(super) span_ms: (u64, u64),
-    /// How often the hosts are past their first silence when things begin.
+    /// Share of runs whose hosts start past their quiet period.
     pub(super) formed_percent: u64,
     pub(super) faults: &'static [(Fault, u64)],
     /// Each seed leaves about half of the faults out, so that the others show more clearly.
@@ -65,7 +65,7 @@ pub(super) struct Scenario {
     pub(super) stuck_ppm: u64,
     /// How often members change.
     pub(super) membership_percent: u64,
-    /// Processes are started and fed at once.
+    /// Processes restart and are configured almost immediately.
     pub(super) prompt: bool,
 }
 

@@ -11,11 +11,11 @@ enum Slot {
     Torn(Box<[u8; SLOT_LEN]>),
 }
 
-/// Two slots. They become bytes when somebody reads them.
+/// Two slots, encoded lazily when read.
 pub(super) struct Tmpfs {
     binding: RecordBinding,
     slots: [Slot; 2],
-    /// Of the last write.
+    /// The stamp of the last write.
     stamp: Stamp,
 }
 
@@ -35,11 +35,11 @@ impl Tmpfs {
         }
     }
 
-    /// What a process finds when it opens the file on a host that has slept for so long; it goes on with the stamp that it finds.
+    /// Reads the record and continues from its stamp. `slept` is the host's total suspend time.
     pub(super) fn open(&mut self, slept: u64) -> Option<Record> {
         let mut bytes = [0; RECORD_LEN];
-        for place in 0..2 {
-            bytes[place * SLOT_LEN..(place + 1) * SLOT_LEN].copy_from_slice(&self.bytes(place));
+        for index in 0..2 {
+            bytes[index * SLOT_LEN..(index + 1) * SLOT_LEN].copy_from_slice(&self.bytes(index));
         }
         let found = decode_record(&self.binding, &bytes);
         let none = Stamp { sequence: 0, slept };
@@ -52,14 +52,14 @@ impl Tmpfs {
         self.stamp.slept
     }
 
-    /// The process has seen that the host slept: what it writes from now on is of after that.
+    /// Updates the suspend time for later writes, once the process has detected the suspend.
     pub(super) fn set_slept(&mut self, slept: u64) {
         self.stamp.slept = slept;
     }
 
     pub(super) fn write(&mut self, record: &Record) {
         self.stamp.sequence += 1;
-        self.slots[place(self.stamp.sequence)] = Slot::Whole(self.stamp, Box::new(*record));
+        self.slots[index(self.stamp.sequence)] = Slot::Whole(self.stamp, Box::new(*record));
     }
 
     /// A write that ended after `length` bytes.
@@ -68,14 +68,14 @@ impl Tmpfs {
             sequence: self.stamp.sequence + 1,
             ..self.stamp
         };
-        let mut bytes = self.bytes(place(next.sequence));
+        let mut bytes = self.bytes(index(next.sequence));
         let written = encode_slot(&self.binding, next, record);
         bytes[..length].copy_from_slice(&written[..length]);
-        self.slots[place(next.sequence)] = Slot::Torn(Box::new(bytes));
+        self.slots[index(next.sequence)] = Slot::Torn(Box::new(bytes));
     }
 
-    fn bytes(&self, place: usize) -> [u8; SLOT_LEN] {
-        match &self.slots[place] {
+    fn bytes(&self, index: usize) -> [u8; SLOT_LEN] {
+        match &self.slots[index] {
             Slot::Empty => [0; SLOT_LEN],
             Slot::Whole(stamp, record) => encode_slot(&self.binding, *stamp, record),
             Slot::Torn(bytes) => **bytes,
@@ -83,6 +83,6 @@ impl Tmpfs {
     }
 }
 
-fn place(sequence: u64) -> usize {
+fn index(sequence: u64) -> usize {
     slot_offset(sequence) / SLOT_LEN
 }

@@ -22,8 +22,8 @@ pub(super) fn effect(effect: &Effect) -> String {
         }
         Effect::AddAddress => "adds the address".into(),
         Effect::Announce => "announces".into(),
-        Effect::Send { to, message } => format!("to {to}: {}", said(message)),
-        Effect::Answer(message) => format!("answers: {}", said(message)),
+        Effect::Send { to, message } => format!("to {to}: {}", describe(message)),
+        Effect::Answer(message) => format!("answers: {}", describe(message)),
     }
 }
 
@@ -32,8 +32,8 @@ pub(super) fn input(input: &Input) -> String {
         Input::Tick => "its time has come".into(),
         Input::Datagram {
             sender, message, ..
-        } => format!("from {sender}: {}", said(message)),
-        Input::Feed {
+        } => format!("from {sender}: {}", describe(message)),
+        Input::Configure {
             configuration,
             timing,
             confirmed,
@@ -54,7 +54,7 @@ pub(super) fn input(input: &Input) -> String {
     }
 }
 
-fn said(message: &Message) -> String {
+fn describe(message: &Message) -> String {
     match message {
         Message::Prepare { ballot, epoch } => format!("prepare {ballot} epoch {epoch}"),
         Message::Promise { ballot, .. } => format!("promise {ballot}"),

@@ -1,71 +1,22 @@
 //! The simulated world: the hosts, what happens to them in the order of time, and the check that no two answer for the
 //! address.
 
-use super::host::{Arrival, Host, Khad};
+use super::host::{Host, Khad};
 use super::leader::Leader;
 use super::network::Network;
-use super::queue::Queue;
+use super::queue::{Event, Queue};
 use super::scenario::{Fault, Scenario};
 use super::trace::Milliseconds;
-use super::verdict::Violation;
+use super::violation::Violation;
 use crate::random::Random;
-use crate::timing::{GRACE, MS, SILENCE};
+use crate::timing::{GRACE, MS, QUIET_PERIOD};
 use crate::{Configuration, Effect, Effects, Member, Record, Timing};
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Event {
-    Deliver {
-        to: usize,
-        arrival: Arrival,
-    },
-    Start {
-        host: usize,
-    },
-    Resume {
-        host: usize,
-        generation: u64,
-    },
-    Wake {
-        host: usize,
-    },
-    /// `khad` feeds what it knows.
-    Feed {
-        host: usize,
-    },
-    /// Raft tells `khad` what is committed.
-    Learn {
-        host: usize,
-    },
-    /// `khad` tries a linearizable read.
-    Confirm {
-        host: usize,
-    },
-    KhadStart {
-        host: usize,
-    },
-    /// `khad` tells the leader of a term what `khavip` published.
-    Report {
-        host: usize,
-    },
-    Reported {
-        host: usize,
-        term: u64,
-        fence: u64,
-        would_answer: bool,
-    },
-    /// The leader looks at the membership.
-    Lead,
-    ReleaseForDead {
-        host: usize,
-    },
-    Fault,
-}
 
 pub(super) struct World {
     pub(super) now: u64,
     pub(super) random: Random,
-    /// For what the kernel refuses: of its own, so that a seed's other draws stay what they are.
-    pub(super) misfortune: Random,
+    /// A separate generator for kernel failures, so that they do not shift a seed's other draws.
+    pub(super) kernel_random: Random,
     pub(super) scenario: Scenario,
     pub(super) faults: Vec<(Fault, u64)>,
     pub(super) hosts: Vec<Host>,
@@ -140,7 +91,7 @@ impl World {
             leader: Leader::new(changes, hosts.len()),
             faults,
             hosts,
-            misfortune: Random::new(!seed),
+            kernel_random: Random::new(!seed),
             random,
             scenario,
             epochs: vec![first],
@@ -156,7 +107,7 @@ impl World {
         }
     }
 
-    /// Everything starts, and things begin to go wrong.
+    /// Starts all hosts and schedules the first fault.
     pub(super) fn begin(&mut self) {
         for host in 0..self.hosts.len() {
             self.schedule(0, Event::Start { host });
@@ -172,7 +123,7 @@ impl World {
             }
         }
         let formed = self.hosts[0].khad.confirmed;
-        let quiet = if formed { 0 } else { SILENCE };
+        let quiet = if formed { 0 } else { QUIET_PERIOD };
         let first_fault = self.random.below(quiet + 3 * self.timing.lease());
         self.schedule(first_fault, Event::Fault);
     }
@@ -200,10 +151,10 @@ impl World {
         usize::try_from(self.random.below(count)).unwrap_or(0)
     }
 
-    pub(super) fn place_of(&self, id: u64) -> Option<usize> {
-        // Host n has place n - 1.
-        let place = usize::try_from(id).ok()?.checked_sub(1)?;
-        (place < self.hosts.len()).then_some(place)
+    pub(super) fn index_of(&self, id: u64) -> Option<usize> {
+        // Host n has index n - 1.
+        let index = usize::try_from(id).ok()?.checked_sub(1)?;
+        (index < self.hosts.len()).then_some(index)
     }
 
     pub(super) fn run_until(&mut self, end: u64) -> Result<(), Violation> {
@@ -212,7 +163,7 @@ impl World {
                 .hosts
                 .iter()
                 .enumerate()
-                .map(|(place, host)| (host.timer, place))
+                .map(|(index, host)| (host.timer, index))
                 .min()
                 .unwrap_or((u64::MAX, 0));
             let next = self.queue.next_at();
@@ -222,10 +173,10 @@ impl World {
             }
             if timer < next {
                 self.now = self.now.max(timer);
-                self.attend(sleeper);
+                self.run_process(sleeper);
             } else if let Some(event) = self.queue.pop() {
                 self.now = next;
-                self.happen(event);
+                self.handle(event);
             }
             if let Some(violation) = self.violation.take() {
                 self.note(|| violation.to_string());
@@ -234,7 +185,7 @@ impl World {
         }
     }
 
-    fn happen(&mut self, event: Event) {
+    fn handle(&mut self, event: Event) {
         match event {
             Event::Deliver { to, arrival } => self.deliver(to, arrival),
             Event::Start { host } => self.start(host),
@@ -244,7 +195,7 @@ impl World {
                 }
             }
             Event::Wake { host } => self.wake(host),
-            Event::Feed { host } => self.feed(host),
+            Event::Configure { host } => self.configure(host),
             Event::Learn { host } => self.learn(host),
             Event::Confirm { host } => self.confirm(host),
             Event::KhadStart { host } => self.khad_start(host),
@@ -277,7 +228,7 @@ impl World {
         }
     }
 
-    /// Comes after everything that can make a host answer; nothing but time and closing makes it stop.
+    /// Checks for two holders. Called after every change that can make a host start answering.
     pub(super) fn check(&mut self, host: usize) {
         if !self.answers(host) {
             return;

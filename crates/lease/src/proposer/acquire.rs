@@ -1,11 +1,11 @@
-//! The way to the lease and its renewal: query, prepare, propose, and what the answers mean (P2 to P6).
+//! Acquires and renews the lease: query, prepare, propose, and response handling (P2 to P6).
 
 use super::{PROPOSES_MAX, Phase, Proposer, Round, Sent, Step};
 use crate::answers::Answers;
 use crate::{Ballot, Message, NackReason, T_MAX, Timing};
 
 impl Proposer {
-    /// An answer to something this process asked, from `from`, which may be this host itself.
+    /// Handles a response from `from`, which may be this host.
     pub(crate) fn answered(&mut self, step: &mut Step<'_>, from: u64, message: Message) {
         match message {
             Message::Promise { ballot, .. } => {
@@ -29,7 +29,7 @@ impl Proposer {
                 seq,
                 fitness,
             } => {
-                self.candidates.heard(from, step.now, fitness);
+                self.candidates.responded(from, step.now, fitness);
                 self.accepted(step, from, ballot, seq);
             }
             Message::Nack {
@@ -72,7 +72,7 @@ impl Proposer {
         }
     }
 
-    /// P2: a majority that says "free" allows a prepare.
+    /// P2: prepares once a majority reports the lease as free.
     pub(super) fn probed(&mut self, step: &mut Step<'_>, from: u64, holder: u64, left: u64) {
         let Phase::Probe(mut round) = self.phase else {
             return;
@@ -81,7 +81,7 @@ impl Proposer {
             round.answers.yes(from);
         } else {
             round.answers.no(from);
-            self.come_back(&mut round, step.now, holder, left);
+            self.retry_after_lock(&mut round, step.now, holder, left);
         }
         self.phase = Phase::Probe(round);
         if round.answers.won() {
@@ -108,7 +108,7 @@ impl Proposer {
         self.measured(from, step.now, round.sent);
         round.answers.no(from);
         if let Some((holder, left)) = leased {
-            self.come_back(&mut round, step.now, holder, left);
+            self.retry_after_lock(&mut round, step.now, holder, left);
         }
         self.phase = match self.phase {
             Phase::Prepare(_) => Phase::Prepare(round),
@@ -119,14 +119,14 @@ impl Proposer {
         }
     }
 
-    /// P8: after a lock of another host, come back when it has expired. If that is soon, do not wait for the limit.
-    pub(super) fn come_back(&self, round: &mut Round, now: u64, holder: u64, left: u64) {
-        let at = now + left.min(T_MAX) + self.order(holder);
+    /// P8: schedules a retry for when the other host's lock expires, even if that is before the round's timeout.
+    pub(super) fn retry_after_lock(&self, round: &mut Round, now: u64, holder: u64, left: u64) {
+        let at = now + left.min(T_MAX) + self.rank_delay(holder);
         round.again_at = Some(round.again_at.map_or(at, |earlier| earlier.max(at)));
         round.limit = round.limit.min(at);
     }
 
-    /// P5.
+    /// P5: extends the deadline once a quorum has accepted the same proposal.
     pub(super) fn accepted(&mut self, step: &mut Step<'_>, from: u64, ballot: Ballot, seq: u64) {
         if ballot != self.ballot || !matches!(self.phase, Phase::Propose(_) | Phase::Hold) {
             return;
@@ -164,7 +164,7 @@ impl Proposer {
         } else {
             step.now
         };
-        let deadline = base + Timing::earned(sent.lease);
+        let deadline = base + Timing::safe_duration(sent.lease);
         if deadline <= step.now {
             return;
         }
@@ -190,7 +190,7 @@ impl Proposer {
         }
     }
 
-    /// P3: a ballot above everything seen, recorded before it leaves.
+    /// P3: picks a ballot above all seen so far, and records it before it is sent.
     fn take_ballot(&mut self, step: &mut Step<'_>) {
         self.learn(step.acceptor.highest());
         self.highest_round += 1;
@@ -217,8 +217,8 @@ impl Proposer {
 
     /// P4 to P6. The time was read before anything is sent.
     pub(super) fn propose(&mut self, step: &mut Step<'_>) {
-        // A host that was cut off has promised itself a higher ballot, and would refuse this one for as long as it is held.
-        // No prepare is needed: the locks are this host's, and it is they that keep others away (A3).
+        // A partitioned host may have promised itself a higher ballot, and would reject this one indefinitely. No prepare is needed,
+        // because the holder's locks already exclude other hosts (A3).
         if self.holding() && self.outbid {
             self.take_ballot(step);
         }
@@ -268,6 +268,6 @@ impl Proposer {
     }
 
     pub(super) fn answers_itself(&self, step: &Step<'_>) -> bool {
-        self.configuration.place(self.host).is_some() && step.acceptor.answers(step.now)
+        self.configuration.index(self.host).is_some() && step.acceptor.answers(step.now)
     }
 }

@@ -1,4 +1,4 @@
-//! Three hosts at one table: a perfect network, one clock, and everything they ask for written down.
+//! A three-host test cluster with a perfect network and a single clock.
 
 use std::collections::VecDeque;
 
@@ -8,28 +8,28 @@ use crate::{
     Ballot, Configuration, Effect, Effects, Identity, Input, Lease, Member, Message, Record, Timing,
 };
 
-/// One way, in nanoseconds, until a test has it otherwise.
+/// The default one-way delay, in nanoseconds.
 const DELAY: u64 = MS / 10;
 
 pub(super) const T: u64 = 250 * MS;
 
-/// Three hosts, past their silence, with everything they ask for written down.
-pub(super) struct Table {
+/// Three hosts past their quiet period. All their effects are logged.
+pub(super) struct Cluster {
     pub(super) now: u64,
-    pub(super) hosts: Vec<Seat>,
+    pub(super) hosts: Vec<TestHost>,
     /// Arrival, from, to, message.
-    pub(super) flying: VecDeque<(u64, u64, u64, Message)>,
-    /// Directed: what the first says to the second is lost.
+    pub(super) in_flight: VecDeque<(u64, u64, u64, Message)>,
+    /// Pairs of (from, to) whose messages are dropped.
     pub(super) cut: Vec<(u64, u64)>,
     pub(super) delay: u64,
     rules: Rules,
 }
 
-pub(super) struct Seat {
+pub(super) struct TestHost {
     pub(super) id: u64,
     pub(super) lease: Option<Lease>,
     pub(super) record: Record,
-    pub(super) asked: Vec<(u64, Effect)>,
+    pub(super) effect_log: Vec<(u64, Effect)>,
     pub(super) open_until: u64,
 }
 
@@ -45,15 +45,15 @@ pub(super) fn configuration(epoch: u64, ids: &[u64]) -> Configuration {
     Configuration::new(epoch, &members).expect("valid")
 }
 
-pub(super) fn feed(configuration: Configuration) -> Input {
-    Input::Feed {
+pub(super) fn configure(configuration: Configuration) -> Input {
+    Input::Configure {
         configuration,
         timing: Timing::from_lease_ms(250).expect("valid"),
         confirmed: true,
     }
 }
 
-impl Table {
+impl Cluster {
     /// Host 1 holds.
     pub(super) fn with_a_holder() -> Self {
         Self::under(Rules::all())
@@ -61,11 +61,11 @@ impl Table {
 
     /// Host 1 holds, under these rules.
     pub(super) fn under(rules: Rules) -> Self {
-        let mut table = Self {
+        let mut cluster = Self {
             rules,
             now: 1_000 * MS,
             hosts: Vec::new(),
-            flying: VecDeque::new(),
+            in_flight: VecDeque::new(),
             cut: Vec::new(),
             delay: DELAY,
         };
@@ -74,71 +74,71 @@ impl Table {
                 ready: true,
                 ..Record::default()
             };
-            table.hosts.push(Seat {
+            cluster.hosts.push(TestHost {
                 id,
                 lease: None,
                 record,
-                asked: Vec::new(),
+                effect_log: Vec::new(),
                 open_until: 0,
             });
-            table.start(id);
+            cluster.start(id);
         }
         for id in 1..=3 {
-            table.step(id, feed(configuration(1, &[1, 2, 3])));
+            cluster.step(id, configure(configuration(1, &[1, 2, 3])));
         }
-        table.step(
+        cluster.step(
             1,
             Input::Fit {
                 fit: true,
-                handicap: 0,
+                penalty: 0,
             },
         );
-        table.run(20 * MS);
-        assert_eq!(table.holder(), Some(1));
+        cluster.run(20 * MS);
+        assert_eq!(cluster.holder(), Some(1));
         for id in 2..=3 {
-            table.step(
+            cluster.step(
                 id,
                 Input::Fit {
                     fit: true,
-                    handicap: 0,
+                    penalty: 0,
                 },
             );
         }
-        table.run(2 * T);
-        assert_eq!(table.holder(), Some(1));
-        table
+        cluster.run(2 * T);
+        assert_eq!(cluster.holder(), Some(1));
+        cluster
     }
 
-    pub(super) fn seat(&mut self, id: u64) -> &mut Seat {
+    pub(super) fn host(&mut self, id: u64) -> &mut TestHost {
         self.hosts
             .iter_mut()
-            .find(|seat| seat.id == id)
+            .find(|host| host.id == id)
             .expect("a host")
     }
 
     pub(super) fn start(&mut self, id: u64) {
         let (now, rules) = (self.now, self.rules);
         let mut effects = Effects::new();
-        let seat = self.seat(id);
+        let host = self.host(id);
         let identity = Identity {
             host: id,
             incarnation: id * 1_000 + now,
             seed: id,
         };
-        seat.lease = Some(Lease::start_with(
+        host.lease = Some(Lease::start_with(
             identity,
             now,
-            Some(&seat.record),
+            Some(&host.record),
             &mut effects,
             rules,
         ));
-        self.carry_out(id, &effects, 0);
+        self.apply_effects(id, &effects, 0);
     }
 
     pub(super) fn step(&mut self, id: u64, input: Input) {
         let now = self.now;
         let mut effects = Effects::new();
-        let Some(lease) = &mut self.seat(id).lease else {
+        let Some(lease) = &mut self.host(id).lease else {
             return;
         };
         lease.step(now, input, &mut effects);
@@ -147,22 +147,24 @@ impl Table {
         } else {
             0
         };
-        self.carry_out(id, &effects, from);
+        self.apply_effects(id, &effects, from);
     }
 
-    pub(super) fn carry_out(&mut self, id: u64, effects: &Effects, from: u64) {
+    pub(super) fn apply_effects(&mut self, id: u64, effects: &Effects, from: u64) {
         for effect in effects.iter() {
             let (now, delay) = (self.now, self.delay);
-            let seat = self.seat(id);
-            seat.asked.push((now, effect));
+            let host = self.host(id);
+            host.effect_log.push((now, effect));
             match effect {
-                Effect::CloseGate => seat.open_until = 0,
-                Effect::OpenGate(until) => seat.open_until = until,
-                Effect::Record => seat.record = seat.lease.as_ref().expect("runs").record(),
+                Effect::CloseGate => host.open_until = 0,
+                Effect::OpenGate(until) => host.open_until = until,
+                Effect::Record => host.record = host.lease.as_ref().expect("runs").record(),
                 Effect::Send { to, message } => {
-                    self.flying.push_back((now + delay, id, to, message));
+                    self.in_flight.push_back((now + delay, id, to, message));
                 }
-                Effect::Answer(message) => self.flying.push_back((now + delay, id, from, message)),
+                Effect::Answer(message) => {
+                    self.in_flight.push_back((now + delay, id, from, message))
+                }
                 Effect::RemoveAddress | Effect::AddAddress | Effect::Announce => {}
             }
         }
@@ -171,11 +173,14 @@ impl Table {
     pub(super) fn run(&mut self, duration: u64) {
         let end = self.now + duration;
         loop {
-            let arrival = self.flying.front().map_or(u64::MAX, |flying| flying.0);
+            let arrival = self
+                .in_flight
+                .front()
+                .map_or(u64::MAX, |in_flight| in_flight.0);
             let wakes = self
                 .hosts
                 .iter()
-                .filter_map(|seat| seat.lease.as_ref().map(|l| (l.wake(), seat.id)));
+                .filter_map(|host| host.lease.as_ref().map(|l| (l.wake(), host.id)));
             let (wake, sleeper) = wakes.min().unwrap_or((u64::MAX, 0));
             let next = arrival.min(wake).max(self.now);
             if next > end {
@@ -184,7 +189,7 @@ impl Table {
             }
             self.now = next;
             if arrival <= wake {
-                let (_, from, to, message) = self.flying.pop_front().expect("one flies");
+                let (_, from, to, message) = self.in_flight.pop_front().expect("one flies");
                 if !self.cut.contains(&(from, to)) {
                     let incarnation = match message {
                         Message::Prepare { ballot, .. } | Message::Propose { ballot, .. } => {
@@ -207,7 +212,7 @@ impl Table {
             let open = self
                 .hosts
                 .iter()
-                .filter(|seat| seat.open_until > self.now)
+                .filter(|host| host.open_until > self.now)
                 .count();
             assert!(open <= 1, "{open} gates open at {}", self.now);
         }
@@ -216,11 +221,11 @@ impl Table {
     pub(super) fn holder(&self) -> Option<u64> {
         self.hosts
             .iter()
-            .find(|seat| seat.open_until > self.now)
-            .map(|seat| seat.id)
+            .find(|host| host.open_until > self.now)
+            .map(|host| host.id)
     }
 
-    /// Runs until somebody other than `gone` holds; gives who, and how long it took.
+    /// Runs until a host other than `gone` holds the lease. Returns that host and the elapsed time.
     pub(super) fn takeover_from(&mut self, gone: u64) -> (u64, u64) {
         let start = self.now;
         while self.now < start + 20 * T {
@@ -232,13 +237,13 @@ impl Table {
         panic!("nobody took over");
     }
 
-    pub(super) fn asked_since(&self, id: u64, since: u64) -> Vec<Effect> {
-        let seat = self
+    pub(super) fn effects_since(&self, id: u64, since: u64) -> Vec<Effect> {
+        let host = self
             .hosts
             .iter()
-            .find(|seat| seat.id == id)
+            .find(|host| host.id == id)
             .expect("a host");
-        seat.asked
+        host.effect_log
             .iter()
             .filter(|(at, _)| *at >= since)
             .map(|(_, effect)| *effect)
@@ -248,8 +253,8 @@ impl Table {
     pub(super) fn ballot_of(&self, id: u64) -> Ballot {
         self.hosts
             .iter()
-            .find(|seat| seat.id == id)
-            .map(|seat| seat.record.ballot)
+            .find(|host| host.id == id)
+            .map(|host| host.record.ballot)
             .expect("a host")
     }
 }

@@ -1,19 +1,19 @@
-//! Ways out: a lease lost (P7), a round given up (P8), a hand-over made or received (P9).
+//! Releases the lease: on expiry (P7), after an abandoned round (P8), and in a handover (P9).
 
 use super::{PROPOSES_MAX, Phase, Proposer, Round, Step};
 use crate::{Ballot, Message, Timing};
 
 impl Proposer {
-    /// P7 for a lease that is of no use here any more, though it has not run out.
-    pub(crate) fn give_way(&mut self, step: &mut Step<'_>) {
+    /// Applies P7 to a lease that has not expired but is no longer usable.
+    pub(crate) fn relinquish(&mut self, step: &mut Step<'_>) {
         if self.holding() {
             self.lose(step);
         }
     }
 
-    /// P9: close, remove, record, release; `Effects` keeps that order. Nobody named: the fittest of those that answered
-    /// the latest propose, or the one before while an answer to the latest may be under way. Without a name those who
-    /// come next in rank would duel for it on a slow machine.
+    /// P9: close, remove, record, release; `Effects` enforces that order. The default successor is the fittest host that answered the
+    /// latest proposal, or the previous one while a response may still be in flight. Without a successor, the next-ranked hosts would
+    /// contend for the lease on slow machines.
     pub(crate) fn hand_over(&mut self, step: &mut Step<'_>, successor: Option<u64>) {
         match self.phase {
             Phase::Idle => return,
@@ -29,7 +29,7 @@ impl Proposer {
         self.next_try = step.now + self.lease();
     }
 
-    /// The fittest of those that answered the holder of late; none while this host does not hold.
+    /// The fittest host that responded recently; `None` unless this host is the holder.
     pub(crate) fn successor(&self, now: u64) -> Option<u64> {
         let timing = self.timing.filter(|_| self.holding())?;
         let heartbeat = timing.renew() + timing.limit(self.round_trip());
@@ -37,7 +37,7 @@ impl Proposer {
         self.candidates.best(&self.configuration, self.host, since)
     }
 
-    /// A release arrived: P9 for the others.
+    /// Handles another host's release (P9).
     pub(crate) fn released_by(
         &mut self,
         step: &Step<'_>,
@@ -46,20 +46,19 @@ impl Proposer {
         successor: u64,
     ) {
         let Phase::Idle = self.phase else { return };
-        self.redraw();
+        self.redraw_jitter();
         if successor == self.host {
             self.query_first = false;
             self.next_try = step.now;
         } else if successor != 0 {
-            self.next_try = step.now + self.lease() / 4 + self.order(ballot.host);
+            self.next_try = step.now + self.lease() / 4 + self.rank_delay(ballot.host);
         } else if cleared {
-            self.next_try = step.now + self.order(ballot.host);
+            self.next_try = step.now + self.rank_delay(ballot.host);
         }
     }
 
-    /// Another host was promised that it may propose, which it does within its limit. A ballot of this host's in
-    /// between would make both fail, and both back off.
-    pub(crate) fn stand_back(&mut self, now: u64) {
+    /// Waits one phase timeout after promising another host. A competing ballot would make both attempts fail and back off.
+    pub(crate) fn defer_to_proposer(&mut self, now: u64) {
         if let (Phase::Idle | Phase::Probe(_), Some(timing)) = (self.phase, self.timing) {
             let limit = timing.limit(self.round_trip());
             self.phase = Phase::Idle;
@@ -67,7 +66,7 @@ impl Proposer {
         }
     }
 
-    /// P7.
+    /// P7: closes the gate and releases the ballot.
     pub(super) fn lose(&mut self, step: &mut Step<'_>) {
         step.effects.close();
         if !self.rules.dead_ballot() {
@@ -79,16 +78,16 @@ impl Proposer {
         }
         self.phase = Phase::Idle;
         self.query_first = true;
-        self.redraw();
-        self.next_try = step.now + self.lease() / 2 + self.order(self.host);
+        self.redraw_jitter();
+        self.next_try = step.now + self.lease() / 2 + self.rank_delay(self.host);
     }
 
-    /// P8.
+    /// P8: abandons the round and schedules a retry.
     pub(super) fn give_up(&mut self, step: &mut Step<'_>, round: Round) {
-        self.query_first |= !round.answers.heard();
+        self.query_first |= !round.answers.quorum_responded();
         self.abandon(step);
         self.phase = Phase::Idle;
-        self.redraw();
+        self.redraw_jitter();
         let slot = Timing::slot(self.round_trip());
         let most = slot
             .saturating_mul(1 << self.fails.min(20))
@@ -110,7 +109,7 @@ impl Proposer {
         self.proposes = [None; PROPOSES_MAX];
         step.acceptor.release(ballot);
         step.effects.record();
-        // The successor last: its prepare must not overtake the release, or it would be told to wait for a lock that is gone.
+        // Notify the successor last. If its prepare overtook the release, it would be rejected and wait for the old lock to expire.
         let members = self.configuration.members().iter();
         let others = members
             .map(|member| member.id)
