@@ -1,12 +1,11 @@
-//! Brings this process to what it was last fed, and keeps it there: the balancer, the lease with
-//! its address, and the word between them that says whether this host can serve. What it was fed
-//! lives in memory alone; a new process waits for khad.
+//! Reconciles this process with the last pushed configuration: the balancer, the lease and its address, and this host's fitness to
+//! serve. The configuration is kept only in memory, so a new process waits for khad.
 
+mod add_failure;
 mod guard;
+mod reachability;
 mod snapshot;
 mod tenure;
-mod unadded;
-mod unreached;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -23,39 +22,39 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::address::{HostSettings, Leftover, Netlink, Target, Vip, clear_neighbours};
+use crate::config::Wanted;
 use crate::error::{VipError, chain};
-use crate::feed::Wanted;
 use crate::gate::Gate;
-use crate::instance::{Instance, Purpose};
+use crate::instance::{Instance, InstanceSpec};
 use crate::lease::Fitness;
 use crate::orphans::Orphans;
 use crate::problem::Problem;
 
+use add_failure::AddFailure;
 use guard::is_guarded;
+use reachability::UnreachableTimer;
 pub use snapshot::{AddressSnapshot, Snapshot};
-use unadded::Unadded;
-use unreached::Unreached;
 
-/// How long a hand-over that was asked for is waited for; the lease itself needs milliseconds.
-const HAND_OVER: Duration = Duration::from_secs(3);
+/// The timeout of a requested handover, which normally takes milliseconds.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Longer than any shutdown takes.
-const REST_MAX: Duration = Duration::from_mins(10);
+const HOLD_OFF_MAX: Duration = Duration::from_mins(10);
 
-/// How often what could not be done is tried again, and the lease thread is looked at.
+/// The interval for retrying failed steps and checking the lease thread.
 const TICK: Duration = Duration::from_secs(1);
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// The process's one mind.
+/// The process's controller, which owns the balancer and the lease instance.
 pub struct Control {
     run_dir: PathBuf,
     boot_id: [u8; 16],
     balancer: Balancer,
     pub(crate) orphans: Orphans,
     leftover: Leftover,
-    /// Rung when the instance was replaced, so that the loop watches the new one.
-    attention: Notify,
+    /// Notified when the instance may have been replaced, so that the loop watches the new one.
+    instance_changed: Notify,
     state: Mutex<State>,
 }
 
@@ -64,35 +63,35 @@ struct State {
     wanted: Option<Wanted>,
     digest: Vec<u8>,
     instance: Option<Instance>,
-    /// The address stood here when it was last looked at.
+    /// Whether this host had the address at the last check.
     held: bool,
     /// When a host was last seen to hold the VIP, and which.
     last_holder: Option<(Duration, u64)>,
     takeover: Option<v1::VipTakeover>,
-    /// How many processes the fence had ended when it was last looked at.
+    /// The number of self-fencing kills at the last check.
     fired: u64,
-    /// No process lives that a fence before the present one may have armed.
+    /// All processes that an earlier fence may have armed are dead.
     disarmed: bool,
-    /// While nothing guards this host's controllers they reach no API server.
+    /// Blocks the local controllers from the API servers while they are not fenced.
     unguarded: Option<Parting>,
-    /// Since the last feed, or the last try.
+    /// Problems from the last reconciliation.
     problems: Vec<Problem>,
     /// What keeps this host from serving; empty if it is fit.
     unfit: Vec<String>,
-    unadded: Unadded,
-    unreached: Unreached,
-    /// Until then, by `CLOCK_BOOTTIME`, this host was told not to take the VIP.
-    rests_until: Duration,
+    add_failure: AddFailure,
+    reachability: UnreachableTimer,
+    /// This host must not acquire the VIP before this time (`CLOCK_BOOTTIME`).
+    hold_off_until: Duration,
     stopped: bool,
 }
 
 impl State {
-    /// Something of the last feed could not be done, or the interface has changed under it.
-    fn is_misplaced(&self) -> bool {
+    /// Whether the last reconciliation had problems, or the interface has changed since.
+    fn needs_reconcile(&self) -> bool {
         !self.problems.is_empty()
             || self.instance.as_ref().is_some_and(|instance| {
-                let targets = &instance.purpose.targets;
-                instance.observed().borrow().is_out_of_place(targets)
+                let targets = &instance.spec.targets;
+                instance.observed().borrow().has_interface_changed(targets)
             })
     }
 
@@ -100,26 +99,26 @@ impl State {
         self.instance.as_ref().is_some_and(Instance::is_guarding)
     }
 
-    /// As it was last fed.
+    /// The lease duration of the last pushed configuration.
     fn lease_time(&self) -> Duration {
         let lease = self
             .wanted
             .as_ref()
             .and_then(|wanted| wanted.lease.as_ref());
-        Duration::from_millis(lease.map_or(0, |lease| lease.feed.lease_ms.into()))
+        Duration::from_millis(lease.map_or(0, |lease| lease.pushed.lease_ms.into()))
     }
 }
 
 impl Control {
-    /// Clears away what a predecessor left behind (rule P10), then waits to be fed.
+    /// Cleans up after a predecessor (P10). Nothing is served until the first config push.
     pub fn new(run_dir: PathBuf, boot_id: [u8; 16], balancer: Balancer) -> Result<Self, VipError> {
-        // Where it cannot be, the new gate replaces the old one, or its deadline ends it.
+        // If the old gate cannot be closed, the new gate replaces it or its deadline passes.
         if let Err(error) = Gate::leftover() {
             tracing::warn!("{}", chain(&error));
         }
         let leftover = Leftover::new(&run_dir);
         leftover.clear()?;
-        // Without the right to do so there are none of this program's making either.
+        // Without this privilege, khavip cannot have created any entries either.
         if let Err(error) = Netlink::open().and_then(|mut netlink| clear_neighbours(&mut netlink)) {
             tracing::warn!(%error, "cannot remove leftover neighbor entries");
         }
@@ -129,51 +128,52 @@ impl Control {
             orphans: Orphans::new(&balancer),
             balancer,
             leftover,
-            attention: Notify::new(),
+            instance_changed: Notify::new(),
             state: Mutex::default(),
         })
     }
 
-    /// Takes a feed over; gives back what hinders doing all of it.
-    pub async fn feed(&self, fed: &v1::VipFeedRequest) -> Result<Vec<String>, VipError> {
-        let wanted = Wanted::try_from(fed)?;
+    /// Applies a pushed configuration. Returns the problems that prevented applying all of it.
+    pub async fn configure(&self, pushed: &v1::VipFeedRequest) -> Result<Vec<String>, VipError> {
+        let wanted = Wanted::try_from(pushed)?;
         let mut state = self.state.lock().await;
-        let digest = if fed.digest.is_empty() {
-            digest(&SHA256, &fed.encode_to_vec()).as_ref().to_vec()
+        let digest = if pushed.digest.is_empty() {
+            digest(&SHA256, &pushed.encode_to_vec()).as_ref().to_vec()
         } else {
-            fed.digest.to_vec()
+            pushed.digest.to_vec()
         };
         if state.digest != digest {
             tracing::info!(
-                epoch = fed.epoch,
-                members = fed.members.len(),
+                epoch = pushed.epoch,
+                members = pushed.members.len(),
                 "received a new configuration"
             );
         }
         state.digest = digest;
         state.wanted = Some(wanted);
         self.reconcile(&mut state).await;
-        self.attention.notify_one();
+        self.instance_changed.notify_one();
         let problems = state.problems.iter();
         Ok(problems.map(|problem| problem.text.clone()).collect())
     }
 
-    /// Gives the VIP up in favour of `successor`; true if this host held it. For `rest` this host does not try to take
-    /// it again; without one, a rest that was asked for before goes on.
-    pub async fn hand_over(&self, successor: Option<u64>, rest: Option<Duration>) -> bool {
-        // Until this returns nobody is served at the VIP here.
+    /// Hands the VIP over to `successor`, and returns true if this host held it. This host does not reacquire it for `hold_off`; with
+    /// `None`, an earlier hold-off stays active.
+    pub async fn hand_over(&self, successor: Option<u64>, hold_off: Option<Duration>) -> bool {
+        // The balancer refuses VIP clients until this function returns.
         let parting = {
             let mut state = self.state.lock().await;
-            if let Some(rest) = rest {
-                state.rests_until = boottime() + rest.min(REST_MAX);
+            if let Some(hold_off) = hold_off {
+                state.hold_off_until = boottime() + hold_off.min(HOLD_OFF_MAX);
             }
-            self.judge_fitness(&mut state);
+            self.update_fitness(&mut state);
             state.instance.as_ref().and_then(|instance| {
                 let held = instance.status().holding;
-                // Clients are refused from the first of these on, and the lease's few milliseconds begin with the second.
+                // Avoid preemption between the calls: the first starts refusing clients, but only the second starts the handover's
+                // timer.
                 uninterrupted(|| {
                     let parting = held.then(|| self.part(instance));
-                    // Also who is about to get it.
+                    // This also cancels an acquisition in progress.
                     instance.hand_over(successor);
                     parting
                 })
@@ -185,37 +185,37 @@ impl Control {
             }
         };
         let held = parting.is_some();
-        if held && tokio::time::timeout(HAND_OVER, gone).await.is_err() {
+        if held && tokio::time::timeout(HANDOVER_TIMEOUT, gone).await.is_err() {
             tracing::warn!("the VIP is still configured after the handover");
         }
         held
     }
 
-    /// Serves until the lease thread ends by itself, which is the process's end too.
-    pub async fn tend(&self) -> VipError {
+    /// Runs the control loop until the lease thread exits unexpectedly, which is fatal for the process.
+    pub async fn run(&self) -> VipError {
         let mut any_healthy = self.balancer.any_healthy();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            // What changes after this look is news to the receiver made before it.
-            let (mut observed, again) = {
+            // Subscribe before checking, so that no later change is missed.
+            let (mut observed, recheck) = {
                 let mut state = self.state.lock().await;
                 let observed = state.instance.as_ref().map(Instance::observed);
-                if let Some(failure) = self.look(&mut state) {
+                if let Some(failure) = self.check(&mut state) {
                     return failure;
                 }
-                let again = state.unreached.left(state.lease_time(), boottime());
-                (observed, again)
+                let recheck = state.reachability.left(state.lease_time(), boottime());
+                (observed, recheck)
             };
-            let news = async {
+            let changed = async {
                 match &mut observed {
-                    // An error says that the instance was replaced: the loop takes the new one.
+                    // An error means that the instance was replaced. The next iteration uses the new one.
                     Some(observed) => drop(observed.changed().await),
                     None => std::future::pending().await,
                 }
             };
-            let again = async {
-                match again {
+            let recheck = async {
+                match recheck {
                     Some(left) => sleep(left).await,
                     None => std::future::pending().await,
                 }
@@ -223,43 +223,43 @@ impl Control {
             let mut due = false;
             tokio::select! {
                 _ = any_healthy.changed() => {}
-                () = news => {}
-                () = self.attention.notified() => {}
-                () = again => {}
+                () = changed => {}
+                () = self.instance_changed.notified() => {}
+                () = recheck => {}
                 _ = ticks.tick() => due = true,
             }
             let mut state = self.state.lock().await;
-            // A gate at an interface that is gone cannot be mended, and holds nothing back.
+            // A gate on a deleted interface cannot be repaired, and has no traffic to block.
             if due
                 && let Some(instance) = &mut state.instance
                 && !instance.displaced
                 && instance.observed().borrow().gone.is_empty()
             {
-                instance.mend_gate();
+                instance.repair_gate();
             }
-            let loud = || {
+            let sysctls_failed = || {
                 let instance = state.instance.as_ref();
-                instance.is_some_and(|i| self.quiet_others(&i.purpose.targets).is_err())
+                instance.is_some_and(|i| self.apply_sysctls(&i.spec.targets).is_err())
             };
-            if due && (state.is_misplaced() || loud()) {
+            if due && (state.needs_reconcile() || sysctls_failed()) {
                 self.reconcile(&mut state).await;
             }
         }
     }
 
-    /// Hands the VIP over for good. The lease thread goes on: while the balancer serves, what comes to the API through it
-    /// stays guarded, and the others hear this host.
+    /// Hands the VIP over for shutdown. The lease thread keeps running while the balancer serves, so that local controllers stay fenced
+    /// and peers still receive this host's datagrams.
     pub async fn retire(&self) {
         self.state.lock().await.stopped = true;
-        self.hand_over(None, Some(REST_MAX)).await;
+        self.hand_over(None, Some(HOLD_OFF_MAX)).await;
     }
 
-    /// Ends the lease. To be called when the balancer serves nobody any more.
+    /// Stops the lease. Call this only after the balancer has stopped serving.
     pub async fn stop(&self) {
         let mut state = self.state.lock().await;
         state.stopped = true;
         if let Some(instance) = state.instance.take() {
-            self.end(instance).await;
+            self.stop_instance(instance).await;
         }
     }
 
@@ -271,108 +271,108 @@ impl Control {
             return;
         }
         state.problems.clear();
-        let found = place(&wanted.vips);
+        let found = resolve(&wanted.vips);
         if let Err(error) = &found {
             // The host still takes part as an acceptor; it is not fit to hold.
             note(&mut state.problems, error);
         }
         let displaced = found.is_err();
-        let purpose = wanted.lease.as_ref().map(|lease| {
+        let spec = wanted.lease.as_ref().map(|lease| {
             let vips: Vec<IpAddr> = wanted.vips.iter().map(|vip| vip.address).collect();
-            let before = state.instance.as_ref().map(|instance| &instance.purpose);
-            let unplaced = Purpose {
+            let before = state.instance.as_ref().map(|instance| &instance.spec);
+            let unresolved = InstanceSpec {
                 cluster: lease.cluster,
                 host_id: lease.host_id,
                 bind: lease.bind,
                 targets: Vec::new(),
             };
-            unplaced.placed(found.ok(), &vips, before)
+            unresolved.with_targets(found.ok(), &vips, before)
         });
-        if let Some(purpose) = purpose.as_ref().filter(|_| !displaced)
-            && let Err(error) = self.quiet_others(&purpose.targets)
+        if let Some(spec) = spec.as_ref().filter(|_| !displaced)
+            && let Err(error) = self.apply_sysctls(&spec.targets)
         {
             note(&mut state.problems, &error);
         }
-        if state.instance.as_ref().map(|i| &i.purpose) != purpose.as_ref() {
+        if state.instance.as_ref().map(|i| &i.spec) != spec.as_ref() {
             if let Some(instance) = state.instance.take() {
-                state.unguarded = Some(self.part_with_own().await);
+                state.unguarded = Some(self.block_local_clients().await);
                 self.orphans.lost();
-                self.end(instance).await;
+                self.stop_instance(instance).await;
                 state.held = false;
-                // It says nothing of another place.
-                state.unadded = Unadded::default();
+                // An add failure does not apply to the new targets.
+                state.add_failure = AddFailure::default();
             }
-            if let Some(purpose) = purpose.clone() {
-                match self.start(purpose) {
+            if let Some(spec) = spec.clone() {
+                match self.start(spec) {
                     Ok(instance) => state.instance = Some(instance),
                     Err(error) => note(&mut state.problems, &error),
                 }
             }
         }
-        let mut told = false;
+        let mut fence_configured = false;
         if let (Some(instance), Some(lease)) = (&mut state.instance, &wanted.lease) {
-            // The same place by another name, perhaps.
-            instance.purpose.targets = purpose.map(|p| p.targets).unwrap_or_default();
+            // The interface may have been renamed.
+            instance.spec.targets = spec.map(|p| p.targets).unwrap_or_default();
             instance.displaced = displaced;
-            instance.feed(lease);
+            instance.configure(lease);
             let fenced = instance.fence(lease);
             if let Err(error) = &fenced {
                 note(&mut state.problems, error);
             }
-            told = fenced.is_ok();
+            fence_configured = fenced.is_ok();
         }
-        // First what may be counted as dead elsewhere is dead or guarded, then it may reach an API server again.
-        if is_guarded(state, wanted.lease.as_ref(), told).await {
+        // Processes that other hosts may consider dead must be killed or fenced before they can reach an API server again.
+        if is_guarded(state, wanted.lease.as_ref(), fence_configured).await {
             self.balancer.apply(wanted.balancer);
             state.unguarded = None;
         }
-        self.judge_fitness(state);
+        self.update_fitness(state);
     }
 
-    /// Hands a VIP over that no client reaches here: at once if its interface is gone; otherwise when its cable, or its
-    /// network, has been away for as long as a lease, and another host can serve. Where none can it stays: what is missing
-    /// may come back.
-    fn part_with_unreached(&self, state: &mut State) {
+    /// Hands over a VIP that clients cannot reach: immediately if its interface is gone, and otherwise once the carrier or the subnet
+    /// has been missing for one lease duration and another host can serve. Without a successor the VIP stays, because the link may
+    /// recover.
+    fn hand_over_if_unreachable(&self, state: &mut State) {
         let lease = state.lease_time();
         let Some(instance) = &state.instance else {
             return;
         };
         let status = instance.status();
-        let (gone, dark) = {
+        let (gone, link_down) = {
             let observed = instance.observed();
             let observed = observed.borrow();
-            let dark = !observed.without_carrier.is_empty() || instance.displaced;
-            (!observed.gone.is_empty(), dark)
+            let link_down = !observed.without_carrier.is_empty() || instance.displaced;
+            (!observed.gone.is_empty(), link_down)
         };
         let since = state
-            .unreached
-            .noted(status.holding && (gone || dark), boottime());
+            .reachability
+            .update(status.holding && (gone || link_down), boottime());
         let another_can = since >= lease && status.successor.is_some();
-        if status.holding && (gone || (dark && another_can)) {
+        if status.holding && (gone || (link_down && another_can)) {
             self.orphans.withhold();
             self.reset_clients(instance);
             instance.hand_over(None);
         }
     }
 
-    fn start(&self, purpose: Purpose) -> Result<Instance, VipError> {
+    fn start(&self, spec: InstanceSpec) -> Result<Instance, VipError> {
         // The new gate does not cover a previous VIP, which is still assigned if its lease thread did not exit in time.
         self.leftover.clear()?;
-        self.leftover.remember(&purpose.addresses())?;
-        Instance::start(purpose, &self.run_dir, self.boot_id)
+        self.leftover.remember(&spec.addresses())?;
+        Instance::start(spec, &self.run_dir, self.boot_id)
     }
 
-    /// Lets no other interface answer for the VIP, and the balancer use its ports again. Again and again: `sysctl --system` sets a host's own values anew.
-    fn quiet_others(&self, targets: &[Target]) -> Result<(), VipError> {
+    /// Sets the ARP and port reuse sysctls. Called periodically, because `sysctl --system` resets them.
+    fn apply_sysctls(&self, targets: &[Target]) -> Result<(), VipError> {
         let settings = HostSettings::new(&self.run_dir);
         let mut targets = targets.iter().filter(|target| target.address.is_ipv4());
-        targets.try_for_each(|target| settings.quiet_others(&target.interface))?;
-        // Last: who answers for the VIP does not hang on it.
+        targets.try_for_each(|target| settings.restrict_arp(&target.interface))?;
+        // Last, so that a failure here does not skip the ARP settings.
         settings.reuse_ports()
     }
 
-    /// Hands over what it holds and ends its threads.
-    async fn end(&self, instance: Instance) {
+    /// Hands over the VIP, if held, and stops the instance's threads.
+    async fn stop_instance(&self, instance: Instance) {
         let _parting = instance.is_address_wanted().then(|| self.part(&instance));
         let ended = tokio::task::spawn_blocking(|| instance.shutdown()).await;
         if let Err(error) = ended {
@@ -380,43 +380,43 @@ impl Control {
         }
     }
 
-    /// Lets clients go before the VIP does: after the hand-over nothing could be sent to them from it. The lease waits a
-    /// moment for that, and until the hand-over is done nobody new is served at the VIP.
+    /// Resets the VIP's clients before the handover, after which no reset could be sent. The lease thread waits briefly for this. New
+    /// clients are refused until the returned guard is dropped.
     fn part(&self, instance: &Instance) -> Parting {
-        let farewell = instance.farewell();
+        let client_reset = instance.client_reset();
         self.balancer
-            .part(instance.purpose.addresses(), move || drop(farewell))
+            .part(instance.spec.addresses(), move || drop(client_reset))
     }
 
-    /// Serves nobody on this host; when this returns nobody is left.
-    async fn part_with_own(&self) -> Parting {
+    /// Refuses loopback clients, and returns once all their connections are closed.
+    async fn block_local_clients(&self) -> Parting {
         let own = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         let (gone, all_gone) = oneshot::channel::<()>();
         let parting = self.balancer.part(own, move || drop(gone));
-        // Closed by being dropped, also by a balancer that has ended.
+        // The sender signals by being dropped, which also happens if the balancer has exited.
         let _closed = all_gone.await;
         parting
     }
 
-    /// Lets go of clients to whom nothing can be sent any more.
+    /// Closes the connections of clients that can no longer be reached from the VIP.
     fn reset_clients(&self, instance: &Instance) {
-        for address in instance.purpose.addresses() {
+        for address in instance.spec.addresses() {
             self.balancer.reset_clients_of(address);
         }
     }
 
-    /// Holds, or has an address that is still to go.
+    /// Whether this host holds the lease or an address change is pending.
     async fn holds(&self) -> bool {
         let state = self.state.lock().await;
         let instance = state.instance.as_ref();
         instance.is_some_and(|i| i.status().holding || !i.is_address_settled())
     }
 
-    /// After any news: tells the lease whether this host can serve, lets go of clients that came
-    /// by an address that has left, and notices the end of the lease thread.
-    fn look(&self, state: &mut State) -> Option<VipError> {
-        self.judge_fitness(state);
-        self.part_with_unreached(state);
+    /// Runs after every event: updates this host's fitness, closes the connections of a lost VIP, and returns an error if the lease
+    /// thread or the keeper has exited.
+    fn check(&self, state: &mut State) -> Option<VipError> {
+        self.update_fitness(state);
+        self.hand_over_if_unreachable(state);
         let holding = state.instance.as_ref()?.observed().borrow().holding;
         self.follow_tenure(state, holding);
         let instance = state.instance.as_ref()?;
@@ -441,39 +441,40 @@ impl Control {
             );
         }
         state.fired = fence.fired;
-        let unkept = "the thread that manages the VIP address exited";
+        let keeper_exited = "the thread that manages the VIP address exited";
         let failure = instance.status().failure;
-        let reason = failure.or(instance.is_unkept().then(|| unkept.to_owned()))?;
+        let reason = failure.or(instance
+            .has_keeper_exited()
+            .then(|| keeper_exited.to_owned()))?;
         Some(VipError::LeaseEnded { reason })
     }
 
-    /// Fit to serve: a healthy backend, carrier on every interface of the VIP, and a kernel that takes its addresses. Where
-    /// only the backends are missing it is a last resort, as they are to the balancer: all checks may be wrong at once, and then
-    /// a VIP that nobody takes would be the only fault.
-    fn judge_fitness(&self, state: &mut State) {
-        let rest = state.rests_until.saturating_sub(boottime());
+    /// A host is fit if it has a healthy backend, carrier on every VIP interface, and a kernel that accepts the addresses. If it lacks
+    /// only a backend, it is a last resort: all health checks may be wrong at once, and then an unheld VIP would be the only outage.
+    fn update_fitness(&self, state: &mut State) {
+        let hold_off = state.hold_off_until.saturating_sub(boottime());
         let Some(instance) = &mut state.instance else {
             return;
         };
         let mut unfit = Vec::new();
-        if !rest.is_zero() {
+        if !hold_off.is_zero() {
             unfit.push("this host is in the hold-off period after a VIP handover".to_owned());
         }
-        let targets = &instance.purpose.targets;
+        let targets = &instance.spec.targets;
         if targets.is_empty() || instance.displaced {
             unfit.push("this host has no interface for the VIP".to_owned());
         } else {
             let observed = instance.observed();
-            unfit.extend(observed.borrow().hindrances(targets));
+            unfit.extend(observed.borrow().blockers(targets));
             let without = targets.iter().filter(|target| target.is_ipv6_off());
             unfit.extend(without.map(|target| format!("IPv6 is off on {}", target.interface)));
-            // In this order: what is not done yet has not succeeded, and what is taken off has not failed.
+            // Read in this order, so that a pending add is not taken for a success, nor a removed address for a failure.
             let settled = instance.is_address_settled();
             let failed = instance.add_problem().map(|error| chain(&error));
             if settled && instance.is_address_wanted() {
-                state.unadded.tried(failed, boottime());
+                state.add_failure.tried(failed, boottime());
             }
-            unfit.extend(state.unadded.hindrance(boottime()).map(str::to_owned));
+            unfit.extend(state.add_failure.blocker(boottime()).map(str::to_owned));
         }
         let has_backend = *self.balancer.any_healthy().borrow();
         let fitness = match (unfit.is_empty(), has_backend) {
@@ -489,8 +490,8 @@ impl Control {
     }
 }
 
-/// Finds every VIP's place on this host.
-pub(crate) fn place(vips: &[Vip]) -> Result<Vec<Target>, VipError> {
+/// Selects an interface for each VIP.
+pub(crate) fn resolve(vips: &[Vip]) -> Result<Vec<Target>, VipError> {
     let failed = |cause: io::Error| VipError::Netlink {
         doing: "listing interfaces",
         cause,
@@ -499,7 +500,7 @@ pub(crate) fn place(vips: &[Vip]) -> Result<Vec<Target>, VipError> {
     let links = netlink.links().map_err(failed)?;
     let addresses = netlink.addresses().map_err(failed)?;
     vips.iter()
-        .map(|vip| vip.place(&links, &addresses))
+        .map(|vip| vip.resolve(&links, &addresses))
         .collect()
 }
 

@@ -1,5 +1,5 @@
-//! The one-shot `khavip hand-over`, for the host's shutdown while its network is still up: the khavip that runs gives
-//! the VIP up in order (rule P9) and stands back for a while, so that the host does not take it again on its way down.
+//! The one-shot `khavip hand-over`, run at host shutdown while the network is still up. The running khavip hands over the VIP
+//! gracefully (P9) and starts a hold-off period, so that it does not reacquire it during the shutdown.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use crate::error::VipError;
 /// khavip itself waits 3 s at the most until the VIP is gone.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Asks the khavip at that socket; says whether it held the VIP. Returns once it does not.
-pub fn hand_over(socket: &Path, rest: Duration) -> Result<bool, VipError> {
+/// Requests a handover and waits for it. Returns whether the khavip at `socket` held the VIP.
+pub fn hand_over(socket: &Path, hold_off: Duration) -> Result<bool, VipError> {
     let failed = |cause: Box<dyn std::error::Error + Send + Sync>| VipError::HandOver {
         path: socket.to_owned(),
         cause,
@@ -31,7 +31,7 @@ pub fn hand_over(socket: &Path, rest: Duration) -> Result<bool, VipError> {
             .await?;
         let mut request = Request::new(VipHandOverRequest {
             successor_id: 0,
-            rest_ms: Some(u32::try_from(rest.as_millis()).unwrap_or(u32::MAX)),
+            rest_ms: Some(u32::try_from(hold_off.as_millis()).unwrap_or(u32::MAX)),
         });
         request.set_timeout(TIMEOUT);
         let answer = VipClient::new(channel).hand_over(request).await?;

@@ -1,5 +1,5 @@
-//! One run of the lease with the address that goes with it: they are made together, since the
-//! lease thread's port is prepared for one set of addresses, and are replaced together.
+//! A lease thread together with its address management. They are created and replaced as a unit, because the thread's port is prepared
+//! for one set of addresses.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -9,55 +9,57 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::address::{Acquaintance, Hold, Keeper, Observed, Port, Target};
+use crate::address::{Hold, Keeper, Observed, PeerConfig, Port, Target};
+use crate::config::WantedLease;
 use crate::error::{VipError, chain};
-use crate::feed::WantedLease;
 use crate::fence::{FencedProcess, ProcessId};
 use crate::gate::{GateKind, GateWatch};
-use crate::lease::{self, Farewell, Fitness, Judge, LeaseConfig, LeaseHandle, LeaseStatus};
+use crate::lease::{
+    self, ClientResetGuard, Fitness, LeaseConfig, LeaseHandle, LeaseStatus, Verifier,
+};
 
-/// How long a hand-over may take before the thread is ended without one. A release is one
-/// datagram; this leaves room for a thread without real-time priority on a busy machine.
+/// How long to wait for the lease thread to hand over and exit. A release is one datagram; the margin is for a thread without real-time
+/// priority on a busy machine.
 const SHUTDOWN: Duration = Duration::from_secs(2);
 
-/// What an instance was made for; if it changes, so does the instance.
+/// An instance's fixed parameters. Changing one replaces the instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Purpose {
+pub(crate) struct InstanceSpec {
     pub(crate) cluster: [u8; 16],
     pub(crate) host_id: u64,
     pub(crate) bind: SocketAddr,
     pub(crate) targets: Vec<Target>,
 }
 
-impl Purpose {
+impl InstanceSpec {
     /// The VIP, one of each family at the most.
     pub(crate) fn addresses(&self) -> Vec<IpAddr> {
         self.targets.iter().map(|target| target.address).collect()
     }
 
-    /// The same where the VIP belongs now. Where no place was found it stays at the one of before, if the VIP is the same: an
-    /// address that went comes back as a rule, and without the lease there would be no fence meanwhile.
-    pub(crate) fn placed(
+    /// Sets the targets. If no interface was found, keeps the previous targets of the same lease and VIPs: a missing host address
+    /// usually returns, and without the lease there would be no self-fencing meanwhile.
+    pub(crate) fn with_targets(
         self,
         found: Option<Vec<Target>>,
         vips: &[IpAddr],
         before: Option<&Self>,
     ) -> Self {
-        let of_before = || {
-            let lease = |purpose: &Self| (purpose.cluster, purpose.host_id, purpose.bind);
+        let previous = || {
+            let lease = |spec: &Self| (spec.cluster, spec.host_id, spec.bind);
             let same = before.filter(|before| lease(before) == lease(&self))?;
             let mut targets = same.targets.iter();
             let wanted = targets.all(|target| vips.contains(&target.address));
             wanted.then(|| same.targets.clone())
         };
-        let targets = found.or_else(of_before).unwrap_or_default();
+        let targets = found.or_else(previous).unwrap_or_default();
         Self { targets, ..self }
     }
 }
 
 /// The running lease.
 pub(crate) struct Instance {
-    pub(crate) purpose: Purpose,
+    pub(crate) spec: InstanceSpec,
     /// The VIP's network is on no interface; it may be so for a moment only.
     pub(crate) displaced: bool,
     lease: LeaseHandle,
@@ -65,13 +67,13 @@ pub(crate) struct Instance {
     hold: Arc<Hold>,
     gate: GateWatch,
     fitness: Fitness,
-    /// What was last told to the fence; none before.
+    /// The process list last sent to the fence, if any.
     fenced: Option<BTreeSet<ProcessId>>,
 }
 
 impl Instance {
     pub(crate) fn start(
-        purpose: Purpose,
+        spec: InstanceSpec,
         run_dir: &Path,
         boot_id: [u8; 16],
     ) -> Result<Self, VipError> {
@@ -80,36 +82,35 @@ impl Instance {
             cause,
         };
         let hold = Arc::new(Hold::new().map_err(netlink)?);
-        // Closed, and there before the address can be.
-        let (watch, gate) = GateWatch::stand(
-            purpose
-                .targets
+        // Install the closed gate before the address can be added.
+        let (watch, gate) = GateWatch::install(
+            spec.targets
                 .iter()
                 .map(|target| (target.index, target.interface.clone()))
                 .collect(),
-            purpose.addresses(),
+            spec.addresses(),
         );
         hold.set_guarded(watch.status().kind == GateKind::Bpf);
-        let port = Port::new(&purpose.targets, hold.clone(), gate).map_err(netlink)?;
+        let port = Port::new(&spec.targets, hold.clone(), gate).map_err(netlink)?;
         let config = LeaseConfig {
-            host_id: purpose.host_id,
-            bind: purpose.bind,
-            cluster: purpose.cluster,
+            host_id: spec.host_id,
+            bind: spec.bind,
+            cluster: spec.cluster,
             record: record(run_dir),
             boot_id,
         };
         let lease = lease::spawn(config, Box::new(port)).map_err(|cause| VipError::Lease {
-            bind: purpose.bind,
+            bind: spec.bind,
             cause,
         })?;
         // The address of an instance before this one is gone by now, hence its gate may go too.
         if let Err(error) = watch.sweep() {
             tracing::warn!("{}", chain(&error));
         }
-        let keeper = Keeper::start(purpose.targets.clone(), hold.clone(), lease.announcer())
+        let keeper = Keeper::start(spec.targets.clone(), hold.clone(), lease.announcer())
             .map_err(netlink)?;
         Ok(Self {
-            purpose,
+            spec,
             displaced: false,
             lease,
             keeper,
@@ -120,21 +121,21 @@ impl Instance {
         })
     }
 
-    pub(crate) fn feed(&self, wanted: &WantedLease) {
-        self.lease.feed(wanted.feed.clone());
-        let members = &wanted.feed.members;
+    pub(crate) fn configure(&self, wanted: &WantedLease) {
+        self.lease.configure(wanted.pushed.clone());
+        let members = &wanted.pushed.members;
         let others = members.iter().filter(|m| m.id != wanted.host_id);
-        self.keeper.meet(Acquaintance {
+        self.keeper.set_peers(PeerConfig {
             bind: wanted.bind,
             members: others.map(|m| (m.id, m.address.ip())).collect(),
-            takes_part: members.iter().any(|m| m.id == wanted.host_id),
-            judge: Judge::new(&wanted.feed.key, wanted.cluster, wanted.host_id)
-                .also_accepting(wanted.feed.second_key.as_ref()),
+            is_member: members.iter().any(|m| m.id == wanted.host_id),
+            verifier: Verifier::new(&wanted.pushed.key, wanted.cluster, wanted.host_id)
+                .also_accepting(wanted.pushed.second_key.as_ref()),
         });
     }
 
-    /// Tells the fence which processes to end when no majority answers; one that has ended already is none of them. Only a
-    /// change is told. The first time it is told all or nothing: what is missing then would pass for never armed later.
+    /// Sends the fence its process list if that changed, omitting exited processes. The first list must be complete or not be sent,
+    /// because a process added later is assumed never to have been armed.
     pub(crate) fn fence(&mut self, wanted: &WantedLease) -> Result<(), VipError> {
         let ids: BTreeSet<ProcessId> = wanted.fenced.keys().copied().collect();
         if self.fenced.as_ref() == Some(&ids) {
@@ -158,17 +159,17 @@ impl Instance {
             return Err(failure);
         }
         self.lease.fence(processes.into());
-        // Told again, if one could not be opened.
+        // Send the list again next time if a process could not be opened.
         self.fenced = failure.is_none().then_some(ids);
         failure.map_or(Ok(()), Err)
     }
 
-    /// The fence has taken over what it was first told, and has killed what was overdue of it.
+    /// Whether the fence has applied its first process list and killed the overdue processes.
     pub(crate) fn is_guarding(&self) -> bool {
         self.lease.status().fencing.guarding
     }
 
-    /// Tells the lease how well this host can serve, and the log what is in the way. Only a change is told.
+    /// Passes a changed fitness to the lease, and logs the reasons.
     pub(crate) fn set_fitness(&mut self, fitness: Fitness, unfit: &[String]) {
         if self.fitness != fitness {
             self.fitness = fitness;
@@ -185,9 +186,9 @@ impl Instance {
         self.fitness == Fitness::Able
     }
 
-    /// To be taken before a hand-over or [`Self::shutdown`], which waits a moment for its end.
-    pub(crate) fn farewell(&self) -> Farewell {
-        self.lease.farewell()
+    /// Take this before a handover or [`Self::shutdown`], which then waits briefly for it to be dropped.
+    pub(crate) fn client_reset(&self) -> ClientResetGuard {
+        self.lease.client_reset()
     }
 
     pub(crate) fn hand_over(&self, successor: Option<u64>) {
@@ -202,41 +203,39 @@ impl Instance {
         self.keeper.observed()
     }
 
-    /// What keeps this host silent while it does not hold.
     pub(crate) fn gate(&self) -> &GateWatch {
         &self.gate
     }
 
-    /// Puts the gate back where somebody took it away.
-    pub(crate) fn mend_gate(&mut self) {
-        self.gate.mend();
+    pub(crate) fn repair_gate(&mut self) {
+        self.gate.repair();
         self.hold
             .set_guarded(self.gate.status().kind == GateKind::Bpf);
     }
 
-    /// The thread that keeps the address has ended, which it does only by a fault: nobody would renew it.
-    pub(crate) fn is_unkept(&self) -> bool {
-        self.keeper.has_ended()
+    /// The keeper exits only on failure, after which the address is no longer renewed.
+    pub(crate) fn has_keeper_exited(&self) -> bool {
+        self.keeper.has_exited()
     }
 
-    /// The address stands here by the lease's will, or is to stand.
+    /// Whether the lease wants the address on this host.
     pub(crate) fn is_address_wanted(&self) -> bool {
         self.hold.is_wanted()
     }
 
-    /// The kernel has answered to what the lease wanted last.
+    /// Whether the kernel has completed the last address change.
     pub(crate) fn is_address_settled(&self) -> bool {
         self.hold.is_settled()
     }
 
     /// What went wrong when the address was last added.
     pub(crate) fn add_problem(&self) -> Option<VipError> {
-        let (place, cause) = self.hold.add_error()?;
-        let address = self.purpose.targets.get(place)?.address;
+        let (index, cause) = self.hold.add_error()?;
+        let address = self.spec.targets.get(index)?.address;
         Some(VipError::Add { address, cause })
     }
 
-    /// Hands the lease over (rule P9) and ends the threads. Waits for both.
+    /// Hands over the lease (P9), stops the threads and waits for them.
     pub(crate) fn shutdown(self) {
         if !self.lease.shutdown(SHUTDOWN) {
             tracing::warn!(
@@ -257,8 +256,8 @@ pub(crate) fn record(run_dir: &Path) -> PathBuf {
 mod tests {
     use super::*;
 
-    fn purpose(port: u16, targets: &[Target]) -> Purpose {
-        Purpose {
+    fn spec(port: u16, targets: &[Target]) -> InstanceSpec {
+        InstanceSpec {
             cluster: [7; 16],
             host_id: 1,
             bind: SocketAddr::from(([10, 99, 0, 11], port)),
@@ -267,26 +266,27 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_whose_place_is_not_found_stays_where_it_was_unless_it_is_another_one() {
+    fn without_an_interface_the_previous_targets_of_the_same_lease_are_kept() {
         let target = |index| Target {
             address: IpAddr::from([10, 99, 0, 100]),
             index,
             interface: "eth0".to_owned(),
             mac: [2; 6],
         };
-        let (vips, before) = ([target(7).address], purpose(9443, &[target(7)]));
-        let at = |port, found: Option<Vec<Target>>, vips: &[IpAddr], before: Option<&Purpose>| {
-            purpose(port, &[]).placed(found, vips, before)
-        };
+        let (vips, before) = ([target(7).address], spec(9443, &[target(7)]));
+        let at =
+            |port, found: Option<Vec<Target>>, vips: &[IpAddr], before: Option<&InstanceSpec>| {
+                spec(port, &[]).with_targets(found, vips, before)
+            };
         assert_eq!(at(9443, None, &vips, Some(&before)), before);
         let elsewhere = Some(vec![target(8)]);
         assert_eq!(
             at(9443, elsewhere, &vips, Some(&before)),
-            purpose(9443, &[target(8)])
+            spec(9443, &[target(8)])
         );
-        assert_eq!(at(9443, None, &vips, None), purpose(9443, &[]));
-        assert_eq!(at(9444, None, &vips, Some(&before)), purpose(9444, &[]));
+        assert_eq!(at(9443, None, &vips, None), spec(9443, &[]));
+        assert_eq!(at(9444, None, &vips, Some(&before)), spec(9444, &[]));
         let other = [IpAddr::from([10, 99, 0, 101])];
-        assert_eq!(at(9443, None, &other, Some(&before)), purpose(9443, &[]));
+        assert_eq!(at(9443, None, &other, Some(&before)), spec(9443, &[]));
     }
 }

@@ -1,12 +1,11 @@
-//! khavip, the data side: the lease thread, the VIP's address with its announcements, and the
-//! balancer. khad feeds it over a Unix socket; while khad is down it goes on with what it was last
-//! told. It knows nothing of Raft and writes nothing to a disk. It starts no process but `nft`, for
-//! the gate where BPF is not to be had.
+//! khavip, the data plane: the lease thread, the VIP address and its announcements, and the balancer. khad pushes the configuration
+//! over a Unix socket; while khad is down, khavip keeps running with the last one. It does not use Raft or write to disk. Its only
+//! child process is `nft`, for the fallback gate.
 
 pub mod address;
+pub mod config;
 pub mod control;
 pub mod error;
-pub mod feed;
 pub mod fence;
 pub mod gate;
 pub mod hand_over;

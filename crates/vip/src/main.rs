@@ -1,4 +1,4 @@
-//! The program `khavip`. khad starts it; nobody needs to call it by hand.
+//! The `khavip` binary. It is started by khad, not by operators.
 
 use std::io::{Read, Write};
 use std::process::ExitCode;
@@ -16,17 +16,17 @@ use khactl_vip::run::{RunOptions, run};
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 
-/// Minutes of a busy khavip.
+/// Several minutes of logs from a busy khavip.
 const LOG_LINES_MAX: usize = 2_000;
-const LOG_END: Duration = Duration::from_secs(1);
+const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// More than any feed takes.
-const FEED_BYTES_MAX: u64 = 1024 * 1024;
+/// Exceeds the size of any configuration.
+const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    // The log lies on a disk, which may stand still: lines wait for it in a thread of their own, and are lost when there are too
-    // many. Nobody who has the VIP or a client in hand waits.
+    // The log's disk may stall, so a separate thread writes the log and excess lines are dropped. Threads that handle the VIP or
+    // clients never block on it.
     let (log, rest) = NonBlockingBuilder::default()
         .buffered_lines_limit(LOG_LINES_MAX)
         .thread_name("log")
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
             EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new("info")),
         )
         .init();
-    let code = match carry_out(arguments.command) {
+    let code = match execute(arguments.command) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{}", chain(&error));
@@ -49,29 +49,29 @@ fn main() -> ExitCode {
     code
 }
 
-/// Lets the log have its last lines, unless it takes none.
+/// Flushes the log, with a timeout in case it is blocked.
 fn finish(rest: WorkerGuard) {
     let (end, ended) = mpsc::channel::<()>();
     std::thread::spawn(move || {
         drop(rest);
         drop(end);
     });
-    let _closed = ended.recv_timeout(LOG_END);
+    let _closed = ended.recv_timeout(LOG_FLUSH_TIMEOUT);
 }
 
-fn carry_out(command: Command) -> Result<(), VipError> {
+fn execute(command: Command) -> Result<(), VipError> {
     match command {
         Command::Run { run_dir, socket } => run(&RunOptions { run_dir, socket }),
         Command::Release { run_dir } => {
-            let mut feed = Vec::new();
+            let mut pushed = Vec::new();
             std::io::stdin()
-                .take(FEED_BYTES_MAX)
-                .read_to_end(&mut feed)
+                .take(CONFIG_BYTES_MAX)
+                .read_to_end(&mut pushed)
                 .map_err(|cause| VipError::Runtime {
                     doing: "reading the configuration from standard input",
                     cause,
                 })?;
-            release(&run_dir, &feed)
+            release(&run_dir, &pushed)
         }
         Command::HandOver { socket, rest } => {
             let held = hand_over(&socket, Duration::from_secs(rest))?;
@@ -79,7 +79,7 @@ fn carry_out(command: Command) -> Result<(), VipError> {
             Ok(())
         }
         Command::Gate { command } => match command {
-            GateCommand::Check => say(&GateWatch::check()),
+            GateCommand::Check => print_gate(&GateWatch::check()),
             GateCommand::Remove { run_dir } => remove_gate(&run_dir),
         },
         Command::WhoHas { address } => {
@@ -92,7 +92,7 @@ fn carry_out(command: Command) -> Result<(), VipError> {
     }
 }
 
-fn say(gate: &GateStatus) -> Result<(), VipError> {
+fn print_gate(gate: &GateStatus) -> Result<(), VipError> {
     let kind = gate.kind.name();
     match gate.reason.as_str() {
         "" => print(kind),

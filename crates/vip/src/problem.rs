@@ -1,4 +1,4 @@
-//! What hinders khavip, with the code by which docs/errors.md names it.
+//! khavip's reported problems, with their codes from docs/errors.md.
 
 use std::io;
 

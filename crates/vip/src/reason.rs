@@ -1,15 +1,13 @@
-//! Why this host does not hold the VIP, in one line for the operator. It judges nothing: it only tells what the parts
-//! of khavip say of themselves.
+//! Explains to the operator, in one line, why this host does not hold the VIP. It only summarizes the status of khavip's parts.
 
-use crate::feed::WantedLease;
+use crate::config::WantedLease;
 use crate::lease::LeaseStatus;
 
-/// A member that was not heard for this long does not count as heard. Whoever does not hold asks around once a second.
-const HEARD_WITHIN_NS: u64 = 2_500_000_000;
+/// A member that is silent for this long counts as unreachable. Non-holders query their peers once a second.
+const PEER_TIMEOUT_NS: u64 = 2_500_000_000;
 
-/// What is known at one moment.
 pub(crate) struct Situation<'a> {
-    pub(crate) fed: bool,
+    pub(crate) configured: bool,
     pub(crate) wanted: Option<&'a WantedLease>,
     pub(crate) lease: Option<&'a LeaseStatus>,
     /// What keeps this host from serving; empty if it is fit.
@@ -19,7 +17,7 @@ pub(crate) struct Situation<'a> {
 impl Situation<'_> {
     /// Empty if this host holds.
     pub(crate) fn reason(&self) -> String {
-        if !self.fed {
+        if !self.configured {
             return "khavip has not received a configuration from khad since it started".to_owned();
         }
         let Some(wanted) = self.wanted else {
@@ -34,7 +32,7 @@ impl Situation<'_> {
         if lease.holding {
             return String::new();
         }
-        let members = &wanted.feed.members;
+        let members = &wanted.pushed.members;
         match members.iter().find(|member| member.id == wanted.host_id) {
             None => return "this host is not a member of the lease".to_owned(),
             Some(member) if !member.proposer => {
@@ -58,7 +56,7 @@ impl Situation<'_> {
         if !lease.ready {
             return "the lease has no confirmed members: khad has not reached a majority since the host started".to_owned();
         }
-        if !lease.past_silence {
+        if !lease.past_quiet_period {
             let after = match lease.counters.jumps {
                 0 => "startup".to_owned(),
                 jumps => format!(
@@ -66,7 +64,7 @@ impl Situation<'_> {
                      clock is slewed too fast"
                 ),
             };
-            let tenths = lease.silence_left_ns.div_ceil(100_000_000);
+            let tenths = lease.quiet_left_ns.div_ceil(100_000_000);
             return format!(
                 "waiting for earlier leases to expire after {after} ({}.{} s left)",
                 tenths / 10,
@@ -74,14 +72,14 @@ impl Situation<'_> {
             );
         }
         let now = lease.read_boottime_ns;
-        let heard = lease.summary.peers.iter().filter(|peer| {
-            let at = peer.heard_boottime_ns;
-            peer.host != 0 && at != 0 && now.saturating_sub(at) < HEARD_WITHIN_NS
+        let responsive = lease.summary.peers.iter().filter(|peer| {
+            let at = peer.last_seen_boottime_ns;
+            peer.host != 0 && at != 0 && now.saturating_sub(at) < PEER_TIMEOUT_NS
         });
-        let there = heard.count() + 1;
-        if there <= members.len() / 2 {
+        let reachable = responsive.count() + 1;
+        if reachable <= members.len() / 2 {
             return format!(
-                "no majority of the lease members is reachable: {there} of {}, including this host",
+                "no majority of the lease members is reachable: {reachable} of {}, including this host",
                 members.len()
             );
         }
@@ -94,7 +92,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::lease::{Feed, Member};
+    use crate::lease::{Member, PushedConfig};
 
     fn wanted() -> WantedLease {
         let members = (1..=3).map(|id| Member {
@@ -107,7 +105,7 @@ mod tests {
             cluster: [1; 16],
             host_id: 1,
             bind: "10.0.0.1:9443".parse().expect("address"),
-            feed: Feed {
+            pushed: PushedConfig {
                 epoch: 1,
                 confirmed: true,
                 key: [2; 32],
@@ -123,13 +121,13 @@ mod tests {
     fn idle() -> LeaseStatus {
         let mut lease = LeaseStatus {
             ready: true,
-            past_silence: true,
+            past_quiet_period: true,
             read_boottime_ns: 10_000_000_000,
             ..LeaseStatus::default()
         };
-        for (place, host) in [(0, 2), (1, 3)] {
-            lease.summary.peers[place].host = host;
-            lease.summary.peers[place].heard_boottime_ns = 9_900_000_000;
+        for (index, host) in [(0, 2), (1, 3)] {
+            lease.summary.peers[index].host = host;
+            lease.summary.peers[index].last_seen_boottime_ns = 9_900_000_000;
         }
         lease
     }
@@ -137,7 +135,7 @@ mod tests {
     fn of(wanted: &WantedLease, lease: &LeaseStatus, unfit: &[&str]) -> String {
         let unfit: Vec<String> = unfit.iter().map(ToString::to_string).collect();
         Situation {
-            fed: true,
+            configured: true,
             wanted: Some(wanted),
             lease: Some(lease),
             unfit: &unfit,
@@ -168,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_holder_the_first_hindrance_is_told() {
+    fn without_a_holder_the_first_blocker_is_reported() {
         assert_eq!(
             of(&wanted(), &idle(), &["no healthy backend"]),
             "no healthy backend"
@@ -179,8 +177,8 @@ mod tests {
         };
         assert!(of(&wanted(), &unconfirmed, &[]).starts_with("the lease has no confirmed members"));
         let silent = LeaseStatus {
-            past_silence: false,
-            silence_left_ns: 1_150_000_000,
+            past_quiet_period: false,
+            quiet_left_ns: 1_150_000_000,
             ..idle()
         };
         assert_eq!(
@@ -197,22 +195,22 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_hold_at_all_is_told_so() {
+    fn a_host_that_can_never_hold_reports_why() {
         let mut witness = wanted();
         witness.host_id = 3;
         assert!(of(&witness, &idle(), &[]).contains("witness"));
-        let mut stranger = wanted();
-        stranger.host_id = 9;
-        assert!(of(&stranger, &idle(), &[]).contains("not a member"));
+        let mut non_member = wanted();
+        non_member.host_id = 9;
+        assert!(of(&non_member, &idle(), &[]).contains("not a member"));
         let nothing = Situation {
-            fed: false,
+            configured: false,
             wanted: None,
             lease: None,
             unfit: &[],
         };
         assert!(nothing.reason().contains("not received a configuration"));
         let no_members = Situation {
-            fed: true,
+            configured: true,
             ..nothing
         };
         assert!(no_members.reason().contains("no members"));

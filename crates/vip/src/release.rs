@@ -1,6 +1,5 @@
-//! The one-shot `khavip release`, which khad runs for a khavip that it saw die (rules K2 to K5):
-//! what the dead one held is given back at once instead of after a whole lease. And the one-shot
-//! `khavip gate remove`, after which nothing of a khavip is left in the kernel.
+//! One-shot cleanup commands. khad runs `khavip release` after a khavip has died (K2 to K5), so that other hosts need not wait for its
+//! lease to expire. `khavip gate remove` removes all of khavip's kernel state.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -9,27 +8,27 @@ use khactl_proto::v1;
 use prost::Message;
 
 use crate::address::{Hold, HostSettings, Leftover, Netlink, Port, clear_neighbours};
-use crate::control::place;
+use crate::config::Wanted;
+use crate::control::resolve;
 use crate::error::VipError;
-use crate::feed::Wanted;
 use crate::gate::{self, Gate};
 use crate::instance::record;
 use crate::lease::{DeadRelease, LeaseConfig, release_dead};
 use crate::run::{boot_id, lock};
 
-/// Closes the gate, removes the address and releases the ballot in use. `encoded` is what the dead process was last
-/// fed, as an encoded `VipFeedRequest`. Refused while a khavip lives in the run directory.
+/// Closes the gate, removes the address and releases the ballot in use. `encoded` is the dead process's last configuration, as a
+/// `VipFeedRequest`. Fails while a khavip is using the run directory.
 pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
     let _lock = lock(run_dir)?;
-    // K2, wherever a gate stands and whatever the feed says.
+    // K2: close all gates, regardless of the configuration.
     let gate = Gate::leftover()?;
-    // K3 for what the file remembers, wherever it stands now; the port does it once more below.
+    // K3: remove the recorded addresses from all interfaces. The port repeats this below.
     Leftover::new(run_dir).clear()?;
-    let fed = v1::VipFeedRequest::decode(encoded).map_err(|error| VipError::Feed {
+    let pushed = v1::VipFeedRequest::decode(encoded).map_err(|error| VipError::InvalidConfig {
         field: "encoding",
         reason: error.to_string(),
     })?;
-    let wanted = Wanted::try_from(&fed)?;
+    let wanted = Wanted::try_from(&pushed)?;
     let Some(lease) = wanted.lease else {
         return Ok(());
     };
@@ -38,7 +37,7 @@ pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
         cause,
     };
     // An interface that is gone has no address either.
-    let targets = place(&wanted.vips).unwrap_or_default();
+    let targets = resolve(&wanted.vips).unwrap_or_default();
     let addresses: Vec<IpAddr> = wanted.vips.iter().map(|vip| vip.address).collect();
     Leftover::new(run_dir).remember(&addresses)?;
     let hold = Hold::new().map_err(netlink)?;
@@ -50,7 +49,7 @@ pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
         record: record(run_dir),
         boot_id: boot_id()?,
     };
-    let released = release_dead(&config, &lease.feed, &mut port)
+    let released = release_dead(&config, &lease.pushed, &mut port)
         .map_err(|cause| VipError::Release { cause })?;
     match released {
         DeadRelease::Released(ballot) => tracing::info!(?ballot, "released"),
@@ -59,8 +58,8 @@ pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
     Ok(())
 }
 
-/// Takes the VIP, the peers' neighbour entries and then the gate away, and puts the host's ARP settings back. Refused while
-/// a khavip lives in the run directory.
+/// Removes the VIP, the peers' neighbor entries and then the gate, and restores the host's sysctls. Fails while a khavip is using the
+/// run directory.
 pub fn remove_gate(run_dir: &Path) -> Result<(), VipError> {
     let _lock = lock(run_dir)?;
     let _closed = Gate::leftover()?;

@@ -1,5 +1,5 @@
-//! The process from start to end: one of its kind per host, served over a Unix socket, ended by
-//! SIGTERM in order: the VIP is handed over, the socket closed, the balancer drained, the lease ended.
+//! The process's lifecycle. One khavip runs per host and serves a Unix socket. On SIGTERM it hands over the VIP, closes the socket,
+//! drains the balancer and stops the lease, in that order.
 
 use std::fs::File;
 use std::io;
@@ -24,39 +24,37 @@ use crate::control::Control;
 use crate::error::VipError;
 use crate::service::Service;
 
-/// How long connections may go on after SIGTERM. Watches never end by themselves, so this only
-/// has to let short requests finish.
+/// The drain time after SIGTERM. Watches never finish, so it only has to cover short requests.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// One thread is the limit of all clients together while processors lie idle; more than two would take them from the
-/// control plane behind it. Where there are but two processors, two threads would wait for each other's turns.
+/// One thread would limit total throughput while CPUs are idle, and more than two would take CPU from the control plane. On a two-CPU
+/// host, even two threads would contend.
 const WORKERS_MAX: usize = 2;
 
-/// A feed is a few KiB, most of it the authorities.
+/// A configuration is a few KiB, mostly CA certificates.
 const MESSAGE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Where the process lives.
 #[derive(Debug, Clone)]
 pub struct RunOptions {
     /// On tmpfs: lock, record of the lease, addresses to clear away.
     pub run_dir: PathBuf,
-    /// Where khad finds it.
+    /// The Unix socket that khad connects to.
     pub socket: PathBuf,
 }
 
-/// Runs until SIGTERM, or until the lease thread or the balancer ends by itself.
+/// Runs until SIGTERM, or until the lease thread or the balancer exits unexpectedly.
 pub fn run(options: &RunOptions) -> Result<(), VipError> {
     let _lock = lock(&options.run_dir)?;
     let descriptors = raise_descriptor_limit();
     let boot_id = boot_id()?;
     let (balancer, work) = Balancer::new(descriptors);
-    // P10: before anything else, what a predecessor left behind goes.
+    // P10: clean up after a predecessor first.
     let control = Arc::new(Control::new(
         options.run_dir.clone(),
         boot_id,
         balancer.clone(),
     )?);
-    let (balancing, its_end) = start_balancer(|workers| work.run_with(workers))?;
+    let (balancing, balancer_exit) = start_balancer(|workers| work.run_with(workers))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -64,22 +62,22 @@ pub fn run(options: &RunOptions) -> Result<(), VipError> {
             doing: "starting the control loop",
             cause,
         })?;
-    let ended = runtime.block_on(serve(options, control.clone(), its_end));
+    let ended = runtime.block_on(serve(options, control.clone(), balancer_exit));
     balancer.drain(DRAIN);
     if balancing.join().is_err() {
         tracing::error!("the balancer panicked");
     }
-    // Last: whatever reached the API by the balancer was guarded until it could not any more.
+    // Stop the lease last, so that local controllers stay fenced for as long as the balancer serves them.
     runtime.block_on(control.stop());
     tracing::info!("ended");
     ended
 }
 
-/// `balancers_end` is closed when the balancer ends, which nobody has asked it to before this returns.
+/// `balancer_exit` closes when the balancer exits, which is always unexpected while this runs.
 async fn serve(
     options: &RunOptions,
     control: Arc<Control>,
-    balancers_end: oneshot::Receiver<()>,
+    balancer_exit: oneshot::Receiver<()>,
 ) -> Result<(), VipError> {
     let listener = listen(&options.socket)?;
     let mut terminate = terminate()?;
@@ -102,10 +100,10 @@ async fn serve(
             path: options.socket.clone(),
             cause,
         }),
-        failure = control.tend() => Err(failure),
+        failure = control.run() => Err(failure),
         never = control.orphans.reset() => match never {},
-        _ = balancers_end => Err(VipError::BalancerEnded),
-        () = asked_to_end(&mut terminate) => {
+        _ = balancer_exit => Err(VipError::BalancerEnded),
+        () = shutdown_signal(&mut terminate) => {
             tracing::info!("shutting down: handing over the VIP");
             Ok(())
         }
@@ -135,14 +133,14 @@ fn terminate() -> Result<Terminate, VipError> {
     })
 }
 
-async fn asked_to_end(signals: &mut Terminate) {
+async fn shutdown_signal(signals: &mut Terminate) {
     tokio::select! {
         _ = signals.terminate.recv() => {}
         _ = signals.interrupt.recv() => {}
     }
 }
 
-/// One khavip per run directory (rule P10); held until the process ends, however it ends.
+/// Allows one khavip per run directory (P10). The kernel releases the lock when the process exits.
 pub(crate) fn lock(run_dir: &Path) -> Result<File, VipError> {
     let path = run_dir.join("khavip.lock");
     let made = |cause| VipError::RunFile {
@@ -182,9 +180,8 @@ fn listen(path: &Path) -> Result<UnixListener, VipError> {
     Ok(listener)
 }
 
-/// The balancer has threads of its own, so that moving bytes never delays an answer to khad, each with a runtime of its own, so
-/// that no connection goes from one to another. The thread that is given back ends last of them, and the receiver is closed
-/// at that moment, also if the balancer panics.
+/// Runs the balancer on its own threads, so that proxying never delays a response to khad. Each has its own runtime, so connections do
+/// not migrate. The returned thread exits last, and the receiver closes then, even after a panic.
 fn start_balancer<F>(
     work: impl FnOnce(Vec<Handle>) -> F + Send + 'static,
 ) -> Result<(JoinHandle<()>, oneshot::Receiver<()>), VipError>
@@ -199,7 +196,7 @@ where
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let first = builder.enable_all().build().map_err(failed)?;
     let mut workers = vec![first.handle().clone()];
-    // Nothing is ever sent: these close it, at the end and in a panic alike.
+    // Nothing is sent: dropping the sender signals both a normal exit and a panic.
     let (end, ended) = oneshot::channel::<()>();
     let mut others = Vec::new();
     for _ in 1..(processors / 2).min(WORKERS_MAX) {
@@ -211,7 +208,7 @@ where
     }
     let thread = balancer_thread(move || {
         let _end = end;
-        let others = Others(others);
+        let others = Workers(others);
         first.block_on(work(workers));
         drop(others);
     })
@@ -219,14 +216,14 @@ where
     Ok((thread, ended))
 }
 
-/// Threads of the balancer that go on until this is dropped, each with what ends it.
-struct Others(Vec<(oneshot::Sender<()>, JoinHandle<()>)>);
+/// The balancer's additional threads and their stop signals. Dropping this stops and joins them.
+struct Workers(Vec<(oneshot::Sender<()>, JoinHandle<()>)>);
 
-impl Drop for Others {
+impl Drop for Workers {
     fn drop(&mut self) {
         for (over, thread) in self.0.drain(..) {
             drop(over);
-            // A panic of it was printed when it happened.
+            // The panic hook has already printed any panic.
             let _panicked = thread.join();
         }
     }
@@ -238,11 +235,11 @@ fn balancer_thread(body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandl
         .spawn(body)
 }
 
-/// As many connections as a spec can ask for take so many descriptors.
+/// Enough descriptors for the highest connection limit that a spec allows.
 const DESCRIPTORS: u64 = 262_144;
 
-/// Each connection takes two descriptors; the usual soft limit of 1024 is for programs that use `select`. Gives back how
-/// many there may be: the balancer takes no more clients than those bear.
+/// Each connection needs two descriptors, and the usual soft limit of 1024 exists only for `select`. Returns the resulting limit, which
+/// caps the balancer's connections.
 fn raise_descriptor_limit() -> u64 {
     let inherited = getrlimit(Resource::Nofile);
     let hard = inherited.maximum.unwrap_or(u64::MAX);
@@ -250,7 +247,7 @@ fn raise_descriptor_limit() -> u64 {
         current: Some(limit),
         maximum: Some(limit.max(hard)),
     };
-    // Beyond the hard limit only who has CAP_SYS_RESOURCE comes.
+    // Raising the hard limit needs CAP_SYS_RESOURCE.
     let raised = setrlimit(Resource::Nofile, to(DESCRIPTORS))
         .or_else(|_| setrlimit(Resource::Nofile, to(hard)));
     if let Err(error) = raised {

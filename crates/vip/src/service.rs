@@ -21,7 +21,6 @@ pub struct Service {
 }
 
 impl Service {
-    /// For this process.
     pub fn new(control: Arc<Control>) -> Self {
         Self { control }
     }
@@ -35,7 +34,7 @@ impl v1::vip_server::Vip for Service {
     ) -> Result<Response<v1::VipFeedResponse>, Status> {
         let problems = self
             .control
-            .feed(request.get_ref())
+            .configure(request.get_ref())
             .await
             .map_err(|error| Status::invalid_argument(chain(&error)))?;
         Ok(Response::new(v1::VipFeedResponse { problems }))
@@ -107,7 +106,7 @@ fn lease(status: Option<LeaseStatus>, snapshot: &Snapshot) -> v1::VipLease {
         holding: lease.holding,
         epoch: lease.epoch,
         fence: lease.fence,
-        ready: lease.ready && lease.past_silence,
+        ready: lease.ready && lease.past_quiet_period,
         realtime: lease.realtime,
         locked: lease.locked,
         fit: snapshot.fit,
@@ -127,7 +126,7 @@ fn lease(status: Option<LeaseStatus>, snapshot: &Snapshot) -> v1::VipLease {
                 host: name(peer.host),
                 rtt_us_p50: peer.rtt_us_p50,
                 rtt_us_max: peer.rtt_us_max,
-                silent_ms: silent_ms(peer.heard_boottime_ns, lease.told_boottime_ns),
+                silent_ms: silent_ms(peer.last_seen_boottime_ns, lease.published_boottime_ns),
             })
             .collect(),
     }
@@ -135,7 +134,7 @@ fn lease(status: Option<LeaseStatus>, snapshot: &Snapshot) -> v1::VipLease {
 
 fn fence(status: &LeaseStatus, snapshot: &Snapshot) -> v1::VipFence {
     let fence = &status.fencing;
-    let places = fence.places.iter().filter(|place| place.process.pid != 0);
+    let entries = fence.entries.iter().filter(|entry| entry.process.pid != 0);
     let contact = if fence.alone {
         status.read_boottime_ns
     } else {
@@ -143,19 +142,19 @@ fn fence(status: &LeaseStatus, snapshot: &Snapshot) -> v1::VipFence {
     };
     v1::VipFence {
         silent_ms: silent_ms(contact, status.read_boottime_ns),
-        processes: places
-            .map(|place| v1::VipFencedStatus {
+        processes: entries
+            .map(|entry| v1::VipFencedStatus {
                 process: Some(v1::VipFenced {
                     component: snapshot
                         .fenced
-                        .get(&place.process)
+                        .get(&entry.process)
                         .cloned()
                         .unwrap_or_default(),
-                    pid: place.process.pid,
-                    start_ticks: place.process.start_ticks,
+                    pid: entry.process.pid,
+                    start_ticks: entry.process.start_ticks,
                 }),
-                armed: place.armed,
-                fired: place.killed,
+                armed: entry.armed,
+                fired: entry.killed,
             })
             .collect(),
         fired: fence.fired,
@@ -171,12 +170,12 @@ fn fence(status: &LeaseStatus, snapshot: &Snapshot) -> v1::VipFence {
     }
 }
 
-/// `u32::MAX` for one that was never heard.
-fn silent_ms(heard_boottime_ns: u64, now_boottime_ns: u64) -> u32 {
-    if heard_boottime_ns == 0 {
+/// `u32::MAX` if there has been no contact.
+fn silent_ms(last_seen_boottime_ns: u64, now_boottime_ns: u64) -> u32 {
+    if last_seen_boottime_ns == 0 {
         return u32::MAX;
     }
-    let silent = now_boottime_ns.saturating_sub(heard_boottime_ns);
+    let silent = now_boottime_ns.saturating_sub(last_seen_boottime_ns);
     u32::try_from(silent / 1_000_000).unwrap_or(u32::MAX - 1)
 }
 

@@ -1,4 +1,4 @@
-//! The lease thread allocates nothing once it was fed: memory that has to be found first would hold it up.
+//! The lease thread must not allocate once it is configured, because allocation can block.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use khactl_sys::allocations::{Counting, of_this_thread};
 use khactl_sys::clock::monotonic;
-use khactl_vip::lease::{Feed, Fitness, LeaseConfig, LeaseHandle, Member, VipPort, spawn};
+use khactl_vip::lease::{Fitness, LeaseConfig, LeaseHandle, Member, PushedConfig, VipPort, spawn};
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
@@ -81,7 +81,7 @@ fn holding_following_and_handing_over_allocate_nothing() {
             boot_id: [9; 16],
         };
         let handle = spawn(config, Box::new(Port(seen.clone()))).expect("starts");
-        handle.feed(Feed {
+        handle.configure(PushedConfig {
             epoch: 1,
             confirmed: true,
             key: [7; 32],

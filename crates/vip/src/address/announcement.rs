@@ -1,5 +1,5 @@
-//! The frames about the VIP: gratuitous ARP or an unsolicited neighbour advertisement, by which neighbours learn who has
-//! it now, and the question whether anybody has it. Pure bytes on the stack; sends nothing and allocates nothing.
+//! Builds the frames that announce the VIP (gratuitous ARP, unsolicited neighbor advertisement) and that probe for it. Does no I/O and
+//! does not allocate.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -31,7 +31,7 @@ impl Frame {
         &self.bytes[..self.length]
     }
 
-    /// What a frame of this module never needs is more room.
+    /// Every frame of this module fits in the buffer.
     fn put(&mut self, bytes: &[u8]) {
         let end = self.length + bytes.len();
         if let Some(place) = self.bytes.get_mut(self.length..end) {
@@ -44,15 +44,15 @@ impl Frame {
 /// The frame that announces `address` at `mac`.
 pub(crate) fn announcement(address: IpAddr, mac: Mac) -> Frame {
     match address {
-        // An ARP announcement (RFC 5227 §3): a request by and for the address itself, to everybody.
+        // An ARP announcement (RFC 5227 §3): a broadcast request with the address as both sender and target.
         IpAddr::V4(address) => arp_request(address, address, mac),
         IpAddr::V6(address) => unsolicited_advertisement(address, mac),
     }
 }
 
-/// The frame by which `mac` asks whether anybody has `address`. It claims nothing: it changes no neighbour's mind, and
-/// goes to no address that anybody has.
-pub(crate) fn question(address: IpAddr, mac: Mac) -> Frame {
+/// A probe from `mac` for whether `address` is in use. It carries no source address and is not unicast, so it changes no neighbor
+/// cache.
+pub(crate) fn probe(address: IpAddr, mac: Mac) -> Frame {
     match address {
         // An ARP probe (RFC 5227 §2.1.1).
         IpAddr::V4(address) => arp_request(Ipv4Addr::UNSPECIFIED, address, mac),
@@ -84,8 +84,8 @@ fn unsolicited_advertisement(address: Ipv6Addr, mac: Mac) -> Frame {
     icmpv6(ALL_NODES_MAC, mac, address, ALL_NODES, &mut message)
 }
 
-/// The solicitation of duplicate address detection (RFC 4862 §5.4.2): from nobody, to the nodes that listen for the
-/// address. Whoever has it answers to all nodes.
+/// A duplicate address detection probe (RFC 4862 §5.4.2), from the unspecified address to the solicited-node group. The address's owner
+/// replies to all nodes.
 fn anonymous_solicitation(address: Ipv6Addr, mac: Mac) -> Frame {
     let mut message = [0; 24];
     message[0] = 135;
@@ -113,7 +113,7 @@ fn icmpv6(to_mac: Mac, from_mac: Mac, from: Ipv6Addr, to: Ipv6Addr, message: &mu
     frame.put(&to_mac);
     frame.put(&from_mac);
     frame.put(&[0x86, 0xdd]);
-    // Version 6, no class, no label; the payload's length; hop limit 255, or it is not believed.
+    // Version 6, no class or label, payload length, and hop limit 255, which receivers require.
     let length = u8::try_from(message.len()).unwrap_or(0);
     frame.put(&[0x60, 0, 0, 0, 0, length, ICMPV6, 255]);
     frame.put(&from.octets());
@@ -178,8 +178,8 @@ mod tests {
     }
 
     #[test]
-    fn an_arp_question_has_no_sender_address() {
-        let frame = question("10.77.0.100".parse().expect("address"), MAC);
+    fn an_arp_probe_has_no_sender_address() {
+        let frame = probe("10.77.0.100".parse().expect("address"), MAC);
         let frame = frame.bytes();
         assert_eq!(frame.len(), 42);
         assert_eq!(frame[..6], [0xff; 6]);
@@ -189,9 +189,9 @@ mod tests {
     }
 
     #[test]
-    fn an_ipv6_question_comes_from_nobody_and_goes_to_the_addresss_group() {
+    fn an_ipv6_probe_goes_from_the_unspecified_address_to_the_solicited_node_group() {
         let address: Ipv6Addr = "fd00:77::12:3456".parse().expect("address");
-        let frame = question(address.into(), MAC);
+        let frame = probe(address.into(), MAC);
         let frame = frame.bytes();
         assert_eq!(frame.len(), 78);
         assert_eq!(frame[..6], [0x33, 0x33, 0xff, 0x12, 0x34, 0x56]);

@@ -1,5 +1,5 @@
-//! Listens for other machines that claim the VIP, and asks whether there are any. It tells what it finds; whether this
-//! host then serves is decided elsewhere.
+//! The I/O of address conflict detection: sends probes for the VIP and receives other machines' claims. The caller decides whether a
+//! conflict keeps this host from serving.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,72 +10,72 @@ use std::time::Duration;
 use khactl_sys::packet::{frame_socket, listening_socket};
 use rustix::net::{RecvFlags, SendFlags};
 
-use crate::address::announcement::{Mac, question};
+use crate::address::announcement::{Mac, probe};
+use crate::address::detector::{ConflictDetector, Verdict};
 use crate::address::filter::claims;
-use crate::address::inquiry::{Inquiry, Verdict};
 use crate::address::target::Target;
 
 const ARP: u16 = 0x0806;
 const IPV6: u16 = 0x86dd;
 
-/// Enough of a frame to read who claims what; the rest is cut off.
+/// Enough to parse a claim; longer frames are truncated.
 const READ_BYTES: usize = 128;
 
-/// How many frames are read in one go, so that a flood does not keep the keeper from its other work.
+/// Frames per read, limited so that a flood cannot starve the keeper's other work.
 const BATCH: usize = 64;
 
-/// All VIPs of this host.
+/// Conflict detection for all VIPs of this host.
 pub(crate) struct Conflicts {
-    places: Vec<Place>,
+    watches: Vec<Watch>,
 }
 
-/// One of them on its interface.
-struct Place {
+/// The sockets and state for one VIP.
+struct Watch {
     target: Target,
     listener: OwnedFd,
     wire: OwnedFd,
-    inquiry: Inquiry,
+    detector: ConflictDetector,
 }
 
 impl Conflicts {
-    /// Listens from now on; what is to be known is asked for when [`Self::begin`] says so.
+    /// Starts listening. [`Self::begin`] schedules the probes.
     pub(crate) fn open(targets: &[Target], now: Duration) -> io::Result<Self> {
-        let places = targets.iter().map(|target| {
+        let watches = targets.iter().map(|target| {
             let ethertype = if target.address.is_ipv4() { ARP } else { IPV6 };
-            Ok(Place {
+            Ok(Watch {
                 listener: listening_socket(target.index, ethertype, &claims(target.address))?,
                 wire: frame_socket(target.index)?,
-                inquiry: Inquiry::begin(now),
+                detector: ConflictDetector::begin(now),
                 target: target.clone(),
             })
         });
         Ok(Self {
-            places: places.collect::<io::Result<_>>()?,
+            watches: watches.collect::<io::Result<_>>()?,
         })
     }
 
-    /// Forgets what is known, and asks from then on.
+    /// Discards all results and restarts probing at `at`.
     pub(crate) fn begin(&mut self, at: Duration) {
-        for place in &mut self.places {
-            place.inquiry = Inquiry::begin(at);
+        for watch in &mut self.watches {
+            watch.detector = ConflictDetector::begin(at);
         }
     }
 
-    /// Become readable when something was claimed.
+    /// These descriptors become readable when a claim arrives.
     pub(crate) fn descriptors(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.places.iter().map(|place| place.listener.as_fd())
+        self.watches.iter().map(|watch| watch.listener.as_fd())
     }
 
     /// Which hardware addresses have claimed which address since the last time.
     pub(crate) fn read(&mut self) -> Vec<(IpAddr, Mac)> {
         let mut claims = Vec::new();
-        for place in &mut self.places {
-            let address = place.target.address;
+        for watch in &mut self.watches {
+            let address = watch.target.address;
             let mut frame = [0; READ_BYTES];
             for _ in 0..BATCH {
-                // An interface that went down says so once; then there is nothing to read.
+                // An interface that went down returns one error, and then has nothing to read.
                 let Ok((length, _)) =
-                    rustix::net::recv(&place.listener, &mut frame, RecvFlags::DONTWAIT)
+                    rustix::net::recv(&watch.listener, &mut frame, RecvFlags::DONTWAIT)
                 else {
                     break;
                 };
@@ -85,46 +85,45 @@ impl Conflicts {
         claims
     }
 
-    /// This claim was made by neither this host nor one of its peers.
+    /// Records a claim by a machine outside the cluster.
     pub(crate) fn claimed(&mut self, address: IpAddr, by: Mac, now: Duration) {
-        let mut places = self.places.iter_mut();
-        if let Some(place) = places.find(|place| place.target.address == address)
-            && place.inquiry.claimed(by, now)
+        let mut watches = self.watches.iter_mut();
+        if let Some(watch) = watches.find(|watch| watch.target.address == address)
+            && watch.detector.claimed(by, now)
         {
-            tracing::warn!(vip = %address, by = %shown(by), "another machine claims the VIP");
+            tracing::warn!(vip = %address, by = %format_mac(by), "another machine claims the VIP");
         }
     }
 
-    /// When [`Self::ask`] has something to do.
+    /// When [`Self::send_probes`] has something to do.
     pub(crate) fn next(&self) -> Option<Duration> {
-        self.places.iter().map(|place| place.inquiry.next()).min()
+        self.watches.iter().map(|watch| watch.detector.next()).min()
     }
 
-    /// Sends the questions that are due, as `mac`.
-    pub(crate) fn ask(&mut self, now: Duration, mac: impl Fn(&Target) -> Mac) {
-        for place in &mut self.places {
-            if place.inquiry.is_due(now) {
-                let frame = question(place.target.address, mac(&place.target));
-                // A link that is down: it is asked for again when it is up.
-                let _unsent = rustix::net::send(&place.wire, frame.bytes(), SendFlags::DONTWAIT);
+    /// Sends the probes that are due, from `mac`.
+    pub(crate) fn send_probes(&mut self, now: Duration, mac: impl Fn(&Target) -> Mac) {
+        for watch in &mut self.watches {
+            if watch.detector.is_due(now) {
+                let frame = probe(watch.target.address, mac(&watch.target));
+                // Sending fails while the link is down. Probing restarts when it comes up.
+                let _unsent = rustix::net::send(&watch.wire, frame.bytes(), SendFlags::DONTWAIT);
             }
         }
     }
 
-    /// The link came up: what was asked while it was down says nothing.
-    pub(crate) fn ask_afresh(&mut self, index: u32, now: Duration) {
-        for place in &mut self.places {
-            if place.target.index == index && place.inquiry.verdict() != Verdict::Asking {
-                place.inquiry = Inquiry::begin(now);
+    /// Restarts probing after the link came up, because probes sent while it was down prove nothing.
+    pub(crate) fn restart_probing(&mut self, index: u32, now: Duration) {
+        for watch in &mut self.watches {
+            if watch.target.index == index && watch.detector.verdict() != Verdict::Probing {
+                watch.detector = ConflictDetector::begin(now);
             }
         }
     }
 
-    /// What is known of every address.
     pub(crate) fn verdicts(&self) -> BTreeMap<IpAddr, Verdict> {
-        self.places
+        self.watches
             .iter()
-            .map(|place| (place.target.address, place.inquiry.verdict()))
+            .map(|watch| (watch.target.address, watch.detector.verdict()))
             .collect()
     }
 }
@@ -141,7 +140,7 @@ fn claimant(address: IpAddr, frame: &[u8]) -> Option<Mac> {
             if frame.get(62..78)? != address.octets() {
                 return None;
             }
-            // The target's link-layer address, if it is the first option; else who sent it.
+            // Use the target link-layer address if it is the first option, and otherwise the frame's source.
             match frame.get(78..80) {
                 Some([2, 1]) => mac_at(80),
                 _ => mac_at(6),
@@ -150,8 +149,7 @@ fn claimant(address: IpAddr, frame: &[u8]) -> Option<Mac> {
     }
 }
 
-/// As people write it.
-pub(crate) fn shown(mac: Mac) -> String {
+pub(crate) fn format_mac(mac: Mac) -> String {
     let bytes: Vec<String> = mac.iter().map(|byte| format!("{byte:02x}")).collect();
     bytes.join(":")
 }
@@ -166,14 +164,14 @@ mod tests {
     const MAC: Mac = [2, 0, 0, 0, 0, 9];
 
     #[test]
-    fn who_announces_an_address_claims_it_and_nobody_else_does() {
+    fn only_an_announcement_of_the_address_is_a_claim() {
         for (vip, other) in [("10.77.0.100", "10.77.0.101"), ("fd00::100", "fd00::101")] {
             let (vip, other): (IpAddr, IpAddr) =
                 (vip.parse().expect("ip"), other.parse().expect("ip"));
             let frame = announcement(vip, MAC);
             assert_eq!(claimant(vip, frame.bytes()), Some(MAC));
             assert_eq!(claimant(other, frame.bytes()), None);
-            assert_eq!(claimant(other, question(vip, MAC).bytes()), None);
+            assert_eq!(claimant(other, probe(vip, MAC).bytes()), None);
         }
     }
 
@@ -206,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hardware_address_is_shown_as_people_write_it() {
-        assert_eq!(shown([0, 0x1b, 0x2c, 3, 4, 0xff]), "00:1b:2c:03:04:ff");
+    fn a_mac_is_formatted_as_colon_separated_hex() {
+        assert_eq!(format_mac([0, 0x1b, 0x2c, 3, 4, 0xff]), "00:1b:2c:03:04:ff");
     }
 }

@@ -1,5 +1,5 @@
-//! Classic BPF programs for packet sockets, so that the kernel wakes nobody for frames that mean nothing here: who claims
-//! the VIP, and datagrams of the lease. Pure lists of instructions; what passes is read and judged elsewhere.
+//! Classic BPF socket filters that pass only claims to the VIP, or lease datagrams, so that other frames cause no wakeups. This module
+//! only builds the instructions.
 //!
 //! Offsets count from the Ethernet header, which is 14 bytes long.
 
@@ -29,7 +29,7 @@ enum Check {
     HasNone(u32),
 }
 
-/// Who claims `address`: ARP whose sender it is, or neighbour advertisements of it.
+/// Passes ARP frames sent from `address`, or neighbor advertisements for it.
 pub(crate) fn claims(address: IpAddr) -> Vec<Instruction> {
     let mut checks = Vec::new();
     match address {
@@ -55,7 +55,7 @@ pub(crate) fn datagrams(bind: IpAddr, port: u16) -> Vec<Instruction> {
         IpAddr::V4(_) => vec![
             Check::Load(LOAD_BYTE, 23),
             Check::Equals(UDP),
-            // Of a later fragment the first bytes are no ports.
+            // Only the first fragment has a UDP header.
             Check::Load(LOAD_HALF, 20),
             Check::HasNone(0x1fff),
             Check::Load(INDEX_BY_IPV4_HEADER, 14),
@@ -71,12 +71,12 @@ pub(crate) fn datagrams(bind: IpAddr, port: u16) -> Vec<Instruction> {
     })
 }
 
-/// All checks in a row, then the whole frame, or nothing of it.
+/// Builds a program that accepts the whole frame if all checks pass.
 fn program(checks: &[Check]) -> Vec<Instruction> {
     let mut program = Vec::with_capacity(checks.len() + 2);
-    for (place, check) in checks.iter().enumerate() {
-        // Over the checks that follow and the first return.
-        let drop = u8::try_from(checks.len() - place).unwrap_or(u8::MAX);
+    for (position, check) in checks.iter().enumerate() {
+        // Skips the remaining checks and the accepting return.
+        let drop = u8::try_from(checks.len() - position).unwrap_or(u8::MAX);
         program.push(match *check {
             Check::Load(code, offset) => instruction(code, 0, 0, offset),
             Check::Equals(value) => instruction(JUMP_IF_EQUAL, 0, drop, value),
@@ -100,7 +100,7 @@ fn instruction(code: u16, if_true: u8, if_false: u8, value: u32) -> Instruction 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::address::announcement::{announcement, question};
+    use crate::address::announcement::{announcement, probe};
 
     /// Runs a program as the kernel would; what reads beyond the frame drops it.
     fn passes(program: &[Instruction], frame: &[u8]) -> bool {
@@ -112,9 +112,9 @@ mod tests {
                     .fold(0, |sum, byte| sum << 8 | u32::from(*byte)),
             )
         };
-        let (mut accumulator, mut index, mut place) = (0, 0_usize, 0);
+        let (mut accumulator, mut index, mut position) = (0, 0_usize, 0);
         loop {
-            let step = program[place];
+            let step = program[position];
             let operand = step.value as usize;
             let loaded = match step.code {
                 LOAD_WORD => at(operand, 4),
@@ -139,19 +139,19 @@ mod tests {
                 JUMP_IF_EQUAL | JUMP_IF_ANY_BIT => step.if_false,
                 _ => 0,
             };
-            place += 1 + usize::from(skip);
+            position += 1 + usize::from(skip);
         }
     }
 
     #[test]
-    fn announcements_of_the_address_pass_and_questions_and_other_addresses_do_not() {
+    fn only_announcements_of_the_address_pass() {
         let mac = [2, 0, 0, 0, 0, 9];
         for (vip, other) in [("10.77.0.100", "10.77.0.101"), ("fd00::100", "fd00::101")] {
             let (vip, other) = (vip.parse().expect("ip"), other.parse().expect("ip"));
             let program = claims(vip);
             assert!(passes(&program, announcement(vip, mac).bytes()));
             assert!(!passes(&program, announcement(other, mac).bytes()));
-            assert!(!passes(&program, question(vip, mac).bytes()));
+            assert!(!passes(&program, probe(vip, mac).bytes()));
             assert!(!passes(&program, &announcement(vip, mac).bytes()[..20]));
         }
     }

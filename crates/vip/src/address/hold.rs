@@ -1,5 +1,4 @@
-//! What the lease thread and the keeper tell each other about the address: a few words in memory,
-//! so that the lease thread never waits for a lock.
+//! Address state shared between threads. It uses only atomics, so that the lease thread never waits for a lock.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -12,52 +11,50 @@ use crate::address::announcement::Mac;
 /// One per family.
 const ADDRESSES_MAX: usize = 2;
 
-/// Shared by the port (on the lease thread), its hand and the keeper.
+/// Shared by the port (on the lease thread), the netlink worker and the keeper.
 #[derive(Debug)]
 pub struct Hold {
-    /// What the lease thread wants, each time another number; an odd one: the addresses are to stand.
-    wish: AtomicU64,
-    /// The wish that was carried out last.
+    /// The lease thread's latest request, as an increasing number. Odd means that the addresses should be assigned.
+    request: AtomicU64,
+    /// The last request that the worker completed.
     done: AtomicU64,
-    /// An exact gate keeps this host silent while it does not hold, whatever address stands.
+    /// Whether an exact gate blocks the VIP's traffic while this host is not the holder, even if the address is assigned.
     guarded: AtomicBool,
-    over: AtomicBool,
-    /// Wakes the hand.
-    call: OwnedFd,
+    stopped: AtomicBool,
+    wake_worker: OwnedFd,
     until_boottime_ns: AtomicU64,
-    /// Each address's hardware address, in the order of the targets; a bond's changes.
+    /// The MAC address per target. A bond's can change.
     macs: [AtomicU64; ADDRESSES_MAX],
     add_errno: AtomicI32,
-    /// Whose it is, in the order of the targets.
-    add_place: AtomicUsize,
-    bell: OwnedFd,
+    /// The index of the target that `add_errno` refers to.
+    add_index: AtomicUsize,
+    keeper_wakeup: OwnedFd,
 }
 
 impl Hold {
-    /// Nothing held.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
-            wish: AtomicU64::new(0),
+            request: AtomicU64::new(0),
             done: AtomicU64::new(0),
             guarded: AtomicBool::new(false),
-            over: AtomicBool::new(false),
-            call: eventfd(0, EventfdFlags::CLOEXEC)?,
+            stopped: AtomicBool::new(false),
+            wake_worker: eventfd(0, EventfdFlags::CLOEXEC)?,
             until_boottime_ns: AtomicU64::new(0),
             macs: Default::default(),
             add_errno: AtomicI32::new(0),
-            add_place: AtomicUsize::new(0),
-            bell: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
+            add_index: AtomicUsize::new(0),
+            keeper_wakeup: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
         })
     }
 
     /// The lease thread wants the address on this host.
     pub fn is_wanted(&self) -> bool {
-        Self::wants(self.wish())
+        Self::wants(self.request())
     }
 
-    /// The address is as the lease thread wants it, as far as the kernel took it.
+    /// Whether the worker has completed the latest request, successfully or not.
     pub(crate) fn is_settled(&self) -> bool {
-        self.wish() == self.done()
+        self.request() == self.done()
     }
 
     /// Whether a removal need not be waited for.
@@ -69,66 +66,66 @@ impl Hold {
         self.guarded.store(guarded, Ordering::SeqCst);
     }
 
-    pub(crate) fn wants(wish: u64) -> bool {
-        !wish.is_multiple_of(2)
+    pub(crate) fn wants(request: u64) -> bool {
+        !request.is_multiple_of(2)
     }
 
-    pub(crate) fn wish(&self) -> u64 {
-        self.wish.load(Ordering::SeqCst)
+    pub(crate) fn request(&self) -> u64 {
+        self.request.load(Ordering::SeqCst)
     }
 
     pub(crate) fn done(&self) -> u64 {
         self.done.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn set_done(&self, wish: u64) {
-        self.done.store(wish, Ordering::SeqCst);
+    pub(crate) fn set_done(&self, request: u64) {
+        self.done.store(request, Ordering::SeqCst);
     }
 
-    /// Nothing more is wished after what was.
-    pub(crate) fn end(&self) {
-        self.over.store(true, Ordering::SeqCst);
-        self.call();
+    /// Makes the worker exit after the pending request.
+    pub(crate) fn stop(&self) {
+        self.stopped.store(true, Ordering::SeqCst);
+        self.wake_worker();
     }
 
-    pub(crate) fn is_over(&self) -> bool {
-        self.over.load(Ordering::SeqCst)
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::SeqCst)
     }
 
-    /// Sleeps until there was a wish, or the end, since the last time.
-    pub(crate) fn await_wish(&self) {
+    /// Blocks until there has been a request or a stop since the last call.
+    pub(crate) fn await_request(&self) {
         let mut count = [0; 8];
-        // Interrupted: whoever called looks again.
-        let _called = rustix::io::read(&self.call, &mut count);
+        // EINTR is harmless, because the caller checks the state again.
+        let _called = rustix::io::read(&self.wake_worker, &mut count);
     }
 
-    fn call(&self) {
-        let _awake = rustix::io::write(&self.call, &1_u64.to_ne_bytes());
+    fn wake_worker(&self) {
+        let _awake = rustix::io::write(&self.wake_worker, &1_u64.to_ne_bytes());
     }
 
-    /// The error of the last attempt to add the addresses, and the place among the targets of one that was not added.
+    /// The index of a target that the last attempt failed to add, and the error.
     pub fn add_error(&self) -> Option<(usize, io::Error)> {
         match self.add_errno.load(Ordering::Acquire) {
             0 => None,
             errno => {
-                let place = self.add_place.load(Ordering::Relaxed);
-                Some((place, io::Error::from_raw_os_error(errno)))
+                let index = self.add_index.load(Ordering::Relaxed);
+                Some((index, io::Error::from_raw_os_error(errno)))
             }
         }
     }
 
-    /// For the lease thread alone.
+    /// Only the lease thread may call this.
     pub(crate) fn set_wanted(&self, wanted: bool) {
-        let next = (self.wish() | 1) + 1 + u64::from(wanted);
-        self.wish.store(next, Ordering::SeqCst);
-        self.call();
+        let next = (self.request() | 1) + 1 + u64::from(wanted);
+        self.request.store(next, Ordering::SeqCst);
+        self.wake_worker();
     }
 
     pub(crate) fn set_add_result(&self, result: &Result<(), (usize, io::Error)>) {
         let errno = match result {
             Ok(()) => 0,
-            Err((place, error)) => {
-                self.add_place.store(*place, Ordering::Relaxed);
+            Err((index, error)) => {
+                self.add_index.store(*index, Ordering::Relaxed);
                 error.raw_os_error().unwrap_or(libc_eio())
             }
         };
@@ -143,33 +140,33 @@ impl Hold {
         self.until_boottime_ns.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn set_mac(&self, place: usize, mac: Mac) {
-        if let Some(known) = self.macs.get(place) {
+    pub(crate) fn set_mac(&self, index: usize, mac: Mac) {
+        if let Some(known) = self.macs.get(index) {
             let mut bytes = [0; 8];
             bytes[..6].copy_from_slice(&mac);
             known.store(u64::from_ne_bytes(bytes), Ordering::SeqCst);
         }
     }
 
-    pub(crate) fn mac(&self, place: usize) -> Mac {
-        let known = self.macs.get(place);
+    pub(crate) fn mac(&self, index: usize) -> Mac {
+        let known = self.macs.get(index);
         let known = known.map_or(0, |mac| mac.load(Ordering::SeqCst));
         let bytes = known.to_ne_bytes();
-        std::array::from_fn(|place| bytes[place])
+        std::array::from_fn(|index| bytes[index])
     }
 
-    /// Wakes the keeper. Never waits: at worst it is awake already.
-    pub(crate) fn ring(&self) {
-        let _awake = rustix::io::write(&self.bell, &1_u64.to_ne_bytes());
+    /// Never blocks: the write fails only if a wakeup is already pending.
+    pub(crate) fn wake_keeper(&self) {
+        let _awake = rustix::io::write(&self.keeper_wakeup, &1_u64.to_ne_bytes());
     }
 
-    pub(crate) fn silence(&self) {
+    pub(crate) fn clear_keeper_wakeup(&self) {
         let mut count = [0; 8];
-        let _nothing = rustix::io::read(&self.bell, &mut count);
+        let _nothing = rustix::io::read(&self.keeper_wakeup, &mut count);
     }
 
-    pub(crate) fn bell(&self) -> BorrowedFd<'_> {
-        self.bell.as_fd()
+    pub(crate) fn keeper_wakeup(&self) -> BorrowedFd<'_> {
+        self.keeper_wakeup.as_fd()
     }
 }
 
@@ -182,11 +179,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_wish_is_another_one_and_says_what_is_wanted() {
+    fn every_request_is_distinct_and_encodes_the_wanted_state() {
         let hold = Hold::new().expect("descriptors");
         assert!(!hold.is_wanted() && hold.is_settled());
         for wanted in [false, true, true, false, false, true] {
-            hold.set_done(hold.wish());
+            hold.set_done(hold.request());
             hold.set_wanted(wanted);
             assert_eq!(hold.is_wanted(), wanted);
             assert!(!hold.is_settled());

@@ -1,5 +1,4 @@
-//! Keeps the host's other interfaces from answering ARP for the VIP, lets the balancer use its ports again, and gives the host its own
-//! settings back.
+//! Sets and restores sysctls: those that keep other interfaces from answering ARP for the VIP, and port reuse for the balancer.
 //!
 //! Linux answers for any of its addresses on any interface. With `arp_ignore` 1 an interface
 //! answers only for its own, and with `arp_announce` 2 an ARP request never names the VIP as its
@@ -7,11 +6,11 @@
 //! on `all`, since every other interface is meant, and values that are stricter already stay.
 //! IPv6 needs nothing: neighbour discovery answers for the receiving interface alone.
 //!
-//! Who ends a connection first keeps its port for a minute. For a client that goes that is the balancer, at the API server's side: of some 28,000
-//! ports that would leave 470 connections a second. With `tcp_tw_reuse` 1 such a port is taken again where the timestamps of TCP keep
-//! the old connection's packets apart; the kernel's default does that on loopback alone.
+//! The side that closes a connection first keeps its port in TIME_WAIT for a minute. When a client disconnects, that is the balancer's
+//! port toward the API server, so about 28,000 ports would allow only 470 connections per second. `tcp_tw_reuse` 1 reuses such ports
+//! when TCP timestamps make it safe; by default the kernel does so only on loopback.
 //!
-//! What a setting was before is kept in the run directory, which lives as long as the setting: until the host is started anew.
+//! The original values are saved in the run directory, which, like the sysctls, lasts until reboot.
 
 use std::fs;
 use std::io;
@@ -22,10 +21,9 @@ use crate::error::VipError;
 /// A directory for each interface, and one for all.
 const INTERFACES: &str = "/proc/sys/net/ipv4/conf";
 
-/// From there.
+/// Relative to `INTERFACES`.
 const PORTS: &str = "../tcp_tw_reuse";
 
-/// The settings of this host.
 #[derive(Debug)]
 pub struct HostSettings {
     interfaces: PathBuf,
@@ -42,18 +40,18 @@ impl HostSettings {
         }
     }
 
-    /// Keeps all interfaces but the VIP's quiet; an error names the setting that the host does not permit.
-    pub fn quiet_others(&self, interface: &str) -> Result<(), VipError> {
+    /// Lets only the VIP's interface answer ARP for it. An error names the setting that could not be changed.
+    pub fn restrict_arp(&self, interface: &str) -> Result<(), VipError> {
         self.raise("all", "arp_ignore", 1)?;
         self.raise(interface, "arp_announce", 2)
     }
 
-    /// Lets ports that wait be used again.
+    /// Allows reuse of ports in TIME_WAIT.
     pub fn reuse_ports(&self) -> Result<(), VipError> {
         self.set(PORTS, |present| (present != 1).then_some(1))
     }
 
-    /// Puts back what was raised. What somebody has changed since stays.
+    /// Restores the original values, except for settings that were changed externally since.
     pub fn restore(&self) -> Result<(), VipError> {
         for line in self.raised()?.lines() {
             let mut words = line.split(' ');
@@ -73,7 +71,7 @@ impl HostSettings {
             }
         }
         match fs::remove_file(&self.record) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.unkept(error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(self.record_error(error)),
             _ => Ok(()),
         }
     }
@@ -84,7 +82,7 @@ impl HostSettings {
         self.set(&name, |present| (present < at_least).then_some(at_least))
     }
 
-    /// `change` gives the value that it should have instead, if another one.
+    /// `change` maps the current value to the new one, or to `None` to keep it.
     fn set(&self, name: &str, change: impl FnOnce(u8) -> Option<u8>) -> Result<(), VipError> {
         let path = self.interfaces.join(name);
         let refused = |cause| VipError::Setting {
@@ -100,7 +98,7 @@ impl HostSettings {
         fs::write(&path, wanted.to_string()).map_err(refused)
     }
 
-    /// Before it is changed: a process that dies in between has changed nothing.
+    /// Called before the change, so that a crash cannot leave an unrecorded change.
     fn remember(&self, name: &str, before: u8, raised: u8) -> Result<(), VipError> {
         let known = self.raised()?;
         let others = known
@@ -111,17 +109,17 @@ impl HostSettings {
         let fresh = self.record.with_extension("new");
         fs::write(&fresh, lines.join("\n"))
             .and_then(|()| fs::rename(&fresh, &self.record))
-            .map_err(|cause| self.unkept(cause))
+            .map_err(|cause| self.record_error(cause))
     }
 
     fn raised(&self) -> Result<String, VipError> {
         match fs::read_to_string(&self.record) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
-            read => read.map_err(|cause| self.unkept(cause)),
+            read => read.map_err(|cause| self.record_error(cause)),
         }
     }
 
-    fn unkept(&self, cause: io::Error) -> VipError {
+    fn record_error(&self, cause: io::Error) -> VipError {
         VipError::Leftover {
             path: self.record.clone(),
             cause,
@@ -169,7 +167,7 @@ mod tests {
         let values = || ["all/arp_ignore", "eth0.7/arp_announce"].map(|name| machine.value(name));
         for _ in 0..2 {
             // The second process finds them raised, and has nothing to remember.
-            machine.settings.quiet_others("eth0.7").expect("raised");
+            machine.settings.restrict_arp("eth0.7").expect("raised");
             assert_eq!(values(), ["1", "2"]);
         }
         machine.settings.restore().expect("restored");
@@ -192,9 +190,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stricter_or_was_changed_since_stays() {
+    fn stricter_and_externally_changed_settings_are_kept() {
         let machine = Machine::with(&[("all/arp_ignore", "2"), ("eth0/arp_announce", "0")]);
-        machine.settings.quiet_others("eth0").expect("raised");
+        machine.settings.restrict_arp("eth0").expect("raised");
         assert_eq!(machine.value("all/arp_ignore"), "2");
         let changed = machine.directory.path().join("eth0/arp_announce");
         fs::write(changed, "1\n").expect("changed by somebody");

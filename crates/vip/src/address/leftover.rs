@@ -1,5 +1,5 @@
-//! Clears away a VIP that a predecessor left behind when it died (rule P10), before anything else
-//! is done. Which one that is stands in a file on tmpfs, as short-lived as the address itself.
+//! Removes, at startup, a VIP that a dead predecessor left behind (P10). The addresses are listed in a file on tmpfs which, like them,
+//! does not survive a reboot.
 
 use std::io;
 use std::net::IpAddr;
@@ -15,14 +15,13 @@ pub struct Leftover {
 }
 
 impl Leftover {
-    /// In the run directory.
     pub fn new(run_dir: &Path) -> Self {
         Self {
             path: run_dir.join("vip.addresses"),
         }
     }
 
-    /// Removes what the file names from every interface; gives back what was there.
+    /// Removes the listed addresses from every interface, and returns those that were assigned.
     pub fn clear(&self) -> Result<Vec<IpAddr>, VipError> {
         let text = match std::fs::read_to_string(&self.path) {
             Ok(text) => text,
@@ -33,8 +32,7 @@ impl Leftover {
         remove_everywhere(&addresses)
     }
 
-    /// Remembers these, and removes them too: whoever put them there, it was not the lease of
-    /// this process.
+    /// Records `addresses`, and removes any that are already assigned, since this process's lease did not add them.
     pub fn remember(&self, addresses: &[IpAddr]) -> Result<Vec<IpAddr>, VipError> {
         let lines: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         let fresh = self.path.with_extension("new");
@@ -62,7 +60,7 @@ fn remove_everywhere(addresses: &[IpAddr]) -> Result<Vec<IpAddr>, VipError> {
     let _promoted = Promoted::set();
     for found in netlink.addresses().map_err(failed)? {
         if addresses.contains(&found.address) {
-            match netlink.carry_out(&Request::remove_found(&found)) {
+            match netlink.apply(&Request::remove_found(&found)) {
                 Err(gone) if gone.kind() == io::ErrorKind::AddrNotAvailable => continue,
                 removed => removed.map_err(failed)?,
             }
@@ -73,11 +71,11 @@ fn remove_everywhere(addresses: &[IpAddr]) -> Result<Vec<IpAddr>, VipError> {
     Ok(removed)
 }
 
-/// Whether the other addresses of a network stay when the first of them is removed, which a VIP that somebody else put there
-/// may be: the kernel removes them all as a rule, the host's own among them.
+/// By default, removing a subnet's primary address also removes its secondaries. An externally added VIP may be the primary, so without
+/// this sysctl the host could lose its own address.
 const PROMOTE: &str = "/proc/sys/net/ipv4/conf/all/promote_secondaries";
 
-/// They stay while this lives.
+/// Enables `promote_secondaries` until dropped.
 struct Promoted(Option<String>);
 
 impl Promoted {
@@ -92,7 +90,7 @@ impl Promoted {
 impl Drop for Promoted {
     fn drop(&mut self) {
         if let Some(before) = &self.0 {
-            // It was set a moment ago.
+            // The same file was just written successfully.
             let _ = std::fs::write(PROMOTE, before);
         }
     }

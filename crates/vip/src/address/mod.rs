@@ -1,24 +1,24 @@
-//! The VIP on this host: adding and removing it, announcing it, guarding it while it is held and
-//! clearing it away when a predecessor left it behind. Who holds it is the lease's to decide.
+//! Manages the VIP address on this host: adds, removes, announces and maintains it, and cleans up after a predecessor. The lease
+//! decides which host holds it.
 //!
 //! ```text
-//!  lease thread ──▶ Port (announce: one system call, prepared) ──▶ hand thread: adds and removes
+//!  lease thread ──▶ Port (announce: one system call, prepared) ──▶ netlink worker: adds and removes
 //!    ▲               │ Hold: wanted, deadline
 //!    │ announce!     ▼
-//!  keeper thread: renews and mends the address, watches the kernel's news, asks and listens who else
-//!                 claims the VIP (conflict), keeps the peers' neighbour entries (peers)
+//!  keeper thread: renews and repairs the address, watches netlink events, detects address
+//!                 conflicts (conflict), maintains the peers' neighbour entries (peers)
 //! ```
 
 mod announcement;
 mod conflict;
+mod detector;
 mod filter;
-mod hand;
 mod hold;
 mod host_settings;
-mod inquiry;
 mod keeper;
 mod leftover;
 mod netlink;
+mod netlink_worker;
 mod observed;
 mod order;
 mod peers;
@@ -36,4 +36,4 @@ pub use target::{Selector, Target, Vip};
 pub use who_has::who_has;
 
 pub(crate) use netlink::Netlink;
-pub(crate) use peers::{Acquaintance, clear_neighbours};
+pub(crate) use peers::{PeerConfig, clear_neighbours};

@@ -1,6 +1,5 @@
-//! Talks to the kernel about interfaces and addresses by a raw routing socket. The kernel carries
-//! a request out within the send itself, so that the answer waits when the send returns: nothing
-//! here waits, and a request prepared beforehand is sent without allocating.
+//! A raw rtnetlink client for interfaces, addresses and neighbors. The kernel executes a request inside the send call, so the reply is
+//! ready when it returns and no polling is needed. Sending a prepared request does not allocate.
 
 use std::io;
 use std::net::IpAddr;
@@ -23,14 +22,18 @@ use rustix::net::{RecvFlags, SendFlags, SocketFlags, SocketType};
 
 use crate::address::announcement::Mac;
 
-/// Groups of the kernel's news: links, IPv4 and IPv6 addresses (`RTMGRP_*` of rtnetlink.h).
-const NEWS: u32 = 0x1 | 0x10 | 0x100;
+/// Multicast groups for link, IPv4 address and IPv6 address events (`RTMGRP_*` of rtnetlink.h).
+const EVENT_GROUPS: u32 = 0x1 | 0x10 | 0x100;
 
 /// The kernel's dumps come in pieces of at most 32 KiB.
 const ANSWER_BYTES: usize = 32 * 1024;
 
-/// Which program set a neighbour entry, as routes have it too (`NDA_PROTOCOL`): "k", which no routing daemon uses.
+/// The `NDA_PROTOCOL` value that marks khavip's neighbor entries: ASCII "k", which no routing daemon uses.
 const MARK: u8 = 107;
+
+/// The address's lifetime in seconds: a backstop if the process dies and nothing cleans up. It is renewed every half second, so the
+/// keeper can be delayed by more than a second.
+pub(crate) const VALID_S: u32 = 2;
 
 /// A routing socket.
 #[derive(Debug)]
@@ -48,7 +51,7 @@ pub(crate) struct Request(Vec<u8>);
 pub(crate) struct Link {
     pub(crate) index: u32,
     pub(crate) name: String,
-    /// None for interfaces without Ethernet addresses, such as loopback's kin.
+    /// `None` for interfaces without an Ethernet address.
     pub(crate) mac: Option<Mac>,
     pub(crate) loopback: bool,
     /// Administratively up and with carrier.
@@ -63,7 +66,7 @@ pub(crate) struct Link {
 )]
 pub(crate) struct Address {
     pub(crate) index: u32,
-    /// Bits of its network.
+    /// The prefix length.
     pub(crate) prefix: u8,
     pub(crate) address: IpAddr,
 }
@@ -73,16 +76,16 @@ pub(crate) struct Address {
 pub(crate) struct Neighbour {
     pub(crate) index: u32,
     pub(crate) address: IpAddr,
-    /// None while it is being asked for.
+    /// `None` while unresolved.
     pub(crate) mac: Option<Mac>,
     pub(crate) permanent: bool,
-    /// It bears the mark of this program.
+    /// The entry has khavip's `MARK`.
     pub(crate) ours: bool,
 }
 
-/// What the kernel told without being asked.
+/// A notification from the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum News {
+pub(crate) enum Event {
     /// Also when its lifetime is renewed.
     Added(Address),
     Removed(Address),
@@ -113,7 +116,6 @@ impl Request {
         )
     }
 
-    /// Takes it off again.
     pub(crate) fn remove(index: u32, address: IpAddr) -> Self {
         Self::of(
             RouteNetlinkMessage::DelAddress(address_message(index, address)),
@@ -121,14 +123,14 @@ impl Request {
         )
     }
 
-    /// Takes an address off that somebody else may have put there: the kernel compares the prefix too.
+    /// Removes an address that may have been added externally. The kernel requires the prefix length to match.
     pub(crate) fn remove_found(found: &Address) -> Self {
         let mut message = address_message(found.index, found.address);
         message.header.prefix_len = found.prefix;
         Self::of(RouteNetlinkMessage::DelAddress(message), 0)
     }
 
-    /// Makes the neighbour known for good, with the mark of this program.
+    /// Sets a permanent neighbor entry with khavip's `MARK`.
     pub(crate) fn set_neighbour(index: u32, address: IpAddr, mac: Mac) -> Self {
         let mut message = neighbour_message(index, address);
         message.header.state = NeighbourState::Permanent;
@@ -142,7 +144,7 @@ impl Request {
         )
     }
 
-    /// Forgets the neighbour, so that the kernel asks for it again.
+    /// Deletes the entry, so that the kernel resolves the neighbor again.
     pub(crate) fn remove_neighbour(index: u32, address: IpAddr) -> Self {
         let message = neighbour_message(index, address);
         Self::of(RouteNetlinkMessage::DelNeighbour(message), 0)
@@ -193,9 +195,9 @@ impl Netlink {
         Self::open_with(0)
     }
 
-    /// A socket on which the kernel's news arrive.
-    pub(crate) fn open_for_news() -> io::Result<Self> {
-        Self::open_with(NEWS)
+    /// A socket subscribed to link and address events.
+    pub(crate) fn subscribe() -> io::Result<Self> {
+        Self::open_with(EVENT_GROUPS)
     }
 
     fn open_with(groups: u32) -> io::Result<Self> {
@@ -218,7 +220,7 @@ impl Netlink {
     }
 
     /// Sends a prepared request and takes its answer. Does not allocate unless it fails.
-    pub(crate) fn carry_out(&mut self, request: &Request) -> io::Result<()> {
+    pub(crate) fn apply(&mut self, request: &Request) -> io::Result<()> {
         let kernel = SocketAddrNetlink::new(0, 0);
         rustix::net::sendto(&self.socket, &request.0, SendFlags::DONTWAIT, &kernel)?;
         let (received, _) =
@@ -262,8 +264,8 @@ impl Netlink {
 
     /// Every neighbour of both families on every interface.
     pub(crate) fn neighbours(&mut self) -> io::Result<Vec<Neighbour>> {
-        let question = NeighbourMessage::default();
-        let messages = self.dump(RouteNetlinkMessage::GetNeighbour(question))?;
+        let request = NeighbourMessage::default();
+        let messages = self.dump(RouteNetlinkMessage::GetNeighbour(request))?;
         Ok(messages
             .into_iter()
             .filter_map(|message| match message {
@@ -273,14 +275,14 @@ impl Netlink {
             .collect())
     }
 
-    /// The news that wait; None if some were lost, and everything has to be looked at again.
-    pub(crate) fn news(&mut self) -> io::Result<Option<Vec<News>>> {
-        let mut news = Vec::new();
+    /// Drains pending events. `None` means that some were lost, and the caller must list everything again.
+    pub(crate) fn events(&mut self) -> io::Result<Option<Vec<Event>>> {
+        let mut events = Vec::new();
         loop {
             let received =
                 match rustix::net::recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT) {
                     Ok((received, _)) => received,
-                    Err(rustix::io::Errno::AGAIN) => return Ok(Some(news)),
+                    Err(rustix::io::Errno::AGAIN) => return Ok(Some(events)),
                     Err(rustix::io::Errno::NOBUFS) => return Ok(None),
                     Err(error) => return Err(error.into()),
                 };
@@ -288,30 +290,30 @@ impl Netlink {
                 let NetlinkPayload::InnerMessage(message) = message.payload else {
                     continue;
                 };
-                news.extend(match message {
-                    RouteNetlinkMessage::NewAddress(new) => address_of(&new).map(News::Added),
-                    RouteNetlinkMessage::DelAddress(gone) => address_of(&gone).map(News::Removed),
-                    // A port that leaves a bridge is told as gone too, but by the bridge.
+                events.extend(match message {
+                    RouteNetlinkMessage::NewAddress(new) => address_of(&new).map(Event::Added),
+                    RouteNetlinkMessage::DelAddress(gone) => address_of(&gone).map(Event::Removed),
+                    // A bridge also sends DelLink when a port merely leaves it.
                     RouteNetlinkMessage::NewLink(link) | RouteNetlinkMessage::DelLink(link)
                         if link.header.interface_family == AddressFamily::Bridge =>
                     {
                         None
                     }
-                    RouteNetlinkMessage::NewLink(link) => Some(News::Link(link_of(&link))),
-                    RouteNetlinkMessage::DelLink(link) => Some(News::LinkGone(link.header.index)),
+                    RouteNetlinkMessage::NewLink(link) => Some(Event::Link(link_of(&link))),
+                    RouteNetlinkMessage::DelLink(link) => Some(Event::LinkGone(link.header.index)),
                     _ => None,
                 });
             }
         }
     }
 
-    fn dump(&mut self, question: RouteNetlinkMessage) -> io::Result<Vec<RouteNetlinkMessage>> {
+    fn dump(&mut self, request: RouteNetlinkMessage) -> io::Result<Vec<RouteNetlinkMessage>> {
         let mut header = NetlinkHeader::default();
         header.flags = NLM_F_REQUEST | NLM_F_DUMP;
-        let mut question = NetlinkMessage::new(header, NetlinkPayload::from(question));
-        question.finalize();
-        let mut bytes = vec![0; question.buffer_len()];
-        question.serialize(&mut bytes);
+        let mut request = NetlinkMessage::new(header, NetlinkPayload::from(request));
+        request.finalize();
+        let mut bytes = vec![0; request.buffer_len()];
+        request.serialize(&mut bytes);
         let kernel = SocketAddrNetlink::new(0, 0);
         rustix::net::sendto(&self.socket, &bytes, SendFlags::DONTWAIT, &kernel)?;
         let mut answers = Vec::new();
@@ -434,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_netlink_is_read_as_nothing() {
+    fn malformed_bytes_yield_no_messages() {
         assert!(messages(&[]).is_empty());
         assert!(messages(&[1, 2, 3]).is_empty());
         assert!(messages(&[0; 64]).is_empty());

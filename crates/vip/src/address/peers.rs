@@ -1,11 +1,10 @@
-//! The hardware addresses of the lease's peers, learned from their own authenticated datagrams, and kept as permanent
-//! neighbours of the kernel. Otherwise the kernel would ask for them again and again, and at times just when a lease
-//! hangs on it: in measurements that cost up to 444 ms instead of 252.
+//! Learns the lease peers' MAC addresses from their authenticated datagrams, and installs them as permanent neighbor entries. Otherwise
+//! the kernel re-resolves them periodically, sometimes while a lease depends on it: that was measured at up to 444 ms instead of 252.
 //!
-//! Only the address by which the kernel has found a peer too is kept: one with a bond that balances by itself sends from several, and
-//! may not listen at each of them.
+//! An address is installed only if the kernel resolved the same one. A load-balancing bond sends from several MAC addresses and may not
+//! receive on all of them.
 //!
-//! Entries of other origin are left alone. What was set here bears a mark, so that a later process finds and removes it.
+//! Other permanent entries are left alone. Ours are marked, so that a later process can find and remove them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,45 +17,44 @@ use khactl_sys::packet::listening_socket;
 use rustix::net::RecvFlags;
 
 use crate::address::announcement::Mac;
-use crate::address::conflict::shown;
+use crate::address::conflict::format_mac;
 use crate::address::filter::datagrams;
 use crate::address::netlink::{Address, Netlink, Request};
 use crate::address::target::same_network;
-use crate::lease::Judge;
+use crate::lease::Verifier;
 
 const IPV4: u16 = 0x0800;
 const IPV6: u16 = 0x86dd;
 
-/// Between two looks at the datagrams that came. The kernel heeds no announcement for a permanent neighbour: when a peer's bond goes over
-/// to another hardware address, all that is sent to it is lost for so long.
-const LOOK: Duration = Duration::from_millis(200);
+/// The interval for reading captured datagrams. The kernel ignores announcements for a permanent entry, so when a peer's bond changes
+/// its MAC address, packets to it are lost for up to this long.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Between two times of setting the entries again: an interface that goes down forgets them.
-const SET_AGAIN: Duration = Duration::from_secs(10);
+/// Entries are reinstalled periodically, because an interface loses them when it goes down.
+const REINSTALL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Datagrams taken in one look. What was not read when the socket's buffer is full is lost, and more will come.
+/// Datagrams per refresh. A socket buffer overflow is harmless, because peers keep sending.
 const BATCH: usize = 1_024;
 
-/// A peer that was heard from under one incarnation is not believed to have another until it has been silent for this
-/// long: a recording of an earlier life of it must not divert what is sent to it.
-const SILENT: Duration = Duration::from_secs(3);
+/// A peer's new incarnation is accepted only after the known one has been silent for this long, so that a replayed datagram of an old
+/// incarnation cannot divert its traffic.
+const INCARNATION_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// An entry is taken back from a peer that has been silent for this long: another machine may have its address by now, and the
-/// kernel never asks again for a permanent neighbour. Outages of a network, whose end must find the entries there, are shorter.
-const GONE: Duration = Duration::from_mins(2);
+/// The entry of a peer that is silent for this long is removed: another machine may have its IP address by now, and the kernel never
+/// re-resolves a permanent entry. Entries must outlast ordinary network outages, which are shorter.
+const ENTRY_TTL: Duration = Duration::from_mins(2);
 
 /// Hardware addresses of all peers together that are remembered: bonds have a few each.
 const PROVED_MAX: usize = 64;
 
-/// Who the peers are.
-pub(crate) struct Acquaintance {
+pub(crate) struct PeerConfig {
     /// The address of this host that datagrams arrive at.
     pub(crate) bind: SocketAddr,
     /// The other members, and where each sends from.
     pub(crate) members: BTreeMap<u64, IpAddr>,
-    /// This host is a member too. The others send nothing to one that is not.
-    pub(crate) takes_part: bool,
-    pub(crate) judge: Judge,
+    /// Whether this host is a lease member. Peers send nothing to a non-member.
+    pub(crate) is_member: bool,
+    pub(crate) verifier: Verifier,
 }
 
 /// What one peer's latest datagram proves.
@@ -70,13 +68,13 @@ struct Proof {
 
 impl Proof {
     fn is_old(&self, now: Duration) -> bool {
-        now.saturating_sub(self.at) >= GONE
+        now.saturating_sub(self.at) >= ENTRY_TTL
     }
 }
 
-/// The peers of one feed.
+/// The peer state for one pushed configuration.
 pub(crate) struct Peers {
-    acquaintance: Acquaintance,
+    peer_config: PeerConfig,
     /// The interface of `bind`, with the length of its prefix.
     index: u32,
     prefix: u8,
@@ -84,43 +82,43 @@ pub(crate) struct Peers {
     proofs: BTreeMap<u64, Proof>,
     /// Every hardware address that a peer has ever proved.
     proved: BTreeSet<(u64, Mac)>,
-    /// What stands in the kernel by this process.
+    /// The neighbor entries that this process installed.
     entries: BTreeMap<IpAddr, Mac>,
-    next_look: Duration,
+    next_refresh: Duration,
     next_set: Duration,
 }
 
 impl Peers {
     /// None if no interface has the address at which datagrams arrive.
-    pub(crate) fn meet(
-        acquaintance: Acquaintance,
+    pub(crate) fn open(
+        peer_config: PeerConfig,
         own: &[Address],
         now: Duration,
     ) -> io::Result<Option<Self>> {
-        let bind = acquaintance.bind;
-        let Some(place) = own.iter().find(|own| own.address == bind.ip()) else {
+        let bind = peer_config.bind;
+        let Some(location) = own.iter().find(|own| own.address == bind.ip()) else {
             return Ok(None);
         };
         let ethertype = if bind.is_ipv4() { IPV4 } else { IPV6 };
         let filter = datagrams(bind.ip(), bind.port());
         Ok(Some(Self {
-            index: place.index,
-            prefix: place.prefix,
-            listener: listening_socket(place.index, ethertype, &filter)?,
-            acquaintance,
+            index: location.index,
+            prefix: location.prefix,
+            listener: listening_socket(location.index, ethertype, &filter)?,
+            peer_config,
             proofs: BTreeMap::new(),
             proved: BTreeSet::new(),
             entries: BTreeMap::new(),
-            next_look: now,
+            next_refresh: now,
             next_set: now,
         }))
     }
 
-    /// The same peers told anew, or others on the same interface: what is known of those who stay is kept.
+    /// Keeps the state of peers that are unchanged from the previous configuration, and removes the others' entries.
     pub(crate) fn inherit(&mut self, before: &Self, netlink: &mut Netlink) {
         let stays = |id: &u64| {
-            let address = before.acquaintance.members.get(id);
-            self.index == before.index && self.acquaintance.members.get(id) == address
+            let address = before.peer_config.members.get(id);
+            self.index == before.index && self.peer_config.members.get(id) == address
         };
         self.proofs = before
             .proofs
@@ -137,7 +135,7 @@ impl Peers {
         let staying: BTreeSet<IpAddr> = self
             .proofs
             .keys()
-            .filter_map(|id| self.acquaintance.members.get(id))
+            .filter_map(|id| self.peer_config.members.get(id))
             .copied()
             .collect();
         for (address, mac) in &before.entries {
@@ -150,7 +148,7 @@ impl Peers {
     }
 
     pub(crate) fn next(&self) -> Duration {
-        self.next_look
+        self.next_refresh
     }
 
     /// The hardware addresses of all peers that have proved theirs.
@@ -163,12 +161,12 @@ impl Peers {
         self.index == index && self.proofs.contains_key(&member)
     }
 
-    /// Reads what came and keeps the kernel's neighbours accordingly.
-    pub(crate) fn look(&mut self, now: Duration, netlink: &mut Netlink) {
-        self.next_look = now + LOOK;
+    /// Reads captured datagrams and updates the neighbor entries.
+    pub(crate) fn refresh(&mut self, now: Duration, netlink: &mut Netlink) {
+        self.next_refresh = now + REFRESH_INTERVAL;
         let learned = self.read(now);
         if learned || now >= self.next_set {
-            self.next_set = now + SET_AGAIN;
+            self.next_set = now + REINSTALL_INTERVAL;
             if let Err(error) = self.set(now, netlink) {
                 tracing::warn!(%error, "cannot maintain the peers' neighbor entries");
             }
@@ -178,12 +176,12 @@ impl Peers {
     /// The interface came up again and has forgotten its neighbours.
     pub(crate) fn link_up(&mut self, index: u32, now: Duration) {
         if index == self.index {
-            (self.next_look, self.next_set) = (now, now);
+            (self.next_refresh, self.next_set) = (now, now);
         }
     }
 
-    /// Takes away what stands in the kernel by this process.
-    pub(crate) fn part(self, netlink: &mut Netlink) {
+    /// Removes the neighbor entries that this process installed.
+    pub(crate) fn remove_entries(self, netlink: &mut Netlink) {
         for address in self.entries.keys() {
             forget(netlink, self.index, *address);
         }
@@ -202,11 +200,11 @@ impl Peers {
             let Some((mac, from, payload)) = dissect(&frame[..length]) else {
                 continue;
             };
-            let Some(datagram) = self.acquaintance.judge.judge(payload) else {
+            let Some(datagram) = self.peer_config.verifier.verify(payload) else {
                 continue;
             };
             // Loopback has no hardware addresses.
-            if mac == [0; 6] || self.acquaintance.members.get(&datagram.sender) != Some(&from) {
+            if mac == [0; 6] || self.peer_config.members.get(&datagram.sender) != Some(&from) {
                 continue;
             }
             let proof = Proof {
@@ -221,7 +219,7 @@ impl Peers {
             }
             self.proofs.insert(datagram.sender, proof);
             if self.proved.len() < PROVED_MAX && self.proved.insert((datagram.sender, mac)) {
-                tracing::info!(peer = %from, mac = %shown(mac), "learned the MAC address of a lease peer");
+                tracing::info!(peer = %from, mac = %format_mac(mac), "learned the MAC address of a lease peer");
             }
             learned |= before.is_none_or(|before| before.mac != mac || before.is_old(now));
         }
@@ -231,10 +229,10 @@ impl Peers {
     fn set(&mut self, now: Duration, netlink: &mut Netlink) -> io::Result<()> {
         let present = netlink.neighbours()?;
         for (id, proof) in &self.proofs {
-            let Some(address) = self.acquaintance.members.get(id).copied() else {
+            let Some(address) = self.peer_config.members.get(id).copied() else {
                 continue;
             };
-            if !same_network(address, self.acquaintance.bind.ip(), self.prefix) {
+            if !same_network(address, self.peer_config.bind.ip(), self.prefix) {
                 // It is behind a router, whose hardware address this is.
                 continue;
             }
@@ -244,25 +242,26 @@ impl Peers {
                 }
                 continue;
             }
-            let place = (self.index, address);
-            let found = present.iter().find(|e| (e.index, e.address) == place);
+            let location = (self.index, address);
+            let found = present.iter().find(|e| (e.index, e.address) == location);
             if found.is_some_and(|entry| entry.permanent && !entry.ours) {
                 continue;
             }
-            let asked = found.and_then(|entry| entry.mac);
-            if asked != Some(proof.mac) && self.entries.get(&address) != Some(&proof.mac) {
-                // The kernel has not asked for it yet, or it has a new one, or listens at another one than it sends from.
+            let resolved = found.and_then(|entry| entry.mac);
+            if resolved != Some(proof.mac) && self.entries.get(&address) != Some(&proof.mac) {
+                // The kernel has not resolved the peer yet, its MAC address changed, or it receives on a different one than it sends
+                // from.
                 let known = self.entries.remove(&address).is_some();
                 if known || found.is_some_and(|entry| entry.ours) {
                     forget(netlink, self.index, address);
                 }
-                self.next_set = now + LOOK;
+                self.next_set = now + REFRESH_INTERVAL;
                 continue;
             }
-            if asked == Some(proof.mac) && found.is_some_and(|entry| entry.permanent) {
+            if resolved == Some(proof.mac) && found.is_some_and(|entry| entry.permanent) {
                 continue;
             }
-            netlink.carry_out(&Request::set_neighbour(self.index, address, proof.mac))?;
+            netlink.apply(&Request::set_neighbour(self.index, address, proof.mac))?;
             self.entries.insert(address, proof.mac);
         }
         Ok(())
@@ -280,25 +279,25 @@ pub(crate) fn clear_neighbours(netlink: &mut Netlink) -> io::Result<()> {
 }
 
 fn forget(netlink: &mut Netlink, index: u32, address: IpAddr) {
-    match netlink.carry_out(&Request::remove_neighbour(index, address)) {
+    match netlink.apply(&Request::remove_neighbour(index, address)) {
         // Gone already, perhaps with its interface.
         Ok(()) => {}
         Err(error) => tracing::debug!(%address, %error, "cannot remove a neighbor entry"),
     }
 }
 
-/// A later datagram of the same life, or any of another life once the one that is known has been silent.
+/// Accepts a later datagram of the same incarnation, or one of another incarnation once the known one has gone silent.
 fn supersedes(new: &Proof, known: Option<&Proof>) -> bool {
     known.is_none_or(|known| {
         if new.incarnation == known.incarnation {
             new.counter > known.counter
         } else {
-            new.at >= known.at + SILENT
+            new.at >= known.at + INCARNATION_TIMEOUT
         }
     })
 }
 
-/// Who sent a frame, by hardware and by IP, and the payload of the lease's length in it.
+/// Returns a frame's source MAC address, source IP address and payload, if the payload has a lease datagram's length.
 fn dissect(frame: &[u8]) -> Option<(Mac, IpAddr, &[u8])> {
     let mac = frame.get(6..12)?.try_into().ok()?;
     let (from, header): (IpAddr, usize) = match frame.get(12..14)? {
@@ -312,7 +311,7 @@ fn dissect(frame: &[u8]) -> Option<(Mac, IpAddr, &[u8])> {
         }
         _ => return None,
     };
-    // Ethernet before, UDP's own 8 bytes behind the IP header.
+    // Skip the Ethernet, IP and UDP headers.
     let start = 14 + header + 8;
     let length = u16::from_be_bytes(frame.get(start - 4..start - 2)?.try_into().ok()?);
     if usize::from(length) != 8 + DATAGRAM_LEN {
@@ -337,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recording_does_not_supersede_what_a_living_peer_says() {
+    fn a_replay_does_not_supersede_a_live_peer() {
         let known = proof(7, 100, 50);
         assert!(supersedes(&known, None));
         assert!(supersedes(&proof(7, 101, 50), Some(&known)));
@@ -354,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peers_address_is_asked_for_again_when_it_has_been_silent_for_minutes() {
+    fn an_entry_expires_after_two_minutes_of_silence() {
         let known = proof(7, 100, 50);
         assert!(!known.is_old(Duration::from_secs(169)));
         assert!(known.is_old(Duration::from_secs(170)));

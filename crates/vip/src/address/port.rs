@@ -1,5 +1,5 @@
-//! What the lease thread does to the host: everything is prepared when the port is made, so that opening the gate and announcing are one
-//! system call each and allocate nothing. Adding and removing addresses is the hand's.
+//! The lease thread's effects on the host. Everything is prepared up front, so opening the gate and announcing take one system call
+//! each and do not allocate. The netlink worker adds and removes the addresses.
 
 use std::io;
 use std::net::IpAddr;
@@ -9,21 +9,16 @@ use std::sync::Arc;
 use rustix::net::SendFlags;
 
 use crate::address::announcement::announcement;
-use crate::address::hand::Hand;
 use crate::address::hold::Hold;
+use crate::address::netlink_worker::NetlinkWorker;
 use crate::address::target::Target;
 use crate::gate::Gate;
 use crate::lease::VipPort;
 
-/// How long the kernel keeps the address without being asked again, in whole seconds: a backstop
-/// for a process that died with nobody to clean up after it. It is renewed every half second, so
-/// two seconds bear a keeper that is held up for more than one.
-pub(crate) const VALID_S: u32 = 2;
-
 /// Carries out on this host what the lease decides.
 #[derive(Debug)]
 pub struct Port {
-    hand: Hand,
+    netlink_worker: NetlinkWorker,
     announced: Vec<Announced>,
     hold: Arc<Hold>,
     gate: Gate,
@@ -48,11 +43,11 @@ impl Port {
                 })
             })
             .collect::<io::Result<_>>()?;
-        for (place, target) in targets.iter().enumerate() {
-            hold.set_mac(place, target.mac);
+        for (index, target) in targets.iter().enumerate() {
+            hold.set_mac(index, target.mac);
         }
         Ok(Self {
-            hand: Hand::start(targets, hold.clone())?,
+            netlink_worker: NetlinkWorker::start(targets, hold.clone())?,
             announced,
             hold,
             gate,
@@ -61,8 +56,8 @@ impl Port {
 }
 
 impl VipPort for Port {
-    /// The gate first. The deadline is kept for the keeper too, which also mends an address that
-    /// somebody else removed: that may have to wait, and this thread must not.
+    /// Opens the gate, then shares the deadline with the keeper. The keeper re-adds an externally removed address, because that may
+    /// block and this thread must not.
     fn open(&mut self, until_boottime_ns: u64) -> io::Result<()> {
         self.gate.open(until_boottime_ns)?;
         self.hold.set_until(until_boottime_ns);
@@ -70,21 +65,21 @@ impl VipPort for Port {
     }
 
     fn add_address(&mut self) {
-        self.hand.carry_out(true);
+        self.netlink_worker.apply(true);
     }
 
     fn remove_address(&mut self) {
-        self.hand.carry_out(false);
+        self.netlink_worker.apply(false);
     }
 
-    fn is_kept_away(&self) -> bool {
-        self.hand.is_kept_away()
+    fn is_add_stalled(&self) -> bool {
+        self.netlink_worker.is_add_stalled()
     }
 
     fn announce(&mut self) {
-        for (place, announced) in self.announced.iter().enumerate() {
-            let frame = announcement(announced.address, self.hold.mac(place));
-            // A full queue or a link that is down: the next of the burst, or the link's return, mends it.
+        for (index, announced) in self.announced.iter().enumerate() {
+            let frame = announcement(announced.address, self.hold.mac(index));
+            // If the queue is full or the link is down, the next announcement of the burst, or the one at link-up, makes up for it.
             let _unsent = rustix::net::send(&announced.wire, frame.bytes(), SendFlags::DONTWAIT);
         }
     }

@@ -13,11 +13,9 @@ use crate::error::VipError;
 /// A VIP as the spec has it. The prefix only helps to select the interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Vip {
-    /// The address itself.
     pub address: IpAddr,
-    /// Bits of its network.
+    /// The prefix length.
     pub prefix: u8,
-    /// Which interface.
     pub interface: Selector,
 }
 
@@ -26,21 +24,17 @@ pub struct Vip {
 pub enum Selector {
     /// The one whose network holds the VIP.
     Auto,
-    /// By its name.
     Named(String),
 }
 
-/// A VIP with its place on this host. Two are the same if the address is at the same interface, whatever that is called
-/// and whichever hardware address it has just now.
+/// A VIP resolved to an interface. Equality compares the address and the interface index, not the name or MAC address.
 #[derive(Debug, Clone)]
 pub struct Target {
-    /// The address.
     pub address: IpAddr,
-    /// The interface's number, which changes when it is made anew.
+    /// The interface index, which changes if the interface is recreated.
     pub index: u32,
-    /// The interface's name.
     pub interface: String,
-    /// Its hardware address when it was looked at.
+    /// The interface's MAC address when it was selected.
     pub mac: Mac,
 }
 
@@ -53,7 +47,7 @@ impl PartialEq for Target {
 impl Eq for Target {}
 
 impl Target {
-    /// Its interface takes no address of this family, by a setting that may change at any time.
+    /// Whether this is an IPv6 VIP and IPv6 is disabled on its interface. The sysctl can change at any time.
     pub(crate) fn is_ipv6_off(&self) -> bool {
         let all = Path::new("/proc/sys/net/ipv6");
         let setting = all.join("conf").join(&self.interface);
@@ -70,8 +64,12 @@ impl fmt::Display for Vip {
 }
 
 impl Vip {
-    /// Finds its place among what the host has.
-    pub(crate) fn place(&self, links: &[Link], addresses: &[Address]) -> Result<Target, VipError> {
+    /// Selects the VIP's interface.
+    pub(crate) fn resolve(
+        &self,
+        links: &[Link],
+        addresses: &[Address],
+    ) -> Result<Target, VipError> {
         let link = match &self.interface {
             Selector::Named(name) => {
                 links
@@ -100,8 +98,8 @@ impl Vip {
         })
     }
 
-    /// The interface whose network holds the VIP, as `khactl preflight` judges it; of several the one with the VIP's own
-    /// prefix, or else the narrowest.
+    /// The interface whose network contains the VIP, by the same rule as `khactl preflight`. Among several, prefers the VIP's own
+    /// prefix length, then the longest.
     fn find<'l>(&self, links: &'l [Link], addresses: &[Address]) -> Option<&'l Link> {
         addresses
             .iter()
@@ -171,11 +169,11 @@ mod tests {
         ];
         let four = vip("10.77.0.100", 24, Selector::Auto);
         assert_eq!(
-            four.place(&links, &addresses).expect("found").interface,
+            four.resolve(&links, &addresses).expect("found").interface,
             "eth1"
         );
         let six = vip("fd00:77::100", 64, Selector::Auto);
-        assert_eq!(six.place(&links, &addresses).expect("found").index, 3);
+        assert_eq!(six.resolve(&links, &addresses).expect("found").index, 3);
     }
 
     #[test]
@@ -198,11 +196,11 @@ mod tests {
             ("10.77.0.100", "bond0.10"),
             ("10.78.0.100", "br0"),
         ] {
-            let target = vip(wanted, 24, Selector::Auto).place(&links, &addresses);
+            let target = vip(wanted, 24, Selector::Auto).resolve(&links, &addresses);
             assert_eq!(target.expect("found").interface, found);
         }
         let named = vip("10.77.0.100", 24, Selector::Named("bond0.10".to_owned()));
-        assert_eq!(named.place(&links, &addresses).expect("found").index, 5);
+        assert_eq!(named.resolve(&links, &addresses).expect("found").index, 5);
     }
 
     #[test]
@@ -213,7 +211,7 @@ mod tests {
             ..address(index, text)
         };
         let found = |prefix, addresses: &[Address]| {
-            let target = vip("10.77.0.100", prefix, Selector::Auto).place(&links, addresses);
+            let target = vip("10.77.0.100", prefix, Selector::Auto).resolve(&links, addresses);
             target.map(|target| target.interface).ok()
         };
         // Narrower than the network that it lies in.
@@ -234,7 +232,7 @@ mod tests {
         let links = [link(2, "eth0")];
         let addresses = [address(2, "10.77.0.100")];
         assert!(matches!(
-            vip("10.77.0.100", 24, Selector::Auto).place(&links, &addresses),
+            vip("10.77.0.100", 24, Selector::Auto).resolve(&links, &addresses),
             Err(VipError::NoNetwork { .. })
         ));
     }
@@ -243,10 +241,10 @@ mod tests {
     fn a_named_interface_is_taken_without_looking_at_networks() {
         let links = [link(2, "eth0")];
         let named = vip("10.77.0.100", 24, Selector::Named("eth0".to_owned()));
-        assert_eq!(named.place(&links, &[]).expect("found").index, 2);
+        assert_eq!(named.resolve(&links, &[]).expect("found").index, 2);
         let missing = vip("10.77.0.100", 24, Selector::Named("eth9".to_owned()));
         assert!(matches!(
-            missing.place(&links, &[]),
+            missing.resolve(&links, &[]),
             Err(VipError::NoInterface { .. })
         ));
     }

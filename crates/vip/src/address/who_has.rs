@@ -1,4 +1,4 @@
-//! Who else has an address: two machines with one address cannot be told from one that fails now and then.
+//! A one-shot check for a duplicate address, which is otherwise indistinguishable from a host that fails intermittently.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,12 +9,12 @@ use khactl_sys::clock::monotonic;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::address::announcement::Mac;
-use crate::address::conflict::{Conflicts, shown};
+use crate::address::conflict::{Conflicts, format_mac};
 use crate::address::netlink::{Address, Netlink};
 use crate::address::target::{Target, same_network};
 
-/// Three questions a tenth of a second apart, and a tenth for the last answer.
-const ASKED: Duration = Duration::from_millis(300);
+/// Three probes 100 ms apart, plus 100 ms for the last reply.
+const PROBE_DURATION: Duration = Duration::from_millis(300);
 
 /// The hardware addresses of other machines that answer for `address`, which is this host's own or of one of its networks. Takes 0.3 s.
 /// [`io::ErrorKind::NotFound`] if no interface is in its network.
@@ -23,12 +23,12 @@ pub fn who_has(address: IpAddr) -> io::Result<BTreeSet<String>> {
     let links = netlink.links()?;
     let addresses = netlink.addresses()?;
     let near = |own: &&Address| same_network(address, own.address, own.prefix);
-    let place = addresses
+    let local = addresses
         .iter()
         .find(|own| own.address == address)
         .or_else(|| addresses.iter().filter(near).max_by_key(|own| own.prefix));
-    let place = place.ok_or(io::ErrorKind::NotFound)?;
-    let link = links.iter().find(|link| link.index == place.index);
+    let local = local.ok_or(io::ErrorKind::NotFound)?;
+    let link = links.iter().find(|link| link.index == local.index);
     let link = link.ok_or(io::ErrorKind::NotFound)?;
     // Another interface of this host may answer too.
     let own: BTreeSet<Mac> = links.iter().filter_map(|link| link.mac).collect();
@@ -47,12 +47,12 @@ pub fn who_has(address: IpAddr) -> io::Result<BTreeSet<String>> {
     loop {
         let now = monotonic();
         let claims = conflicts.read().into_iter().map(|(_, by)| by);
-        others.extend(claims.filter(|by| !own.contains(by)).map(shown));
-        let left = ASKED.saturating_sub(now.saturating_sub(begun));
+        others.extend(claims.filter(|by| !own.contains(by)).map(format_mac));
+        let left = PROBE_DURATION.saturating_sub(now.saturating_sub(begun));
         if left.is_zero() {
             return Ok(others);
         }
-        conflicts.ask(now, |target| target.mac);
+        conflicts.send_probes(now, |target| target.mac);
         let next = conflicts
             .next()
             .map_or(left, |next| next.saturating_sub(now));

@@ -1,4 +1,4 @@
-//! That nothing is served which other hosts may count as dead: it is dead here, or a lease thread guards it.
+//! Ensures that a process that other hosts may consider dead is either killed or fenced before the balancer serves it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,26 +8,26 @@ use khactl_sys::clock::boottime;
 use tokio::time::sleep;
 
 use super::{State, note};
+use crate::config::WantedLease;
 use crate::error::VipError;
-use crate::feed::WantedLease;
 use crate::fence::{FencedProcess, ProcessId};
 use crate::problem::Problem;
 
-/// How long the lease thread may take to take over what it is to guard; it needs microseconds.
-const GUARD: Duration = Duration::from_secs(1);
+/// The timeout for the lease thread to start fencing, which normally takes microseconds.
+const GUARD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Whether nothing lives that another fence may have armed and none guards now; `told` says that the present one was told of
-/// all that it is to guard. Where no lease thread can be had this is brought about at once: nothing but being named when this
-/// process began, or when the lease thread ended, tells what was armed.
+/// Whether every process that an earlier fence may have armed is now dead or fenced. `fence_configured` means that the current fence
+/// was given the full process list. Without a lease thread, all listed processes are killed once, because any process listed at startup
+/// or when the thread exited may have been armed.
 pub(super) async fn is_guarded(
     state: &mut State,
     wanted: Option<&WantedLease>,
-    told: bool,
+    fence_configured: bool,
 ) -> bool {
     let Some(wanted) = wanted else { return true };
     if state.instance.is_none() {
         if !state.disarmed {
-            match end_unguarded(&wanted.fenced) {
+            match kill_unguarded(&wanted.fenced) {
                 Ok(()) => state.disarmed = true,
                 Err(error) => note(&mut state.problems, &error),
             }
@@ -35,9 +35,9 @@ pub(super) async fn is_guarded(
         return state.disarmed;
     }
     state.disarmed = false;
-    let deadline = boottime() + GUARD;
+    let deadline = boottime() + GUARD_TIMEOUT;
     while !state.is_guarding() {
-        if !told {
+        if !fence_configured {
             return false;
         }
         if boottime() >= deadline {
@@ -51,8 +51,7 @@ pub(super) async fn is_guarded(
     true
 }
 
-/// Kills these processes, whoever started them.
-fn end_unguarded(processes: &BTreeMap<ProcessId, String>) -> Result<(), VipError> {
+fn kill_unguarded(processes: &BTreeMap<ProcessId, String>) -> Result<(), VipError> {
     for (id, component) in processes {
         let failed = |cause| VipError::Fence {
             component: component.clone(),

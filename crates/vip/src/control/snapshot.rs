@@ -1,4 +1,4 @@
-//! Everything that status tells, gathered at one moment, and what of it is a problem, in words for people.
+//! Collects a status snapshot, including human-readable problems.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,13 +17,12 @@ use crate::lease::LeaseStatus;
 use crate::problem::Problem;
 use crate::reason::Situation;
 
-/// Everything that status tells, read at one moment.
 pub struct Snapshot {
-    /// Whether khad has fed this process, and with what (SHA-256 of the feed).
+    /// The SHA-256 of the last pushed configuration; `None` before the first push.
     pub digest: Option<Vec<u8>>,
     /// The lease, if it runs.
     pub lease: Option<LeaseStatus>,
-    /// What was last told to the lease about serving.
+    /// The fitness last passed to the lease.
     pub fit: bool,
     /// Why this host does not hold the VIP; empty if it does.
     pub reason: String,
@@ -31,13 +30,10 @@ pub struct Snapshot {
     pub names: BTreeMap<u64, String>,
     /// What the fenced processes are called.
     pub fenced: BTreeMap<ProcessId, String>,
-    /// Per VIP: where it belongs, whether there is carrier, whether it stands there.
     pub addresses: Vec<AddressSnapshot>,
     /// The gate; none while there is no lease, or no interface for the VIP.
     pub gate: Option<GateStatus>,
-    /// The balancer.
     pub balancer: BalancerStatus,
-    /// What hinders.
     pub problems: Vec<Problem>,
     /// How this host last acquired the VIP.
     pub takeover: Option<khactl_proto::v1::VipTakeover>,
@@ -45,7 +41,6 @@ pub struct Snapshot {
 
 /// One VIP on this host.
 pub struct AddressSnapshot {
-    /// The address.
     pub address: IpAddr,
     /// Its interface; none while no interface fits.
     pub interface: Option<String>,
@@ -56,7 +51,6 @@ pub struct AddressSnapshot {
 }
 
 impl Control {
-    /// What there is to tell.
     pub async fn snapshot(&self) -> Snapshot {
         let state = self.state.lock().await;
         let balancer = self.balancer.status();
@@ -68,11 +62,11 @@ impl Control {
         }
         let present = present.unwrap_or_default();
         let instance = state.instance.as_ref();
-        let unadded = state.unadded.hindrance(boottime());
-        problems.extend(unadded.map(Problem::not_added));
+        let add_failure = state.add_failure.blocker(boottime());
+        problems.extend(add_failure.map(Problem::not_added));
         let lease = instance.map(Instance::status);
         if let Some(lease) = &lease {
-            if let Some(refused) = &lease.refused_feed {
+            if let Some(refused) = &lease.config_error {
                 problems.push(Problem::other(format!(
                     "the lease thread rejected its configuration: {refused}"
                 )));
@@ -99,7 +93,7 @@ impl Control {
             .flat_map(|wanted| &wanted.vips)
             .map(|vip| {
                 let target = instance.and_then(|instance| {
-                    let mut targets = instance.purpose.targets.iter();
+                    let mut targets = instance.spec.targets.iter();
                     targets.find(|target| target.address == vip.address)
                 });
                 AddressSnapshot {
@@ -110,22 +104,20 @@ impl Control {
                 }
             })
             .collect();
-        let targets = instance
-            .iter()
-            .flat_map(|instance| &instance.purpose.targets);
-        // Once where both families are on one; and one that is gone is told as such.
-        let dark: BTreeSet<&str> = targets
+        let targets = instance.iter().flat_map(|instance| &instance.spec.targets);
+        // Report an interface once even if it has both families. A deleted interface is reported separately.
+        let without_carrier: BTreeSet<&str> = targets
             .filter(|target| observed.without_carrier.contains(&target.index))
             .filter(|target| !observed.gone.contains(&target.index))
             .map(|target| target.interface.as_str())
             .collect();
-        problems.extend(dark.into_iter().map(Problem::no_carrier));
+        problems.extend(without_carrier.into_iter().map(Problem::no_carrier));
         let wanted = state
             .wanted
             .as_ref()
             .and_then(|wanted| wanted.lease.as_ref());
         let situation = Situation {
-            fed: state.wanted.is_some(),
+            configured: state.wanted.is_some(),
             wanted,
             lease: lease.as_ref(),
             unfit: &state.unfit,
@@ -144,7 +136,7 @@ impl Control {
             fit: instance.is_some_and(Instance::is_fit),
             addresses,
             gate: instance
-                .filter(|instance| !instance.purpose.targets.is_empty())
+                .filter(|instance| !instance.spec.targets.is_empty())
                 .map(|instance| instance.gate().status().clone()),
             balancer,
             problems,

@@ -11,18 +11,19 @@ impl Control {
         let (Some(instance), Some(wanted)) = (&state.instance, &state.wanted) else {
             return;
         };
-        let (status, host_id) = (instance.status(), instance.purpose.host_id);
+        let (status, host_id) = (instance.status(), instance.spec.host_id);
         if holding && !state.held {
-            // The lease is looked at once a second, while a new holder shares its clients at once.
+            // The lease status is polled only once a second, but a new holder shares its client list immediately.
             let previous = state.last_holder.max(self.orphans.last_holder());
             let previous_id = previous.map_or(0, |(_, id)| id);
             let peers = status.summary.peers.iter();
-            let heard = peers.filter(|peer| peer.host == previous_id && peer.heard_boottime_ns > 0);
+            let heard =
+                peers.filter(|peer| peer.host == previous_id && peer.last_seen_boottime_ns > 0);
             let silent_ns = heard
                 .map(|peer| {
                     status
-                        .told_boottime_ns
-                        .saturating_sub(peer.heard_boottime_ns)
+                        .published_boottime_ns
+                        .saturating_sub(peer.last_seen_boottime_ns)
                 })
                 .min();
             state.takeover = Some(v1::VipTakeover {

@@ -1,4 +1,4 @@
-//! One process that is fenced: held by a descriptor, and certain to be the one that was meant.
+//! A pidfd for a fenced process, verified against PID reuse.
 
 use std::io;
 
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 /// Names a process of this boot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProcessId {
-    /// Its number, which may be given to another one after its end.
+    /// May be reused after the process exits.
     pub pid: u32,
     /// Clock ticks between boot and its start.
     pub start_ticks: u64,
@@ -23,19 +23,20 @@ pub(crate) struct FencedProcess {
 }
 
 impl FencedProcess {
-    /// `None` if it has ended, whoever has its number now.
+    /// Returns `None` if the process has exited, even if its PID was reused.
     pub(crate) fn open(id: ProcessId) -> io::Result<Option<Self>> {
         let descriptor = match PidFd::open(id.pid) {
             Ok(descriptor) => descriptor,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(error),
         };
-        // In this order: the descriptor means what the number meant before this look at the start.
-        let meant = ProcessStat::of(id.pid).is_some_and(|stat| stat.start_ticks == id.start_ticks);
-        Ok(meant.then_some(Self { id, descriptor }))
+        // Check the start time after opening, so that a match proves that the descriptor refers to this process.
+        let matches =
+            ProcessStat::of(id.pid).is_some_and(|stat| stat.start_ticks == id.start_ticks);
+        Ok(matches.then_some(Self { id, descriptor }))
     }
 
-    /// SIGKILL; neither waits nor allocates. True if it has ended or is about to.
+    /// Sends SIGKILL without blocking or allocating. Returns true if the process has exited or is about to.
     pub(crate) fn kill(&self) -> bool {
         self.descriptor.send(Signal::KILL).is_ok()
     }
@@ -57,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn the_process_that_is_meant_is_killed() {
+    fn the_identified_process_is_killed() {
         let (mut child, id) = sleeper();
         let process = FencedProcess::open(id).expect("opens").expect("runs");
         assert!(process.kill());
@@ -67,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_has_its_number_later_is_not_meant() {
+    fn a_reused_pid_does_not_match() {
         let (mut child, id) = sleeper();
         let earlier = ProcessId {
             start_ticks: id.start_ticks - 1,

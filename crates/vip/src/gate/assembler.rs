@@ -1,5 +1,4 @@
-//! Writes BPF instructions with names for places, so that a program reads from top to bottom. Pure;
-//! it knows the handful of instructions that the gate needs, and nothing of packets.
+//! A minimal BPF assembler with labels. It supports only the instructions that the gate needs.
 
 use std::collections::BTreeMap;
 
@@ -27,16 +26,15 @@ pub(crate) enum Width {
     Double = 0x18,
 }
 
-/// A place in the program, jumped to before or after it is known.
+/// A jump target, which may be used before it is bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Label(usize);
 
-/// A program in the making.
 #[derive(Debug, Default)]
 pub(crate) struct Assembler {
     code: Vec<Instruction>,
     labels: usize,
-    places: BTreeMap<Label, usize>,
+    positions: BTreeMap<Label, usize>,
     jumps: Vec<(usize, Label)>,
 }
 
@@ -73,9 +71,9 @@ impl Assembler {
         Label(self.labels)
     }
 
-    /// The label is here.
+    /// Binds `label` to the next instruction.
     pub(crate) fn here(&mut self, label: Label) {
-        let known = self.places.insert(label, self.code.len());
+        let known = self.positions.insert(label, self.code.len());
         debug_assert!(known.is_none(), "a label has one place");
     }
 
@@ -127,7 +125,7 @@ impl Assembler {
         self.push_jump(JUMP_NOT_EQUAL, register as u8, 0, 0, to);
     }
 
-    /// Without signs, on 64 bits.
+    /// An unsigned 64-bit comparison.
     pub(crate) fn jump_if_below(&mut self, left: Reg, right: Reg, to: Label) {
         self.push_jump(JUMP_BELOW_REGISTER, left as u8, right as u8, 0, to);
     }
@@ -137,7 +135,7 @@ impl Assembler {
         self.push(CALL, 0, 0, 0, helper);
     }
 
-    /// Ends with what is in `R0`.
+    /// Returns `R0`.
     pub(crate) fn exit(&mut self) {
         self.push(EXIT, 0, 0, 0, 0);
     }
@@ -157,14 +155,14 @@ impl Assembler {
         self.push(code, target, source, 0, immediate);
     }
 
-    /// The finished program in the machine's own words. Panics if a label has no place, or one
-    /// that is too far: mistakes of the program's author, which its tests meet.
+    /// Resolves jumps and encodes the program in native byte order. Panics on an unbound or out-of-range label, which is a programming
+    /// error that tests catch.
     pub(crate) fn finish(mut self) -> Vec<u64> {
         for (at, label) in self.jumps {
-            let place = self.places.get(&label).copied();
+            let position = self.positions.get(&label).copied();
             // A jump counts from the instruction after it.
-            self.code[at].offset = place
-                .and_then(|place| place.checked_signed_diff(at + 1))
+            self.code[at].offset = position
+                .and_then(|position| position.checked_signed_diff(at + 1))
                 .and_then(|distance| i16::try_from(distance).ok())
                 .expect("every label has a place within reach");
         }
@@ -174,8 +172,7 @@ impl Assembler {
 
 impl Instruction {
     fn encode(self) -> u64 {
-        // The two registers share a byte, the target in its first four bits, which are the lower
-        // ones where the lowest byte comes first.
+        // The registers are 4-bit fields of one byte. The target comes first, which is the low half on little-endian machines.
         let registers = if cfg!(target_endian = "little") {
             self.source << 4 | self.target
         } else {
@@ -237,7 +234,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "every label has a place")]
-    fn a_label_without_a_place_is_not_passed_over() {
+    fn an_unbound_label_panics() {
         let mut program = Assembler::default();
         let nowhere = program.label();
         program.jump(nowhere);

@@ -1,4 +1,4 @@
-//! The gate as BPF programs: exact, since every packet is judged by an absolute deadline.
+//! The BPF gate. It is exact, because each packet is checked against an absolute deadline.
 
 use std::io;
 use std::net::IpAddr;
@@ -7,11 +7,11 @@ use khactl_sys::bpf::{LoadError, Program, Word, WordMap};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 use crate::error::VipError;
-use crate::gate::ahead::{self, LABEL};
 use crate::gate::channel::Channel;
 use crate::gate::filter;
-use crate::gate::frame::{asking, coming_from};
+use crate::gate::frame::{from_vip, to_vip};
 use crate::gate::program::{DROP, Direction, PASS, program};
+use crate::gate::tcx::{self, LABEL};
 
 /// Far enough for a check that is over within microseconds.
 const AHEAD_NS: u64 = 3_600_000_000_000;
@@ -25,7 +25,7 @@ pub(crate) struct BpfGate {
 }
 
 impl BpfGate {
-    /// Loads both programs, closed, and makes them prove themselves. Attaches nothing.
+    /// Loads both programs with the gate closed and runs a self-test. Attaches nothing.
     pub(crate) fn load(vips: &[IpAddr]) -> Result<Self, VipError> {
         lift_memory_limit();
         let map = WordMap::new(LABEL).map_err(|cause| LoadError {
@@ -44,7 +44,7 @@ impl BpfGate {
             io::ErrorKind::PermissionDenied => VipError::BpfNotPermitted { cause },
             _ => VipError::BpfRefused { verdict, cause },
         })?;
-        gate.prove(vips)?;
+        gate.self_test(vips)?;
         Ok(gate)
     }
 
@@ -69,13 +69,13 @@ impl BpfGate {
             for direction in Direction::BOTH {
                 let program = self.program(direction);
                 filter::attach(channel, *interface, direction, program)?;
-                ahead::attach(*interface, direction, program)?;
+                tcx::attach(*interface, direction, program)?;
             }
         }
         Ok(())
     }
 
-    /// Whether all of them are still there, and nobody is asked before them.
+    /// Whether all programs are still attached and run first.
     pub(crate) fn is_attached(
         &self,
         channel: &mut Channel,
@@ -86,7 +86,7 @@ impl BpfGate {
             let id = program.id()?;
             for interface in interfaces {
                 if !filter::is_in_order(channel, *interface, direction, id)?
-                    || !ahead::is_in_order(*interface, direction, program)?
+                    || !tcx::is_in_order(*interface, direction, program)?
                 {
                     return Ok(false);
                 }
@@ -95,30 +95,30 @@ impl BpfGate {
         Ok(true)
     }
 
-    /// Before any packet depends on it: the kernel's clock is this process's clock (in a time
-    /// namespace it is not), the VIP's packets are known, and the deadline divides them.
-    fn prove(&self, vips: &[IpAddr]) -> Result<(), VipError> {
+    /// Checks, before attaching, that the programs recognize the VIP's packets, enforce the deadline, and use the same clock as this
+    /// process, which a time namespace would break.
+    fn self_test(&self, vips: &[IpAddr]) -> Result<(), VipError> {
         let word = self.word()?;
         let now = || u64::try_from(khactl_sys::clock::boottime().as_nanos()).unwrap_or(0);
         for vip in vips {
-            let (question, answer) = (asking(*vip), coming_from(*vip));
-            for (program, frame) in [(&self.inwards, question), (&self.outwards, answer)] {
+            let (request, answer) = (to_vip(*vip), from_vip(*vip));
+            for (program, frame) in [(&self.inwards, request), (&self.outwards, answer)] {
                 let cases = [
                     (0, DROP),
-                    // What has just passed is past, what comes in an hour is not.
+                    // A deadline that just passed must drop; one an hour ahead must pass.
                     (now(), DROP),
                     (now() + AHEAD_NS, PASS),
                 ];
                 for (deadline, expected) in cases {
                     word.store(deadline);
-                    let judged = program.judge(&frame);
+                    let action = program.test_run(&frame);
                     word.store(0);
-                    let judged = judged.map_err(|cause| VipError::BpfRefused {
+                    let action = action.map_err(|cause| VipError::BpfRefused {
                         verdict: String::new(),
                         cause,
                     })?;
-                    if judged != expected {
-                        return Err(VipError::BpfMisjudges { vip: *vip });
+                    if action != expected {
+                        return Err(VipError::BpfSelfTest { vip: *vip });
                     }
                 }
             }
@@ -127,8 +127,8 @@ impl BpfGate {
     }
 }
 
-/// Linux before 5.11 counts maps and programs as locked memory of all of root's processes together,
-/// and the usual limit is soon reached. A limit that stays shows when the map is made.
+/// Before Linux 5.11, maps and programs count as locked memory summed over all of root's processes, which soon exceeds the default
+/// limit. If raising it fails, creating the map reports the error.
 fn lift_memory_limit() {
     let unlimited = Rlimit {
         current: None,
@@ -137,13 +137,13 @@ fn lift_memory_limit() {
     let _stays = setrlimit(Resource::Memlock, unlimited);
 }
 
-/// The deadlines of all gates that stand, whoever made them. Needs CAP_SYS_ADMIN if there are any.
-pub(crate) fn standing_words(channel: &mut Channel) -> io::Result<Vec<Word>> {
+/// The deadlines of all installed gates, including other processes'. Needs CAP_SYS_ADMIN if there are any.
+pub(crate) fn installed_words(channel: &mut Channel) -> io::Result<Vec<Word>> {
     let mut maps = std::collections::BTreeSet::new();
-    for standing in filter::standing(channel)? {
-        maps.extend(Program::by_id(standing.program)?.map_ids()?);
+    for installed in filter::installed(channel)? {
+        maps.extend(Program::by_id(installed.program)?.map_ids()?);
     }
-    for (_, _, program) in ahead::standing()? {
+    for (_, _, program) in tcx::installed()? {
         maps.extend(program.map_ids()?);
     }
     maps.into_iter()

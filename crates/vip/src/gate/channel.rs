@@ -1,5 +1,5 @@
-//! A socket to one of the kernel's netlink families. The kernel carries a request out within the
-//! send, so its answer waits when the send returns: nothing here waits for an answer.
+//! A netlink socket. The kernel executes a request inside the send call, so the reply is ready when it returns and no polling is
+//! needed.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -11,12 +11,11 @@ use crate::gate::message::{Message, received};
 
 /// The kernel's dumps come in pieces of at most 32 KiB.
 const ANSWER_BYTES: usize = 32 * 1024;
-/// `NLMSG_ERROR`, which also says that all went well.
+/// `NLMSG_ERROR`, which also carries acknowledgements.
 const ERROR: u16 = 2;
 /// `NLMSG_DONE`.
 const DONE: u16 = 3;
 
-/// The socket with room for its answers.
 #[derive(Debug)]
 pub(crate) struct Channel {
     socket: OwnedFd,
@@ -49,9 +48,8 @@ impl Channel {
         })
     }
 
-    /// Sends a request, of one message or several, and takes all answers that wait. Does not
-    /// allocate. The error is the first that the kernel names.
-    pub(crate) fn carry_out(&mut self, request: &Message) -> io::Result<()> {
+    /// Sends one or more messages and drains the replies, without allocating. Returns the first error among them.
+    pub(crate) fn execute(&mut self, request: &Message) -> io::Result<()> {
         self.send(request)?;
         let mut answered = false;
         let mut result = Ok(());
@@ -74,14 +72,14 @@ impl Channel {
         }
     }
 
-    /// Sends a question and gives each answer of this kind to `take`.
+    /// Sends a dump request and passes each reply of `kind` to `take`.
     pub(crate) fn dump(
         &mut self,
-        question: &Message,
+        request: &Message,
         kind: u16,
         mut take: impl FnMut(&[u8]),
     ) -> io::Result<()> {
-        self.send(question)?;
+        self.send(request)?;
         loop {
             let (length, _) =
                 rustix::net::recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT)?;

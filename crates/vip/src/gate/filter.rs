@@ -1,9 +1,8 @@
-//! The gate's place at an interface: a `clsact` queueing discipline with one filter per direction,
-//! first in line. The kernel keeps both, and with them the program and its map, whatever becomes of
-//! the process; only removing them, or the interface, ends them.
+//! Attaches the gate to an interface: a `clsact` qdisc with one filter per direction, first in order. The filters, their program and
+//! its map outlive the process, until they or the interface are removed.
 //!
-//! The preference alone does not make a filter the first: of several BPF filters with the same one the kernel asks the
-//! youngest first (`cls_bpf_change` puts a new one at the head), and whatever that one accepts, ours never sees.
+//! The preference alone does not make a filter first. Among BPF filters with the same preference, the newest runs first
+//! (`cls_bpf_change` inserts at the head), and a packet that it accepts bypasses ours.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd};
@@ -14,7 +13,7 @@ use crate::gate::channel::Channel;
 use crate::gate::message::{ACK, CREATE, DUMP, EXCL, Message, find, find_text, find_u32};
 use crate::gate::program::Direction;
 
-/// By which the filters are known as ours.
+/// Identifies our filters.
 pub(crate) const NAME: &str = "khactl-gate";
 
 // Messages of `linux/rtnetlink.h`.
@@ -43,30 +42,29 @@ const CLSACT: &str = "clsact";
 const CLSACT_PARENT: u32 = 0xffff_fff1;
 const CLSACT_HANDLE: u32 = 0xffff_0000;
 
-/// First in line, so that nobody's acceptance comes before our refusal.
+/// The first preference, so that no other filter accepts a packet before ours can drop it.
 const PREFERENCE: u32 = 1;
-/// Among the filters of that preference; the same number again replaces the filter in place, the next free one stands
-/// before it.
+/// Reusing a handle replaces that filter in place. A filter with a new handle is inserted before it.
 const HANDLE: u32 = 0x6b68;
-/// `ETH_P_ALL`, as the network writes it.
+/// `ETH_P_ALL`, in network byte order.
 const EVERY_PROTOCOL: u16 = 0x0003_u16.to_be();
 
-/// A filter of ours that stands.
+/// An installed gate filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct Installed {
     pub(crate) interface: u32,
-    /// The kernel's number of its program.
+    /// The program's ID.
     pub(crate) program: u32,
 }
 
-/// A filter at one place, in the order in which the kernel asks them.
+/// A filter on one interface and direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Filter {
     handle: u32,
-    /// The kernel's number of its program, if it is ours.
+    /// The program's ID, if this is a gate filter.
     ours: Option<u32>,
-    /// Asked for every packet, and not only where another filter sends one.
-    asked: bool,
+    /// The filter is in chain 0, so it runs for every packet and not only after a jump.
+    in_main_chain: bool,
 }
 
 impl Direction {
@@ -80,8 +78,8 @@ impl Direction {
     }
 }
 
-/// Puts the program there, before everybody else's, and in the place of the one of ours that is there: for each packet the
-/// kernel asks the old or the new one, never none.
+/// Attaches the program as the first filter, replacing any earlier gate filter without a gap: each packet passes through the old or the
+/// new one.
 pub(crate) fn attach(
     channel: &mut Channel,
     interface: u32,
@@ -92,27 +90,27 @@ pub(crate) fn attach(
     request.begin(
         NEW_DISCIPLINE,
         ACK | CREATE | EXCL,
-        &place(interface, CLSACT_HANDLE, CLSACT_PARENT, 0),
+        &tcmsg(interface, CLSACT_HANDLE, CLSACT_PARENT, 0),
     );
     request.text(KIND, CLSACT);
-    if let Err(error) = channel.carry_out(&request) {
-        // An `ingress` discipline has the same handle, and one list of filters for both directions: no place for ours.
-        let stands = error.kind() == io::ErrorKind::AlreadyExists
-            && disciplined(channel)?.contains(&interface);
-        if !stands {
+    if let Err(error) = channel.execute(&request) {
+        // An `ingress` qdisc has the same handle, but only one filter list for both directions, so the gate cannot use it.
+        let has_clsact = error.kind() == io::ErrorKind::AlreadyExists
+            && clsact_interfaces(channel)?.contains(&interface);
+        if !has_clsact {
             return Err(error);
         }
     }
-    let there = filters_at(channel, interface, direction)?;
-    let handle = match there.iter().find(|filter| filter.asked) {
+    let existing = filters_at(channel, interface, direction)?;
+    let handle = match existing.iter().find(|filter| filter.in_main_chain) {
         Some(first) if first.ours.is_some() => first.handle,
         _ => (HANDLE..=u32::MAX)
-            .find(|handle| there.iter().all(|filter| filter.handle != *handle))
+            .find(|handle| existing.iter().all(|filter| filter.handle != *handle))
             .unwrap_or(HANDLE),
     };
     let mut request = Message::default();
-    let place = filter(interface, direction, handle);
-    request.begin(NEW_FILTER, ACK | CREATE, &place);
+    let tcmsg = filter(interface, direction, handle);
+    request.begin(NEW_FILTER, ACK | CREATE, &tcmsg);
     request.text(KIND, "bpf");
     let options = request.nest(OPTIONS);
     request.attribute(BPF_FD, &program.as_fd().as_raw_fd().to_ne_bytes());
@@ -120,13 +118,13 @@ pub(crate) fn attach(
     request.attribute(BPF_FLAGS, &DIRECT_ACTION.to_ne_bytes());
     request.attribute(BPF_FLAGS_GENERAL, &NOT_IN_HARDWARE.to_ne_bytes());
     request.end(options);
-    channel.carry_out(&request)?;
+    channel.execute(&request)?;
     delete(channel, interface, direction, |filter| {
         filter.handle != handle
     })
 }
 
-/// Deletes those of our filters at one place that `unwanted` names.
+/// Deletes the gate filters that match `unwanted`.
 fn delete(
     channel: &mut Channel,
     interface: u32,
@@ -138,10 +136,10 @@ fn delete(
             continue;
         }
         let mut request = Message::default();
-        let place = filter(interface, direction, old.handle);
-        request.begin(DELETE_FILTER, ACK, &place);
+        let tcmsg = filter(interface, direction, old.handle);
+        request.begin(DELETE_FILTER, ACK, &tcmsg);
         request.text(KIND, "bpf");
-        match channel.carry_out(&request) {
+        match channel.execute(&request) {
             Err(error) if !is_absent(&error) => return Err(error),
             _ => {}
         }
@@ -149,7 +147,7 @@ fn delete(
     Ok(())
 }
 
-/// Takes the filters of one interface away, and the discipline if nobody else uses it.
+/// Removes an interface's gate filters, and the qdisc if it has no others.
 pub(crate) fn detach(channel: &mut Channel, interface: u32) -> io::Result<()> {
     for direction in Direction::BOTH {
         delete(channel, interface, direction, |_| true)?;
@@ -163,9 +161,9 @@ pub(crate) fn detach(channel: &mut Channel, interface: u32) -> io::Result<()> {
     request.begin(
         DELETE_DISCIPLINE,
         ACK,
-        &place(interface, CLSACT_HANDLE, CLSACT_PARENT, 0),
+        &tcmsg(interface, CLSACT_HANDLE, CLSACT_PARENT, 0),
     );
-    channel.carry_out(&request).or_else(|error| {
+    channel.execute(&request).or_else(|error| {
         if is_absent(&error) {
             Ok(())
         } else {
@@ -175,38 +173,38 @@ pub(crate) fn detach(channel: &mut Channel, interface: u32) -> io::Result<()> {
 }
 
 /// Every filter of ours in this network namespace.
-pub(crate) fn standing(channel: &mut Channel) -> io::Result<Vec<Standing>> {
-    let mut standing = Vec::new();
-    for interface in disciplined(channel)? {
+pub(crate) fn installed(channel: &mut Channel) -> io::Result<Vec<Installed>> {
+    let mut installed = Vec::new();
+    for interface in clsact_interfaces(channel)? {
         for direction in Direction::BOTH {
-            let there = filters_at(channel, interface, direction)?;
-            let ours = there.into_iter().filter_map(|filter| filter.ours);
-            standing.extend(ours.map(|program| Standing { interface, program }));
+            let existing = filters_at(channel, interface, direction)?;
+            let ours = existing.into_iter().filter_map(|filter| filter.ours);
+            installed.extend(ours.map(|program| Installed { interface, program }));
         }
     }
-    Ok(standing)
+    Ok(installed)
 }
 
-/// Whether this program (the kernel's number of it) is the first that is asked at one place, and the only one of ours.
+/// Whether the program with this ID runs first and is the only gate filter.
 pub(crate) fn is_in_order(
     channel: &mut Channel,
     interface: u32,
     direction: Direction,
     program: u32,
 ) -> io::Result<bool> {
-    let there = filters_at(channel, interface, direction)?;
-    let first = there.iter().find(|filter| filter.asked);
-    let ours = there.iter().filter(|filter| filter.ours.is_some());
+    let existing = filters_at(channel, interface, direction)?;
+    let first = existing.iter().find(|filter| filter.in_main_chain);
+    let ours = existing.iter().filter(|filter| filter.ours.is_some());
     Ok(first.is_some_and(|first| first.ours == Some(program)) && ours.count() == 1)
 }
 
 /// The interfaces that have a `clsact` discipline.
-fn disciplined(channel: &mut Channel) -> io::Result<Vec<u32>> {
-    let mut question = Message::default();
-    question.begin(GET_DISCIPLINE, DUMP, &place(0, 0, 0, 0));
+fn clsact_interfaces(channel: &mut Channel) -> io::Result<Vec<u32>> {
+    let mut request = Message::default();
+    request.begin(GET_DISCIPLINE, DUMP, &tcmsg(0, 0, 0, 0));
     let mut interfaces = Vec::new();
-    channel.dump(&question, NEW_DISCIPLINE, |payload| {
-        if let Some((interface, _, attributes)) = placed(payload)
+    channel.dump(&request, NEW_DISCIPLINE, |payload| {
+        if let Some((interface, _, attributes)) = parse_tcmsg(payload)
             && find_text(attributes, KIND) == Some(CLSACT)
         {
             interfaces.push(interface);
@@ -215,24 +213,24 @@ fn disciplined(channel: &mut Channel) -> io::Result<Vec<u32>> {
     Ok(interfaces)
 }
 
-/// None at an interface that is gone.
+/// The filters in execution order; empty if the interface is gone.
 fn filters_at(
     channel: &mut Channel,
     interface: u32,
     direction: Direction,
 ) -> io::Result<Vec<Filter>> {
-    let mut question = Message::default();
-    question.begin(
+    let mut request = Message::default();
+    request.begin(
         GET_FILTER,
         DUMP,
-        &place(interface, 0, direction.parent(), 0),
+        &tcmsg(interface, 0, direction.parent(), 0),
     );
     let mut filters = Vec::new();
-    let dumped = channel.dump(&question, NEW_FILTER, |payload| {
-        let Some((_, handle, attributes)) = placed(payload) else {
+    let dumped = channel.dump(&request, NEW_FILTER, |payload| {
+        let Some((_, handle, attributes)) = parse_tcmsg(payload) else {
             return;
         };
-        // Each preference is named once by itself, without a filter.
+        // The dump includes a header entry for each preference.
         if handle == 0 {
             return;
         }
@@ -241,7 +239,7 @@ fn filters_at(
         filters.push(Filter {
             handle,
             ours: find_u32(options, BPF_ID).filter(|_| ours),
-            asked: find_u32(attributes, CHAIN).unwrap_or(0) == 0,
+            in_main_chain: find_u32(attributes, CHAIN).unwrap_or(0) == 0,
         });
     });
     match dumped {
@@ -261,11 +259,10 @@ fn is_absent(error: &io::Error) -> bool {
 
 fn filter(interface: u32, direction: Direction, handle: u32) -> [u8; 20] {
     let info = PREFERENCE << 16 | u32::from(EVERY_PROTOCOL);
-    place(interface, handle, direction.parent(), info)
+    tcmsg(interface, handle, direction.parent(), info)
 }
 
-/// `tcmsg`.
-fn place(interface: u32, handle: u32, parent: u32, info: u32) -> [u8; 20] {
+fn tcmsg(interface: u32, handle: u32, parent: u32, info: u32) -> [u8; 20] {
     let mut bytes = [0; 20];
     for (at, word) in [(4, interface), (8, handle), (12, parent), (16, info)] {
         bytes[at..at + 4].copy_from_slice(&word.to_ne_bytes());
@@ -274,7 +271,7 @@ fn place(interface: u32, handle: u32, parent: u32, info: u32) -> [u8; 20] {
 }
 
 /// The interface, the handle and the attributes of a `tcmsg`.
-fn placed(payload: &[u8]) -> Option<(u32, u32, &[u8])> {
+fn parse_tcmsg(payload: &[u8]) -> Option<(u32, u32, &[u8])> {
     let (fixed, attributes) = payload.split_at_checked(20)?;
     let word =
         |at: usize| u32::from_ne_bytes([fixed[at], fixed[at + 1], fixed[at + 2], fixed[at + 3]]);

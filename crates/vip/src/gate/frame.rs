@@ -1,21 +1,19 @@
-//! Frames to and from the VIP, for asking the gate about them. Pure bytes; none is ever sent.
+//! Test frames for the gate's self-test. They are never sent.
 
 use std::net::IpAddr;
 
-/// Somebody's own address is of no interest to the gate.
+/// The gate ignores the remote address, so any will do.
 const ELSEWHERE_4: [u8; 4] = [192, 0, 2, 1];
 const ELSEWHERE_6: [u8; 16] = [0x20, 1, 0xd, 0xb8, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
 
-/// A packet that somebody sends to the VIP.
-pub(crate) fn asking(vip: IpAddr) -> Vec<u8> {
+pub(crate) fn to_vip(vip: IpAddr) -> Vec<u8> {
     match vip {
         IpAddr::V4(vip) => ipv4(ELSEWHERE_4, vip.octets()),
         IpAddr::V6(vip) => ipv6(ELSEWHERE_6, vip.octets()),
     }
 }
 
-/// A packet that the VIP sends to somebody.
-pub(crate) fn coming_from(vip: IpAddr) -> Vec<u8> {
+pub(crate) fn from_vip(vip: IpAddr) -> Vec<u8> {
     match vip {
         IpAddr::V4(vip) => ipv4(vip.octets(), ELSEWHERE_4),
         IpAddr::V6(vip) => ipv6(vip.octets(), ELSEWHERE_6),

@@ -1,5 +1,4 @@
-//! Netlink messages for the kernel's packet filters, byte by byte: what is written here is in no
-//! crate that this project may use. Pure; a message that was built can be sent again and again.
+//! Encodes and parses netlink messages for tc and nftables, which no permitted crate supports. A built message can be sent repeatedly.
 
 /// `nlmsghdr`: length, type, flags, sequence number, port.
 const HEADER: usize = 16;
@@ -22,7 +21,7 @@ pub(crate) struct Message {
     start: usize,
 }
 
-/// The place of an attribute whose end is not yet known.
+/// The offset of a nested attribute whose length is not yet known.
 #[must_use]
 pub(crate) struct Nest(usize);
 
@@ -69,7 +68,7 @@ impl Message {
         self.bytes[at..at + 2].copy_from_slice(&length.to_ne_bytes());
     }
 
-    /// Overwrites a value where [`Message::attribute`] said that it stands.
+    /// Overwrites the value at an offset returned by [`Message::attribute`].
     pub(crate) fn overwrite(&mut self, at: usize, value: &[u8]) {
         self.bytes[at..at + value.len()].copy_from_slice(value);
     }
@@ -95,7 +94,7 @@ pub(crate) struct Received<'a> {
     pub(crate) payload: &'a [u8],
 }
 
-/// The messages of a datagram; what is cut off is left out.
+/// The messages of a datagram, up to the first truncated one.
 pub(crate) fn received(mut bytes: &[u8]) -> impl Iterator<Item = Received<'_>> {
     std::iter::from_fn(move || {
         let length = u32::from_ne_bytes(*bytes.first_chunk()?) as usize;
@@ -140,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_again() {
+    fn messages_round_trip() {
         let mut message = Message::default();
         message.begin(36, ACK, &[1, 2, 3, 4]);
         message.text(1, "clsact");
@@ -163,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_is_read_as_nothing() {
+    fn truncated_input_yields_nothing() {
         assert_eq!(received(&[]).count(), 0);
         assert_eq!(received(&[0; 64]).count(), 0);
         assert_eq!(received(&[0xff; 64]).count(), 0);

@@ -1,5 +1,5 @@
-//! The gate as nftables rules: the fallback. The rules are made by the program `nft`, once per
-//! start; opening, renewing and closing need the kernel alone.
+//! The fallback gate, made of nftables rules. The `nft` binary installs them once per start; opening, renewing and closing use netlink
+//! directly.
 
 use std::io::{self, Write};
 use std::net::IpAddr;
@@ -8,12 +8,12 @@ use std::process::{Command, Stdio};
 use crate::error::VipError;
 use crate::gate::ruleset::ruleset;
 
-/// Replaces the table by a closed one that stands at these interfaces.
+/// Replaces the table with a closed gate on these interfaces.
 pub(crate) fn set_up(interfaces: &[(u32, String)], vips: &[IpAddr]) -> Result<(), VipError> {
     run(&["-f", "-"], &ruleset(interfaces, vips))
 }
 
-/// Whether the kernel would take such a table; nothing stays of it.
+/// A dry run of `set_up`.
 pub(crate) fn check(interfaces: &[(u32, String)], vips: &[IpAddr]) -> Result<(), VipError> {
     run(&["-c", "-f", "-"], &ruleset(interfaces, vips))
 }
@@ -38,9 +38,9 @@ fn run(arguments: &[&str], ruleset: &str) -> Result<(), VipError> {
     if output.status.success() {
         return written.map_err(failed);
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    let reason = said.lines().next().unwrap_or_default().trim().to_owned();
-    if said.contains("Operation not permitted") {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let reason = stderr.lines().next().unwrap_or_default().trim().to_owned();
+    if stderr.contains("Operation not permitted") {
         return Err(VipError::NftNotPermitted { reason });
     }
     Err(VipError::NftRefused { reason })

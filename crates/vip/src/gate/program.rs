@@ -1,25 +1,24 @@
 //! The two programs of the gate: which packets are the VIP's, and whether they may pass now.
 //!
-//! What passes only before the deadline is what makes this host the VIP for others:
+//! These packets make this host answer for the VIP, so they pass only before the deadline:
 //!
 //! ```text
 //!            in                                         out
-//!  ARP       asks for the VIP, and not in its name      says that the VIP is its sender
+//!  ARP       the target is the VIP, the sender not      the sender is the VIP
 //!  IPv4      to the VIP                                 from the VIP
 //!  IPv6      to the VIP                                 from the VIP
-//!  NDP       asks for the VIP (solicitation)            answers for the VIP (advertisement)
+//!  NDP       solicitation for the VIP                   advertisement of the VIP
 //! ```
 //!
-//! All else passes always, also what a host needs to be a client of a VIP that another one has:
-//! that one's announcements and packets coming in, and packets to it going out. Fixed headers
-//! alone are read, so fragments, options and extension headers do not matter. Tags of VLANs are
-//! looked through: whichever network they name, this host must not answer for the VIP there.
+//! Everything else always passes, including what this host needs as a client of another holder: that holder's announcements and
+//! packets, and packets sent to it. Only fixed headers are read, so fragments, options and extension headers do not matter. VLAN tags
+//! are skipped, because this host must not answer for the VIP on any VLAN.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use crate::gate::assembler::{Assembler, Label, Reg, Width};
 
-/// `TC_ACT_UNSPEC`: this filter has no objection, the next one is asked.
+/// `TC_ACT_UNSPEC`: continue with the next filter.
 pub const PASS: i32 = -1;
 /// `TC_ACT_SHOT`.
 pub const DROP: i32 = 2;
@@ -29,9 +28,9 @@ const LOAD_BYTES: i32 = 26;
 /// Since Linux 5.8. The same clock as `CLOCK_BOOTTIME` outside of time namespaces.
 const BOOT_TIME_NS: i32 = 125;
 
-/// Where a frame's type stands, before any tag.
+/// The offset of the EtherType in an untagged frame.
 const TYPE_AT: i32 = 12;
-/// Tags that are looked through: a customer's inside a provider's.
+/// The number of VLAN tags to skip; two for Q-in-Q.
 const TAGS_MAX: usize = 2;
 const TYPES_OF_TAGS: [u16; 2] = [0x8100, 0x88a8];
 const ARP: u16 = 0x0806;
@@ -41,7 +40,7 @@ const ICMPV6: u32 = 58;
 const SOLICITATION: u32 = 135;
 const ADVERTISEMENT: u32 = 136;
 
-/// The stack's use: one field of a packet at a time.
+/// The stack offset of a buffer for one packet field.
 const FIELD: i16 = -32;
 
 /// Which way the packets go.
@@ -58,7 +57,7 @@ pub enum Direction {
 pub fn program(direction: Direction, vips: &[IpAddr], word: i32) -> Vec<u64> {
     let mut code = Assembler::default();
     let exits = Exits {
-        judge: code.label(),
+        check_deadline: code.label(),
         pass: code.label(),
     };
     let kinds = Kinds {
@@ -66,10 +65,10 @@ pub fn program(direction: Direction, vips: &[IpAddr], word: i32) -> Vec<u64> {
         ipv4: code.label(),
         ipv6: code.label(),
     };
-    // R6 the packet, R7 where its type stands.
+    // R6 is the packet, and R7 the offset of its EtherType.
     code.copy(Reg::R6, Reg::R1);
     code.set(Reg::R7, TYPE_AT);
-    tell_kinds(&mut code, &kinds, &exits);
+    dispatch_ethertype(&mut code, &kinds, &exits);
     code.here(kinds.arp);
     arp(&mut code, direction, vips, &exits);
     code.jump(exits.pass);
@@ -80,7 +79,7 @@ pub fn program(direction: Direction, vips: &[IpAddr], word: i32) -> Vec<u64> {
     ipv6(&mut code, direction, vips, &exits);
     code.jump(exits.pass);
 
-    code.here(exits.judge);
+    code.here(exits.check_deadline);
     code.call(BOOT_TIME_NS);
     code.map_value(Reg::R1, word);
     code.load(Width::Double, Reg::R2, Reg::R1, 0);
@@ -94,8 +93,8 @@ pub fn program(direction: Direction, vips: &[IpAddr], word: i32) -> Vec<u64> {
 }
 
 struct Exits {
-    /// It is the VIP's: the deadline decides.
-    judge: Label,
+    /// The jump target for the VIP's packets.
+    check_deadline: Label,
     pass: Label,
 }
 
@@ -105,7 +104,7 @@ struct Kinds {
     ipv6: Label,
 }
 
-fn tell_kinds(code: &mut Assembler, kinds: &Kinds, exits: &Exits) {
+fn dispatch_ethertype(code: &mut Assembler, kinds: &Kinds, exits: &Exits) {
     for tags in 0..=TAGS_MAX {
         field(code, 0, 2, exits);
         code.load(Width::Half, Reg::R1, Reg::R10, FIELD);
@@ -137,12 +136,12 @@ fn arp(code: &mut Assembler, direction: Direction, vips: &[IpAddr], exits: &Exit
                 // An announcement by the holder: this host, being a client, has to learn it.
                 field(code, sender, 4, exits);
                 code.load(Width::Word, Reg::R1, Reg::R10, FIELD);
-                code.jump_if_not_equal(Reg::R1, word(vip.octets()), exits.judge);
+                code.jump_if_not_equal(Reg::R1, word(vip.octets()), exits.check_deadline);
             }
             Direction::Out => {
                 field(code, sender, 4, exits);
                 skip_unless_equal(code, &vip.octets(), next);
-                code.jump(exits.judge);
+                code.jump(exits.check_deadline);
             }
         }
         code.here(next);
@@ -159,7 +158,7 @@ fn ipv4(code: &mut Assembler, direction: Direction, vips: &[IpAddr], exits: &Exi
         let next = code.label();
         field(code, at, 4, exits);
         skip_unless_equal(code, &vip.octets(), next);
-        code.jump(exits.judge);
+        code.jump(exits.check_deadline);
         code.here(next);
     }
 }
@@ -175,7 +174,7 @@ fn ipv6(code: &mut Assembler, direction: Direction, vips: &[IpAddr], exits: &Exi
         let (other, next) = (code.label(), code.label());
         field(code, at, 16, exits);
         skip_unless_equal(code, &vip.octets(), other);
-        code.jump(exits.judge);
+        code.jump(exits.check_deadline);
         code.here(other);
         field(code, 2 + 6, 1, exits);
         code.load(Width::Byte, Reg::R1, Reg::R10, FIELD);
@@ -185,13 +184,12 @@ fn ipv6(code: &mut Assembler, direction: Direction, vips: &[IpAddr], exits: &Exi
         code.jump_if_not_equal(Reg::R1, message, next);
         field(code, 2 + 40 + 8, 16, exits);
         skip_unless_equal(code, &vip.octets(), next);
-        code.jump(exits.judge);
+        code.jump(exits.check_deadline);
         code.here(next);
     }
 }
 
-/// Copies bytes of the packet to the stack. A packet that ends before them has no such field, and
-/// the kernel's own parsers throw it away: it passes.
+/// Copies packet bytes to the stack. A packet that is too short passes, because the kernel's own parsers discard it.
 fn field(code: &mut Assembler, from_type: i32, bytes: i32, exits: &Exits) {
     code.copy(Reg::R1, Reg::R6);
     code.copy(Reg::R2, Reg::R7);
@@ -213,7 +211,7 @@ fn skip_unless_equal(code: &mut Assembler, expected: &[u8], to: Label) {
     }
 }
 
-/// Bytes of a packet as a load of the machine gives them.
+/// Packet bytes as a native-endian load reads them.
 fn word(bytes: [u8; 4]) -> u32 {
     u32::from_ne_bytes(bytes)
 }

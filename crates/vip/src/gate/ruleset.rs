@@ -5,11 +5,11 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use crate::gate::set::{SET, TABLE};
 
-/// Before other people's chains at the same place.
+/// Runs before other chains on the same hook.
 const PRIORITY: i32 = -500;
 
-/// Replaces the table by a closed one, in one transaction. What the rules say of a packet is what
-/// [`program`](crate::gate::program) says, but for tags that a card has not taken off.
+/// Replaces the table with a closed gate in one transaction. The rules match the same packets as [`program`](crate::gate::program),
+/// except for frames whose VLAN tags the NIC has not stripped.
 pub(crate) fn ruleset(interfaces: &[(u32, String)], vips: &[IpAddr]) -> String {
     let mut text = format!(
         "table netdev {TABLE}\n\
@@ -56,7 +56,7 @@ fn rules(inwards: bool, vip: IpAddr) -> [String; 2] {
     }
 }
 
-/// The target of a message of NDP stands at bit 64; `nft` before 1.0.9 has no name for it.
+/// Matches the NDP target address at bit 64. `nft` before 1.0.9 has no name for that field.
 fn target(kind: &str, vip: Ipv6Addr) -> String {
     format!("icmpv6 type {kind} @th,64,128 {:#034x}", vip.to_bits())
 }

@@ -1,6 +1,5 @@
-//! The nftables set whose one element says that the gate is open, and the messages that put the
-//! element there for so long, or take it away. Its time is relative, counted by the kernel from
-//! when the message is applied: a stall between reading the clock and that opens for longer.
+//! Opens and closes the nftables gate by adding and deleting the only element of a set. The element's timeout counts from when the
+//! kernel applies the message, so a stall after reading the clock keeps the gate open longer.
 
 use std::io;
 
@@ -47,7 +46,7 @@ const VALUE: u16 = 1;
 pub(crate) struct OpenSet {
     channel: Channel,
     open: Message,
-    /// Where the expirations stand in `open`.
+    /// The offsets of the expiration values in `open`.
     expirations: [usize; 2],
     close: Message,
 }
@@ -57,8 +56,8 @@ impl OpenSet {
     pub(crate) fn new() -> io::Result<Self> {
         let mut open = Message::default();
         begin(&mut open);
-        // A kernel before 6.12 leaves the time of an element that is there as it is, and refuses
-        // to delete one that is not: made, deleted and made anew, all at once or not at all.
+        // Before Linux 6.12, adding an existing element keeps its timeout, and deleting a missing one fails. So add, delete and add
+        // again in one transaction.
         let first = element(&mut open, NEW_ELEMENT, CREATE);
         element(&mut open, DELETE_ELEMENT, 0);
         let last = element(&mut open, NEW_ELEMENT, CREATE | ACK);
@@ -75,8 +74,7 @@ impl OpenSet {
         })
     }
 
-    /// Open until then, or closed if that is past or so near that the kernel cannot tell. One
-    /// message; does not allocate.
+    /// Opens the gate until the deadline, or closes it if less than `LEAST_MS` remains. Sends one message and does not allocate.
     pub(crate) fn set(&mut self, until_boottime_ns: u64, now_ns: u64) -> io::Result<()> {
         let left_ms = until_boottime_ns.saturating_sub(now_ns) / NS_PER_MS;
         if left_ms < LEAST_MS {
@@ -86,37 +84,37 @@ impl OpenSet {
         for at in self.expirations {
             self.open.overwrite(at, &expiration);
         }
-        self.channel.carry_out(&self.open)
+        self.channel.execute(&self.open)
     }
 
     /// Closed when it returns. Without the element, or the set, it is closed already.
     pub(crate) fn close(&mut self) -> io::Result<()> {
-        match self.channel.carry_out(&self.close) {
+        match self.channel.execute(&self.close) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
         }
     }
 
     /// Whether the table is there.
-    pub(crate) fn is_standing(&mut self) -> io::Result<bool> {
-        let mut question = Message::default();
-        question.begin(GET_TABLE, ACK, &family(NETDEV, 0));
-        question.text(TABLE_NAME, TABLE);
-        match self.channel.carry_out(&question) {
+    pub(crate) fn is_installed(&mut self) -> io::Result<bool> {
+        let mut request = Message::default();
+        request.begin(GET_TABLE, ACK, &family(NETDEV, 0));
+        request.text(TABLE_NAME, TABLE);
+        match self.channel.execute(&request) {
             Ok(()) => Ok(true),
             Err(error) if is_absent(&error) => Ok(false),
             Err(error) => Err(error),
         }
     }
 
-    /// Takes the table away with all that is in it.
+    /// Deletes the table and its contents.
     pub(crate) fn remove(&mut self) -> io::Result<()> {
         let mut request = Message::default();
         begin(&mut request);
         request.begin(DELETE_TABLE, ACK, &family(NETDEV, 0));
         request.text(TABLE_NAME, TABLE);
         request.begin(BATCH_END, 0, &family(0, NFTABLES));
-        match self.channel.carry_out(&request) {
+        match self.channel.execute(&request) {
             Err(error) if is_absent(&error) => Ok(()),
             result => result,
         }
@@ -127,7 +125,7 @@ fn begin(batch: &mut Message) {
     batch.begin(BATCH_BEGIN, 0, &family(0, NFTABLES));
 }
 
-/// Adds a message about the element; gives back where its expiration stands, if it has one.
+/// Appends a message about the element. Returns the offset of its expiration value, if it has one.
 fn element(batch: &mut Message, kind: u16, flags: u16) -> usize {
     batch.begin(kind, flags, &family(NETDEV, 0));
     batch.text(LIST_TABLE, TABLE);

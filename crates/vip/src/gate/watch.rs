@@ -1,5 +1,5 @@
-//! The gate's making and care, on the control side: which kind a host bears, that it stays where it
-//! was put, that it leaves interfaces which carry no VIP any more. It never opens the gate.
+//! Installs the best gate that the host supports, repairs it, and removes it from interfaces that no longer have a VIP. Runs on the
+//! control thread and never opens the gate.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,9 +11,9 @@ use crate::error::{VipError, chain};
 use crate::gate::bpf::BpfGate;
 use crate::gate::channel::Channel;
 use crate::gate::set::OpenSet;
-use crate::gate::{Gate, Lock, ahead, filter, nft};
+use crate::gate::{Gate, Lock, filter, nft, tcx};
 
-/// The only interface of every new network.
+/// The index of the only interface in a new network namespace.
 const LOOPBACK: u32 = 1;
 
 /// What the gate is made of.
@@ -23,34 +23,31 @@ pub enum GateKind {
     Bpf,
     /// A set with a timeout: weaker.
     Nft,
-    /// Nothing but the address keeps this host silent.
+    /// No gate: this host answers whenever it has the address.
     None,
 }
 
-/// What there is to tell about the gate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GateStatus {
-    /// What it is made of.
     pub kind: GateKind,
     /// Why it is not the best kind; empty if it is.
     pub reason: String,
-    /// Where it stands, by name.
+    /// The names of the gated interfaces.
     pub interfaces: Vec<String>,
 }
 
-/// The gate's maker.
 #[derive(Debug)]
 pub struct GateWatch {
     interfaces: Vec<(u32, String)>,
     vips: Vec<IpAddr>,
     bpf: Option<BpfGate>,
     status: GateStatus,
-    /// What there is to tell instead while somebody keeps the gate away.
+    /// Overrides `status` while the gate cannot be reinstalled.
     down: Option<GateStatus>,
 }
 
 impl GateKind {
-    /// As status names it.
+    /// The name shown in the status.
     pub fn name(self) -> &'static str {
         match self {
             Self::Bpf => "bpf",
@@ -61,9 +58,9 @@ impl GateKind {
 }
 
 impl GateWatch {
-    /// Puts a closed gate for these VIPs at these interfaces (number and name), of the best kind
-    /// that the host bears. There is none where none is possible: the watch then says why.
-    pub fn stand(interfaces: Vec<(u32, String)>, vips: Vec<IpAddr>) -> (Self, Gate) {
+    /// Installs a closed gate of the best supported kind on these interfaces (index and name). If no kind works, there is no gate and
+    /// the status has the reason.
+    pub fn install(interfaces: Vec<(u32, String)>, vips: Vec<IpAddr>) -> (Self, Gate) {
         let interfaces: Vec<(u32, String)> = interfaces
             .into_iter()
             .collect::<BTreeSet<_>>()
@@ -85,9 +82,9 @@ impl GateWatch {
             "no interface is configured for a VIP".clone_into(&mut watch.status.reason);
             return (watch, Gate::without());
         }
-        let gate = watch.stand_bpf().unwrap_or_else(|bpf| {
+        let gate = watch.install_bpf().unwrap_or_else(|bpf| {
             watch.status.reason = chain(&bpf);
-            watch.stand_nft().unwrap_or_else(|nft| {
+            watch.install_nft().unwrap_or_else(|nft| {
                 watch.status.reason = both(&bpf, &nft);
                 watch.status.interfaces.clear();
                 Gate::without()
@@ -102,15 +99,15 @@ impl GateWatch {
         (watch, gate)
     }
 
-    /// What kind of gate this host bears, and why no better one. Touches no interface of the host, and leaves nothing
-    /// behind.
+    /// Reports the best gate that this host supports, and why a better one is unavailable. Changes none of the host's interfaces and
+    /// leaves nothing behind.
     pub fn check() -> GateStatus {
         let vips = [
             IpAddr::from(Ipv4Addr::new(192, 0, 2, 100)),
             IpAddr::from(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 0x100)),
         ];
         let loopback = [(LOOPBACK, "lo".to_owned())];
-        let tried = BpfGate::load(&vips).and_then(|bpf| try_out(&bpf));
+        let tried = BpfGate::load(&vips).and_then(|bpf| test_attach(&bpf));
         let (kind, reason) = match tried {
             Ok(()) => (GateKind::Bpf, String::new()),
             Err(bpf) => match nft::check(&loopback, &vips) {
@@ -125,23 +122,22 @@ impl GateWatch {
         }
     }
 
-    /// What there is to tell.
     pub fn status(&self) -> &GateStatus {
         self.down.as_ref().unwrap_or(&self.status)
     }
 
-    /// Puts back what somebody took away, or came before, with the deadline that it has; true if there
-    /// was something to put back. For every second. While it cannot be put back there is no gate, and the status says so.
-    pub fn mend(&mut self) -> bool {
-        match self.put_back() {
-            Ok(put_back) => {
-                if put_back {
+    /// Reinstalls a gate that was removed or is no longer first, keeping its deadline. Returns true if a repair was needed. Called
+    /// every second. While the repair fails, the status reports no gate.
+    pub fn repair(&mut self) -> bool {
+        match self.reinstall() {
+            Ok(reinstall) => {
+                if reinstall {
                     tracing::warn!(
                         "the gate was removed or preceded by another filter; reinstalled it"
                     );
                 }
                 self.down = None;
-                put_back
+                reinstall
             }
             Err(error) => {
                 let reason = chain(&error);
@@ -156,7 +152,7 @@ impl GateWatch {
         }
     }
 
-    fn put_back(&self) -> Result<bool, VipError> {
+    fn reinstall(&self) -> Result<bool, VipError> {
         match (self.status.kind, &self.bpf) {
             (GateKind::Bpf, Some(bpf)) => {
                 let indices = self.indices();
@@ -171,8 +167,8 @@ impl GateWatch {
                 Ok(true)
             }
             (GateKind::Nft, _) => {
-                let standing = OpenSet::new().and_then(|mut set| set.is_standing());
-                if standing.map_err(|cause| VipError::Nft { cause })? {
+                let installed = OpenSet::new().and_then(|mut set| set.is_installed());
+                if installed.map_err(|cause| VipError::Nft { cause })? {
                     return Ok(false);
                 }
                 nft::set_up(&self.interfaces, &self.vips)?;
@@ -182,8 +178,7 @@ impl GateWatch {
         }
     }
 
-    /// Takes away the gates of interfaces that are not ours any more, and those of another kind.
-    /// The VIP must be gone from there before.
+    /// Removes gates on other interfaces and gates of another kind. The VIP must already be removed from those interfaces.
     pub fn sweep(&self) -> Result<(), VipError> {
         let failed = |cause| VipError::GateLeft {
             doing: "removed",
@@ -196,22 +191,22 @@ impl GateWatch {
         let indices = self.indices();
         let unwanted =
             |interface| self.status.kind != GateKind::Bpf || !indices.contains(&interface);
-        for standing in filter::standing(&mut channel).map_err(failed)? {
-            if unwanted(standing.interface) {
-                filter::detach(&mut channel, standing.interface).map_err(failed)?;
+        for installed in filter::installed(&mut channel).map_err(failed)? {
+            if unwanted(installed.interface) {
+                filter::detach(&mut channel, installed.interface).map_err(failed)?;
             }
         }
-        ahead::detach(unwanted).map_err(failed)?;
+        tcx::detach(unwanted).map_err(failed)?;
         if self.status.kind != GateKind::Nft
             && let Ok(mut set) = OpenSet::new()
-            && set.is_standing().map_err(failed)?
+            && set.is_installed().map_err(failed)?
         {
             set.remove().map_err(failed)?;
         }
         Ok(())
     }
 
-    fn stand_bpf(&mut self) -> Result<Gate, VipError> {
+    fn install_bpf(&mut self) -> Result<Gate, VipError> {
         let bpf = BpfGate::load(&self.vips)?;
         let word = bpf.word()?;
         let mut channel = Channel::route().map_err(attach_failed)?;
@@ -222,7 +217,7 @@ impl GateWatch {
         Ok(Gate::with(Lock::Word(word)))
     }
 
-    fn stand_nft(&mut self) -> Result<Gate, VipError> {
+    fn install_nft(&mut self) -> Result<Gate, VipError> {
         nft::set_up(&self.interfaces, &self.vips)?;
         let set = OpenSet::new().map_err(|cause| VipError::Nft { cause })?;
         self.status.kind = GateKind::Nft;
@@ -252,14 +247,14 @@ impl Gate {
 }
 
 /// A kernel that loads the programs may still have nothing that they could be attached to.
-fn try_out(bpf: &BpfGate) -> Result<(), VipError> {
+fn test_attach(bpf: &BpfGate) -> Result<(), VipError> {
     let attached = within_own_network(|| {
         let mut channel = Channel::route()?;
         bpf.attach(&mut channel, &[LOOPBACK])
     });
     match attached {
         Ok(attached) => attached.map_err(attach_failed),
-        // Nowhere to try it without disturbing anybody: what was loaded is believed.
+        // There is no isolated interface to test on, so assume that programs that load can also be attached.
         Err(error) => {
             tracing::debug!(%error, "cannot create a network namespace to test the gate");
             Ok(())

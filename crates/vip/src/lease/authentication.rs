@@ -1,4 +1,4 @@
-//! HMAC-SHA256 of datagrams by the cluster's lease key. It knows nothing of what they say.
+//! Signs and verifies datagrams with HMAC-SHA256 and the cluster's lease key, without parsing them.
 
 use aws_lc_rs::hmac;
 use khactl_lease::{AUTHENTICATED_LEN, DATAGRAM_LEN};
@@ -25,16 +25,16 @@ impl Authentication {
 
     /// Fills in the HMAC at the end.
     pub(super) fn sign(&self, datagram: &mut [u8; DATAGRAM_LEN]) {
-        let (said, mac) = datagram.split_at_mut(AUTHENTICATED_LEN);
-        mac.copy_from_slice(hmac::sign(&self.key, said).as_ref());
+        let (payload, mac) = datagram.split_at_mut(AUTHENTICATED_LEN);
+        mac.copy_from_slice(hmac::sign(&self.key, payload).as_ref());
     }
 
     /// Whether the HMAC at the end is right; compared in constant time.
     pub(super) fn is_authentic(&self, datagram: &[u8]) -> bool {
         datagram.len() == DATAGRAM_LEN && {
-            let (said, mac) = datagram.split_at(AUTHENTICATED_LEN);
+            let (payload, mac) = datagram.split_at(AUTHENTICATED_LEN);
             let mut keys = std::iter::once(&self.key).chain(&self.second);
-            keys.any(|key| hmac::verify(key, said, mac).is_ok())
+            keys.any(|key| hmac::verify(key, payload, mac).is_ok())
         }
     }
 }
@@ -54,10 +54,10 @@ mod tests {
         assert!(rotating(&[7; 32]).is_authentic(&datagram));
         assert!(!rotating(&[9; 32]).is_authentic(&datagram));
         assert!(!authentication.is_authentic(&datagram[..AUTHENTICATED_LEN]));
-        for place in 0..DATAGRAM_LEN {
+        for index in 0..DATAGRAM_LEN {
             let mut changed = datagram;
-            changed[place] ^= 1;
-            assert!(!authentication.is_authentic(&changed), "byte {place}");
+            changed[index] ^= 1;
+            assert!(!authentication.is_authentic(&changed), "byte {index}");
         }
     }
 }

@@ -1,15 +1,15 @@
-//! The clocks as the lease needs them. It only reads them; what a jump means the machine decides.
+//! Reads the lease's clocks and detects jumps. The state machine decides how to react.
 
 use khactl_lease::has_slept;
 use khactl_sys::clock;
 
 const NS_PER_MS: u64 = 1_000_000;
 
-/// Less than this is the time between reading two clocks.
+/// Tolerance for the delay between reading two clocks.
 const JUMP: u64 = NS_PER_MS;
 
 /// Three readings take less than a microsecond. What takes longer than this was interrupted, and is tried again.
-const TOGETHER: u64 = JUMP / 4;
+const READ_TIME_MAX: u64 = JUMP / 4;
 const ATTEMPTS: usize = 4;
 
 /// Over how long the clock's rate is compared with the hardware's.
@@ -36,7 +36,7 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Of a host that had slept for so long when it was last looked at, be it by an earlier process.
+    /// `slept` is the last known total suspend time, possibly from an earlier process.
     pub(super) fn start(slept: u64) -> Self {
         let (boot, _, raw) = read().unwrap_or_else(read_once);
         Self {
@@ -45,18 +45,18 @@ impl Watch {
         }
     }
 
-    /// For how long the host had slept at the last look, in nanoseconds.
+    /// The total suspend time at the last check, in nanoseconds.
     pub(super) fn slept(&self) -> u64 {
         self.slept
     }
 
     /// True once for every jump, and for every window in which the clock erred by more than a per cent.
     pub(super) fn jumped(&mut self) -> bool {
-        // A thread that was held up between two readings has seen no jump; it looks again at the next step.
-        read().is_some_and(|(boot, monotonic, raw)| self.judge(boot, monotonic, raw))
+        // Interrupted readings are not treated as a jump. The next step checks again.
+        read().is_some_and(|(boot, monotonic, raw)| self.evaluate(boot, monotonic, raw))
     }
 
-    fn judge(&mut self, boot: u64, monotonic: u64, raw: u64) -> bool {
+    fn evaluate(&mut self, boot: u64, monotonic: u64, raw: u64) -> bool {
         let slept = boot.saturating_sub(monotonic);
         let jumped = has_slept(self.slept, slept);
         let (boot_run, raw_run) = (
@@ -77,14 +77,14 @@ impl Watch {
 fn read() -> Option<(u64, u64, u64)> {
     for _ in 0..ATTEMPTS {
         let (boot, monotonic, raw) = read_once();
-        if nanoseconds(clock::monotonic()).saturating_sub(monotonic) <= TOGETHER {
+        if nanoseconds(clock::monotonic()).saturating_sub(monotonic) <= READ_TIME_MAX {
             return Some((boot, monotonic, raw));
         }
     }
     None
 }
 
-/// Monotonic first, so that a second look at it tells how long all took.
+/// Reads the monotonic clock first, so that reading it again measures how long all three took.
 fn read_once() -> (u64, u64, u64) {
     let monotonic = nanoseconds(clock::monotonic());
     (
@@ -109,11 +109,11 @@ mod tests {
             slept: 5,
             window: (second, second),
         };
-        assert!(!watch.judge(2 * second + 5, 2 * second, 2 * second));
-        assert!(watch.judge(4 * second, 3 * second, 3 * second));
-        assert!(!watch.judge(5 * second, 4 * second, 4 * second));
+        assert!(!watch.evaluate(2 * second + 5, 2 * second, 2 * second));
+        assert!(watch.evaluate(4 * second, 3 * second, 3 * second));
+        assert!(!watch.evaluate(5 * second, 4 * second, 4 * second));
         let fast = second / 50;
-        assert!(watch.judge(6 * second + fast, 5 * second + fast, 5 * second));
-        assert!(!watch.judge(7 * second + fast, 6 * second + fast, 6 * second));
+        assert!(watch.evaluate(6 * second + fast, 5 * second + fast, 5 * second));
+        assert!(!watch.evaluate(7 * second + fast, 6 * second + fast, 6 * second));
     }
 }

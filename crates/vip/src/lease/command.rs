@@ -1,5 +1,5 @@
-//! What other threads want of the lease thread: at most one wish of each kind waits, and the latest counts. So the queue
-//! is bounded by its shape, and nobody waits for room in it.
+//! Requests from other threads to the lease thread. Only the latest request of each kind is kept, so the queue is bounded and senders
+//! never wait for space.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError, TryLockError};
@@ -8,19 +8,18 @@ use rustix::event::{EventfdFlags, eventfd};
 use rustix::fd::OwnedFd;
 
 use super::Fitness;
-use super::feed::Prepared;
-use super::parting::Leaving;
+use super::config::Prepared;
+use super::handover_delay::PendingHandover;
 use crate::fence::FencedProcess;
 
-/// A hand-over that is wished for.
 pub(super) struct HandOver {
     pub(super) successor: Option<u64>,
 }
 
-/// The wishes that wait.
+/// The pending requests.
 #[derive(Default)]
-pub(super) struct Wishes {
-    pub(super) feed: Option<Box<Prepared>>,
+pub(super) struct Requests {
+    pub(super) pushed: Option<Box<Prepared>>,
     pub(super) fitness: Option<Fitness>,
     pub(super) hand_over: Option<HandOver>,
     pub(super) announce: bool,
@@ -28,80 +27,78 @@ pub(super) struct Wishes {
     pub(super) end: bool,
 }
 
-impl Wishes {
-    /// The hand-over among them, by wish or because the thread is to end.
-    pub(super) fn leaving(&self) -> Option<Leaving> {
-        let successor = self.hand_over.as_ref().map(|wish| wish.successor);
-        (self.end || successor.is_some()).then(|| Leaving {
+impl Requests {
+    /// The pending handover, whether requested explicitly or implied by a shutdown.
+    pub(super) fn pending(&self) -> Option<PendingHandover> {
+        let successor = self.hand_over.as_ref().map(|request| request.successor);
+        (self.end || successor.is_some()).then(|| PendingHandover {
             successor: successor.flatten(),
             end: self.end,
         })
     }
 }
 
-/// Where wishes wait, with the descriptor that wakes the lease thread.
+/// The pending requests, and the eventfd that wakes the lease thread.
 pub(super) struct Commands {
-    wishes: Mutex<Wishes>,
-    bell: OwnedFd,
-    /// How many times somebody began to let clients go, and the latest of these that is over.
-    farewells_begun: AtomicU64,
-    farewells_over: AtomicU64,
+    requests: Mutex<Requests>,
+    wakeup: OwnedFd,
+    /// The number of client resets started, and the highest one that has finished.
+    resets_started: AtomicU64,
+    resets_finished: AtomicU64,
 }
 
 impl Commands {
     pub(super) fn new() -> std::io::Result<Self> {
-        let bell = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
+        let wakeup = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
         Ok(Self {
-            wishes: Mutex::default(),
-            bell,
-            farewells_begun: AtomicU64::new(0),
-            farewells_over: AtomicU64::new(0),
+            requests: Mutex::default(),
+            wakeup,
+            resets_started: AtomicU64::new(0),
+            resets_finished: AtomicU64::new(0),
         })
     }
 
-    /// Adds a wish and wakes the thread.
-    pub(super) fn wish(&self, change: impl FnOnce(&mut Wishes)) {
-        change(&mut self.wishes.lock().unwrap_or_else(PoisonError::into_inner));
-        self.ring();
+    /// Adds a request and wakes the thread.
+    pub(super) fn request(&self, change: impl FnOnce(&mut Requests)) {
+        change(&mut self.requests.lock().unwrap_or_else(PoisonError::into_inner));
+        self.wake();
     }
 
-    fn ring(&self) {
-        // It fails only when the counter is full, and then the bell rings already.
-        let _full = rustix::io::write(&self.bell, &1_u64.to_ne_bytes());
+    fn wake(&self) {
+        // Fails only if the counter is full, in which case a wakeup is already pending.
+        let _full = rustix::io::write(&self.wakeup, &1_u64.to_ne_bytes());
     }
 
-    /// All wishes, without ever waiting: none at all if another thread is adding one, and then the bell goes on ringing.
-    pub(super) fn take(&self) -> Option<Wishes> {
-        let mut wishes = match self.wishes.try_lock() {
-            Ok(wishes) => wishes,
+    /// Takes all requests without blocking. Returns `None` while another thread holds the lock; the wakeup then stays pending.
+    pub(super) fn take(&self) -> Option<Requests> {
+        let mut requests = match self.requests.try_lock() {
+            Ok(requests) => requests,
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             Err(TryLockError::WouldBlock) => return None,
         };
         let mut count = [0; 8];
-        // It fails only when the bell does not ring.
-        let _silent = rustix::io::read(&self.bell, &mut count);
-        Some(std::mem::take(&mut wishes))
+        // Fails only if no wakeup is pending.
+        let _silent = rustix::io::read(&self.wakeup, &mut count);
+        Some(std::mem::take(&mut requests))
     }
 
-    /// Somebody begins to let this host's clients go. Gives the number to end it by.
-    pub(super) fn begin_farewell(&self) -> u64 {
-        self.farewells_begun.fetch_add(1, Ordering::SeqCst) + 1
+    /// Marks the start of a client reset. Returns the number to pass to `end_client_reset`.
+    pub(super) fn begin_client_reset(&self) -> u64 {
+        self.resets_started.fetch_add(1, Ordering::SeqCst) + 1
     }
 
-    /// They are gone, or nobody lets them go any more. Takes no lock: whoever calls may be a thread that gets no processor
-    /// in the midst of it.
-    pub(super) fn end_farewell(&self, number: u64) {
-        self.farewells_over.fetch_max(number, Ordering::SeqCst);
-        self.ring();
+    /// Marks a client reset as finished or abandoned. Takes no lock, because the caller could be preempted while holding it.
+    pub(super) fn end_client_reset(&self, number: u64) {
+        self.resets_finished.fetch_max(number, Ordering::SeqCst);
+        self.wake();
     }
 
-    /// Somebody lets clients go at present.
-    pub(super) fn in_farewell(&self) -> bool {
-        let over = self.farewells_over.load(Ordering::SeqCst);
-        over < self.farewells_begun.load(Ordering::SeqCst)
+    pub(super) fn resetting_clients(&self) -> bool {
+        let over = self.resets_finished.load(Ordering::SeqCst);
+        over < self.resets_started.load(Ordering::SeqCst)
     }
 
-    pub(super) fn bell(&self) -> &OwnedFd {
-        &self.bell
+    pub(super) fn wakeup(&self) -> &OwnedFd {
+        &self.wakeup
     }
 }

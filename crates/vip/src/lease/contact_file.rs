@@ -1,6 +1,5 @@
-//! When a majority was last known to be reached, on tmpfs: what the fence of a process that was killed knew, for the one
-//! that comes after it (docs/fence.md, F7). What it says is never later than the truth, and what cannot be read is as if no
-//! majority had ever been reached; so neither a lost write nor half a one keeps anything alive.
+//! Stores the time of the last majority contact on tmpfs, for the next process's fence (docs/fence.md, F7). The stored time is never
+//! later than the real one, and an unreadable file means no contact, so a lost or torn write cannot keep a process alive.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -10,15 +9,14 @@ use std::path::Path;
 use khactl_lease::RecordBinding;
 use rustix::fs::OFlags;
 
-/// What it belongs to, the time, and the time again with every bit turned.
+/// The binding, the time, and the time's bitwise complement.
 const LEN: usize = 56;
 const TIME_AT: usize = 40;
 
-/// A contact that is younger than the written one by less than this is not written: the fence asks more seldom, and who
-/// is alone is in contact always.
+/// The smallest advance that is written. Queries are less frequent than this, but a sole member's contact time advances constantly.
 const STEP: u64 = 100_000_000;
 
-/// The open file. Who has the lock on the lease's record is its only writer.
+/// Only the holder of the lease record's lock writes this file.
 #[derive(Debug)]
 pub(super) struct ContactFile {
     file: File,
@@ -27,7 +25,7 @@ pub(super) struct ContactFile {
 }
 
 impl ContactFile {
-    /// Opens (or makes, 0600) the file; gives the contact of this boot, 0 if there was none.
+    /// Opens or creates (0600) the file. Returns the contact of this boot, 0 if there was none.
     pub(super) fn open(path: &Path, binding: RecordBinding) -> io::Result<(Self, u64)> {
         let flags = (OFlags::NOFOLLOW | OFlags::CLOEXEC).bits().cast_signed();
         let file = OpenOptions::new()
@@ -46,7 +44,7 @@ impl ContactFile {
         };
         let found = whole.then(|| decode(&binding, &bytes)).flatten();
         let contact = found.unwrap_or(0);
-        // Whole, so that later writes need no new page and cannot fail for want of one.
+        // Write the full length now, so that later writes need no new page and cannot run out of space.
         file.write_all_at(&encode(&binding, contact), 0)?;
         let opened = Self {
             file,
@@ -56,12 +54,12 @@ impl ContactFile {
         Ok((opened, contact))
     }
 
-    /// A majority was reached then, in nanoseconds of `CLOCK_BOOTTIME`. Neither allocates nor waits.
+    /// Records a contact time, in nanoseconds of `CLOCK_BOOTTIME`. Does not allocate or block.
     pub(super) fn note(&mut self, contact: u64) {
         if contact < self.written.saturating_add(STEP) {
             return;
         }
-        // What is not written lets the next process end sooner what it is to guard.
+        // A failed write is safe: the next process only kills its fenced processes sooner.
         let bytes = encode(&self.binding, contact);
         if self.file.write_all_at(&bytes, 0).is_ok() {
             self.written = contact;
@@ -118,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_file_and_one_of_another_boot_tell_of_no_contact() {
+    fn a_torn_file_or_one_from_another_boot_yields_no_contact() {
         let directory = tempfile::tempdir().expect("temporary directory");
         let path = directory.path().join("lease.contact");
         let (mut file, _) = ContactFile::open(&path, BINDING).expect("opens");

@@ -1,4 +1,4 @@
-//! How long something took lately, as a histogram of fixed size. It counts, and keeps no single value.
+//! A fixed-size histogram of recent durations.
 
 /// Values below this have a bucket each; above, every doubling has [`PARTS`], so that a value is known to an eighth.
 const EXACT: u32 = 16;
@@ -15,7 +15,7 @@ struct Window {
     longest: u32,
 }
 
-/// The present window and the one before, so that a fresh window never looks as if nothing had happened.
+/// Keeps the current and the previous window, so that results are not empty right after a rotation.
 #[derive(Clone, Copy)]
 pub(super) struct Distribution {
     present: Window,
@@ -50,7 +50,7 @@ impl Distribution {
         self.present.longest.max(self.before.longest)
     }
 
-    /// The value that so many in a hundred do not exceed; 0 while there is none.
+    /// Returns 0 if there are no samples.
     pub(super) fn percentile(&self, percent: u64) -> u32 {
         let both = || {
             let pairs = self.present.counts.iter().zip(&self.before.counts);

@@ -1,5 +1,5 @@
-//! The fence on the lease thread: gives the decision its time and its answers, and kills what it names. Neither allocates
-//! nor waits, but for the write of a few bytes to tmpfs.
+//! Runs self-fencing on the lease thread: passes time and responses to the state machine, and kills the processes that it selects. Does
+//! not allocate or block, apart from a small write to tmpfs.
 
 use khactl_lease::Configuration;
 
@@ -7,7 +7,7 @@ use super::clock::boottime_ns;
 use super::contact_file::ContactFile;
 use crate::fence::{Fence, FenceView, FencedProcess, ProcessId};
 
-/// The decision with the processes it is about.
+/// The fencing state machine and its processes.
 pub(super) struct Fencing {
     decision: Fence,
     processes: Box<[FencedProcess]>,
@@ -23,12 +23,12 @@ impl Fencing {
         }
     }
 
-    /// Whose majority counts.
-    pub(super) fn feed(&mut self, members: Configuration, confirmed: bool) {
-        self.decision.feed(members, confirmed, boottime_ns());
+    /// Sets the members whose majority counts.
+    pub(super) fn configure(&mut self, members: Configuration, confirmed: bool) {
+        self.decision.configure(members, confirmed, boottime_ns());
     }
 
-    /// These are fenced from now on. What is overdue among them ends before anybody can learn that they are.
+    /// Replaces the process list. Overdue processes are killed before the list is reported as fenced.
     pub(super) fn guard(&mut self, processes: Box<[FencedProcess]>) {
         let ids = processes.iter().map(|process| process.id);
         self.decision.guard(ids, boottime_ns());
@@ -36,34 +36,34 @@ impl Fencing {
         self.enforce();
     }
 
-    /// Kills what must not go on without a majority.
+    /// Kills the overdue processes.
     pub(super) fn enforce(&mut self) {
         let now = boottime_ns();
-        for (place, id) in self.decision.overdue(now) {
-            self.kill(place, id, now);
+        for (index, id) in self.decision.overdue(now) {
+            self.kill(index, id, now);
         }
     }
 
-    /// Kills what is armed, be its time come or not: nobody is there any more to do it then.
+    /// Kills all armed processes now, because this thread is exiting and cannot kill them later.
     pub(super) fn give_up(&mut self) {
         let now = boottime_ns();
-        for (place, id) in self.decision.armed() {
-            self.kill(place, id, now);
+        for (index, id) in self.decision.armed() {
+            self.kill(index, id, now);
         }
     }
 
-    fn kill(&mut self, place: usize, id: ProcessId, now: u64) {
+    fn kill(&mut self, index: usize, id: ProcessId, now: u64) {
         let process = self.processes.iter().find(|process| process.id == id);
         let done = process.is_none_or(FencedProcess::kill);
-        self.decision.fired(place, done, now);
+        self.decision.fired(index, done, now);
     }
 
-    /// The number of a question that is due, for every other member.
-    pub(super) fn ask(&mut self) -> Option<u64> {
-        self.decision.ask(boottime_ns())
+    /// The sequence number of a query to all other members, if one is due.
+    pub(super) fn query(&mut self) -> Option<u64> {
+        self.decision.query(boottime_ns())
     }
 
-    /// Any answer says that the way to that member and back is open; what it says of the lease is not looked at.
+    /// Any response proves two-way connectivity, so its lease state is ignored.
     pub(super) fn answered(&mut self, from: u64, seq: u64, now: u64) {
         self.decision.answered(from, seq, now);
     }
@@ -73,8 +73,8 @@ impl Fencing {
         self.decision.wake()
     }
 
-    /// What there is to tell. What was told is also what a process after this one finds.
-    pub(super) fn tell(&mut self) -> FenceView {
+    /// Returns the status, and records its contact time for the next process.
+    pub(super) fn report(&mut self) -> FenceView {
         let view = self.decision.view();
         self.contact_file.note(view.contact);
         view

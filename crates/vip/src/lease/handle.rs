@@ -1,4 +1,4 @@
-//! The other threads' end of the lease thread: feeds it, asks it, ends it. It never steps the machine.
+//! The handle through which other threads configure, query and stop the lease thread. It never steps the state machine.
 
 use std::io;
 use std::net::UdpSocket;
@@ -10,52 +10,51 @@ use khactl_lease::RecordBinding;
 
 use super::clock::slept_ns;
 use super::command::{Commands, HandOver};
+use super::config::Prepared;
 use super::contact_file::ContactFile;
-use super::feed::Prepared;
 use super::record_file::RecordFile;
-use super::status::Board;
-use super::thread::{Parts, live};
-use super::{Feed, Fitness, LeaseConfig, LeaseStatus, VipPort};
+use super::status::SharedStatus;
+use super::thread::{Parts, run_thread};
+use super::{Fitness, LeaseConfig, LeaseStatus, PushedConfig, VipPort};
 use crate::fence::FencedProcess;
 
-/// Dropped when the thread ends, however it does. Nothing is ever sent.
-struct Ending {
-    board: Arc<Board>,
+/// Dropped when the thread exits, even by a panic. Nothing is sent on the channel.
+struct ExitGuard {
+    shared_status: Arc<SharedStatus>,
     _sender: SyncSender<()>,
 }
 
-impl Drop for Ending {
+impl Drop for ExitGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            self.board.fail("its thread panicked".to_owned());
+            self.shared_status.fail("its thread panicked".to_owned());
         }
     }
 }
 
-/// What is older is told anew.
+/// Reading a snapshot older than this, in nanoseconds, triggers a refresh.
 const STALE: u64 = 50_000_000;
 
-/// The running lease thread. Dropping it makes the thread hand over and end, without waiting for it.
+/// Dropping the handle makes the thread hand over and exit, without waiting for it.
 pub struct LeaseHandle {
     host: u64,
     commands: Arc<Commands>,
-    board: Arc<Board>,
+    shared_status: Arc<SharedStatus>,
     thread: Option<std::thread::JoinHandle<()>>,
     ended: Receiver<()>,
 }
 
-/// What the rest of the address's care needs of the lease thread.
+/// The keeper's interface to the lease thread.
 #[derive(Clone)]
 pub struct Announcer {
     commands: Arc<Commands>,
-    board: Arc<Board>,
+    shared_status: Arc<SharedStatus>,
     host: u64,
 }
 
-/// Somebody lets this host's clients go: a hand-over that is wished for waits until this is dropped, but no longer than a
-/// few milliseconds.
+/// Held while this host's clients are being reset. A requested handover waits until it is dropped, for at most a few milliseconds.
 #[must_use = "a hand-over waits for its drop"]
-pub struct Farewell {
+pub struct ClientResetGuard {
     commands: Arc<Commands>,
     number: u64,
 }
@@ -63,7 +62,7 @@ pub struct Farewell {
 /// Starts the lease thread: locks the record, binds the socket, closes the gate and removes a leftover address.
 ///
 /// Fails with [`io::ErrorKind::WouldBlock`] if another process of this host has the record (P10), or with the error of
-/// opening the record or binding the socket. The thread takes part once it is fed, and tries to hold once it is fit.
+/// opening the record or binding the socket. The thread participates once it is configured, and proposes once it is fit.
 pub fn spawn(config: LeaseConfig, port: Box<dyn VipPort>) -> io::Result<LeaseHandle> {
     let binding = RecordBinding {
         boot_id: config.boot_id,
@@ -71,13 +70,13 @@ pub fn spawn(config: LeaseConfig, port: Box<dyn VipPort>) -> io::Result<LeaseHan
         host: config.host_id,
     };
     let (record_file, record) = RecordFile::open(&config.record, binding, slept_ns())?;
-    // After the record's lock: it has one writer.
+    // Open this after locking the record, which guarantees a single writer.
     let contact_path = config.record.with_extension("contact");
     let (contact_file, contact) = ContactFile::open(&contact_path, binding)?;
     let socket = UdpSocket::bind(config.bind)?;
     socket.set_nonblocking(true)?;
     let commands = Arc::new(Commands::new()?);
-    let board = Arc::new(Board::default());
+    let shared_status = Arc::new(SharedStatus::default());
     let host = config.host_id;
     let parts = Parts {
         config,
@@ -88,90 +87,90 @@ pub fn spawn(config: LeaseConfig, port: Box<dyn VipPort>) -> io::Result<LeaseHan
         contact_file,
         contact,
         commands: commands.clone(),
-        board: board.clone(),
+        shared_status: shared_status.clone(),
         incarnation: khactl_sys::entropy::seed()? | 1,
         seed: khactl_sys::entropy::seed()?,
     };
     let (sender, ended) = sync_channel(1);
-    let ending = Ending {
-        board: board.clone(),
+    let exit_guard = ExitGuard {
+        shared_status: shared_status.clone(),
         _sender: sender,
     };
     let thread = std::thread::Builder::new()
         .name("lease".to_owned())
         .spawn(move || {
-            let _ending = ending;
-            live(parts);
+            let _exit_guard = exit_guard;
+            run_thread(parts);
         })?;
     Ok(LeaseHandle {
         host,
         commands,
-        board,
+        shared_status,
         thread: Some(thread),
         ended,
     })
 }
 
 impl LeaseHandle {
-    /// Tells who takes part (A9, P6). One that cannot be is ignored, and `refused_feed` of the status says why.
-    pub fn feed(&self, feed: Feed) {
-        let prepared = Prepared::try_from(feed);
-        self.board
-            .refuse_feed(prepared.as_ref().err().map(ToString::to_string));
+    /// Pushes a configuration (A9, P6). An invalid one is ignored, with the reason in the status field `config_error`.
+    pub fn configure(&self, pushed: PushedConfig) {
+        let prepared = Prepared::try_from(pushed);
+        self.shared_status
+            .set_config_error(prepared.as_ref().err().map(ToString::to_string));
         if let Ok(prepared) = prepared {
             self.commands
-                .wish(|wishes| wishes.feed = Some(Box::new(prepared)));
+                .request(|requests| requests.pushed = Some(Box::new(prepared)));
         }
     }
 
-    /// Tells how well this host can serve. It cannot until told.
+    /// Sets this host's fitness, which is initially `Unable`.
     pub fn fit(&self, fitness: Fitness) {
-        self.commands.wish(|wishes| wishes.fitness = Some(fitness));
+        self.commands
+            .request(|requests| requests.fitness = Some(fitness));
     }
 
-    /// Which processes of this host end when no majority answers (docs/fence.md): these, and no others any more.
+    /// Replaces the list of processes to kill on quorum loss (docs/fence.md).
     pub(crate) fn fence(&self, processes: Box<[FencedProcess]>) {
-        self.commands.wish(|wishes| wishes.fenced = Some(processes));
+        self.commands
+            .request(|requests| requests.fenced = Some(processes));
     }
 
-    /// To be taken before a hand-over or [`Self::shutdown`], and dropped when the clients have been told.
-    pub fn farewell(&self) -> Farewell {
-        Farewell {
-            number: self.commands.begin_farewell(),
+    /// Take this before a handover or [`Self::shutdown`], and drop it once the clients have been reset.
+    pub fn client_reset(&self) -> ClientResetGuard {
+        ClientResetGuard {
+            number: self.commands.begin_client_reset(),
             commands: self.commands.clone(),
         }
     }
 
-    /// Gives the lease away (P9) if this host holds it: to `successor`, or to whoever is first.
+    /// Hands over the lease (P9) if this host holds it. `None` selects the default successor.
     pub fn hand_over(&self, successor: Option<u64>) {
         self.commands
-            .wish(|wishes| wishes.hand_over = Some(HandOver { successor }));
+            .request(|requests| requests.hand_over = Some(HandOver { successor }));
     }
 
-    /// For whoever notices that the address should be announced again.
     pub fn announcer(&self) -> Announcer {
         Announcer {
             commands: self.commands.clone(),
-            board: self.board.clone(),
+            shared_status: self.shared_status.clone(),
             host: self.host,
         }
     }
 
-    /// The lease as this host sees it now. A thread that has told nothing for a while, since nothing happened, is woken to
-    /// tell it to the next one who asks.
+    /// The latest status. If it is stale because the thread is idle, wakes the thread so that the next call gets a fresh one.
     pub fn status(&self) -> LeaseStatus {
-        let status = self.board.read();
-        if status.read_boottime_ns > status.told_boottime_ns.saturating_add(STALE) {
-            self.commands.wish(|_| {});
+        let status = self.shared_status.read();
+        if status.read_boottime_ns > status.published_boottime_ns.saturating_add(STALE) {
+            self.commands.request(|_| {});
         }
         status
     }
 
-    /// Hands over (P9) and ends the thread. False if it did not end within `deadline`; its gate's deadline then ends
-    /// what it holds.
+    /// Hands over (P9) and stops the thread. Returns false if it did not exit within `deadline`; the gate then closes at its own
+    /// deadline.
     pub fn shutdown(mut self, deadline: Duration) -> bool {
-        self.commands.wish(|wishes| wishes.end = true);
-        // Nothing is ever sent: the channel closes when the thread ends.
+        self.commands.request(|requests| requests.end = true);
+        // Nothing is sent: the channel closes when the thread exits.
         let ended = self.ended.recv_timeout(deadline)
             == Err(std::sync::mpsc::RecvTimeoutError::Disconnected);
         if ended && let Some(thread) = self.thread.take() {
@@ -182,21 +181,21 @@ impl LeaseHandle {
     }
 }
 
-impl Drop for Farewell {
+impl Drop for ClientResetGuard {
     fn drop(&mut self) {
-        self.commands.end_farewell(self.number);
+        self.commands.end_client_reset(self.number);
     }
 }
 
 impl Announcer {
-    /// Something happened on the link. The lease thread announces again if this host holds, and not too often.
+    /// Requests a rate-limited announcement burst, which is sent only if this host is the holder.
     pub fn announce(&self) {
-        self.commands.wish(|wishes| wishes.announce = true);
+        self.commands.request(|requests| requests.announce = true);
     }
 
     /// The other member that holds the lease now, as far as this host knows.
     pub fn other_holder(&self) -> Option<u64> {
-        let status = self.board.read();
+        let status = self.shared_status.read();
         let proposer = status.summary.proposer(status.read_boottime_ns);
         let holder = status.holder.or(proposer);
         holder.filter(|holder| *holder != self.host)
@@ -205,6 +204,6 @@ impl Announcer {
 
 impl Drop for LeaseHandle {
     fn drop(&mut self) {
-        self.commands.wish(|wishes| wishes.end = true);
+        self.commands.request(|requests| requests.end = true);
     }
 }

@@ -1,11 +1,10 @@
 //! The lease thread: carries out what the pure machine of `khactl_lease` decides, on a thread of its own.
 //!
-//! The thread receives datagrams, steps the machine and carries out its effects in the order given. It never decides
-//! who holds the address, never waits for a disk, takes no lock that another thread holds for long, and allocates only
-//! when it is fed a new configuration.
+//! The thread receives datagrams, steps the state machine and applies its effects in order. It makes no lease decisions, never waits
+//! for a disk, takes no lock that another thread holds for long, and allocates only on a config push.
 //!
 //! ```text
-//!   khad's feed ──► LeaseHandle ──bounded channel + wake-up──► thread ──► VipPort (gate, address, announcements)
+//!   config push ──► LeaseHandle ──bounded channel + wake-up──► thread ──► VipPort (gate, address, announcements)
 //!                        ▲                                       │  ▲
 //!                        └──────── status snapshot ──────────────┘  └──► UDP 9443, record on tmpfs
 //! ```
@@ -14,31 +13,31 @@ mod authentication;
 mod burst;
 mod clock;
 mod command;
+mod config;
 mod contact_file;
 mod distribution;
-mod feed;
 mod fencing;
 mod handle;
-mod judge;
+mod handover_delay;
 mod observation;
-mod parting;
 mod record_file;
 mod release;
 mod status;
 mod thread;
 mod timer;
 mod unclosed;
+mod verifier;
 
 #[cfg(test)]
 mod tests;
 
-pub use feed::{Feed, Member};
-pub use handle::{Announcer, Farewell, LeaseHandle, spawn};
-pub use judge::Judge;
+pub use config::{Member, PushedConfig};
+pub use handle::{Announcer, ClientResetGuard, LeaseHandle, spawn};
 pub use observation::{PeerSummary, Summary};
 pub use record_file::RecordFile;
 pub use release::{DeadRelease, release_dead};
 pub use status::{Counters, LeaseStatus};
+pub use verifier::Verifier;
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -48,16 +47,16 @@ use std::path::PathBuf;
 pub trait VipPort: Send {
     /// Opens the gate until the absolute `CLOCK_BOOTTIME` in nanoseconds, or closes it when that is 0 (or past).
     ///
-    /// An error on opening makes the machine give the lease up. After an error on closing it is tried again until the
-    /// deadline that was given last; until then nothing is released and nobody else's request is answered.
+    /// A failure to open makes the host release the lease. A failure to close is retried until the last deadline; until then the host
+    /// sends no release and answers no request.
     fn open(&mut self, until_boottime_ns: u64) -> std::io::Result<()>;
     /// Puts the address on the interface, or begins to. Called after `open`.
     fn add_address(&mut self);
-    /// Takes the address from the interface. Done when it returns, unless an exact gate keeps this host silent meanwhile. Also
-    /// called at the start, for a leftover.
+    /// Removes the address. Blocks until it is gone, unless an exact gate already drops its traffic. Also called at startup, to remove
+    /// a leftover.
     fn remove_address(&mut self);
-    /// The kernel has kept the address away for so long that another host is to hold, if one can.
-    fn is_kept_away(&self) -> bool {
+    /// Whether adding the address has been blocked for so long that another host should take over.
+    fn is_add_stalled(&self) -> bool {
         false
     }
     /// Sends one announcement per address. When is decided by the lease (0, 20, 100, 500 ms after a takeover, then every
@@ -68,18 +67,18 @@ pub trait VipPort: Send {
 /// How well this host could serve clients of the VIP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fitness {
-    /// Before every other.
+    /// Fully eligible.
     Able,
-    /// Where nobody able is there to take the VIP: it may serve, though nothing shows that it can.
+    /// Acquires the VIP only if no `Able` host does: it may be able to serve, but no health check confirms that.
     LastResort,
-    /// It never tries to hold. Whoever holds already stays the holder.
+    /// Never acquires the VIP, but keeps it if it is the holder.
     Unable,
 }
 
-/// Where the lease thread lives. Fixed for the life of the process.
+/// The lease thread's fixed settings.
 #[derive(Debug, Clone)]
 pub struct LeaseConfig {
-    /// This host's id, the same that the feeds name.
+    /// This host's ID in the member list.
     pub host_id: u64,
     /// The address to receive datagrams at: the host's own, as an IP literal, port 9443.
     pub bind: SocketAddr,

@@ -1,5 +1,5 @@
-//! What the lease thread notices in passing: how late it wakes, how long its peers take to answer, and when each was
-//! heard last. It shapes no decision about the lease; people and `khad` choose a profile by it.
+//! The lease thread's statistics: wakeup latency, peer round-trip times, and when each peer was last seen. They do not affect lease
+//! decisions; operators and `khad` use them to choose a profile.
 
 use khactl_lease::{Configuration, MEMBERS_MAX, Message};
 
@@ -7,34 +7,31 @@ use super::distribution::Distribution;
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A holder proposes many times in this.
-const PROPOSES: u64 = 2 * SECOND;
+/// How long a proposer counts as active. A holder renews many times within this.
+const PROPOSER_TTL: u64 = 2 * SECOND;
 
 /// After this a distribution begins a new window.
 const WINDOW: u64 = 60 * SECOND;
 
-/// Questions whose answers may still come; a propose every T/5, and a query now and then.
-const ASKED_MAX: usize = 16;
+/// The number of outstanding requests to track: a proposal every T/5, plus occasional queries.
+const REQUESTS_MAX: usize = 16;
 
-/// One peer, summed up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct PeerSummary {
-    /// The member's id; 0 for an unused place.
+    /// 0 marks an unused entry.
     pub host: u64,
-    /// Median of question to answer over the last minute or two, in microseconds; 0 while there was none.
+    /// The median round-trip time over the last one to two minutes, in microseconds; 0 without samples.
     pub rtt_us_p50: u32,
     /// The longest of them.
     pub rtt_us_max: u32,
-    /// `CLOCK_BOOTTIME` of its last datagram that was believed, in nanoseconds; 0 if there was none.
-    pub heard_boottime_ns: u64,
+    /// `CLOCK_BOOTTIME` of its last authenticated datagram, in nanoseconds; 0 if there was none.
+    pub last_seen_boottime_ns: u64,
 }
 
-/// All of it, summed up.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// How much later than asked for the thread woke, in microseconds: 99 in 100 times not more than this.
+    /// The 99th percentile of the timer's wakeup latency, in microseconds.
     pub lateness_us_p99: u32,
-    /// At most.
     pub lateness_us_max: u32,
     /// The other members.
     pub peers: [PeerSummary; MEMBERS_MAX],
@@ -43,11 +40,10 @@ pub struct Summary {
 }
 
 impl Summary {
-    /// The member that has been proposing of late: as a rule it holds. Also known where this host's own acceptor has not taken
-    /// anything yet.
+    /// The member that proposed recently, which is usually the holder. Known even before the local acceptor has accepted anything.
     pub fn proposer(&self, now: u64) -> Option<u64> {
         let (host, at) = self.proposed;
-        (host > 0 && now.saturating_sub(at) < PROPOSES).then_some(host)
+        (host > 0 && now.saturating_sub(at) < PROPOSER_TTL).then_some(host)
     }
 }
 
@@ -70,8 +66,8 @@ impl Peer {
 pub(super) struct Observation {
     lateness: Distribution,
     peers: [Peer; MEMBERS_MAX],
-    /// Sequence numbers of the latest questions, and when they were sent.
-    asked: [(u64, u64); ASKED_MAX],
+    /// Sequence numbers and send times of the latest requests.
+    asked: [(u64, u64); REQUESTS_MAX],
     asked_next: usize,
     turned: u64,
     summed_up: u64,
@@ -83,7 +79,7 @@ impl Observation {
         Self {
             lateness: Distribution::EMPTY,
             peers: [Peer::NONE; MEMBERS_MAX],
-            asked: [(0, 0); ASKED_MAX],
+            asked: [(0, 0); REQUESTS_MAX],
             asked_next: 0,
             turned: now,
             summed_up: 0,
@@ -91,14 +87,14 @@ impl Observation {
         }
     }
 
-    /// Who is to be observed from now on; who stays keeps what is known.
+    /// Sets the peers to observe. Remaining members keep their statistics.
     pub(super) fn watch(&mut self, configuration: &Configuration, own: u64) {
         let before = self.peers;
         self.peers = [Peer::NONE; MEMBERS_MAX];
         let others = configuration.members().iter().filter(|m| m.id != own);
-        for (place, member) in self.peers.iter_mut().zip(others) {
+        for (entry, member) in self.peers.iter_mut().zip(others) {
             let known = before.iter().find(|peer| peer.host == member.id);
-            *place = known.copied().unwrap_or(Peer {
+            *entry = known.copied().unwrap_or(Peer {
                 host: member.id,
                 ..Peer::NONE
             });
@@ -111,18 +107,18 @@ impl Observation {
         self.lateness.add(microseconds(now.saturating_sub(wanted)));
     }
 
-    /// A message left. The same question goes to every member, and only its first leaving counts.
+    /// Records a request's send time. The same request goes to every member, and only the first send counts.
     pub(super) fn sent(&mut self, message: &Message, now: u64) {
         let (Message::Query { seq } | Message::Propose { seq, .. }) = *message else {
             return;
         };
         if self.asked.iter().all(|(asked, _)| *asked != seq) {
             self.asked[self.asked_next] = (seq, now);
-            self.asked_next = (self.asked_next + 1) % ASKED_MAX;
+            self.asked_next = (self.asked_next + 1) % REQUESTS_MAX;
         }
     }
 
-    /// A message was believed. Gives for how long nothing had been heard of its sender; `u64::MAX` for the first time.
+    /// Records an authenticated message. Returns the time since the sender's previous one, or `u64::MAX` for its first.
     pub(super) fn heard(&mut self, sender: u64, message: &Message, now: u64) -> u64 {
         let Some(peer) = self.peers.iter_mut().find(|peer| peer.host == sender) else {
             return 0;
@@ -144,7 +140,7 @@ impl Observation {
         silence
     }
 
-    /// As it was within the last second, but for the times when peers were heard, which are of this moment.
+    /// Statistics may be up to a second old; the peers' last-seen times are current.
     pub(super) fn summary(&mut self, now: u64) -> Summary {
         if now >= self.turned.saturating_add(WINDOW) {
             self.turned = now;
@@ -157,14 +153,14 @@ impl Observation {
             self.summed_up = now;
             self.summary.lateness_us_p99 = self.lateness.percentile(99);
             self.summary.lateness_us_max = self.lateness.longest();
-            for (place, peer) in self.summary.peers.iter_mut().zip(&self.peers) {
-                place.host = peer.host;
-                place.rtt_us_p50 = peer.round_trips.percentile(50);
-                place.rtt_us_max = peer.round_trips.longest();
+            for (entry, peer) in self.summary.peers.iter_mut().zip(&self.peers) {
+                entry.host = peer.host;
+                entry.rtt_us_p50 = peer.round_trips.percentile(50);
+                entry.rtt_us_max = peer.round_trips.longest();
             }
         }
-        for (place, peer) in self.summary.peers.iter_mut().zip(&self.peers) {
-            place.heard_boottime_ns = peer.heard;
+        for (entry, peer) in self.summary.peers.iter_mut().zip(&self.peers) {
+            entry.last_seen_boottime_ns = peer.heard;
         }
         self.summary
     }
@@ -203,24 +199,24 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_from_the_first_sending_of_its_question() {
+    fn a_round_trip_counts_from_the_first_send() {
         let mut observed = Observation::new(0);
         observed.watch(&members(1, &[1, 2, 3]), 1);
-        let question = Message::Query { seq: 7 };
-        observed.sent(&question, 10 * MS);
-        observed.sent(&question, 11 * MS);
+        let query = Message::Query { seq: 7 };
+        observed.sent(&query, 10 * MS);
+        observed.sent(&query, 11 * MS);
         assert_eq!(observed.heard(2, &accepted(7), 12 * MS), u64::MAX);
         assert_eq!(observed.heard(2, &accepted(99), 15 * MS), 3 * MS);
         assert_eq!(observed.heard(9, &accepted(7), 15 * MS), 0, "a stranger");
         let summary = observed.summary(2_000 * MS);
         assert_eq!(summary.peers[0].host, 2);
         assert_eq!(summary.peers[0].rtt_us_max, 2_000);
-        assert_eq!(summary.peers[0].heard_boottime_ns, 15 * MS);
+        assert_eq!(summary.peers[0].last_seen_boottime_ns, 15 * MS);
         assert_eq!(summary.peers[1].rtt_us_max, 0);
     }
 
     #[test]
-    fn who_proposes_is_known_until_it_falls_silent() {
+    fn the_proposer_is_reported_until_it_goes_silent() {
         let mut observed = Observation::new(0);
         observed.watch(&members(1, &[1, 2, 3]), 1);
         observed.heard(3, &accepted(1), MS);
@@ -233,19 +229,19 @@ mod tests {
         };
         observed.heard(3, &propose, 5 * MS);
         let summary = observed.summary(6 * MS);
-        assert_eq!(summary.proposer(PROPOSES), Some(3));
-        assert_eq!(summary.proposer(PROPOSES + 5 * MS), None);
+        assert_eq!(summary.proposer(PROPOSER_TTL), Some(3));
+        assert_eq!(summary.proposer(PROPOSER_TTL + 5 * MS), None);
     }
 
     #[test]
-    fn who_stays_keeps_what_is_known_and_who_leaves_is_forgotten() {
+    fn statistics_are_kept_only_for_remaining_members() {
         let mut observed = Observation::new(0);
         observed.watch(&members(1, &[1, 2, 3]), 1);
         observed.heard(3, &accepted(1), 5 * MS);
         observed.watch(&members(2, &[1, 3]), 1);
         let summary = observed.summary(6 * MS);
         assert_eq!(summary.peers[0].host, 3);
-        assert_eq!(summary.peers[0].heard_boottime_ns, 5 * MS);
+        assert_eq!(summary.peers[0].last_seen_boottime_ns, 5 * MS);
         assert_eq!(summary.peers[1].host, 0);
     }
 

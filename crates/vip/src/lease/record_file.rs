@@ -14,12 +14,12 @@ use rustix::fs::{FlockOperation, OFlags, flock};
 pub struct RecordFile {
     file: File,
     binding: RecordBinding,
-    /// Of the last write.
+    /// The stamp of the last write.
     stamp: Stamp,
 }
 
 impl RecordFile {
-    /// Opens (or makes, 0600) and locks the file; gives the record of this boot if there is one. `slept`: for how long the host
+    /// Opens or creates (0600) and locks the file. Returns the record of this boot if there is one. `slept`: for how long the host
     /// has slept since boot, in nanoseconds.
     ///
     /// Fails with [`io::ErrorKind::WouldBlock`] while another process has it.
@@ -46,7 +46,7 @@ impl RecordFile {
                 count => filled += count,
             }
         }
-        // Written back whole, so that later writes need no new page and cannot fail for want of one.
+        // Write the full length now, so that later writes need no new page and cannot run out of space.
         file.write_all_at(&bytes, 0)?;
         let found = decode_record(&binding, &bytes);
         let none = Stamp { sequence: 0, slept };
@@ -74,12 +74,12 @@ impl RecordFile {
         Ok(())
     }
 
-    /// For how long the host had slept, in nanoseconds, when the record was written that was found, or by what was said since.
+    /// The total suspend time in nanoseconds, from the loaded record or a later `set_slept`.
     pub fn slept(&self) -> u64 {
         self.stamp.slept
     }
 
-    /// The lease knows that the host has slept for so long: what is written from now on is of after that.
+    /// Sets the suspend time for later writes, once the lease has detected the suspend.
     pub fn set_slept(&mut self, slept: u64) {
         self.stamp.slept = slept;
     }
@@ -115,7 +115,7 @@ mod tests {
         drop(file);
         let (mut file, found) = RecordFile::open(&path, BINDING, 9).expect("opens");
         assert_eq!(found.map(|record| record.fence), Some(3));
-        // It was written before the host slept for the last time, and is so until the lease has taken note of that.
+        // The record keeps its old suspend time until the lease has handled the new suspend.
         assert_eq!(file.slept(), 7);
         let record = found.expect("found");
         file.write(&record).expect("writes");

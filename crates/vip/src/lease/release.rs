@@ -6,14 +6,13 @@ use std::net::{SocketAddr, UdpSocket};
 use khactl_lease::{Ballot, Datagram, Message, RecordBinding, encode};
 
 use super::clock::slept_ns;
-use super::feed::Prepared;
+use super::config::Prepared;
 use super::record_file::RecordFile;
-use super::{Feed, LeaseConfig, VipPort};
+use super::{LeaseConfig, PushedConfig, VipPort};
 
-/// How often the release is said: a lost one costs the others a whole lease time.
+/// The release is sent several times, because losing it costs the other hosts a whole lease duration.
 const TIMES: u64 = 3;
 
-/// What came of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeadRelease {
     /// The dead process left no ballot in use; gate and address are gone all the same.
@@ -29,7 +28,7 @@ pub enum DeadRelease {
 /// closed or the record not be written: then nothing is released.
 pub fn release_dead(
     config: &LeaseConfig,
-    feed: &Feed,
+    pushed: &PushedConfig,
     port: &mut dyn VipPort,
 ) -> io::Result<DeadRelease> {
     let binding = RecordBinding {
@@ -47,13 +46,13 @@ pub fn release_dead(
         return Ok(DeadRelease::NothingInUse);
     };
     file.write(&record)?;
-    let prepared = Prepared::try_from(feed.clone())
+    let prepared = Prepared::try_from(pushed.clone())
         .map_err(|cause| io::Error::new(io::ErrorKind::InvalidInput, cause))?;
     let socket = UdpSocket::bind(SocketAddr::new(config.bind.ip(), 0))?;
     let incarnation = khactl_sys::entropy::seed()? | 1;
     let mut counter = 0;
     for _ in 0..TIMES {
-        for member in feed
+        for member in pushed
             .members
             .iter()
             .filter(|member| member.id != config.host_id)

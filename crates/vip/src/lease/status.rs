@@ -17,7 +17,7 @@ pub struct Counters {
     pub ended: u64,
     /// Datagrams sent.
     pub sent: u64,
-    /// Datagrams received and believed.
+    /// Datagrams received and accepted.
     pub received: u64,
     /// Datagrams that were no lease datagrams of this cluster, or whose HMAC was wrong.
     pub refused: u64,
@@ -39,54 +39,52 @@ impl Counters {
 /// The lease as this host sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaseStatus {
-    /// Who holds, as far as this host's own acceptor knows; none while it knows of no unexpired lease.
+    /// The holder according to the local acceptor; `None` if it has no unexpired lock.
     pub holder: Option<u64>,
     /// This host holds the lease and its gate is open.
     pub holding: bool,
-    /// The epoch in use; 0 before the first feed.
+    /// The epoch in use; 0 before the first config push.
     pub epoch: u64,
-    /// The fenced epoch. Only this may be reported to the leader (A9, M2).
+    /// The minimum epoch. Only this may be reported to the leader (A9, M2).
     pub fence: u64,
-    /// The acceptor is past the silence after its start (A8).
-    pub past_silence: bool,
-    /// What is left of that silence, in nanoseconds.
-    pub silence_left_ns: u64,
-    /// The acceptor was fed a confirmed epoch since boot (A8, M3).
+    /// The acceptor's quiet period is over (A8).
+    pub past_quiet_period: bool,
+    /// The remaining quiet period, in nanoseconds.
+    pub quiet_left_ns: u64,
+    /// A confirmed epoch has been pushed since boot (A8, M3).
     pub ready: bool,
     /// The ballot in use or last used by this host; round 0 before the first.
     pub ballot: Ballot,
     /// The earned deadline in nanoseconds of `CLOCK_BOOTTIME`; 0 unless holding.
     pub deadline_boottime_ns: u64,
-    /// While this host holds: who could take it over.
+    /// While holding: the best successor.
     pub successor: Option<u64>,
-    /// What happened so far.
     pub counters: Counters,
-    /// How late the thread wakes and how long its peers take, of late.
+    /// Recent wakeup latency and round-trip times.
     pub summary: Summary,
-    /// What it would do to processes of this host, and has done.
+    /// The self-fencing state.
     pub fencing: FenceView,
     /// `CLOCK_BOOTTIME` of this status in nanoseconds.
     pub read_boottime_ns: u64,
-    /// When the thread last told what it knows, in the same: silence in `summary` is known up to then. What has arrived
-    /// since has not been looked at.
-    pub told_boottime_ns: u64,
+    /// When the thread published this snapshot, on the same clock. `summary` shows peer silence only up to this time, because later
+    /// datagrams are not included.
+    pub published_boottime_ns: u64,
     /// The thread runs under SCHED_FIFO.
     pub realtime: bool,
     /// The process' memory is locked.
     pub locked: bool,
-    /// What the host denies the thread, and by what; empty if nothing.
+    /// The real-time settings that the host denied, with reasons.
     pub denied: Vec<String>,
-    /// Why the last feed was refused, if it was.
-    pub refused_feed: Option<String>,
-    /// Why the thread ended by itself, if it did: it cannot take part any more and the process should end.
+    /// Why the last pushed configuration was rejected, if it was.
+    pub config_error: Option<String>,
+    /// Why the thread exited unexpectedly, if it did. The process should then exit.
     pub failure: Option<String>,
 }
 
 /// What the thread hands out after a step.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Snapshot {
-    /// When it was made.
-    pub(super) told: u64,
+    pub(super) published_at: u64,
     pub(super) view: View,
     pub(super) counters: Counters,
     pub(super) summary: Summary,
@@ -95,47 +93,47 @@ pub(super) struct Snapshot {
     pub(super) locked: bool,
 }
 
-/// Where the thread leaves its snapshot. It never waits: if somebody reads just now, the next step leaves a newer one.
+/// Shares the thread's snapshot. Publishing never blocks: if a reader holds the lock, a later step publishes instead.
 #[derive(Default)]
-pub(super) struct Board {
+pub(super) struct SharedStatus {
     snapshot: Mutex<Snapshot>,
     denied: Mutex<Vec<String>>,
-    refused_feed: Mutex<Option<String>>,
+    config_error: Mutex<Option<String>>,
     failure: OnceLock<String>,
 }
 
-impl Board {
-    /// False if somebody reads just now.
+impl SharedStatus {
+    /// Returns false if a reader holds the lock.
     pub(super) fn publish(&self, snapshot: &Snapshot) -> bool {
         match self.snapshot.try_lock() {
-            Ok(mut place) => *place = *snapshot,
+            Ok(mut current) => *current = *snapshot,
             Err(_) => return false,
         }
         true
     }
 
-    /// Said by the thread before it begins.
+    /// Records a denied real-time setting at thread startup.
     pub(super) fn deny(&self, reason: String) {
         let mut denied = self.denied.lock().unwrap_or_else(PoisonError::into_inner);
         denied.push(reason);
     }
 
-    /// The thread's last word.
+    /// Records why the thread exited.
     pub(super) fn fail(&self, reason: String) {
         self.failure.get_or_init(|| reason);
     }
 
-    /// Called by who feeds, not by the lease thread.
-    pub(super) fn refuse_feed(&self, reason: Option<String>) {
+    /// Called by the thread that pushes the configuration, not by the lease thread.
+    pub(super) fn set_config_error(&self, reason: Option<String>) {
         *self
-            .refused_feed
+            .config_error
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = reason;
     }
 
     pub(super) fn read(&self) -> LeaseStatus {
         let Snapshot {
-            told,
+            published_at,
             view,
             counters,
             summary,
@@ -143,7 +141,7 @@ impl Board {
             realtime,
             locked,
         } = *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-        // A lease that ran out since the snapshot is no lease.
+        // The lease may have expired since the snapshot.
         let now = boottime_ns();
         let failure = self.failure.get().cloned();
         let holding = view.holding && now < view.deadline && failure.is_none();
@@ -152,8 +150,8 @@ impl Board {
             holding,
             epoch: view.epoch,
             fence: view.fence,
-            past_silence: now >= view.silent_until,
-            silence_left_ns: view.silent_until.saturating_sub(now),
+            past_quiet_period: now >= view.quiet_until,
+            quiet_left_ns: view.quiet_until.saturating_sub(now),
             ready: view.ready,
             ballot: view.ballot,
             deadline_boottime_ns: if holding { view.deadline } else { 0 },
@@ -162,7 +160,7 @@ impl Board {
             summary,
             fencing,
             read_boottime_ns: now,
-            told_boottime_ns: told,
+            published_boottime_ns: published_at,
             realtime,
             locked,
             denied: self
@@ -170,8 +168,8 @@ impl Board {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone(),
-            refused_feed: self
-                .refused_feed
+            config_error: self
+                .config_error
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone(),

@@ -18,9 +18,9 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// A named successor has a quarter of the lease time before the others try. With this one, a stalled machine does not use it up.
 const LONG_LEASE_MS: u32 = 2000;
 
-/// What one host's port was told.
+/// The recorded calls and injected faults of one host's port.
 #[derive(Default)]
-struct Told {
+struct PortState {
     /// From when to when the gate was open; the end moves until it is closed or passed.
     intervals: Vec<(u64, u64)>,
     address: bool,
@@ -29,60 +29,60 @@ struct Told {
     /// The port holds the thread up for this long at the next opening, as a stalled process would be.
     stall: Option<Duration>,
     refuse: bool,
-    /// So many times the gate cannot be closed.
+    /// The number of close attempts that will fail.
     stuck: usize,
-    /// The address does not come.
-    kept_away: bool,
+    /// Adding the address never completes.
+    add_stalled: bool,
 }
 
 #[derive(Clone, Default)]
-struct Port(Arc<Mutex<Told>>);
+struct Port(Arc<Mutex<PortState>>);
 
 impl Port {
-    fn told(&self) -> MutexGuard<'_, Told> {
+    fn state(&self) -> MutexGuard<'_, PortState> {
         self.0.lock().expect("not poisoned")
     }
 }
 
 impl VipPort for Port {
     fn open(&mut self, until: u64) -> io::Result<()> {
-        let stall = self.told().stall.take().filter(|_| until > 0);
+        let stall = self.state().stall.take().filter(|_| until > 0);
         if let Some(stall) = stall {
             std::thread::sleep(stall);
         }
-        let mut told = self.told();
-        if told.refuse && until > 0 {
+        let mut state = self.state();
+        if state.refuse && until > 0 {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        if until == 0 && told.stuck > 0 {
-            told.stuck -= 1;
+        if until == 0 && state.stuck > 0 {
+            state.stuck -= 1;
             return Err(io::ErrorKind::ResourceBusy.into());
         }
         let now = boottime_ns();
-        match told.intervals.last_mut() {
+        match state.intervals.last_mut() {
             Some(last) if last.1 > now => last.1 = if until == 0 { now } else { until },
-            _ if until > now => told.intervals.push((now, until)),
+            _ if until > now => state.intervals.push((now, until)),
             _ => {}
         }
         Ok(())
     }
 
     fn add_address(&mut self) {
-        self.told().address = true;
+        self.state().address = true;
     }
 
     fn remove_address(&mut self) {
-        let mut told = self.told();
-        (told.address, told.removals) = (false, told.removals + 1);
+        let mut state = self.state();
+        (state.address, state.removals) = (false, state.removals + 1);
     }
 
-    fn is_kept_away(&self) -> bool {
-        let told = self.told();
-        told.kept_away && told.address
+    fn is_add_stalled(&self) -> bool {
+        let state = self.state();
+        state.add_stalled && state.address
     }
 
     fn announce(&mut self) {
-        self.told().announcements += 1;
+        self.state().announcements += 1;
     }
 }
 
@@ -100,7 +100,7 @@ impl Cluster {
         Self::with_lease(count, 250)
     }
 
-    /// The records say that the silence is over, so that no test waits for it.
+    /// Writes records that are past the quiet period, so that tests do not wait for it.
     fn with_lease(count: u8, lease_ms: u32) -> Self {
         let directory = tempfile::tempdir().expect("temporary directory");
         let free = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
@@ -156,7 +156,7 @@ impl Cluster {
         }
     }
 
-    fn feed(&self) -> Feed {
+    fn pushed(&self) -> PushedConfig {
         let count = u8::try_from(self.ports.len()).expect("few");
         let members = (1..=count)
             .map(|host| Member {
@@ -166,7 +166,7 @@ impl Cluster {
                 proposer: true,
             })
             .collect();
-        Feed {
+        PushedConfig {
             epoch: 1,
             confirmed: true,
             key: [7; 32],
@@ -177,11 +177,11 @@ impl Cluster {
     }
 
     fn spawn(&mut self, host: u8) {
-        let place = usize::from(host) - 1;
-        let handle = spawn(self.config(host), Box::new(self.ports[place].clone())).expect("starts");
-        handle.feed(self.feed());
+        let index = usize::from(host) - 1;
+        let handle = spawn(self.config(host), Box::new(self.ports[index].clone())).expect("starts");
+        handle.configure(self.pushed());
         handle.fit(Fitness::Able);
-        self.handles[place] = Some(handle);
+        self.handles[index] = Some(handle);
     }
 
     fn handle(&self, host: u8) -> &LeaseHandle {
@@ -220,7 +220,7 @@ impl Cluster {
         let mut intervals: Vec<(u64, u64, usize)> = Vec::new();
         for (host, port) in self.ports.iter().enumerate() {
             intervals.extend(
-                port.told()
+                port.state()
                     .intervals
                     .iter()
                     .map(|&(from, to)| (from, to, host + 1)),
@@ -248,34 +248,36 @@ fn until(what: &str, mut condition: impl FnMut() -> bool) {
 fn three_threads_have_one_holder_and_the_others_know_it() {
     let cluster = Cluster::start(3);
     let holder = cluster.await_agreement();
-    let told = || cluster.ports[usize::from(holder) - 1].told();
-    until("the burst of announcements", || told().announcements >= 4);
-    assert!(told().address);
+    let state = || cluster.ports[usize::from(holder) - 1].state();
+    until("the burst of announcements", || state().announcements >= 4);
+    assert!(state().address);
     cluster.assert_never_two();
 }
 
 #[test]
-fn a_peer_that_is_heard_again_makes_the_holder_announce_again() {
+fn a_returning_peer_makes_the_holder_announce_again() {
     let mut cluster = Cluster::start(3);
     let holder = cluster.await_holder(None);
-    let told = cluster.ports[usize::from(holder) - 1].clone();
+    let state = cluster.ports[usize::from(holder) - 1].clone();
     until("the burst of announcements", || {
-        told.told().announcements >= 4
+        state.state().announcements >= 4
     });
     let peer = holder % 3 + 1;
     let silent = |peers: &[PeerSummary]| {
         let now = boottime_ns();
         let peer = peers.iter().find(|p| p.host == u64::from(peer));
-        now - peer.expect("a member").heard_boottime_ns
+        now - peer.expect("a member").last_seen_boottime_ns
     };
     drop(cluster.handles[usize::from(peer) - 1].take());
     until("the peer to be missed for a lease time", || {
         silent(&cluster.handle(holder).status().summary.peers) > 300_000_000
     });
-    let before = told.told().announcements;
+    let before = state.state().announcements;
     cluster.spawn(peer);
     // The regular one comes every ten seconds; four more are a burst.
-    until("another burst", || told.told().announcements >= before + 4);
+    until("another burst", || {
+        state.state().announcements >= before + 4
+    });
     assert_eq!(cluster.holder(), Some(holder));
     cluster.assert_never_two();
 }
@@ -297,13 +299,13 @@ fn round_trips_and_lateness_show_in_the_status() {
 }
 
 #[test]
-fn a_holder_that_ends_hands_over_and_never_two_hold() {
+fn a_stopping_holder_hands_over_without_overlap() {
     let mut cluster = Cluster::start(3);
     let first = cluster.await_holder(None);
-    let place = usize::from(first) - 1;
-    let handle = cluster.handles[place].take().expect("runs");
+    let index = usize::from(first) - 1;
+    let handle = cluster.handles[index].take().expect("runs");
     assert!(handle.shutdown(DEADLINE), "ends in time");
-    assert!(!cluster.ports[place].told().address);
+    assert!(!cluster.ports[index].state().address);
     let second = cluster.await_holder(Some(first));
     cluster.spawn(first);
     until("the first to take part again", || {
@@ -322,10 +324,10 @@ fn a_stalled_holder_is_replaced_and_its_late_opening_opens_nothing() {
     let cluster = Cluster::start(3);
     let first = cluster.await_holder(None);
     let port = &cluster.ports[usize::from(first) - 1];
-    port.told().stall = Some(Duration::from_secs(1));
+    port.state().stall = Some(Duration::from_secs(1));
     let second = cluster.await_holder(Some(first));
     until("the first to go on", || {
-        port.told().stall.is_none() && !port.told().address
+        port.state().stall.is_none() && !port.state().address
     });
     until("the first to know", || {
         cluster.handle(first).status().holder == Some(second.into())
@@ -350,13 +352,13 @@ fn a_hand_over_takes_place_when_the_clients_are_gone_or_when_that_takes_too_long
     let cluster = Cluster::with_lease(3, LONG_LEASE_MS);
     let first = cluster.await_agreement();
     let second = first % 3 + 1;
-    let endless = cluster.handle(first).farewell();
+    let endless = cluster.handle(first).client_reset();
     cluster.handle(first).hand_over(Some(second.into()));
     assert_eq!(cluster.await_holder(Some(first)), second);
     cluster.await_agreement();
-    let farewell = cluster.handle(second).farewell();
+    let client_reset = cluster.handle(second).client_reset();
     cluster.handle(second).hand_over(Some(first.into()));
-    drop(farewell);
+    drop(client_reset);
     assert_eq!(cluster.await_holder(Some(second)), first);
     drop(endless);
     assert_eq!(cluster.holder(), Some(first), "a late word ends nothing");
@@ -388,11 +390,11 @@ fn an_unfit_host_never_tries_but_stays_the_holder() {
 }
 
 #[test]
-fn a_host_without_a_record_is_silent_and_two_of_three_go_on() {
+fn a_host_without_a_record_holds_only_after_the_quiet_period() {
     let cluster = Cluster::start(1);
     cluster.await_holder(None);
     let alone = cluster.handle(1).status();
-    assert!(alone.ready && alone.past_silence);
+    assert!(alone.ready && alone.past_quiet_period);
     drop(cluster);
 
     let directory = tempfile::tempdir().expect("temporary directory");
@@ -408,27 +410,27 @@ fn a_host_without_a_record_is_silent_and_two_of_three_go_on() {
         ..other.config(1)
     };
     let handle = spawn(config, Box::new(other.ports[0].clone())).expect("starts");
-    handle.feed(other.feed());
+    handle.configure(other.pushed());
     handle.fit(Fitness::Able);
     until("readiness", || handle.status().ready);
     let status = handle.status();
-    assert!(!status.past_silence && !status.holding);
+    assert!(!status.past_quiet_period && !status.holding);
     until("a holder after the silence", || handle.status().holding);
 }
 
 #[test]
-fn a_holder_whose_address_does_not_come_hands_over_if_another_can_hold() {
+fn a_holder_whose_address_add_stalls_hands_over_if_there_is_a_successor() {
     let cluster = Cluster::start(3);
     let first = cluster.await_holder(None);
-    cluster.ports[usize::from(first) - 1].told().kept_away = true;
+    cluster.ports[usize::from(first) - 1].state().add_stalled = true;
     cluster.await_holder(Some(first));
     cluster.assert_never_two();
 
     let alone = Cluster::start(1);
-    alone.ports[0].told().kept_away = true;
+    alone.ports[0].state().add_stalled = true;
     until("it holds for longer than a lease", || {
-        let told = alone.ports[0].told();
-        let mut intervals = told.intervals.iter();
+        let state = alone.ports[0].state();
+        let mut intervals = state.intervals.iter();
         intervals.any(|(from, to)| to - from > 500_000_000)
     });
 }
@@ -442,7 +444,7 @@ fn a_second_thread_on_the_same_record_is_refused() {
     assert_eq!(second, Some(io::ErrorKind::WouldBlock));
 }
 
-/// Whatever it is asked for, the thread does not survive it.
+/// A port that panics on the thread's first call.
 struct Broken;
 
 impl VipPort for Broken {
@@ -455,7 +457,7 @@ impl VipPort for Broken {
 }
 
 #[test]
-fn a_thread_that_panics_is_known_to_have_ended() {
+fn a_thread_panic_is_reported() {
     let cluster = Cluster::start(1);
     let config = LeaseConfig {
         bind: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0),
@@ -467,26 +469,28 @@ fn a_thread_that_panics_is_known_to_have_ended() {
 }
 
 #[test]
-fn a_thread_that_has_nothing_to_do_tells_anew_when_it_is_asked_again() {
+fn reading_a_stale_status_makes_an_idle_thread_publish() {
     let cluster = Cluster::start(1);
     let config = LeaseConfig {
         bind: SocketAddr::new(Ipv4Addr::LOCALHOST.into(), 0),
         record: cluster.directory.path().join("idle.record"),
         ..cluster.config(1)
     };
-    // Nobody feeds it.
+    // The thread gets no configuration, so it stays idle.
     let handle = spawn(config, Box::new(Port::default())).expect("starts");
-    until("its first word", || handle.status().told_boottime_ns > 0);
-    let before = handle.status().told_boottime_ns;
+    until("its first word", || {
+        handle.status().published_boottime_ns > 0
+    });
+    let before = handle.status().published_boottime_ns;
     until("it tells anew", || {
         let status = handle.status();
-        assert!(status.told_boottime_ns <= status.read_boottime_ns);
-        status.told_boottime_ns > before
+        assert!(status.published_boottime_ns <= status.read_boottime_ns);
+        status.published_boottime_ns > before
     });
 }
 
 #[test]
-fn strangers_and_replays_are_counted_and_not_believed() {
+fn invalid_and_replayed_datagrams_are_counted_and_rejected() {
     let cluster = Cluster::start(1);
     cluster.await_holder(None);
     let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("binds");
@@ -519,38 +523,38 @@ fn strangers_and_replays_are_counted_and_not_believed() {
 }
 
 #[test]
-fn an_impossible_feed_is_refused_with_its_reason() {
+fn an_invalid_config_is_rejected_with_its_reason() {
     let cluster = Cluster::start(1);
     let handle = cluster.handle(1);
-    handle.feed(Feed {
+    handle.configure(PushedConfig {
         lease_ms: 5,
-        ..cluster.feed()
+        ..cluster.pushed()
     });
-    let reason = handle.status().refused_feed.expect("refused");
+    let reason = handle.status().config_error.expect("refused");
     assert!(reason.contains("5 ms"), "{reason}");
-    handle.feed(cluster.feed());
-    assert_eq!(handle.status().refused_feed, None);
+    handle.configure(cluster.pushed());
+    assert_eq!(handle.status().config_error, None);
 }
 
 #[test]
 fn a_dead_process_lease_is_released_for_it_and_taken_at_once() {
     let mut cluster = Cluster::start(3);
     let first = cluster.await_holder(None);
-    let place = usize::from(first) - 1;
+    let index = usize::from(first) - 1;
     // What SIGKILL leaves: the record as it was while the process held.
     let kept = std::fs::read(cluster.record(first)).expect("readable");
-    drop(cluster.handles[place].take());
-    until("the thread's end", || !cluster.ports[place].told().address);
+    drop(cluster.handles[index].take());
+    until("the thread's end", || !cluster.ports[index].state().address);
     let config = LeaseConfig {
         record: cluster.directory.path().join("dead.record"),
         ..cluster.config(first)
     };
     std::fs::write(&config.record, kept).expect("writable");
     let mut port = Port::default();
-    let released = release_dead(&config, &cluster.feed(), &mut port).expect("released");
+    let released = release_dead(&config, &cluster.pushed(), &mut port).expect("released");
     assert!(matches!(released, DeadRelease::Released(ballot) if ballot.host == u64::from(first)));
-    assert_eq!(port.told().removals, 1);
-    let again = release_dead(&config, &cluster.feed(), &mut port).expect("nothing to do");
+    assert_eq!(port.state().removals, 1);
+    let again = release_dead(&config, &cluster.pushed(), &mut port).expect("nothing to do");
     assert_eq!(again, DeadRelease::NothingInUse);
     cluster.await_holder(Some(first));
     cluster.assert_never_two();

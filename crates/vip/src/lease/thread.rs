@@ -1,4 +1,4 @@
-//! The loop: wait for a datagram, a wish or the time; step the machine; carry its effects out in their order.
+//! The lease thread's loop: waits for a datagram, a request or the timer, steps the state machine, and applies its effects in order.
 //!
 //! It decides nothing, and after its start it logs nothing: a full pipe would hold it up.
 
@@ -17,34 +17,32 @@ use rustix::event::{PollFd, PollFlags, poll};
 use super::burst::Burst;
 use super::clock::{Watch, boottime_ns};
 use super::command::Commands;
+use super::config::Prepared;
 use super::contact_file::ContactFile;
-use super::feed::Prepared;
 use super::fencing::Fencing;
-use super::judge::judge;
+use super::handover_delay::{HandoverDelay, PendingHandover};
 use super::observation::Observation;
-use super::parting::{Leaving, Parting};
 use super::record_file::RecordFile;
-use super::status::{Board, Counters, Snapshot};
+use super::status::{Counters, SharedStatus, Snapshot};
 use super::timer::Timer;
-use super::unclosed::{AGAIN, Unclosed};
+use super::unclosed::{CLOSE_RETRY, Unclosed};
+use super::verifier::verify;
 use super::{Fitness, LeaseConfig, VipPort};
 use crate::fence::Fence;
 
 /// Above ordinary threads, below the kernel's own.
 const PRIORITY: i32 = 50;
 
-/// How many datagrams are taken before time and wishes are looked at again.
+/// Datagrams to handle before checking the timer and requests again.
 const BATCH: usize = 64;
 
-/// When a snapshot could not be left because somebody was reading one, or a wish not be taken because somebody was adding
-/// one: that thread needs a processor, perhaps this one's.
-const LOCKED_AGAIN: u64 = 1_000_000;
+/// The retry delay when another thread holds the snapshot or request lock. Sleeping lets that thread run, possibly on this CPU.
+const LOCK_RETRY: u64 = 1_000_000;
 
-/// How much longer a last resort waits than the last in rank, in rounds of all members' places on one switch: a third of a second
-/// with three hosts.
+/// The penalty of a last-resort host, in rounds of all ranks at LAN latency: a third of a second with three hosts.
 const LAST_RESORT: u8 = 50;
 
-/// What the thread is made of.
+/// The resources that the thread starts with.
 pub(super) struct Parts {
     pub(super) config: LeaseConfig,
     pub(super) port: Box<dyn VipPort>,
@@ -52,10 +50,10 @@ pub(super) struct Parts {
     pub(super) record_file: RecordFile,
     pub(super) record: Option<Record>,
     pub(super) contact_file: ContactFile,
-    /// What was in it.
+    /// The contact time loaded from `contact_file`.
     pub(super) contact: u64,
     pub(super) commands: Arc<Commands>,
-    pub(super) board: Arc<Board>,
+    pub(super) shared_status: Arc<SharedStatus>,
     pub(super) incarnation: u64,
     pub(super) seed: u64,
 }
@@ -68,7 +66,7 @@ struct Worker {
     port: Box<dyn VipPort>,
     socket: UdpSocket,
     record_file: RecordFile,
-    feed: Option<Box<Prepared>>,
+    pushed: Option<Box<Prepared>>,
     replay: Replay,
     watch: Watch,
     counters: Counters,
@@ -76,13 +74,13 @@ struct Worker {
     burst: Burst,
     open_until: u64,
     unclosed: Unclosed,
-    parting: Parting,
+    handover_delay: HandoverDelay,
     fencing: Fencing,
 }
 
-/// Runs until told to end or until the record or the timer fail; both ends close the gate and remove the address. One that
-/// was not told to end also kills what it guards.
-pub(super) fn live(parts: Parts) {
+/// Runs until stopped, or until the record or the timer fails. Either way it closes the gate and removes the address. On failure it
+/// also kills the armed processes.
+pub(super) fn run_thread(parts: Parts) {
     let Parts {
         config,
         port,
@@ -92,13 +90,13 @@ pub(super) fn live(parts: Parts) {
         contact_file,
         contact,
         commands,
-        board,
+        shared_status,
         incarnation,
         seed,
     } = parts;
-    let realtime = permit(fifo_thread(PRIORITY), &board);
-    let locked = permit(lock_memory(), &board);
-    // Of before a sleep if the record is: then the first step begins with a jump, also when nobody was there to see it.
+    let realtime = permit(fifo_thread(PRIORITY), &shared_status);
+    let locked = permit(lock_memory(), &shared_status);
+    // Start from the record's suspend time, so that the first step detects a suspend that happened while no khavip ran.
     let watch = Watch::start(record_file.slept());
     let mut worker = Worker {
         host: config.host_id,
@@ -108,7 +106,7 @@ pub(super) fn live(parts: Parts) {
         port,
         socket,
         record_file,
-        feed: None,
+        pushed: None,
         replay: Replay::default(),
         watch,
         counters: Counters::default(),
@@ -116,7 +114,7 @@ pub(super) fn live(parts: Parts) {
         burst: Burst::default(),
         open_until: 0,
         unclosed: Unclosed::inherited(boottime_ns()),
-        parting: Parting::default(),
+        handover_delay: HandoverDelay::default(),
         fencing: Fencing::new(
             Fence::new(config.host_id, incarnation, contact),
             contact_file,
@@ -132,21 +130,26 @@ pub(super) fn live(parts: Parts) {
         locked,
         ..Snapshot::default()
     };
-    if let Err((action, error)) = worker.run(identity, record.as_ref(), &commands, &board, snapshot)
-    {
+    if let Err((action, error)) = worker.run(
+        identity,
+        record.as_ref(),
+        &commands,
+        &shared_status,
+        snapshot,
+    ) {
         worker.close();
         worker.port.remove_address();
         worker.fencing.give_up();
-        board.fail(format!("the lease could not {action}: {error}"));
+        shared_status.fail(format!("the lease could not {action}: {error}"));
     }
     worker.leave_closed();
 }
 
-fn permit(permit: Permit, board: &Board) -> bool {
+fn permit(permit: Permit, shared_status: &SharedStatus) -> bool {
     let granted = permit.is_granted();
     if let Permit::Refused(reason) = permit {
         tracing::warn!(%reason, "the lease thread runs without some real-time settings");
-        board.deny(reason);
+        shared_status.deny(reason);
     }
     granted
 }
@@ -159,13 +162,13 @@ impl Worker {
         identity: Identity,
         record: Option<&Record>,
         commands: &Commands,
-        board: &Board,
+        shared_status: &SharedStatus,
         mut snapshot: Snapshot,
     ) -> Result<(), Fatal> {
         let mut effects = Effects::new();
         let timer = Timer::new().map_err(|error| ("create its timer", error))?;
         let mut lease = Lease::start(identity, boottime_ns(), record, &mut effects);
-        self.carry_out(&mut lease, &effects, None)?;
+        self.apply_effects(&mut lease, &effects, None)?;
         let mut listens = true;
         loop {
             let view = lease.view(boottime_ns());
@@ -173,23 +176,26 @@ impl Worker {
                 .count_change(snapshot.view.holding, view.holding);
             (snapshot.view, snapshot.counters) = (view, self.counters);
             let now = boottime_ns();
-            (snapshot.told, snapshot.summary) = (now, self.observation.summary(now));
-            snapshot.fencing = self.fencing.tell();
-            let published = board.publish(&snapshot);
-            let wake = lease.wake().min(self.burst.next()).min(self.parting.next());
+            (snapshot.published_at, snapshot.summary) = (now, self.observation.summary(now));
+            snapshot.fencing = self.fencing.report();
+            let published = shared_status.publish(&snapshot);
+            let wake = lease
+                .wake()
+                .min(self.burst.next())
+                .min(self.handover_delay.next());
             let mut wake = wake.min(self.unclosed.next()).min(self.fencing.wake());
             if !published || !listens {
-                wake = wake.min(now + LOCKED_AGAIN);
+                wake = wake.min(now + LOCK_RETRY);
             }
             timer.set(wake).map_err(|error| ("set its timer", error))?;
-            let rang = self
+            let fired = self
                 .wait(listens.then_some(commands), &timer)
                 .map_err(|error| ("wait", error))?;
-            // One that was set to the past says nothing about how the thread is scheduled.
-            if rang && wake > now {
+            // A timer set in the past does not measure scheduling latency.
+            if fired && wake > now {
                 self.observation.woke(wake, boottime_ns());
             }
-            // Time first: what has run out is over, whatever arrived meanwhile.
+            // Handle timeouts first, so that a late datagram cannot revive anything that has expired.
             self.fencing.enforce();
             self.step(&mut lease, Input::Tick, None, &mut effects)?;
             for _ in 0..BATCH {
@@ -214,23 +220,23 @@ impl Worker {
                     &mut effects,
                 )?;
             }
-            let wishes = commands.take();
-            listens = wishes.is_some();
-            let wishes = wishes.unwrap_or_default();
-            let leaving = wishes.leaving();
-            if let Some(feed) = wishes.feed {
+            let requests = commands.take();
+            listens = requests.is_some();
+            let requests = requests.unwrap_or_default();
+            let pending = requests.pending();
+            if let Some(pushed) = requests.pushed {
                 let Prepared {
                     configuration,
                     timing,
                     confirmed,
                     ..
-                } = *feed;
+                } = *pushed;
                 self.observation.watch(&configuration, self.host);
-                self.fencing.feed(configuration, confirmed);
-                self.feed = Some(feed);
+                self.fencing.configure(configuration, confirmed);
+                self.pushed = Some(pushed);
                 self.step(
                     &mut lease,
-                    Input::Feed {
+                    Input::Configure {
                         configuration,
                         timing,
                         confirmed,
@@ -239,82 +245,92 @@ impl Worker {
                     &mut effects,
                 )?;
             }
-            if let Some(fenced) = wishes.fenced {
+            if let Some(fenced) = requests.fenced {
                 self.fencing.guard(fenced);
             }
-            if wishes.announce {
-                self.burst.ask(boottime_ns());
+            if requests.announce {
+                self.burst.request(boottime_ns());
             }
-            if let Some(fitness) = wishes.fitness {
-                let (fit, handicap) = match fitness {
+            if let Some(fitness) = requests.fitness {
+                let (fit, penalty) = match fitness {
                     Fitness::Able => (true, 0),
                     Fitness::LastResort => (true, LAST_RESORT),
                     Fitness::Unable => (false, 0),
                 };
-                let input = Input::Fit { fit, handicap };
+                let input = Input::Fit { fit, penalty };
                 self.step(&mut lease, input, None, &mut effects)?;
             }
             let now = boottime_ns();
-            if let Some(leaving) = leaving {
-                self.parting.wish(leaving, now);
+            if let Some(pending) = pending {
+                self.handover_delay.request(pending, now);
             }
             let holding = lease.view(now).holding;
-            if let Some(leaving) = self.parting.due(holding, commands.in_farewell(), now) {
-                self.leave(&mut lease, leaving, &mut effects)?;
-                if leaving.end {
+            if let Some(pending) =
+                self.handover_delay
+                    .due(holding, commands.resetting_clients(), now)
+            {
+                self.hand_over(&mut lease, pending, &mut effects)?;
+                if pending.end {
                     snapshot.view = lease.view(boottime_ns());
-                    board.publish(&snapshot);
+                    shared_status.publish(&snapshot);
                     return Ok(());
                 }
             }
-            self.make_way(&mut lease, &mut effects)?;
+            self.hand_over_if_add_stalled(&mut lease, &mut effects)?;
             self.announce_again();
             self.close_again();
-            self.ask_for_fence();
+            self.send_fence_query();
         }
     }
 
-    /// P9. Who ends does not try to take it again in between.
-    fn leave(
+    /// P9. A stopping thread first marks itself unfit, so that it does not reacquire the lease.
+    fn hand_over(
         &mut self,
         lease: &mut Lease,
-        leaving: Leaving,
+        pending: PendingHandover,
         effects: &mut Effects,
     ) -> Result<(), Fatal> {
-        if leaving.end {
-            let (fit, handicap) = (false, 0);
-            self.step(lease, Input::Fit { fit, handicap }, None, effects)?;
+        if pending.end {
+            let (fit, penalty) = (false, 0);
+            self.step(lease, Input::Fit { fit, penalty }, None, effects)?;
         }
-        let successor = leaving.successor;
+        let successor = pending.successor;
         self.step(lease, Input::HandOver { successor }, None, effects)
     }
 
-    /// P9 for a holder whose address does not come. Where nobody else can hold it waits on.
-    fn make_way(&mut self, lease: &mut Lease, effects: &mut Effects) -> Result<(), Fatal> {
-        if self.port.is_kept_away() && lease.view(boottime_ns()).successor.is_some() {
+    /// Hands over (P9) if adding the address has stalled. Without a successor, the host keeps waiting.
+    fn hand_over_if_add_stalled(
+        &mut self,
+        lease: &mut Lease,
+        effects: &mut Effects,
+    ) -> Result<(), Fatal> {
+        if self.port.is_add_stalled() && lease.view(boottime_ns()).successor.is_some() {
             self.step(lease, Input::HandOver { successor: None }, None, effects)?;
         }
         Ok(())
     }
 
-    /// Asks every other member what changes nothing, if it is time to.
-    fn ask_for_fence(&mut self) {
-        let Some(seq) = self.fencing.ask() else {
+    /// Sends the self-fencing query to all other members, if it is due.
+    fn send_fence_query(&mut self) {
+        let Some(seq) = self.fencing.query() else {
             return;
         };
-        let Some(configuration) = self.feed.as_ref().map(|feed| feed.configuration) else {
+        let Some(configuration) = self.pushed.as_ref().map(|pushed| pushed.configuration) else {
             return;
         };
         for member in configuration.members() {
-            let to = self.feed.as_ref().and_then(|feed| feed.address(member.id));
+            let to = self
+                .pushed
+                .as_ref()
+                .and_then(|pushed| pushed.address(member.id));
             if let Some(to) = to.filter(|_| member.id != self.host) {
                 self.send(to, Message::Query { seq });
             }
         }
     }
 
-    /// A peer that comes back may be one of a part of the network that was cut off, where others have answered for the
-    /// address meanwhile; a holder hears each of its peers many times within a lease time.
+    /// Records a peer's message, and announces again if the peer was silent for a whole lease duration. A holder normally gets many
+    /// responses in that time, so the peer may be returning from a partition in which another host answered for the VIP.
     fn notice(&mut self, sender: u64, message: &Message) {
         let now = boottime_ns();
         let silence = self.observation.heard(sender, message, now);
@@ -322,15 +338,15 @@ impl Worker {
             self.fencing.answered(sender, seq, now);
         }
         let lease_ns = self
-            .feed
+            .pushed
             .as_ref()
-            .map_or(u64::MAX, |feed| feed.timing.lease());
+            .map_or(u64::MAX, |pushed| pushed.timing.lease());
         if now < self.open_until && silence >= lease_ns {
-            self.burst.ask(now);
+            self.burst.request(now);
         }
     }
 
-    /// What is said outside the lease's own bursts, and only while the gate is open.
+    /// Sends the extra announcements after link events, only while the gate is open.
     fn announce_again(&mut self) {
         let now = boottime_ns();
         if now >= self.open_until {
@@ -352,10 +368,10 @@ impl Worker {
         }
     }
 
-    /// Nobody comes after this thread to close what it could not.
+    /// Before the thread exits, retries a failed close until it succeeds or the deadline passes, since no other thread will.
     fn leave_closed(&mut self) {
         while self.unclosed.is_pending(boottime_ns()) {
-            std::thread::sleep(Duration::from_nanos(AGAIN));
+            std::thread::sleep(Duration::from_nanos(CLOSE_RETRY));
             self.close_again();
         }
     }
@@ -367,25 +383,25 @@ impl Worker {
         from: Option<SocketAddr>,
         effects: &mut Effects,
     ) -> Result<(), Fatal> {
-        // Read before the watch looks, so that a jump is known before any time after it is used.
+        // Read the time before checking for a jump, so that no time after a jump is used before the jump is handled.
         let mut now = boottime_ns();
         if self.watch.jumped() {
             self.counters.jumps += 1;
             now = boottime_ns();
             self.record_file.set_slept(self.watch.slept());
             lease.step(now, Input::ClockJump, effects);
-            self.carry_out(lease, effects, None)?;
+            self.apply_effects(lease, effects, None)?;
         }
         lease.step(now, input, effects);
-        if !self.carry_out(lease, effects, from)? {
+        if !self.apply_effects(lease, effects, from)? {
             lease.step(boottime_ns(), Input::OpenFailed, effects);
-            self.carry_out(lease, effects, None)?;
+            self.apply_effects(lease, effects, None)?;
         }
         Ok(())
     }
 
     /// False if the gate could not be opened; what comes after it is then left out.
-    fn carry_out(
+    fn apply_effects(
         &mut self,
         lease: &mut Lease,
         effects: &Effects,
@@ -401,7 +417,7 @@ impl Worker {
                         .map_err(|error| ("write its state file", error))?;
                 }
                 Effect::OpenGate(until) => {
-                    // Whether one that failed is open all the same, nobody can tell.
+                    // Set this first, because a failed call may still have opened the gate.
                     self.open_until = until;
                     if self.port.open(until).is_err() {
                         return Ok(false);
@@ -418,7 +434,7 @@ impl Worker {
                         self.port.announce();
                     }
                 }
-                // A gate that may be open still: nothing is given away that it may be serving.
+                // While the gate may still be open, send nothing that could let another host acquire the lease.
                 Effect::Send {
                     message: Message::Release { .. },
                     ..
@@ -426,7 +442,7 @@ impl Worker {
                 | Effect::Answer(_)
                     if self.unclosed.is_pending(boottime_ns()) => {}
                 Effect::Send { to, message } => {
-                    if let Some(to) = self.feed.as_ref().and_then(|feed| feed.address(to)) {
+                    if let Some(to) = self.pushed.as_ref().and_then(|pushed| pushed.address(to)) {
                         self.send(to, message);
                     }
                 }
@@ -441,7 +457,7 @@ impl Worker {
     }
 
     fn send(&mut self, to: SocketAddr, message: Message) {
-        let Some(feed) = &self.feed else { return };
+        let Some(pushed) = &self.pushed else { return };
         self.counter += 1;
         let Self {
             cluster,
@@ -457,7 +473,7 @@ impl Worker {
             counter,
             message,
         });
-        feed.authentication.sign(&mut bytes);
+        pushed.authentication.sign(&mut bytes);
         match self.socket.send_to(&bytes, to) {
             Ok(_) => {
                 self.counters.sent += 1;
@@ -467,7 +483,7 @@ impl Worker {
         }
     }
 
-    /// The next believable datagram; none when the socket is empty. Before the first feed nothing is believed.
+    /// The next authenticated, unreplayed datagram, if any. All are rejected before the first config push.
     fn receive(&mut self) -> Option<(Datagram, SocketAddr)> {
         // One byte more, so that an oversized datagram does not look whole.
         let mut bytes = [0; DATAGRAM_LEN + 1];
@@ -475,10 +491,10 @@ impl Worker {
             let (length, from) = match self.socket.recv_from(&mut bytes) {
                 Ok(received) => received,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return None,
-                // The echo of a send to a host that is not there.
+                // An ICMP error from an earlier send to an unreachable host.
                 Err(_) => continue,
             };
-            let datagram = self.judge(&bytes[..length]);
+            let datagram = self.verify(&bytes[..length]);
             match datagram {
                 Some(datagram)
                     if self.replay.is_new(
@@ -497,19 +513,19 @@ impl Worker {
         None
     }
 
-    fn judge(&self, bytes: &[u8]) -> Option<Datagram> {
-        let feed = self.feed.as_ref()?;
-        judge(&feed.authentication, &self.cluster, self.host, bytes)
+    fn verify(&self, bytes: &[u8]) -> Option<Datagram> {
+        let pushed = self.pushed.as_ref()?;
+        verify(&pushed.authentication, &self.cluster, self.host, bytes)
     }
 
-    /// True if the timer went off. Without `commands` their bell is not heard.
+    /// Returns true if the timer fired. With `commands` set to `None`, requests do not wake the thread.
     fn wait(&self, commands: Option<&Commands>, timer: &Timer) -> io::Result<bool> {
         let mut watched = [
             PollFd::new(timer, PollFlags::IN),
             PollFd::new(&self.socket, PollFlags::IN),
             commands.map_or_else(
                 || PollFd::new(timer, PollFlags::empty()),
-                |commands| PollFd::new(commands.bell(), PollFlags::IN),
+                |commands| PollFd::new(commands.wakeup(), PollFlags::IN),
             ),
         ];
         match poll(&mut watched, None) {

@@ -1,13 +1,13 @@
-//! A gate that did not close when it should: until when it may let packets pass, and when to close it once more. It
-//! closes nothing itself. Until then nothing is released (P9, K2) and nobody is answered: this host's own acceptor takes
-//! the lease for free already, and together with one that never heard of it would make a majority for somebody else.
+//! Tracks a gate that failed to close: until when it may pass packets, and when to retry. Until then the host must not release (P9, K2)
+//! or respond. Its own acceptor already considers the lease free, and could form a majority for another host together with an acceptor
+//! that never saw the lease.
 
 use khactl_lease::T_MAX;
 
 /// Between two tries: the kernel's answer takes some microseconds, and the thread has other work.
-pub(super) const AGAIN: u64 = 1_000_000;
+pub(super) const CLOSE_RETRY: u64 = 1_000_000;
 
-/// Nothing, or the deadline that the gate has in the kernel. Times are nanoseconds of `CLOCK_BOOTTIME`.
+/// The kernel's deadline for a gate that may still be open. Times are nanoseconds of `CLOCK_BOOTTIME`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Unclosed {
     until: u64,
@@ -15,7 +15,7 @@ pub(super) struct Unclosed {
 }
 
 impl Unclosed {
-    /// At the start: whatever a process before this one left open runs out by then.
+    /// At startup, a predecessor's gate may stay open for up to `T_MAX`.
     pub(super) fn inherited(now: u64) -> Self {
         Self {
             until: now.saturating_add(T_MAX),
@@ -23,22 +23,22 @@ impl Unclosed {
         }
     }
 
-    /// It was closed just now, or it was not and may be open until then.
+    /// Records a close attempt. After a failure, the gate may be open until `open_until`.
     pub(super) fn tried(&mut self, closed: bool, open_until: u64, now: u64) {
         if closed {
             *self = Self::default();
         } else {
             self.until = self.until.max(open_until);
-            self.next = now.saturating_add(AGAIN);
+            self.next = now.saturating_add(CLOSE_RETRY);
         }
     }
 
-    /// It was given a new deadline, which is no concern of the old one any more.
+    /// A successful open replaces the old deadline.
     pub(super) fn opened(&mut self) {
         *self = Self::default();
     }
 
-    /// Packets may pass against the machine's will.
+    /// Whether the gate may be open although it should be closed.
     pub(super) fn is_pending(&self, now: u64) -> bool {
         now < self.until
     }
@@ -76,11 +76,11 @@ mod tests {
     }
 
     #[test]
-    fn what_another_process_left_open_counts_until_its_longest_deadline() {
+    fn a_predecessors_gate_counts_as_open_for_t_max() {
         let mut unclosed = Unclosed::inherited(50);
         assert_eq!(unclosed.next(), 50);
         unclosed.tried(false, 0, 50);
-        assert_eq!(unclosed.next(), 50 + AGAIN);
+        assert_eq!(unclosed.next(), 50 + CLOSE_RETRY);
         unclosed.tried(false, 0, 50 + T_MAX);
         assert_eq!(unclosed.next(), u64::MAX);
     }

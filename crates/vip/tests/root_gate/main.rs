@@ -1,7 +1,6 @@
-//! The gate in the real kernel: what its programs say of every kind of packet, what passes on a
-//! wire, what outlives a process. Needs root.
+//! Tests the gate in the real kernel: its verdicts on each kind of packet, traffic on a link, and what outlives a process. Needs root.
 
-mod judging;
+mod fallback;
 #[path = "../root_vip/network.rs"]
 #[expect(
     dead_code,
@@ -10,5 +9,5 @@ mod judging;
 mod network;
 mod process;
 mod segment;
-mod weaker;
+mod verdicts;
 mod wire;

@@ -3,9 +3,9 @@
 use prost::Message;
 use rustix::process::Signal;
 
-use crate::network::{Network, VIP, feed_for, until};
+use crate::network::{Network, VIP, config_for, until};
 
-/// What takes BPF, or both kinds of gate, away from a khavip.
+/// Wrapper commands that deny khavip BPF, or both kinds of gate.
 const NO_BPF: [&str; 3] = ["setpriv", "--bounding-set", "-bpf,-sys_admin"];
 const NO_GATE: [&str; 5] = [
     "setpriv",
@@ -19,14 +19,13 @@ fn holding_under(name: &'static str, wrapper: &[&str]) -> Network {
     let mut network = Network::new(name, 1);
     network.host(1).serve();
     network.host(1).start_under(wrapper);
-    network.host(1).feed(feed_for(1, &[1]));
+    network.host(1).push_config(config_for(1, &[1]));
     until("the VIP stands", || network.with_address() == [1]);
     until("a client is served", || network.ask_vip().is_some());
     network
 }
 
-/// The kernel would take the address away by its lifetime: that is not what is tested here. And the
-/// client knows where to send.
+/// Makes the address permanent, so that its expiry cannot mask the gate, and gives the client a static neighbor entry.
 fn pin_address(network: &mut Network) {
     network.host(1).ip(&format!(
         "addr replace {VIP}/32 dev eth0 valid_lft forever preferred_lft forever"
@@ -37,7 +36,7 @@ fn pin_address(network: &mut Network) {
     ));
 }
 
-/// Whether the host answers a question of the client's, by the kernel alone: nobody listens there.
+/// Whether the host's kernel resets the client's connection to a closed port.
 fn answers(network: &Network) -> bool {
     network.client(|| {
         let to = format!("{VIP}:9").parse().expect("address");
@@ -46,7 +45,7 @@ fn answers(network: &Network) -> bool {
     })
 }
 
-fn is_silent_though_the_address_stands(network: &mut Network) {
+fn assert_silent_with_address(network: &mut Network) {
     pin_address(network);
     until("it is silent", || !answers(network));
     for _ in 0..20 {
@@ -71,21 +70,21 @@ fn gate(network: &mut Network) -> (String, String, Vec<String>) {
 }
 
 #[test]
-fn a_stopped_holder_is_silent_though_its_address_stands() {
+fn a_stopped_holder_is_silent_though_it_has_the_address() {
     let mut network = holding_under("gstp", &[]);
     let best = ("bpf".to_owned(), String::new(), vec!["eth0".to_owned()]);
     assert_eq!(gate(&mut network), best);
     network.host(1).signal(Signal::STOP);
-    is_silent_though_the_address_stands(&mut network);
+    assert_silent_with_address(&mut network);
     network.host(1).signal(Signal::CONT);
     until("it serves again", || network.ask_vip().is_some());
 }
 
 #[test]
-fn a_killed_holder_is_silent_though_its_address_stands_and_the_next_process_serves() {
+fn a_killed_holder_is_silent_though_it_has_the_address_and_the_next_process_serves() {
     let mut network = holding_under("gkil", &[]);
     network.host(1).kill();
-    is_silent_though_the_address_stands(&mut network);
+    assert_silent_with_address(&mut network);
     network.host(1).start();
     assert_eq!(network.with_address(), Vec::<u64>::new());
     // Nothing but the gate would keep this address silent now.
@@ -93,7 +92,7 @@ fn a_killed_holder_is_silent_though_its_address_stands_and_the_next_process_serv
         .host(1)
         .ip(&format!("addr replace {VIP}/32 dev eth0"));
     assert!(!answers(&network), "it stands since before the start");
-    network.host(1).feed(feed_for(1, &[1]));
+    network.host(1).push_config(config_for(1, &[1]));
     until("it serves again", || network.ask_vip().is_some());
 }
 
@@ -101,11 +100,11 @@ fn a_killed_holder_is_silent_though_its_address_stands_and_the_next_process_serv
 fn a_release_closes_the_gate_and_a_removal_leaves_nothing() {
     let mut network = holding_under("grel", &[]);
     // A lease that outlasts the test, were it not for the release.
-    let mut feed = feed_for(1, &[1]);
-    feed.lease_ms = 2_000;
-    network.host(1).feed(feed.clone());
+    let mut config = config_for(1, &[1]);
+    config.lease_ms = 2_000;
+    network.host(1).push_config(config.clone());
     network.host(1).kill();
-    assert!(network.host(1).release(&feed.encode_to_vec()));
+    assert!(network.host(1).release(&config.encode_to_vec()));
     assert_eq!(network.with_address(), Vec::<u64>::new());
     network
         .host(1)
@@ -141,13 +140,13 @@ fn without_bpf_a_stopped_holder_is_silent_by_nftables() {
     );
     assert!(reason.contains("not permitted to load"), "{reason}");
     network.host(1).signal(Signal::STOP);
-    is_silent_though_the_address_stands(&mut network);
+    assert_silent_with_address(&mut network);
     network.host(1).signal(Signal::CONT);
     until("it serves again", || network.ask_vip().is_some());
 }
 
 #[test]
-fn without_any_gate_a_stopped_holder_goes_on_answering_and_the_status_has_said_so() {
+fn without_a_gate_a_stopped_holder_keeps_answering_and_the_status_reports_no_gate() {
     let mut network = holding_under("gnon", &NO_GATE);
     let (kind, reason, interfaces) = gate(&mut network);
     assert_eq!((kind.as_str(), interfaces.len()), ("none", 0));
@@ -166,7 +165,7 @@ fn without_any_gate_a_stopped_holder_goes_on_answering_and_the_status_has_said_s
 }
 
 #[test]
-fn a_gate_that_somebody_took_away_comes_back_within_seconds() {
+fn an_externally_removed_gate_is_reinstalled_within_seconds() {
     let mut network = holding_under("gmnd", &[]);
     tc("gmnd", "qdisc del dev eth0 clsact");
     until("it is back", || {
@@ -179,7 +178,7 @@ fn a_gate_that_somebody_took_away_comes_back_within_seconds() {
             == 2
     });
     network.host(1).signal(Signal::STOP);
-    is_silent_though_the_address_stands(&mut network);
+    assert_silent_with_address(&mut network);
 }
 
 #[test]
@@ -192,9 +191,9 @@ fn when_the_vip_moves_to_another_interface_the_gate_goes_with_it() {
     ] {
         network.host(1).ip(step);
     }
-    let mut feed = feed_for(1, &[1]);
-    feed.addresses[0].interface = "d0".to_owned();
-    assert_eq!(network.host(1).feed(feed), Vec::<String>::new());
+    let mut config = config_for(1, &[1]);
+    config.addresses[0].interface = "d0".to_owned();
+    assert_eq!(network.host(1).push_config(config), Vec::<String>::new());
     assert_eq!(gate(&mut network).2, ["d0"]);
     let filters = |interface: &str| {
         let shown = |direction| tc("gmov", &format!("filter show dev {interface} {direction}"));
@@ -211,7 +210,7 @@ fn when_the_vip_moves_to_another_interface_the_gate_goes_with_it() {
 }
 
 #[test]
-fn a_check_says_what_the_host_bears_and_leaves_nothing() {
+fn gate_check_prints_the_supported_kind() {
     let check = |wrapper: &[&str]| {
         let words = [wrapper, &[env!("CARGO_BIN_EXE_khavip"), "gate", "check"]].concat();
         let output = std::process::Command::new(words[0])

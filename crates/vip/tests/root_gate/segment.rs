@@ -1,5 +1,5 @@
-//! One segment with a host and a client, each in a network namespace, for the gate alone without a
-//! khavip; and the client's questions. What a crashed run left is removed first.
+//! A network segment with a host and a probing client, each in its own namespace, for testing the gate without khavip. Leftovers of a
+//! crashed run are removed first.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -17,16 +17,16 @@ pub(crate) const VIPS: [&str; 2] = ["10.99.0.100", "fd00:99::100"];
 pub(crate) const OWN: [&str; 2] = ["10.99.0.11", "fd00:99::11"];
 const CLIENT: [&str; 2] = ["10.99.0.200", "fd00:99::200"];
 
-/// How long a silence has to last to be taken for one; answers come within a millisecond.
+/// The probe timeout. Replies normally arrive within a millisecond.
 const SILENCE: Duration = Duration::from_millis(300);
-/// Nobody listens there, so that each question is answered by a refusal.
+/// No process listens on this port, so the kernel refuses each probe.
 const CLOSED_PORT: u16 = 9;
 
 pub(crate) struct Segment {
     name: &'static str,
 }
 
-/// Which of the client's questions an address answered.
+/// Which of the client's probes an address answered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Answers {
     /// ARP or NDP.
@@ -82,7 +82,7 @@ impl Segment {
             segment.give(host, "eth0", &format!("{}/24", addresses[0]));
             segment.give(host, "eth0", &format!("{}/64", addresses[1]));
         }
-        // Every question is answered, however many there are.
+        // Disable ICMP rate limits, so that every probe is answered.
         segment.within("h", || {
             for file in ["ipv4/icmp_ratelimit", "ipv6/icmp/ratelimit"] {
                 std::fs::write(format!("/proc/sys/net/{file}"), "0").expect("set");
@@ -169,10 +169,10 @@ impl Segment {
         None
     }
 
-    /// What `from` gets out of `address`, which `to` has.
+    /// Probes `address`, which is assigned to `to`, from `from`.
     pub(crate) fn ask(&self, from: &str, to: &'static str, address: &'static str) -> Answers {
         let neighbour = self.neighbour(from, address).is_some();
-        // The questions after the first are not to be stopped by the neighbour's silence.
+        // A static neighbor entry lets the other probes run even if ARP or NDP is blocked.
         let mac = self.mac(to, "eth0");
         let namespace = self.namespace(from);
         done(&format!(
@@ -180,11 +180,11 @@ impl Segment {
         ));
         let remote: SocketAddr = SocketAddr::new(address.parse().expect("address"), CLOSED_PORT);
         let (tcp, icmp) = self.within(from, move || {
-            // Of the same namespace.
+            // The thread inherits this namespace.
             let icmp = std::thread::spawn(move || icmp(remote));
             (tcp(remote), icmp.join().expect("asked"))
         });
-        let sent = self.hears(from, to, address);
+        let sent = self.receives(from, to, address);
         ip(&format!("-n {namespace} neigh del {address} dev eth0"));
         Answers {
             neighbour,
@@ -194,27 +194,27 @@ impl Segment {
         }
     }
 
-    fn hears(&self, listener: &str, speaker: &str, source: &'static str) -> bool {
+    fn receives(&self, listener: &str, sender: &str, source: &'static str) -> bool {
         let family = usize::from(source.contains(':'));
         let own = if listener == "c" { CLIENT } else { OWN }[family];
         let here: IpAddr = own.parse().expect("address");
         let socket = self.within(listener, move || UdpSocket::bind((here, 0)).expect("bind"));
         let to = socket.local_addr().expect("bound");
-        // Its own question for the listener's hardware address is not what is asked here.
-        let (mac, namespace) = (self.mac(listener, "eth0"), self.namespace(speaker));
+        // Bypass neighbor resolution, which is not under test here.
+        let (mac, namespace) = (self.mac(listener, "eth0"), self.namespace(sender));
         done(&format!(
             "-n {namespace} neigh replace {here} lladdr {mac} dev eth0 nud permanent"
         ));
-        self.within(speaker, move || {
+        self.within(sender, move || {
             let source: IpAddr = source.parse().expect("address");
             let socket = UdpSocket::bind((source, 0)).expect("the address stands");
             // What the gate drops may show as an error at once.
             let _dropped = socket.send_to(b"heard", to);
         });
         socket.set_read_timeout(Some(SILENCE)).expect("set");
-        let heard = socket.recv(&mut [0; 8]).is_ok();
+        let received = socket.recv(&mut [0; 8]).is_ok();
         ip(&format!("-n {namespace} neigh del {here} dev eth0"));
-        heard
+        received
     }
 
     pub(crate) fn mac(&self, host: &str, interface: &str) -> String {

@@ -1,4 +1,4 @@
-//! The gate on a wire: what a client gets out of a host that has the VIPs' addresses.
+//! Tests the gate on a link, by probing a host that has the VIP addresses.
 
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
@@ -18,19 +18,19 @@ const LONG_MS: u64 = 3_600_000;
 
 impl Segment {
     /// A closed gate at this interface of the host.
-    pub(crate) fn stand(&self, interface: &'static str) -> (GateWatch, Gate) {
+    pub(crate) fn install(&self, interface: &'static str) -> (GateWatch, Gate) {
         let index = self.index(interface);
         self.within("h", move || {
-            GateWatch::stand(vec![(index, interface.to_owned())], vips())
+            GateWatch::install(vec![(index, interface.to_owned())], vips())
         })
     }
 
     /// Lets the host answer ARP for a VIP at this interface alone.
-    fn quiet_others(&self, interface: &'static str) {
+    fn restrict_arp(&self, interface: &'static str) {
         let run_dir = tempfile::tempdir().expect("a run directory");
         self.within("h", move || {
             let settings = HostSettings::new(run_dir.path());
-            settings.quiet_others(interface).expect("set");
+            settings.restrict_arp(interface).expect("set");
         });
     }
 
@@ -60,7 +60,7 @@ impl Segment {
 fn closed_it_is_silent_for_the_vips_alone_and_open_it_is_not() {
     let segment = Segment::with_vips("open");
     assert_eq!(segment.vips(), [ALL; 2], "without a gate");
-    let (watch, mut gate) = segment.stand("eth0");
+    let (watch, mut gate) = segment.install("eth0");
     assert_eq!(watch.status().kind, GateKind::Bpf);
     assert_eq!(watch.status().reason, "");
     assert_eq!(watch.status().interfaces, ["eth0"]);
@@ -82,13 +82,13 @@ fn closed_it_is_silent_for_the_vips_alone_and_open_it_is_not() {
 #[test]
 fn a_host_with_a_closed_gate_is_a_client_of_the_vip_that_another_has() {
     let segment = Segment::new("peer");
-    let (_watch, _gate) = segment.stand("eth0");
+    let (_watch, _gate) = segment.install("eth0");
     segment.give("c", "eth0", &format!("{}/32", VIPS[0]));
     segment.give("c", "eth0", &format!("{}/128", VIPS[1]));
     for vip in VIPS {
         assert_eq!(segment.ask("h", "c", vip), ALL, "{vip}");
     }
-    // An announcement reaches it: the entry that it corrects names nobody.
+    // An announcement passes the closed gate and corrects a bogus neighbor entry.
     let namespace = segment.namespace("h");
     ip(&format!(
         "-n {namespace} neigh replace {} lladdr 02:00:00:00:00:99 dev eth0 nud stale",
@@ -109,7 +109,7 @@ fn a_host_with_a_closed_gate_is_a_client_of_the_vip_that_another_has() {
 #[test]
 fn an_open_gate_of_a_process_that_is_gone_is_closed_replaced_and_opened_by_the_next() {
     let segment = Segment::with_vips("next");
-    let (watch, mut gate) = segment.stand("eth0");
+    let (watch, mut gate) = segment.install("eth0");
     gate.open(in_ms(LONG_MS)).expect("opened");
     drop((watch, gate));
     assert_eq!(segment.vips(), [ALL; 2], "it outlives its maker");
@@ -117,17 +117,17 @@ fn an_open_gate_of_a_process_that_is_gone_is_closed_replaced_and_opened_by_the_n
     assert_eq!(segment.vips(), [NONE; 2]);
     leftover.open(in_ms(LONG_MS)).expect_err("not its to open");
     assert_eq!(segment.vips(), [NONE; 2]);
-    let (_watch, mut gate) = segment.stand("eth0");
+    let (_watch, mut gate) = segment.install("eth0");
     assert_eq!(segment.vips(), [NONE; 2]);
     gate.open(in_ms(LONG_MS)).expect("opened");
     assert_eq!(segment.vips(), [ALL; 2]);
     // A closed one in the place of an open one.
-    let (_watch, _gate) = segment.stand("eth0");
+    let (_watch, _gate) = segment.install("eth0");
     assert_eq!(segment.vips(), [NONE; 2]);
 }
 
 #[test]
-fn while_it_is_replaced_not_one_question_is_answered() {
+fn no_probe_is_answered_while_the_gate_is_replaced() {
     let segment = Segment::with_vips("swap");
     let mac = segment.mac("h", "eth0");
     let client = segment.namespace("c");
@@ -135,7 +135,7 @@ fn while_it_is_replaced_not_one_question_is_answered() {
         "-n {client} neigh replace {} lladdr {mac} dev eth0 nud permanent",
         VIPS[0]
     ));
-    let (_watch, _gate) = segment.stand("eth0");
+    let (_watch, _gate) = segment.install("eth0");
     let (answered, asked) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
     let stop = Arc::new(AtomicBool::new(false));
     let flood = {
@@ -153,20 +153,20 @@ fn while_it_is_replaced_not_one_question_is_answered() {
             })
         })
     };
-    // Somebody to answer, were the gate ever open.
+    // This listener would accept connections if the gate were ever open.
     let listener = segment.within("h", || {
         std::net::TcpListener::bind((VIPS[0], 9)).expect("bind")
     });
     let replacements = 100;
     let mut round = 0;
     until("enough was asked and replaced", || {
-        drop(segment.stand("eth0"));
+        drop(segment.install("eth0"));
         round += 1;
         round >= replacements && asked.load(Ordering::Relaxed) >= 200
     });
     assert_eq!(answered.load(Ordering::Relaxed), 0);
     // The flood is answered as soon as it may be.
-    let (_watch, mut gate) = segment.stand("eth0");
+    let (_watch, mut gate) = segment.install("eth0");
     gate.open(in_ms(LONG_MS)).expect("opened");
     until("a question is answered", || {
         answered.load(Ordering::Relaxed) > 0
@@ -177,12 +177,12 @@ fn while_it_is_replaced_not_one_question_is_answered() {
 }
 
 #[test]
-fn a_gate_whose_place_somebody_else_took_is_none_until_it_stands_again() {
+fn a_displaced_gate_is_reported_as_none_until_it_is_reinstalled() {
     let segment = Segment::with_vips("taken");
-    let (mut watch, _gate) = segment.stand("eth0");
+    let (mut watch, _gate) = segment.install("eth0");
     segment.tc("qdisc del dev eth0 clsact");
     segment.tc("qdisc add dev eth0 clsact");
-    // Of another protocol at the place that ours has: the kernel takes none beside it.
+    // A filter for another protocol at our preference makes the kernel reject ours.
     let code = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(code.path(), "1,6 0 0 0").expect("written");
     let code = code.path().display();
@@ -190,17 +190,17 @@ fn a_gate_whose_place_somebody_else_took_is_none_until_it_stands_again() {
         "filter add dev eth0 ingress pref 1 protocol ip bpf bytecode-file {code}"
     ));
     let mut watch = segment.within("h", move || {
-        assert!(watch.mend());
+        assert!(watch.repair());
         watch
     });
-    let told = watch.status().clone();
+    let status = watch.status().clone();
     assert!(
-        told.kind == GateKind::None && !told.reason.is_empty(),
-        "{told:?}"
+        status.kind == GateKind::None && !status.reason.is_empty(),
+        "{status:?}"
     );
     segment.tc("filter del dev eth0 ingress pref 1");
     let watch = segment.within("h", move || {
-        assert!(watch.mend());
+        assert!(watch.repair());
         watch
     });
     assert_eq!(watch.status().kind, GateKind::Bpf);
@@ -208,23 +208,23 @@ fn a_gate_whose_place_somebody_else_took_is_none_until_it_stands_again() {
 }
 
 #[test]
-fn what_somebody_took_away_is_put_back_with_its_deadline() {
+fn a_removed_gate_is_reinstalled_with_its_deadline() {
     let segment = Segment::with_vips("mend");
-    let (mut watch, mut gate) = segment.stand("eth0");
+    let (mut watch, mut gate) = segment.install("eth0");
     let mut watch = segment.within("h", move || {
-        assert!(!watch.mend(), "nothing to do");
+        assert!(!watch.repair(), "nothing to do");
         watch
     });
     segment.tc("qdisc del dev eth0 clsact");
     assert_eq!(segment.vips(), [ALL; 2], "nothing closes it now");
     let mut watch = segment.within("h", move || {
-        assert!(watch.mend());
+        assert!(watch.repair());
         watch
     });
     assert_eq!(segment.vips(), [NONE; 2]);
     gate.open(in_ms(LONG_MS)).expect("opened");
     segment.tc("filter del dev eth0 egress");
-    segment.within("h", move || assert!(watch.mend()));
+    segment.within("h", move || assert!(watch.repair()));
     assert_eq!(segment.vips(), [ALL; 2], "open as it was");
     gate.open(0).expect("closed");
     assert_eq!(segment.vips(), [NONE; 2]);
@@ -234,11 +234,11 @@ fn what_somebody_took_away_is_put_back_with_its_deadline() {
 fn it_follows_the_vip_to_another_interface_and_leaves_with_the_cluster() {
     let segment = Segment::with_vips("move");
     segment.plug("h", "eth1");
-    let (_watch, _gate) = segment.stand("eth0");
-    // Another's filter, and a discipline that it needs.
+    let (_watch, _gate) = segment.install("eth0");
+    // A foreign filter and its qdisc.
     segment.tc("qdisc add dev eth1 clsact");
     segment.tc("filter add dev eth1 ingress pref 50 protocol all u32 match u32 0 0 classid 1:1");
-    let (watch, _gate) = segment.stand("eth1");
+    let (watch, _gate) = segment.install("eth1");
     assert!(segment.filters("eth0").contains("khactl-gate"));
     segment.within("h", move || watch.sweep().expect("swept"));
     assert_eq!(segment.filters("eth0"), "");
@@ -251,7 +251,7 @@ fn it_follows_the_vip_to_another_interface_and_leaves_with_the_cluster() {
 }
 
 #[test]
-fn it_stands_before_filters_that_accept_everything() {
+fn the_gate_runs_before_filters_that_accept_everything() {
     let segment = Segment::with_vips("frst");
     segment.tc("qdisc add dev eth0 clsact");
     for direction in ["ingress", "egress"] {
@@ -259,7 +259,7 @@ fn it_stands_before_filters_that_accept_everything() {
             "filter add dev eth0 {direction} pref 2 protocol all u32 match u32 0 0 classid 1:1"
         ));
     }
-    let (watch, _gate) = segment.stand("eth0");
+    let (watch, _gate) = segment.install("eth0");
     assert_eq!(watch.status().kind, GateKind::Bpf);
     assert_eq!(segment.vips(), [NONE; 2]);
     assert_eq!(segment.ask("c", "h", OWN[0]), ALL);
@@ -268,8 +268,8 @@ fn it_stands_before_filters_that_accept_everything() {
 #[test]
 fn it_comes_back_before_a_younger_filter_of_the_same_preference() {
     let segment = Segment::with_vips("yngr");
-    let (mut watch, mut gate) = segment.stand("eth0");
-    // As a network plug-in does that starts later: the kernel asks it first.
+    let (mut watch, mut gate) = segment.install("eth0");
+    // Like a network plugin that starts later, whose filter then runs first.
     let code = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(code.path(), "1,6 0 0 0").expect("written");
     let code = code.path().display();
@@ -280,8 +280,8 @@ fn it_comes_back_before_a_younger_filter_of_the_same_preference() {
     }
     assert_eq!(segment.vips(), [ALL; 2], "it passes our filter by");
     let watch = segment.within("h", move || {
-        assert!(watch.mend());
-        assert!(!watch.mend(), "once is enough");
+        assert!(watch.repair());
+        assert!(!watch.repair(), "once is enough");
         watch
     });
     assert_eq!(segment.vips(), [NONE; 2]);
@@ -289,7 +289,7 @@ fn it_comes_back_before_a_younger_filter_of_the_same_preference() {
     assert_eq!(segment.vips(), [ALL; 2]);
     drop((watch, gate));
     // The next process takes that place, and leaves no program of its predecessor behind.
-    let (_watch, mut gate) = segment.stand("eth0");
+    let (_watch, mut gate) = segment.install("eth0");
     assert_eq!(segment.vips(), [NONE; 2]);
     assert_eq!(segment.filters("eth0").matches("khactl-gate").count(), 2);
     gate.open(in_ms(LONG_MS)).expect("opened");
@@ -305,17 +305,17 @@ fn it_comes_back_before_a_younger_filter_of_the_same_preference() {
 }
 
 #[test]
-fn where_another_discipline_has_its_place_nftables_are_the_gate() {
+fn an_ingress_qdisc_forces_the_nftables_gate() {
     let segment = Segment::with_vips("ingr");
     segment.tc("qdisc add dev eth0 ingress");
-    let (watch, mut gate) = segment.stand("eth0");
+    let (watch, mut gate) = segment.install("eth0");
     assert_eq!(watch.status().kind, GateKind::Nft, "{:?}", watch.status());
     assert_eq!(segment.vips(), [NONE; 2]);
     gate.open(in_ms(9_000)).expect("opened");
     assert_eq!(segment.vips(), [ALL; 2]);
 }
 
-/// As another program's eyes at the interface: it accepts everything.
+/// A foreign program that accepts every packet.
 fn accepting() -> Program {
     // r0 = TC_ACT_OK; exit.
     let code = [[0xb7, 0, 0, 0, 0, 0, 0, 0], [0x95, 0, 0, 0, 0, 0, 0, 0]];
@@ -323,34 +323,34 @@ fn accepting() -> Program {
 }
 
 #[test]
-fn it_stands_before_programs_that_are_asked_before_any_filter() {
+fn the_gate_runs_before_other_tcx_programs() {
     const BOTH: [Chain; 2] = [Chain::In, Chain::Out];
     let segment = Segment::with_vips("tcx");
     let index = segment.index("eth0");
-    let (mut watch, gate) = segment.stand("eth0");
+    let (mut watch, gate) = segment.install("eth0");
     let chained = move || BOTH.map(|chain| chain.programs(index).expect("asked").len());
     assert_eq!(
         segment.within("h", chained),
         [0, 0],
         "nobody to come before"
     );
-    // Somebody comes later.
+    // A foreign program is attached later.
     segment.within("h", move || {
         let other = accepting();
         for chain in BOTH {
-            chain.put_first(index, &other).expect("attached");
+            chain.attach_first(index, &other).expect("attached");
         }
     });
     assert_eq!(segment.vips(), [ALL; 2], "it passes our filter by");
     let watch = segment.within("h", move || {
-        assert!(watch.mend());
-        assert!(!watch.mend(), "once is enough");
+        assert!(watch.repair());
+        assert!(!watch.repair(), "once is enough");
         watch
     });
     assert_eq!(segment.vips(), [NONE; 2]);
     drop((watch, gate));
     // The next process takes our place there too, and closes what it finds.
-    let (watch, mut gate) = segment.stand("eth0");
+    let (watch, mut gate) = segment.install("eth0");
     assert_eq!(segment.within("h", chained), [2, 2]);
     assert_eq!(segment.vips(), [NONE; 2]);
     gate.open(in_ms(LONG_MS)).expect("opened");
@@ -368,13 +368,13 @@ fn a_second_interface_on_the_segment_does_not_answer_for_the_vip() {
     let segment = Segment::with_vips("flux");
     segment.plug("h", "eth1");
     segment.give("h", "eth1", "10.99.0.12/24");
-    let (_watch, mut gate) = segment.stand("eth0");
+    let (_watch, mut gate) = segment.install("eth0");
     assert_eq!(
         segment.neighbour("c", VIPS[0]),
         Some(segment.mac("h", "eth1")),
         "Linux answers for any address on any interface"
     );
-    segment.quiet_others("eth0");
+    segment.restrict_arp("eth0");
     for vip in VIPS {
         assert_eq!(segment.neighbour("c", vip), None);
     }
@@ -402,11 +402,11 @@ fn a_vip_on_a_bridge_is_gated_there() {
         let output = ip(&format!("-n {namespace} {step}"));
         assert!(output.status.success(), "{step}: {output:?}");
     }
-    segment.quiet_others("br9");
+    segment.restrict_arp("br9");
     until("the bridge forwards", || {
         segment.neighbour("c", VIPS[0]).is_some()
     });
-    let (watch, mut gate) = segment.stand("br9");
+    let (watch, mut gate) = segment.install("br9");
     assert_eq!(watch.status().kind, GateKind::Bpf);
     assert_eq!(segment.neighbour("c", VIPS[0]), None);
     gate.open(in_ms(LONG_MS)).expect("opened");

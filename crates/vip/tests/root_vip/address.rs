@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
-use crate::network::{Network, VIP, feed_for, ip, until};
+use crate::network::{Network, VIP, config_for, ip, until};
 use khactl_proto::v1;
 use khactl_sys::process_stat::ProcessStat;
 use prost::Message;
@@ -27,8 +27,11 @@ fn a_lone_host_takes_the_vip_serves_it_and_takes_it_off_on_sigterm() {
     ip(&format!(
         "-n khvip-one-c neigh replace {VIP} lladdr 02:00:00:00:00:99 dev eth0 nud stale"
     ));
-    let feed = feed_for(1, &[1]);
-    assert_eq!(network.host(1).feed(feed.clone()), Vec::<String>::new());
+    let config = config_for(1, &[1]);
+    assert_eq!(
+        network.host(1).push_config(config.clone()),
+        Vec::<String>::new()
+    );
     until("the VIP stands", || network.with_address() == [1]);
     let mac = network.host(1).mac();
     until("the announcement corrects the neighbour", || {
@@ -56,13 +59,13 @@ fn a_lone_host_takes_the_vip_serves_it_and_takes_it_off_on_sigterm() {
     assert!(status.backends[0].healthy);
     assert_eq!(status.problems, []);
     // The same again changes nothing.
-    network.host(1).feed(feed);
+    network.host(1).push_config(config);
     let again = network.host(1).status();
     assert_eq!(again.feed_digest, status.feed_digest);
     // A newer khad's digest covers fields that this khavip drops.
-    network.host(1).feed(v1::VipFeedRequest {
+    network.host(1).push_config(v1::VipFeedRequest {
         digest: vec![7; 32].into(),
-        ..feed_for(1, &[1])
+        ..config_for(1, &[1])
     });
     assert_eq!(network.host(1).status().feed_digest, vec![7; 32]);
     assert!(again.lease.expect("lease").holding);
@@ -70,9 +73,9 @@ fn a_lone_host_takes_the_vip_serves_it_and_takes_it_off_on_sigterm() {
     assert_eq!(network.with_address(), Vec::<u64>::new());
 }
 
-/// As when the disk that the log lies on stands still.
+/// Simulates a stalled log disk.
 #[test]
-fn a_log_that_takes_nothing_holds_nobody_up() {
+fn a_blocked_log_does_not_block_khavip() {
     let (_unread, log) = UnixStream::pair().expect("a pair of sockets");
     log.set_nonblocking(true).expect("set");
     while (&log).write(&[b'x'; 512]).is_ok() {}
@@ -83,13 +86,13 @@ fn a_log_that_takes_nothing_holds_nobody_up() {
     network
         .host(1)
         .start_logging_to(Stdio::from(OwnedFd::from(log)));
-    network.host(1).feed(feed_for(1, &[1]));
+    network.host(1).push_config(config_for(1, &[1]));
     until("a client is served", || {
         network.ask_vip().as_deref() == Some("h1")
     });
     network.host(1).ip(&format!("addr del {VIP}/32 dev eth0"));
     until("the VIP comes back", || network.with_address() == [1]);
-    // Each question is many lines at that level: more than wait for the log.
+    // At trace level, these requests overflow the log buffer.
     for _ in 0..200 {
         network.host(1).status();
     }
@@ -104,7 +107,7 @@ fn a_khavip_in_a_process_namespace_starts_though_its_session_began_outside() {
     network
         .host(1)
         .start_under(&["unshare", "--pid", "--fork", "--kill-child"]);
-    network.host(1).feed(feed_for(1, &[1]));
+    network.host(1).push_config(config_for(1, &[1]));
     until("the VIP stands", || network.with_address() == [1]);
 }
 
@@ -116,9 +119,9 @@ fn control_ticks(pid: u32) -> u64 {
 }
 
 #[test]
-fn a_holder_with_nothing_to_do_rests() {
+fn an_idle_holders_control_loop_sleeps() {
     let mut network = alone("rest");
-    network.host(1).feed(feed_for(1, &[1]));
+    network.host(1).push_config(config_for(1, &[1]));
     until("the VIP stands", || network.with_address() == [1]);
     let pid = network.host(1).pid().expect("it runs");
     // A control loop that never sleeps uses the processor in every window.
@@ -130,10 +133,10 @@ fn a_holder_with_nothing_to_do_rests() {
 }
 
 #[test]
-fn an_address_that_somebody_removed_comes_back() {
+fn an_externally_removed_address_is_added_again() {
     let mut network = alone("back");
-    let feed = feed_for(1, &[1]);
-    network.host(1).feed(feed);
+    let config = config_for(1, &[1]);
+    network.host(1).push_config(config);
     until("the VIP stands", || network.with_address() == [1]);
     for _ in 0..3 {
         network.host(1).ip(&format!("addr del {VIP}/32 dev eth0"));
@@ -145,7 +148,7 @@ fn an_address_that_somebody_removed_comes_back() {
 #[test]
 fn the_hosts_own_address_is_the_first_after_a_restart_of_the_network() {
     let mut network = alone("first");
-    network.host(1).feed(feed_for(1, &[1]));
+    network.host(1).push_config(config_for(1, &[1]));
     until("the VIP is configured", || network.with_address() == [1]);
     network.host(1).ip("-4 addr flush dev eth0");
     until("the VIP is back alone", || network.with_address() == [1]);
@@ -163,29 +166,29 @@ fn the_hosts_own_address_is_the_first_after_a_restart_of_the_network() {
 #[test]
 fn the_vip_of_a_killed_khavip_goes_by_itself_and_a_new_process_takes_it_anew() {
     let mut network = alone("kill");
-    let feed = feed_for(1, &[1]);
-    network.host(1).feed(feed.clone());
+    let config = config_for(1, &[1]);
+    network.host(1).push_config(config.clone());
     until("the VIP stands", || network.with_address() == [1]);
     network.host(1).kill();
     assert_eq!(network.with_address(), [1], "a kill leaves it behind");
     until("its lifetime ends", || network.with_address().is_empty());
     network.host(1).start();
-    network.host(1).feed(feed);
+    network.host(1).push_config(config);
     until("the VIP stands again", || network.with_address() == [1]);
 }
 
 #[test]
-fn a_leftover_vip_is_removed_at_the_start_before_any_feed() {
+fn a_leftover_vip_is_removed_at_startup_before_any_config_push() {
     let mut network = alone("left");
-    let feed = feed_for(1, &[1]);
-    network.host(1).feed(feed);
+    let config = config_for(1, &[1]);
+    network.host(1).push_config(config);
     until("the VIP stands", || network.with_address() == [1]);
     network.host(1).kill();
-    // Without a lifetime, as another program might have left it, or with its network, as keepalived does.
+    // Add it without a lifetime, as another tool might, and with its subnet prefix, as keepalived does.
     network.host(1).ip(&format!(
         "addr replace {VIP}/32 dev eth0 valid_lft forever preferred_lft forever"
     ));
-    // It is the network's first address then: the host's own must not go with it.
+    // The VIP is then the subnet's primary address. Removing it must not remove the host's own.
     network.host(1).inside(|| {
         for of in ["all", "eth0"] {
             let path = format!("/proc/sys/net/ipv4/conf/{of}/promote_secondaries");
@@ -206,11 +209,11 @@ fn a_leftover_vip_is_removed_at_the_start_before_any_feed() {
 }
 
 #[test]
-fn what_a_dead_khavip_held_is_released_but_nothing_of_a_living_one() {
+fn release_works_only_for_a_dead_khavip() {
     let mut network = alone("rel");
-    let feed = feed_for(1, &[1]);
-    let encoded = feed.encode_to_vec();
-    network.host(1).feed(feed);
+    let config = config_for(1, &[1]);
+    let encoded = config.encode_to_vec();
+    network.host(1).push_config(config);
     until("the VIP stands", || network.with_address() == [1]);
     assert!(!network.host(1).release(&encoded), "it lives");
     assert_eq!(network.with_address(), [1]);
@@ -220,17 +223,17 @@ fn what_a_dead_khavip_held_is_released_but_nothing_of_a_living_one() {
 }
 
 #[test]
-fn a_feed_that_cannot_be_meant_is_refused_and_changes_nothing() {
+fn an_invalid_config_is_rejected_and_changes_nothing() {
     let mut network = alone("bad");
-    let good = feed_for(1, &[1]);
-    network.host(1).feed(good.clone());
+    let good = config_for(1, &[1]);
+    network.host(1).push_config(good.clone());
     until("the VIP stands", || network.with_address() == [1]);
     let before = network.host(1).status().feed_digest;
     let bad = v1::VipFeedRequest {
         lease_ms: 5,
         ..good
     };
-    let refused = network.host(1).try_feed(bad).expect_err("refused");
+    let refused = network.host(1).try_push_config(bad).expect_err("refused");
     assert_eq!(refused.code(), tonic::Code::InvalidArgument);
     assert!(refused.message().contains("lease_ms"), "{refused}");
     assert_eq!(network.host(1).status().feed_digest, before);
@@ -240,9 +243,9 @@ fn a_feed_that_cannot_be_meant_is_refused_and_changes_nothing() {
 #[test]
 fn a_vip_without_an_interface_is_a_problem_until_there_is_one() {
     let mut network = alone("noif");
-    let mut feed = feed_for(1, &[1]);
-    feed.addresses[0].cidr = "10.98.0.100/24".to_owned();
-    let problems = network.host(1).feed(feed);
+    let mut config = config_for(1, &[1]);
+    config.addresses[0].cidr = "10.98.0.100/24".to_owned();
+    let problems = network.host(1).push_config(config);
     assert!(problems[0].contains("no interface"), "{problems:?}");
     assert!(!network.host(1).status().lease.expect("lease").fit);
     network.host(1).ip("addr add 10.98.0.1/24 dev eth0");
@@ -256,12 +259,12 @@ fn a_vip_without_an_interface_is_a_problem_until_there_is_one() {
 fn an_ipv6_vip_is_there_at_once_and_never_a_preferred_source() {
     let mut network = alone("six");
     network.host(1).ip("addr add fd00:99::11/64 dev eth0 nodad");
-    let mut feed = feed_for(1, &[1]);
-    feed.addresses.push(v1::VipAddress {
+    let mut config = config_for(1, &[1]);
+    config.addresses.push(v1::VipAddress {
         cidr: "fd00:99::100/64".to_owned(),
         interface: "eth0".to_owned(),
     });
-    assert_eq!(network.host(1).feed(feed), Vec::<String>::new());
+    assert_eq!(network.host(1).push_config(config), Vec::<String>::new());
     until("both stand", || {
         network.host(1).has_vip() && network.host(1).has_address("fd00:99::100")
     });

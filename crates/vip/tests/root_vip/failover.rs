@@ -1,8 +1,8 @@
-//! Three khavip processes on three hosts, fed by hand: always one holder, and another when it goes.
+//! Failover among three khavip processes that the test configures directly.
 
 use std::time::Duration;
 
-use crate::network::{Host, Network, VIP6, feed_for, until};
+use crate::network::{Host, Network, VIP6, config_for, until};
 use khactl_proto::v1;
 use khactl_sys::clock::monotonic;
 use prost::Message;
@@ -13,11 +13,11 @@ pub(crate) const ALL: [u64; 3] = [1, 2, 3];
 pub(crate) fn three(name: &'static str) -> Network {
     let mut network = Network::new(name, 3);
     for id in ALL {
-        let feed = feed_for(id, &ALL);
+        let config = config_for(id, &ALL);
         let host = network.host(id);
         host.serve();
         host.start();
-        assert_eq!(host.feed(feed), Vec::<String>::new());
+        assert_eq!(host.push_config(config), Vec::<String>::new());
     }
     network
 }
@@ -119,13 +119,13 @@ fn a_hand_over_goes_to_the_named_successor() {
 fn a_killed_holder_released_by_the_one_shot_makes_way_at_once() {
     let mut network = three("dead");
     let first = holder(&network);
-    let feed = feed_for(first, &ALL).encode_to_vec();
+    let config = config_for(first, &ALL).encode_to_vec();
     network.host(first).kill();
-    assert!(network.host(first).release(&feed));
+    assert!(network.host(first).release(&config));
     assert_ne!(holder(&network), first);
-    let feed = feed_for(first, &ALL);
+    let config = config_for(first, &ALL);
     network.host(first).start();
-    network.host(first).feed(feed);
+    network.host(first).push_config(config);
     until("the restarted one takes part", || {
         network.host(first).status().lease.expect("lease").ready
     });
@@ -134,27 +134,27 @@ fn a_killed_holder_released_by_the_one_shot_makes_way_at_once() {
 #[test]
 fn the_release_for_a_killed_holder_spares_the_others_the_rest_of_its_lease() {
     let mut network = three("spar");
-    let feed = |id| {
-        let mut feed = feed_for(id, &ALL);
-        feed.lease_ms = 2_000;
-        feed
+    let config = |id| {
+        let mut config = config_for(id, &ALL);
+        config.lease_ms = 2_000;
+        config
     };
     for host in &network.hosts {
-        host.feed(feed(host.id));
+        host.push_config(config(host.id));
     }
-    // It was renewed at most half a lease before the kill. More than once, for a machine that stands still meanwhile.
+    // The lease was renewed at most half a lease duration before the kill. Several attempts allow for a stall of the test machine.
     let is_spared = (0..5).any(|_| {
         let first = holder(&network);
         network.host(first).kill();
         let killed = monotonic();
-        assert!(network.host(first).release(&feed(first).encode_to_vec()));
+        assert!(network.host(first).release(&config(first).encode_to_vec()));
         until("another holds", || {
             let mut others = network.hosts.iter().filter(|host| host.id != first);
             others.any(Host::is_holding)
         });
         let taken = monotonic().saturating_sub(killed);
         network.host(first).start();
-        network.host(first).feed(feed(first));
+        network.host(first).push_config(config(first));
         taken < Duration::from_secs(1)
     });
     assert!(is_spared, "it always took as long as the lease");
@@ -178,20 +178,20 @@ fn holder_of_both(network: &Network) -> u64 {
 fn the_vips_of_both_families_move_together_and_a_client_finds_them_again() {
     let mut network = Network::new("both", 3);
     network.client_ip("addr add fd00:99::200/64 dev eth0 nodad");
-    let feed = |id| {
-        let mut feed = feed_for(id, &ALL);
-        feed.addresses.push(v1::VipAddress {
+    let config = |id| {
+        let mut config = config_for(id, &ALL);
+        config.addresses.push(v1::VipAddress {
             cidr: format!("{VIP6}/64"),
             interface: "auto".to_owned(),
         });
-        feed
+        config
     };
     for id in ALL {
         let host = network.host(id);
         host.ip(&format!("addr add fd00:99::1{id}/64 dev eth0 nodad"));
         host.serve();
         host.start();
-        assert_eq!(host.feed(feed(id)), Vec::<String>::new());
+        assert_eq!(host.push_config(config(id)), Vec::<String>::new());
     }
     let first = holder_of_both(&network);
     until("any other could hold them", || {
@@ -204,7 +204,11 @@ fn the_vips_of_both_families_move_together_and_a_client_finds_them_again() {
     let second = holder_of_both(&network);
     assert_ne!(second, first, "after a hand-over");
     network.host(second).kill();
-    assert!(network.host(second).release(&feed(second).encode_to_vec()));
+    assert!(
+        network
+            .host(second)
+            .release(&config(second).encode_to_vec())
+    );
     assert_ne!(holder_of_both(&network), second, "after a kill");
 }
 
@@ -222,16 +226,16 @@ fn a_host_on_its_way_down_is_not_made_fit_again_by_another_hand_over() {
 }
 
 #[test]
-fn whoever_loses_every_backend_is_unfit_but_the_vip_is_held_all_the_same() {
+fn the_vip_is_held_even_if_no_host_has_a_healthy_backend() {
     let mut network = three("unfit");
     let first = holder(&network);
-    // Nobody's backend: refused at once everywhere.
+    // Point all backends at a closed port.
     for host in &network.hosts {
-        let mut feed = feed_for(host.id, &ALL);
-        for backend in &mut feed.balancer.as_mut().expect("there").backends {
+        let mut config = config_for(host.id, &ALL);
+        for backend in &mut config.balancer.as_mut().expect("there").backends {
             backend.address = backend.address.replace(":6443", ":7");
         }
-        host.feed(feed);
+        host.push_config(config);
     }
     until("all are unfit", || {
         network
@@ -240,7 +244,7 @@ fn whoever_loses_every_backend_is_unfit_but_the_vip_is_held_all_the_same() {
             .all(|host| !host.status().lease.expect("lease").fit)
     });
     assert_eq!(holder(&network), first);
-    // All checks may be wrong at once, and then the API servers serve.
+    // All health checks may be wrong while the API servers work, so the VIP must still fail over.
     network.host(first).kill();
     until("another holds", || {
         let mut others = network.hosts.iter().filter(|host| host.id != first);
@@ -249,7 +253,7 @@ fn whoever_loses_every_backend_is_unfit_but_the_vip_is_held_all_the_same() {
 }
 
 #[test]
-fn a_host_that_is_stopped_for_a_while_finds_another_holder_when_it_goes_on() {
+fn a_paused_holder_finds_another_holder_when_it_resumes() {
     let mut network = three("stop");
     let first = holder(&network);
     network.host(first).signal(Signal::STOP);

@@ -1,9 +1,9 @@
-//! What strangers may send: it is counted, and costs a holder nothing.
+//! Invalid traffic is counted and does not disturb the holder.
 
 use std::net::{SocketAddr, UdpSocket};
 
-use crate::ear::flood_with_claims;
-use crate::network::{Network, VIP, feed_for, until};
+use crate::network::{Network, VIP, config_for, until};
+use crate::sniffer::flood_with_claims;
 
 const ALL: [u64; 3] = [1, 2, 3];
 
@@ -31,7 +31,7 @@ fn floods_of_datagrams_and_of_claims_cost_a_holder_nothing() {
     for id in ALL {
         network.host(id).serve();
         network.host(id).start();
-        network.host(id).feed(feed_for(id, &ALL));
+        network.host(id).push_config(config_for(id, &ALL));
     }
     let mut holder = 0;
     until("a holder", || {
@@ -40,7 +40,7 @@ fn floods_of_datagrams_and_of_claims_cost_a_holder_nothing() {
         holder != 0
     });
     let sent = network.client(garbage);
-    // What finds a full buffer is dropped by the kernel and counted by nobody.
+    // Datagrams that overflow the socket buffer are dropped uncounted.
     until("most of it to be counted", || {
         let hosts = network.hosts.iter();
         hosts

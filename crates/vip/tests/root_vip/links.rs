@@ -1,11 +1,11 @@
-//! Interfaces that go, come back, change their names or have no carrier, and kinds of them. The VIP is on an interface
-//! of its own here, so that the lease's datagrams go on.
+//! Interface types, and interface removal, renaming and carrier loss. The VIP has its own interface here, so that lease traffic is
+//! unaffected.
 
 use std::time::Duration;
 
-use crate::ear::Ear;
 use crate::failover::ALL;
-use crate::network::{Host, Network, VIP, VIP6, feed_for, until};
+use crate::network::{Host, Network, VIP, VIP6, config_for, until};
+use crate::sniffer::Sniffer;
 use khactl_proto::v1;
 use khactl_sys::clock::monotonic;
 
@@ -17,9 +17,9 @@ fn with_cable(name: &'static str) -> (Network, v1::VipFeedRequest) {
     network.host(1).serve();
     network.host(1).start();
     plug(&mut network);
-    let mut feed = feed_for(1, &[1]);
-    feed.addresses[0].cidr = format!("{OWN}/24");
-    (network, feed)
+    let mut config = config_for(1, &[1]);
+    config.addresses[0].cidr = format!("{OWN}/24");
+    (network, config)
 }
 
 fn plug(network: &mut Network) {
@@ -32,8 +32,8 @@ fn plug(network: &mut Network) {
 
 #[test]
 fn an_interface_that_goes_away_is_a_reason_and_one_that_comes_back_carries_the_vip_again() {
-    let (mut network, feed) = with_cable("gone");
-    network.host(1).feed(feed);
+    let (mut network, config) = with_cable("gone");
+    network.host(1).push_config(config);
     until("the VIP stands", || network.host(1).has_address(OWN));
     network.host(1).ip("link del eth1");
     until("it is missed", || {
@@ -54,9 +54,9 @@ fn an_interface_that_goes_away_is_a_reason_and_one_that_comes_back_carries_the_v
 
 #[test]
 fn an_interface_without_carrier_is_a_reason_not_to_take_the_vip() {
-    let (mut network, feed) = with_cable("carr");
+    let (mut network, config) = with_cable("carr");
     network.host(1).ip("link set far down");
-    network.host(1).feed(feed);
+    network.host(1).push_config(config);
     until("the reason", || {
         network.host(1).reason() == "eth1 has no carrier"
     });
@@ -68,16 +68,16 @@ fn an_interface_without_carrier_is_a_reason_not_to_take_the_vip() {
 }
 
 #[test]
-fn a_holder_whose_cable_to_the_clients_is_pulled_hands_the_vip_to_who_can_serve() {
+fn a_holder_that_loses_its_client_link_hands_over() {
     let mut network = Network::new("dark", 3);
     network.add_segment();
     for id in ALL {
-        let mut feed = feed_for(id, &ALL);
-        feed.addresses[0].cidr = format!("{OWN}/24");
+        let mut config = config_for(id, &ALL);
+        config.addresses[0].cidr = format!("{OWN}/24");
         let host = network.host(id);
         host.serve();
         host.start();
-        host.feed(feed);
+        host.push_config(config);
     }
     let holder = |network: &Network| {
         let mut holders = network.hosts.iter().filter(|host| host.has_address(OWN));
@@ -90,7 +90,7 @@ fn a_holder_whose_cable_to_the_clients_is_pulled_hands_the_vip_to_who_can_serve(
         hosts.all(|host| host.status().lease.is_some_and(|lease| lease.fit))
     });
     let first = holder(&network).expect("a holder");
-    // The lease goes on by eth0, and nobody but khavip itself moves the VIP.
+    // The lease is still renewed over eth0, so khavip must hand over by itself.
     network.host(first).ip("link set eth1 down");
     until("another holds", || {
         holder(&network).is_some_and(|id| id != first)
@@ -99,8 +99,8 @@ fn a_holder_whose_cable_to_the_clients_is_pulled_hands_the_vip_to_who_can_serve(
 
 #[test]
 fn a_renamed_interface_keeps_the_vip_under_its_new_name() {
-    let (mut network, feed) = with_cable("name");
-    network.host(1).feed(feed);
+    let (mut network, config) = with_cable("name");
+    network.host(1).push_config(config);
     until("the VIP stands", || network.host(1).has_address(OWN));
     network.host(1).ip("link set eth1 down");
     network.host(1).ip("link set eth1 name lan0");
@@ -136,7 +136,7 @@ fn a_vlan_carries_the_vip() {
 }
 
 fn carries_the_vip(kind: &str, how: &str) {
-    let (mut network, feed) = with_cable("kind");
+    let (mut network, config) = with_cable("kind");
     let host = network.host(1);
     host.ip("addr flush dev eth1");
     host.ip(how);
@@ -145,14 +145,14 @@ fn carries_the_vip(kind: &str, how: &str) {
         "this kernel has no {kind}: scripts/test skips this test here"
     );
     if ["bridge", "bond"].contains(&kind) {
-        // A bond takes no part that is up.
+        // An interface must be down to join a bond.
         host.ip("link set eth1 down");
         host.ip("link set eth1 master over");
         host.ip("link set eth1 up");
     }
     host.ip("addr add 10.98.0.1/24 dev over");
     host.ip("link set over up");
-    host.feed(feed);
+    host.push_config(config);
     until(kind, || network.host(1).has_address(OWN));
     let status = network.host(1).status();
     assert_eq!(status.addresses[0].interface, "over");
@@ -167,12 +167,12 @@ fn a_host_whose_interface_takes_no_ipv6_is_not_fit_for_a_vip_of_both_families() 
     network.host(1).ip("addr add fd00:99::11/64 dev eth0 nodad");
     network.host(1).serve();
     network.host(1).start();
-    let mut feed = feed_for(1, &[1]);
-    feed.addresses.push(v1::VipAddress {
+    let mut config = config_for(1, &[1]);
+    config.addresses.push(v1::VipAddress {
         cidr: format!("{VIP6}/64"),
         interface: "auto".to_owned(),
     });
-    network.host(1).feed(feed.clone());
+    network.host(1).push_config(config.clone());
     until("both VIPs stand", || {
         network.host(1).has_vip() && network.host(1).has_address(VIP6)
     });
@@ -186,9 +186,9 @@ fn a_host_whose_interface_takes_no_ipv6_is_not_fit_for_a_vip_of_both_families() 
         missing.is_some_and(|problem| problem.text.contains(VIP6))
             && !status.lease.expect("lease").fit
     });
-    // It finds no place for both any more, and nobody else could serve.
-    feed.confirmed = false;
-    network.host(1).feed(feed);
+    // The VIPs no longer both resolve to an interface, but there is no successor, so the host keeps holding.
+    config.confirmed = false;
+    network.host(1).push_config(config);
     let until = monotonic() + Duration::from_secs(1);
     while monotonic() < until {
         assert!(network.host(1).is_holding() && network.host(1).has_vip());
@@ -196,18 +196,18 @@ fn a_host_whose_interface_takes_no_ipv6_is_not_fit_for_a_vip_of_both_families() 
 }
 
 #[test]
-fn a_khavip_without_its_rights_is_not_fit_and_says_why() {
+fn a_khavip_without_its_capabilities_is_unfit_and_reports_why() {
     for (right, code) in [("-net_admin", "KHA3009"), ("-net_raw", "KHA3018")] {
         let mut network = Network::new("cap", 1);
         network.host(1).serve();
         network
             .host(1)
             .start_under(&["setpriv", "--bounding-set", right]);
-        network.host(1).feed(feed_for(1, &[1]));
+        network.host(1).push_config(config_for(1, &[1]));
         until(code, || {
             let status = network.host(1).status();
-            let told = status.problems.iter().any(|problem| problem.code == code);
-            told && !status.lease.is_some_and(|lease| lease.fit)
+            let reported = status.problems.iter().any(|problem| problem.code == code);
+            reported && !status.lease.is_some_and(|lease| lease.fit)
         });
     }
 }
@@ -216,7 +216,7 @@ fn a_khavip_without_its_rights_is_not_fit_and_says_why() {
 fn no_other_interface_answers_for_the_vip_whatever_the_hosts_settings_become() {
     let mut network = Network::new("arp", 1);
     network.host(1).start();
-    network.host(1).feed(feed_for(1, &[1]));
+    network.host(1).push_config(config_for(1, &[1]));
     let ignored = "/proc/sys/net/ipv4/conf/all/arp_ignore";
     for _ in 0..2 {
         until("the others are kept quiet", || {
@@ -236,16 +236,16 @@ fn a_link_that_comes_up_again_is_announced_on_and_has_both_vips() {
     network.host(1).ip("addr add fd00:99::11/64 dev eth0 nodad");
     network.host(1).serve();
     network.host(1).start();
-    let mut feed = feed_for(1, &[1]);
-    feed.addresses.push(v1::VipAddress {
+    let mut config = config_for(1, &[1]);
+    config.addresses.push(v1::VipAddress {
         cidr: format!("{VIP6}/64"),
         interface: "auto".to_owned(),
     });
-    let mut ear = Ear::of_client(&network);
+    let mut sniffer = Sniffer::of_client(&network);
     let mac = network.host(1).mac();
-    network.host(1).feed(feed);
+    network.host(1).push_config(config);
     until("the bursts of the takeover", || {
-        ear.announcements(VIP, &mac) >= 4 && ear.announcements(VIP6, &mac) >= 4
+        sniffer.announcements(VIP, &mac) >= 4 && sniffer.announcements(VIP6, &mac) >= 4
     });
     network.cable(1, false);
     until("the carrier is missed", || {
@@ -254,11 +254,11 @@ fn a_link_that_comes_up_again_is_announced_on_and_has_both_vips() {
     });
     network.cable(1, true);
     until("another burst of both", || {
-        ear.announcements(VIP, &mac) >= 8 && ear.announcements(VIP6, &mac) >= 8
+        sniffer.announcements(VIP, &mac) >= 8 && sniffer.announcements(VIP6, &mac) >= 8
     });
     assert!(network.host(1).has_vip() && network.host(1).has_address(VIP6));
     assert!(network.host(1).is_holding(), "a lone holder stays it");
-    // By whomever: IPv6 too comes back at once.
+    // An externally removed IPv6 VIP is also added again immediately.
     network.host(1).ip(&format!("addr del {VIP6}/128 dev eth0"));
     until("the IPv6 VIP is back", || network.host(1).has_address(VIP6));
 }
@@ -269,12 +269,12 @@ fn the_vip_is_never_chosen_as_a_source_address() {
     network.host(1).ip("addr add fd00:99::11/64 dev eth0 nodad");
     network.host(1).serve();
     network.host(1).start();
-    let mut feed = feed_for(1, &[1]);
-    feed.addresses.push(v1::VipAddress {
+    let mut config = config_for(1, &[1]);
+    config.addresses.push(v1::VipAddress {
         cidr: format!("{VIP6}/64"),
         interface: "auto".to_owned(),
     });
-    network.host(1).feed(feed);
+    network.host(1).push_config(config);
     until("both VIPs stand", || {
         network.host(1).has_vip() && network.host(1).has_address(VIP6)
     });
@@ -292,8 +292,8 @@ fn a_holder_whose_hardware_address_changes_announces_the_new_one() {
     let mut network = Network::new("mac", 1);
     network.host(1).serve();
     network.host(1).start();
-    let mut ear = Ear::of_client(&network);
-    network.host(1).feed(feed_for(1, &[1]));
+    let mut sniffer = Sniffer::of_client(&network);
+    network.host(1).push_config(config_for(1, &[1]));
     until("a client is served", || {
         network.ask_vip().as_deref() == Some("h1")
     });
@@ -302,7 +302,7 @@ fn a_holder_whose_hardware_address_changes_announces_the_new_one() {
         .host(1)
         .ip(&format!("link set eth0 address {fresh}"));
     until("a burst with the new one", || {
-        ear.announcements(VIP, fresh) >= 4
+        sniffer.announcements(VIP, fresh) >= 4
     });
     until("a client is served at the new one", || {
         network.ask_vip().as_deref() == Some("h1")
@@ -321,7 +321,7 @@ fn after_a_heal_the_new_holder_announces_again() {
     for id in 1..=3 {
         network.host(id).serve();
         network.host(id).start();
-        network.host(id).feed(feed_for(id, &[1, 2, 3]));
+        network.host(id).push_config(config_for(id, &[1, 2, 3]));
     }
     let mut first = 0;
     until("a holder", || {
@@ -329,7 +329,7 @@ fn after_a_heal_the_new_holder_announces_again() {
         first = found.map_or(0, |host| host.id);
         first != 0
     });
-    let mut ear = Ear::of_client(&network);
+    let mut sniffer = Sniffer::of_client(&network);
     network.cable(first, false);
     let mut mac = String::new();
     until("another holder", || {
@@ -339,13 +339,13 @@ fn after_a_heal_the_new_holder_announces_again() {
         found.is_some()
     });
     until("the burst of its takeover", || {
-        ear.announcements(VIP, &mac) >= 4
+        sniffer.announcements(VIP, &mac) >= 4
     });
-    let before = ear.announcements(VIP, &mac);
+    let before = sniffer.announcements(VIP, &mac);
     network.cable(first, true);
     // The regular one comes every ten seconds; four more are a burst.
     until("another burst", || {
-        ear.announcements(VIP, &mac) >= before + 4
+        sniffer.announcements(VIP, &mac) >= before + 4
     });
     assert!(!network.host(first).has_vip());
 }

@@ -1,4 +1,4 @@
-//! The shortest lease on a machine that has other things to do.
+//! The shortest lease profile under load.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,19 +6,18 @@ use std::time::Duration;
 
 use khactl_sys::clock::monotonic;
 
-use crate::network::{Host, Network, feed_for, ip, until};
+use crate::network::{Host, Network, config_for, ip, until};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
 /// Twice the processors of the smallest machine that the tests run on.
 const LOOPS: usize = 4;
 
-/// Switching so many off in one go takes several of the shortest leases.
+/// Bringing this many interfaces down at once takes several of the shortest leases.
 const INTERFACES: usize = 48;
 
-/// While this is 1 the kernel waits out an ordinary grace period for each of them: milliseconds in which it sleeps, and keeps
-/// its lock.
-const UNHURRIED: &str = "/sys/kernel/rcu_normal";
+/// While this is 1, the kernel waits a normal RCU grace period of several milliseconds per interface, holding the RTNL lock.
+const RCU_NORMAL: &str = "/sys/kernel/rcu_normal";
 
 /// Processor time of each of the process's threads by name, in kernel ticks.
 fn ticks(host: &Host) -> Vec<(String, u64)> {
@@ -32,11 +31,11 @@ fn the_shortest_profile_keeps_its_holder_while_the_processors_are_busy() {
     let span = Duration::from_secs(if soak { 600 } else { 8 });
     let mut network = Network::new("load", 3);
     for id in ALL {
-        let mut feed = feed_for(id, &ALL);
-        feed.lease_ms = 60;
+        let mut config = config_for(id, &ALL);
+        config.lease_ms = 60;
         network.host(id).serve();
         network.host(id).start();
-        network.host(id).feed(feed);
+        network.host(id).push_config(config);
     }
     let mut holder = 0;
     until("a holder", || {
@@ -80,12 +79,12 @@ fn the_shortest_profile_keeps_its_holder_while_the_processors_are_busy() {
     }
 }
 
-/// Keeps everybody from the lock that the VIP's address needs too; says for how long.
+/// Holds the RTNL lock, which adding the VIP also needs, and returns for how long.
 fn switch_off() -> Duration {
     let begun = monotonic();
-    std::fs::write(UNHURRIED, "1").expect("set");
+    std::fs::write(RCU_NORMAL, "1").expect("set");
     let switched = ip("link set group 9 down");
-    std::fs::write(UNHURRIED, "0").expect("set");
+    std::fs::write(RCU_NORMAL, "0").expect("set");
     assert!(switched.status.success(), "{switched:?}");
     monotonic().saturating_sub(begun)
 }
@@ -99,17 +98,17 @@ fn the_shortest_profile_keeps_a_holder_whose_address_has_to_wait_for_the_kernel(
             "link add a{number} group 9 type veth peer name b{number}"
         ));
     }
-    let mut feed = feed_for(1, &[1]);
-    feed.lease_ms = 60;
+    let mut config = config_for(1, &[1]);
+    config.lease_ms = 60;
     host.serve();
     host.start();
-    host.feed(feed);
+    host.push_config(config);
     let host = &network.hosts[0];
     let counted = || {
         let lease = host.status().lease.expect("lease");
         (lease.acquired, lease.ended)
     };
-    // More than once, for a machine that stands still meanwhile: then the VIP is back before the lock is taken.
+    // Repeat, because if the test machine stalls, the VIP is back before the lock is taken.
     for _ in 0..3 {
         until("the VIP stands", || host.is_holding() && host.has_vip());
         host.ip("link set group 9 up");

@@ -1,10 +1,9 @@
 //! khavip on real interfaces and real sockets, in network namespaces. Needs root.
 
 mod address;
+mod client_reset;
 mod conflict;
-mod ear;
 mod failover;
-mod farewell;
 mod fence;
 mod flood;
 mod links;
@@ -12,4 +11,5 @@ mod load;
 mod neighbours;
 mod network;
 mod orphans;
+mod sniffer;
 mod threads;

@@ -1,6 +1,6 @@
 //! The peers' entries in the kernel's neighbour table: permanent while khavip runs, and as the peers really are.
 
-use crate::network::{Host, Network, feed_for, until};
+use crate::network::{Host, Network, config_for, until};
 
 const ALL: [u64; 3] = [1, 2, 3];
 
@@ -9,8 +9,8 @@ fn permanent(host: &Host) -> Vec<(String, String)> {
     let shown = host.ip("neigh show nud permanent dev eth0");
     let entries = shown.lines().filter_map(|line| {
         let words: Vec<&str> = line.split_whitespace().collect();
-        let place = words.iter().position(|word| *word == "lladdr")?;
-        Some((words[0].to_owned(), words[place + 1].to_owned()))
+        let index = words.iter().position(|word| *word == "lladdr")?;
+        Some((words[0].to_owned(), words[index + 1].to_owned()))
     });
     let mut entries: Vec<_> = entries.collect();
     entries.sort();
@@ -22,7 +22,7 @@ fn three(name: &'static str) -> Network {
     for id in ALL {
         network.host(id).serve();
         network.host(id).start();
-        network.host(id).feed(feed_for(id, &ALL));
+        network.host(id).push_config(config_for(id, &ALL));
     }
     network
 }
@@ -35,15 +35,15 @@ fn expected(network: &Network, ids: &[u64]) -> Vec<(String, String)> {
 }
 
 #[test]
-fn peers_are_permanent_neighbours_until_they_leave_or_khavip_ends() {
+fn peers_are_permanent_neighbours_until_they_leave_or_khavip_stops() {
     let mut network = three("perm");
     let both = expected(&network, &[2, 3]);
     until("both peers are permanent", || {
         permanent(&network.hosts[0]) == both
     });
-    let mut feed = feed_for(1, &[1, 2]);
-    feed.epoch = 2;
-    network.host(1).feed(feed);
+    let mut config = config_for(1, &[1, 2]);
+    config.epoch = 2;
+    network.host(1).push_config(config);
     let one = expected(&network, &[2]);
     until("who left is forgotten", || {
         permanent(&network.hosts[0]) == one
@@ -103,7 +103,7 @@ fn entries_of_other_origin_are_left_alone() {
     for id in [1, 2] {
         network.host(id).serve();
         network.host(id).start();
-        network.host(id).feed(feed_for(id, &[1, 2]));
+        network.host(id).push_config(config_for(id, &[1, 2]));
     }
     let ours = expected(&network, &[1]);
     until("two knows one", || permanent(&network.hosts[1]) == ours);
@@ -121,12 +121,12 @@ fn a_lease_over_ipv6_has_permanent_neighbours_too() {
         host.ip(&format!("addr add fd00:99::1{id}/64 dev eth0 nodad"));
         host.serve();
         host.start();
-        let mut feed = feed_for(id, &[1, 2]);
-        feed.bind = format!("[fd00:99::1{id}]:9443");
-        for member in &mut feed.members {
+        let mut config = config_for(id, &[1, 2]);
+        config.bind = format!("[fd00:99::1{id}]:9443");
+        for member in &mut config.members {
             member.address = format!("[fd00:99::1{}]:9443", member.id);
         }
-        host.feed(feed);
+        host.push_config(config);
     }
     let other = vec![("fd00:99::12".to_owned(), network.host(2).mac())];
     until("the peer is permanent", || {

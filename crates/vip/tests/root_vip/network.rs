@@ -1,5 +1,5 @@
 //! Hosts in network namespaces for khavip's own tests: a bridge, some hosts with one interface
-//! each, a client. Needs root and the `ip` program. What a crashed run left is removed first.
+//! each, a client. Needs root and the `ip` binary. Leftovers of a crashed run are removed first.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -20,7 +20,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tonic::transport::{Channel, Endpoint};
 
 /// Longer than any start takes on a busy machine; reached only by a failure.
-pub(crate) const PATIENCE: Duration = Duration::from_mins(1);
+pub(crate) const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(crate) const VIP: &str = "10.99.0.100";
 pub(crate) const API_PORT: u16 = 6443;
@@ -53,9 +53,9 @@ fn ip_done(arguments: &str) {
     assert!(output.status.success(), "ip {arguments}: {output:?}");
 }
 
-/// Waits for a condition; panics with what it was after `PATIENCE`.
+/// Waits for a condition, and panics with `what` after `TIMEOUT`.
 pub(crate) fn until(what: &str, mut reached: impl FnMut() -> bool) {
-    let deadline = monotonic() + PATIENCE;
+    let deadline = monotonic() + TIMEOUT;
     while !reached() {
         assert!(monotonic() < deadline, "never: {what}");
         std::thread::sleep(Duration::from_millis(10));
@@ -151,7 +151,7 @@ impl Network {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// The name that a backend behind the VIP tells a fresh connection of the client.
+    /// Connects through the VIP and returns the name of the backend that answers.
     pub(crate) fn ask_vip(&self) -> Option<String> {
         self.connect_to_vip().map(|(_, name)| name)
     }
@@ -161,7 +161,7 @@ impl Network {
         self.connect_to(VIP6).map(|(_, name)| name)
     }
 
-    /// A connection of the client through the VIP that was answered once, and the name that it was told.
+    /// Like `ask_vip`, but also returns the open connection.
     pub(crate) fn connect_to_vip(&self) -> Option<(TcpStream, String)> {
         self.connect_to(VIP)
     }
@@ -196,8 +196,8 @@ impl Network {
     }
 }
 
-/// What khad would feed host `id` when these are the members, each with its own backend.
-pub(crate) fn feed_for(id: u64, members: &[u64]) -> v1::VipFeedRequest {
+/// The configuration that khad would push to host `id`, with one backend per member.
+pub(crate) fn config_for(id: u64, members: &[u64]) -> v1::VipFeedRequest {
     v1::VipFeedRequest {
         digest: Vec::new().into(),
         cluster_id: vec![7; 16].into(),
@@ -285,8 +285,8 @@ impl Host {
     pub(crate) fn mac(&self) -> String {
         let shown = self.ip("-o link show dev eth0");
         let words: Vec<&str> = shown.split_whitespace().collect();
-        let place = words.iter().position(|word| *word == "link/ether");
-        words[place.expect("an Ethernet address") + 1].to_owned()
+        let index = words.iter().position(|word| *word == "link/ether");
+        words[index.expect("an Ethernet address") + 1].to_owned()
     }
 
     /// Acts on a thread inside the host's namespace.
@@ -337,13 +337,13 @@ impl Host {
         self.start_under(&[]);
     }
 
-    /// Starts it by a program that takes something away from it.
+    /// Starts khavip under a wrapper command that restricts it.
     pub(crate) fn start_under(&mut self, wrapper: &[&str]) {
         let command = self.command_under(wrapper, &["run"]);
         self.start_by(command);
     }
 
-    /// Starts it with that in the place of its log.
+    /// Starts khavip with trace logging to `log`.
     pub(crate) fn start_logging_to(&mut self, log: Stdio) {
         let mut command = self.command(&["run"]);
         command.stderr(log).env("RUST_LOG", "trace");
@@ -376,26 +376,26 @@ impl Host {
         }
     }
 
-    /// Runs `khavip release` with this feed.
-    pub(crate) fn release(&self, feed: &[u8]) -> bool {
+    /// Runs `khavip release` with this encoded configuration.
+    pub(crate) fn release(&self, config: &[u8]) -> bool {
         let mut child = self
             .command(&["release"])
             .stdin(Stdio::piped())
             .spawn()
             .expect("khavip starts");
         let mut input = child.stdin.take().expect("piped");
-        input.write_all(feed).expect("written");
+        input.write_all(config).expect("written");
         drop(input);
         child.wait().expect("waited for").success()
     }
 
-    /// A tiny apiserver on the host's own address that tells the host's name; ready at once.
+    /// Starts a fake API server on the host's own address. It is ready immediately and responds with the host's name.
     pub(crate) fn serve(&self) {
         let (id, address) = (self.id, format!("10.99.0.1{}:{API_PORT}", self.id));
         let listener = within(&self.namespace, move || {
             TcpListener::bind(address).expect("bind")
         });
-        // Ends with the test's process.
+        // The thread runs until the test process exits.
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 std::thread::spawn(move || answer(stream, id));
@@ -403,12 +403,15 @@ impl Host {
         });
     }
 
-    pub(crate) fn feed(&self, feed: v1::VipFeedRequest) -> Vec<String> {
-        self.try_feed(feed).expect("fed")
+    pub(crate) fn push_config(&self, config: v1::VipFeedRequest) -> Vec<String> {
+        self.try_push_config(config).expect("fed")
     }
 
-    pub(crate) fn try_feed(&self, feed: v1::VipFeedRequest) -> Result<Vec<String>, tonic::Status> {
-        let answer = self.call(async |channel| VipClient::new(channel).feed(feed).await);
+    pub(crate) fn try_push_config(
+        &self,
+        config: v1::VipFeedRequest,
+    ) -> Result<Vec<String>, tonic::Status> {
+        let answer = self.call(async |channel| VipClient::new(channel).feed(config).await);
         answer.map(|answer| answer.into_inner().problems)
     }
 

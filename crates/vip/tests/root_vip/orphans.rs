@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use khactl_proto::v1;
 
 use crate::failover::{ALL, holder};
-use crate::network::{Network, VIP, VIP6, feed_for, until};
+use crate::network::{Network, VIP, VIP6, config_for, until};
 
 fn is_reset(client: &TcpStream) -> bool {
     client
@@ -30,8 +30,8 @@ fn the_new_holder_resets_the_recorded_clients_of_both_families_although_its_firs
     let mut network = Network::new("orph", 3);
     network.client_ip("addr add fd00:99::200/64 dev eth0 nodad");
     for id in ALL {
-        let mut feed = feed_for(id, &ALL);
-        feed.addresses.push(v1::VipAddress {
+        let mut config = config_for(id, &ALL);
+        config.addresses.push(v1::VipAddress {
             cidr: format!("{VIP6}/64"),
             interface: "auto".to_owned(),
         });
@@ -39,7 +39,7 @@ fn the_new_holder_resets_the_recorded_clients_of_both_families_although_its_firs
         host.ip(&format!("addr add fd00:99::1{id}/64 dev eth0 nodad"));
         host.serve();
         host.start();
-        host.feed(feed);
+        host.push_config(config);
     }
     let lost = holder(&network);
     let recorded = [connect(&network, VIP), connect(&network, VIP6)];

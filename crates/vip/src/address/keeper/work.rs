@@ -10,62 +10,59 @@ use khactl_sys::clock::{boottime, monotonic};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::sync::watch;
 
-use super::Told;
+use super::Inbox;
 use crate::address::announcement::Mac;
 use crate::address::conflict::Conflicts;
+use crate::address::detector::Verdict;
 use crate::address::hold::Hold;
-use crate::address::inquiry::Verdict;
-use crate::address::netlink::{Address, Link, Netlink, News, Request};
+use crate::address::netlink::{Address, Event, Link, Netlink, Request, VALID_S};
 use crate::address::observed::Observed;
 use crate::address::order::precedes_own_address;
-use crate::address::peers::{Acquaintance, Peers};
-use crate::address::port::VALID_S;
+use crate::address::peers::{PeerConfig, Peers};
 use crate::address::target::Target;
 use crate::lease::Announcer;
 
 /// Between two renewals of the lifetime.
 const RENEWAL: Duration = Duration::from_millis(500);
 
-/// Before the first question who has the VIP: by then the peers have been heard, of whom one may rightly have it.
-const HEAR_FIRST: Duration = Duration::from_millis(200);
+/// Delays the first probe until the peers' MAC addresses are known, because one of them may legitimately hold the VIP.
+const FIRST_PROBE_DELAY: Duration = Duration::from_millis(200);
 
-/// Before a claim by an unknown machine counts: by then a peer that has just changed its hardware address is known.
-const HEAR_BEFORE: Duration = Duration::from_millis(150);
+/// Delays acting on an unknown machine's claim, so that a peer's new MAC address can be learned first.
+const CLAIM_GRACE: Duration = Duration::from_millis(150);
 
-/// Claims that wait for that; a flood of them is one conflict too.
+/// The limit on pending claims. A flood of them is still only one conflict.
 const SUSPECTS_MAX: usize = 8;
 
-/// A holder claims its address every ten seconds at the least. One that has been silent for longer may have another hardware
-/// address by now.
-const CLAIMS_AGAIN: Duration = Duration::from_secs(12);
+/// A holder announces at least every ten seconds. After a longer gap, its MAC address may have changed.
+const CLAIM_TTL: Duration = Duration::from_secs(12);
 
-/// Between two contradictions asked of the lease thread, which is not to be woken by a flood.
-const CONTRADICT: Duration = Duration::from_millis(100);
+/// The minimum interval between defensive announcements, so that a flood cannot keep waking the lease thread.
+const DEFEND_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Work {
     targets: Vec<Target>,
     hold: Arc<Hold>,
     announcer: Announcer,
-    told: Arc<Told>,
+    inbox: Arc<Inbox>,
     requests: Netlink,
-    news: Netlink,
+    events: Netlink,
     observed: watch::Sender<Observed>,
     conflicts: Conflicts,
-    /// What another machine took while one of the cluster's hosts had it, until it is free again.
+    /// VIPs that a foreign machine claimed while a cluster host held them. Cleared when the conflict is resolved.
     contested: BTreeSet<IpAddr>,
-    /// Others are asked for and judged only then: who holds does not make itself known to a host that is no member.
-    takes_part: bool,
+    /// Conflict detection runs only on members: a non-member receives no lease datagrams, so it cannot recognize the holder.
+    is_member: bool,
     peers: Option<Peers>,
     /// This host's own hardware addresses: another of its interfaces may answer too.
     own: BTreeSet<Mac>,
-    /// With whom each VIP was seen while that peer held it, and when last, where its lease runs over another network than
-    /// the VIP.
+    /// Per holder and VIP, the MAC address that claimed it and when. Needed if the lease uses a different network than the VIP.
     learned: BTreeMap<(u64, IpAddr), (Mac, Duration)>,
-    /// Claims by machines unknown as yet, and when they count.
+    /// Claims from unknown machines, and when to evaluate them.
     suspects: Vec<(IpAddr, Mac, Duration)>,
     /// VIPs that this thread removed in order to add them again, until the kernel has reported the removal.
     moved: BTreeSet<IpAddr>,
-    next_contradiction: Duration,
+    next_defense: Duration,
     next_renewal: Duration,
 }
 
@@ -74,20 +71,20 @@ impl Work {
         targets: Vec<Target>,
         hold: Arc<Hold>,
         announcer: Announcer,
-        told: Arc<Told>,
+        inbox: Arc<Inbox>,
         observed: watch::Sender<Observed>,
     ) -> io::Result<Self> {
         let now = monotonic();
         let mut work = Self {
             conflicts: Conflicts::open(&targets, now)?,
             contested: BTreeSet::new(),
-            takes_part: false,
+            is_member: false,
             targets,
             hold,
             announcer,
-            told,
-            // The news first: what changes after the first look is not missed.
-            news: Netlink::open_for_news()?,
+            inbox,
+            // Subscribe before the first listing, so that no change is missed.
+            events: Netlink::subscribe()?,
             requests: Netlink::open()?,
             observed,
             peers: None,
@@ -95,51 +92,51 @@ impl Work {
             learned: BTreeMap::new(),
             suspects: Vec::new(),
             moved: BTreeSet::new(),
-            next_contradiction: now,
+            next_defense: now,
             next_renewal: now,
         };
-        work.look()?;
-        work.tell();
+        work.refresh()?;
+        work.publish();
         Ok(work)
     }
 
     pub(super) fn run(&mut self) {
-        while !self.told.is_stopped() {
+        while !self.inbox.is_stopped() {
             let now = monotonic();
             let wanted = self.hold.is_wanted();
-            // Whoever is let go of while the address still stands may come back to it, and is stuck when it goes.
-            let going = self.observed.borrow().holding && !self.hold.is_settled();
-            if let Some(acquaintance) = self.told.take_acquaintance() {
-                self.meet(acquaintance, now);
+            // Report holding until the address is gone. A client reset earlier could reconnect, and would hang after the removal.
+            let removing = self.observed.borrow().holding && !self.hold.is_settled();
+            if let Some(peer_config) = self.inbox.take_peer_config() {
+                self.set_peers(peer_config, now);
             }
             if let Some(peers) = self.peers.as_mut().filter(|peers| now >= peers.next()) {
-                peers.look(now, &mut self.requests);
+                peers.refresh(now, &mut self.requests);
             }
-            self.judge_suspects(now);
-            if self.takes_part {
+            self.evaluate_suspects(now);
+            if self.is_member {
                 let (targets, hold) = (&self.targets, &self.hold);
-                self.conflicts.ask(now, |target| {
-                    let place = targets.iter().position(|other| other == target);
-                    place.map_or(target.mac, |place| hold.mac(place))
+                self.conflicts.send_probes(now, |target| {
+                    let key = targets.iter().position(|other| other == target);
+                    key.map_or(target.mac, |key| hold.mac(key))
                 });
             }
             if wanted && now >= self.next_renewal {
                 self.renew();
                 self.next_renewal = now + RENEWAL;
             }
-            self.observe(|observed| observed.holding = wanted || going);
-            self.tell();
+            self.observe(|observed| observed.holding = wanted || removing);
+            self.publish();
             let renewal = wanted.then_some(self.next_renewal);
-            let look = self.peers.as_ref().map(Peers::next);
+            let refresh = self.peers.as_ref().map(Peers::next);
             let suspect = self.suspects.iter().map(|(_, _, due)| *due).min();
-            let question = self.conflicts.next().filter(|_| self.takes_part);
-            let next = [renewal, look, suspect, question];
+            let probe = self.conflicts.next().filter(|_| self.is_member);
+            let next = [renewal, refresh, suspect, probe];
             let next = next.into_iter().flatten();
             let wait = next.min().map(|next| next.saturating_sub(now));
             match self.sleep(wait) {
-                Ok((news, claims)) => {
-                    if news {
-                        self.read_news();
+                Ok((events, claims)) => {
+                    if events {
+                        self.read_events();
                     }
                     if claims {
                         self.read_claims();
@@ -152,16 +149,16 @@ impl Work {
             }
         }
         if let Some(peers) = self.peers.take() {
-            peers.part(&mut self.requests);
+            peers.remove_entries(&mut self.requests);
         }
     }
 
-    /// Until the bell, the kernel's news (then the first is true), a claim (the second), or the time is up.
+    /// Waits for a wakeup, a netlink event, a claim or the timeout. Returns whether (events, claims) are readable.
     fn sleep(&self, wait: Option<Duration>) -> io::Result<(bool, bool)> {
         let timeout = wait.and_then(|wait| Timespec::try_from(wait).ok());
         let mut waited = vec![
-            PollFd::from_borrowed_fd(self.hold.bell(), PollFlags::IN),
-            PollFd::from_borrowed_fd(self.news.as_fd(), PollFlags::IN),
+            PollFd::from_borrowed_fd(self.hold.keeper_wakeup(), PollFlags::IN),
+            PollFd::from_borrowed_fd(self.events.as_fd(), PollFlags::IN),
         ];
         let claims = self.conflicts.descriptors();
         waited.extend(claims.map(|claim| PollFd::from_borrowed_fd(claim, PollFlags::IN)));
@@ -172,39 +169,39 @@ impl Work {
         }
         let ready = |fd: &PollFd<'_>| !fd.revents().is_empty();
         if ready(&waited[0]) {
-            self.hold.silence();
+            self.hold.clear_keeper_wakeup();
         }
         Ok((ready(&waited[1]), waited[2..].iter().any(ready)))
     }
 
-    /// Renews the lifetime, or puts back what was removed. The lease may end between the look and the request; hence
-    /// the second look, and a deadline already past is not renewed at all.
+    /// Renews the address's lifetime or re-adds it, unless the lease deadline has passed. The lease may be lost during the request, so
+    /// it is checked again afterwards.
     fn renew(&mut self) {
         if u128::from(self.hold.until()) <= boottime().as_nanos() {
             return;
         }
         let mut result = Ok(());
-        for (place, target) in self.targets.iter().enumerate() {
+        for (key, target) in self.targets.iter().enumerate() {
             let add = Request::add(target.index, target.address, VALID_S);
-            let renewed = self.requests.carry_out(&add);
+            let renewed = self.requests.apply(&add);
             if !self.hold.is_wanted() {
                 for target in &self.targets {
                     let remove = Request::remove(target.index, target.address);
-                    let _absent = self.requests.carry_out(&remove);
+                    let _absent = self.requests.apply(&remove);
                 }
                 return;
             }
             if let Err(error) = renewed {
                 tracing::warn!(vip = %target.address, interface = target.interface, %error,
                     "cannot renew the lifetime of the VIP address");
-                result = Err((place, error));
+                result = Err((key, error));
             }
         }
         self.hold.set_add_result(&result);
     }
 
-    /// Something happened to the address or its link: puts it there again and has it announced.
-    fn mend(&mut self) {
+    /// Re-adds and announces the address after it or its link changed.
+    fn repair(&mut self) {
         if self.hold.is_wanted() {
             self.renew();
             self.announcer.announce();
@@ -225,10 +222,10 @@ impl Work {
             return;
         };
         let remove = Request::remove(target.index, target.address);
-        if self.requests.carry_out(&remove).is_ok() {
+        if self.requests.apply(&remove).is_ok() {
             tracing::info!(vip = %target.address, "re-adding the VIP so that the host's address is primary");
             self.moved.insert(target.address);
-            self.mend();
+            self.repair();
         }
     }
 
@@ -241,18 +238,18 @@ impl Work {
         addresses.is_ok_and(|addresses| !addresses.iter().any(is_sibling))
     }
 
-    fn meet(&mut self, acquaintance: Acquaintance, now: Duration) {
-        if self.takes_part != acquaintance.takes_part {
-            self.takes_part = acquaintance.takes_part;
-            self.conflicts.begin(now + HEAR_FIRST);
+    fn set_peers(&mut self, peer_config: PeerConfig, now: Duration) {
+        if self.is_member != peer_config.is_member {
+            self.is_member = peer_config.is_member;
+            self.conflicts.begin(now + FIRST_PROBE_DELAY);
         }
         let own = self.requests.addresses();
-        let met = own.and_then(|own| Peers::meet(acquaintance, &own, now));
-        match met {
+        let opened = own.and_then(|own| Peers::open(peer_config, &own, now));
+        match opened {
             Ok(mut peers) => {
                 match (&mut peers, self.peers.take()) {
                     (Some(peers), Some(before)) => peers.inherit(&before, &mut self.requests),
-                    (None, Some(before)) => before.part(&mut self.requests),
+                    (None, Some(before)) => before.remove_entries(&mut self.requests),
                     _ => {}
                 }
                 self.peers = peers;
@@ -261,33 +258,33 @@ impl Work {
         }
     }
 
-    /// Takes note of the claims by machines that are unknown, and contradicts them if this host holds.
+    /// Queues claims from unknown machines, and defends the VIP with an announcement if this host holds it.
     fn read_claims(&mut self) {
         let now = monotonic();
-        let mut strangers = false;
+        let mut unknown_claimant = false;
         for (address, by) in self.conflicts.read() {
             for (known, at) in self.learned.values_mut() {
                 if *known == by {
                     *at = now;
                 }
             }
-            if !self.takes_part || self.is_known(by) {
+            if !self.is_member || self.is_known(by) {
                 continue;
             }
-            strangers = true;
+            unknown_claimant = true;
             let noted = |(known, mac, _): &(IpAddr, Mac, Duration)| (*known, *mac) == (address, by);
             if self.suspects.len() < SUSPECTS_MAX && !self.suspects.iter().any(noted) {
-                self.suspects.push((address, by, now + HEAR_BEFORE));
+                self.suspects.push((address, by, now + CLAIM_GRACE));
             }
         }
-        if strangers && now >= self.next_contradiction {
-            self.next_contradiction = now + CONTRADICT;
+        if unknown_claimant && now >= self.next_defense {
+            self.next_defense = now + DEFEND_INTERVAL;
             self.announcer.announce();
         }
     }
 
-    /// Who is still unknown after a while is a stranger.
-    fn judge_suspects(&mut self, now: Duration) {
+    /// Reports a conflict for each claimant that is still unknown after `CLAIM_GRACE`.
+    fn evaluate_suspects(&mut self, now: Duration) {
         let (due, waiting): (Vec<_>, Vec<_>) =
             self.suspects.drain(..).partition(|(_, _, at)| now >= *at);
         self.suspects = waiting;
@@ -295,9 +292,9 @@ impl Work {
             return;
         }
         if let Some(peers) = &mut self.peers {
-            peers.look(now, &mut self.requests);
+            peers.refresh(now, &mut self.requests);
         }
-        // The holder may rightly claim it, and does so from another network or interface than its datagrams come from.
+        // The holder's legitimate claim may come from a different interface or network than its lease datagrams.
         let other = self.announcer.other_holder();
         let proved = |member, address| {
             let mut targets = self.targets.iter();
@@ -309,15 +306,15 @@ impl Work {
             if self.is_known(by) {
                 continue;
             }
-            let excused = other.filter(|member| !proved(*member, address));
-            let place = excused.map(|member| (member, address));
-            // The first one is believed; a second one is a stranger while the first is there.
-            let believed = place.filter(|place| {
-                let before = self.learned.get(place);
-                before.is_none_or(|(_, at)| now.saturating_sub(*at) >= CLAIMS_AGAIN)
+            let unverified_holder = other.filter(|member| !proved(*member, address));
+            let key = unverified_holder.map(|member| (member, address));
+            // Attribute the first MAC address to the holder. A second one is a conflict while the first is still announcing.
+            let trusted = key.filter(|key| {
+                let before = self.learned.get(key);
+                before.is_none_or(|(_, at)| now.saturating_sub(*at) >= CLAIM_TTL)
             });
-            if let Some(place) = believed {
-                self.learned.insert(place, (by, now));
+            if let Some(key) = trusted {
+                self.learned.insert(key, (by, now));
             } else {
                 let taken = matches!(
                     self.conflicts.verdicts().get(&address),
@@ -338,15 +335,15 @@ impl Work {
             || peers.any(|peer| peer == mac)
     }
 
-    fn read_news(&mut self) {
-        let news = match self.news.news() {
-            Ok(Some(news)) => news,
+    fn read_events(&mut self) {
+        let events = match self.events.events() {
+            Ok(Some(events)) => events,
             Ok(None) => {
-                if let Err(error) = self.look() {
+                if let Err(error) = self.refresh() {
                     tracing::warn!(%error, "cannot list interfaces");
                 }
                 self.moved.clear();
-                self.mend();
+                self.repair();
                 self.move_behind_own_address();
                 return;
             }
@@ -355,32 +352,32 @@ impl Work {
                 return;
             }
         };
-        for news in news {
-            match news {
-                News::Added(new) => {
+        for events in events {
+            match events {
+                Event::Added(new) => {
                     let beside = |at: &Target| at.index == new.index && at.address != new.address;
                     if new.address.is_ipv4() && self.targets.iter().any(beside) {
                         self.move_behind_own_address();
                     }
                 }
-                News::Removed(gone) => {
+                Event::Removed(gone) => {
                     let mut targets = self.targets.iter();
                     let ours = targets.any(|t| (t.index, t.address) == (gone.index, gone.address));
                     if ours && !self.moved.remove(&gone.address) && self.hold.is_wanted() {
                         tracing::warn!(vip = %gone.address, "the VIP was removed externally; adding it again");
                         // `ip address flush` fails if the VIP is back at once. The next renewal adds it.
                         if !self.is_flushed(&gone) {
-                            self.mend();
+                            self.repair();
                         }
                     }
                 }
-                News::Link(link) => self.note_link(&link),
-                News::LinkGone(index) => self.note_gone(index),
+                Event::Link(link) => self.note_link(&link),
+                Event::LinkGone(index) => self.note_gone(index),
             }
         }
     }
 
-    fn look(&mut self) -> io::Result<()> {
+    fn refresh(&mut self) -> io::Result<()> {
         let links = self.requests.links()?;
         let gone: Vec<u32> = self
             .targets
@@ -410,9 +407,9 @@ impl Work {
         let (index, running) = (link.index, link.running);
         if let Some(mac) = link.mac {
             self.own.insert(mac);
-            for (place, target) in self.targets.iter().enumerate() {
-                if target.index == index && self.hold.mac(place) != mac {
-                    self.hold.set_mac(place, mac);
+            for (key, target) in self.targets.iter().enumerate() {
+                if target.index == index && self.hold.mac(key) != mac {
+                    self.hold.set_mac(key, mac);
                     self.announcer.announce();
                 }
             }
@@ -437,15 +434,15 @@ impl Work {
         });
         if came_back {
             // Neighbours may have aged us out, and IPv6 addresses do not survive a link that goes down.
-            self.mend();
+            self.repair();
             if !self.hold.is_wanted() {
-                self.conflicts.ask_afresh(index, monotonic());
+                self.conflicts.restart_probing(index, monotonic());
             }
         }
     }
 
-    /// What is known of other machines with the VIP.
-    fn tell(&mut self) {
+    /// Publishes the results of conflict detection.
+    fn publish(&mut self) {
         let verdicts = self.conflicts.verdicts();
         self.contested
             .retain(|address| verdicts.get(address) != Some(&Verdict::Free));

@@ -1,18 +1,17 @@
-//! Whether bytes from the network are a datagram of this lease, said by another member. It knows nothing of replays.
+//! Verifies that received bytes are a lease datagram from another host of this cluster. Does not detect replays.
 
 use khactl_lease::{Datagram, decode};
 
 use super::authentication::Authentication;
 
-/// For those outside the lease thread who see its datagrams pass.
-pub struct Judge {
+/// Verifies datagrams that are captured outside the lease thread.
+pub struct Verifier {
     authentication: Authentication,
     cluster: [u8; 16],
     host: u64,
 }
 
-impl Judge {
-    /// With the cluster's lease key and id, and this host's id.
+impl Verifier {
     pub fn new(key: &[u8; 32], cluster: [u8; 16], host: u64) -> Self {
         Self {
             authentication: Authentication::new(key),
@@ -21,7 +20,7 @@ impl Judge {
         }
     }
 
-    /// The same during a rotation, with the other key.
+    /// Also accepts the second key of a rotation.
     #[must_use]
     pub fn also_accepting(self, second: Option<&[u8; 32]>) -> Self {
         Self {
@@ -31,12 +30,12 @@ impl Judge {
     }
 
     /// None if it is forged, truncated, oversized, of another cluster, or this host's own.
-    pub fn judge(&self, bytes: &[u8]) -> Option<Datagram> {
-        judge(&self.authentication, &self.cluster, self.host, bytes)
+    pub fn verify(&self, bytes: &[u8]) -> Option<Datagram> {
+        verify(&self.authentication, &self.cluster, self.host, bytes)
     }
 }
 
-pub(super) fn judge(
+pub(super) fn verify(
     authentication: &Authentication,
     cluster: &[u8; 16],
     host: u64,
@@ -73,48 +72,52 @@ mod tests {
     }
 
     #[test]
-    fn only_datagrams_of_this_cluster_by_other_members_are_believed() {
-        let judge = Judge::new(&KEY, CLUSTER, 1);
-        let believed = judge.judge(&signed(CLUSTER, 2, 9)).expect("believed");
+    fn only_datagrams_from_other_hosts_of_this_cluster_are_accepted() {
+        let verifier = Verifier::new(&KEY, CLUSTER, 1);
+        let accepted = verifier.verify(&signed(CLUSTER, 2, 9)).expect("believed");
         assert_eq!(
-            (believed.sender, believed.message),
+            (accepted.sender, accepted.message),
             (2, Message::Query { seq: 9 })
         );
-        assert_eq!(judge.judge(&signed([6; 16], 2, 9)), None, "another cluster");
-        assert_eq!(judge.judge(&signed(CLUSTER, 1, 9)), None, "its own");
-        let other = Judge::new(&[8; 32], CLUSTER, 1);
-        assert_eq!(other.judge(&signed(CLUSTER, 2, 9)), None, "another key");
+        assert_eq!(
+            verifier.verify(&signed([6; 16], 2, 9)),
+            None,
+            "another cluster"
+        );
+        assert_eq!(verifier.verify(&signed(CLUSTER, 1, 9)), None, "its own");
+        let other = Verifier::new(&[8; 32], CLUSTER, 1);
+        assert_eq!(other.verify(&signed(CLUSTER, 2, 9)), None, "another key");
     }
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_are_never_believed(bytes in prop::collection::vec(any::<u8>(), 0..2048)) {
-            prop_assert_eq!(Judge::new(&KEY, CLUSTER, 1).judge(&bytes), None);
+        fn arbitrary_bytes_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..2048)) {
+            prop_assert_eq!(Verifier::new(&KEY, CLUSTER, 1).verify(&bytes), None);
         }
 
         #[test]
-        fn a_real_datagram_with_any_byte_changed_is_not_believed(
+        fn a_datagram_with_any_byte_changed_is_rejected(
             seq in any::<u64>(),
-            place in 0..DATAGRAM_LEN,
+            index in 0..DATAGRAM_LEN,
             change in 1..=u8::MAX,
         ) {
             let mut bytes = signed(CLUSTER, 2, seq);
-            bytes[place] ^= change;
-            prop_assert_eq!(Judge::new(&KEY, CLUSTER, 1).judge(&bytes), None);
+            bytes[index] ^= change;
+            prop_assert_eq!(Verifier::new(&KEY, CLUSTER, 1).verify(&bytes), None);
         }
 
         #[test]
-        fn a_real_datagram_cut_short_or_with_more_behind_it_is_not_believed(
+        fn a_truncated_or_extended_datagram_is_rejected(
             length in 0..2 * DATAGRAM_LEN,
             filler in any::<u8>(),
         ) {
             let mut bytes = signed(CLUSTER, 2, 1).to_vec();
             bytes.resize(length, filler);
-            let believed = Judge::new(&KEY, CLUSTER, 1).judge(&bytes).is_some();
-            prop_assert_eq!(believed, length == DATAGRAM_LEN);
+            let accepted = Verifier::new(&KEY, CLUSTER, 1).verify(&bytes).is_some();
+            prop_assert_eq!(accepted, length == DATAGRAM_LEN);
         }
 
-        /// Who has the key may still be wrong: what a member signs is decoded with every check.
+        /// A correctly signed datagram may still be malformed, so it is fully validated.
         #[test]
         fn whatever_is_signed_is_canonical_or_refused(bytes in prop::collection::vec(any::<u8>(), DATAGRAM_LEN)) {
             let mut bytes: [u8; DATAGRAM_LEN] = bytes.try_into().expect("that long");
@@ -122,7 +125,7 @@ mod tests {
             bytes[1] %= 10;
             bytes[4..20].copy_from_slice(&CLUSTER);
             Authentication::new(&KEY).sign(&mut bytes);
-            if let Some(datagram) = Judge::new(&KEY, CLUSTER, 1).judge(&bytes) {
+            if let Some(datagram) = Verifier::new(&KEY, CLUSTER, 1).verify(&bytes) {
                 let mut again = encode(&datagram);
                 Authentication::new(&KEY).sign(&mut again);
                 prop_assert_eq!(again, bytes);

@@ -1,6 +1,5 @@
-//! The gate's place before the programs that a kernel asks before any filter (TCX, since Linux 6.6):
-//! where somebody has one at the VIP's interface, its acceptance would pass a packet by our filter.
-//! There our program stands first among them too. Nobody there: nothing is done.
+//! Attaches the gate to the TCX chain (Linux 6.6 and later), which runs before tc filters. Another TCX program on the VIP's interface
+//! could accept a packet and bypass our filter, so the gate must come first in that chain too. An empty chain is left alone.
 
 use std::io;
 
@@ -8,7 +7,7 @@ use khactl_sys::bpf::{Chain, Program};
 
 use crate::gate::program::Direction;
 
-/// By which our programs are known, as `bpftool` shows them too.
+/// The name that identifies our programs, also in `bpftool`.
 pub(crate) const LABEL: &str = "khactl_gate";
 
 impl Direction {
@@ -20,8 +19,7 @@ impl Direction {
     }
 }
 
-/// Puts the program at the head if anybody is there, and takes out those of a predecessor. A program
-/// that somebody put before it later is behind it again.
+/// Puts or moves the program to the head of a non-empty chain, and detaches a predecessor's programs.
 pub(crate) fn attach(interface: u32, direction: Direction, program: &Program) -> io::Result<()> {
     let chain = direction.chain();
     let present = present(interface, direction)?;
@@ -30,18 +28,18 @@ pub(crate) fn attach(interface: u32, direction: Direction, program: &Program) ->
         return Ok(());
     }
     if present.contains(&own) {
-        chain.take_out(interface, program)?;
+        chain.detach(interface, program)?;
     }
-    chain.put_first(interface, program)?;
+    chain.attach_first(interface, program)?;
     for id in present.into_iter().filter(|id| *id != own) {
         if let Some(old) = ours(id) {
-            chain.take_out(interface, &old)?;
+            chain.detach(interface, &old)?;
         }
     }
     Ok(())
 }
 
-/// Nobody is there, or the program is the first, and no other of ours is behind it.
+/// Whether the chain is empty, or starts with `program` and has no other gate program.
 pub(crate) fn is_in_order(
     interface: u32,
     direction: Direction,
@@ -55,40 +53,40 @@ pub(crate) fn is_in_order(
 }
 
 /// Our programs at every interface of this network namespace.
-pub(crate) fn standing() -> io::Result<Vec<(u32, Direction, Program)>> {
-    let mut standing = Vec::new();
+pub(crate) fn installed() -> io::Result<Vec<(u32, Direction, Program)>> {
+    let mut installed = Vec::new();
     for interface in khactl_sys::interfaces::list()? {
         for direction in Direction::BOTH {
             for id in present(interface.index, direction)? {
-                standing.extend(ours(id).map(|program| (interface.index, direction, program)));
+                installed.extend(ours(id).map(|program| (interface.index, direction, program)));
             }
         }
     }
-    Ok(standing)
+    Ok(installed)
 }
 
-/// Takes our programs out at the interfaces that `unwanted` names.
+/// Detaches our programs from the interfaces that match `unwanted`.
 pub(crate) fn detach(unwanted: impl Fn(u32) -> bool) -> io::Result<()> {
-    for (interface, direction, program) in standing()? {
+    for (interface, direction, program) in installed()? {
         if unwanted(interface) {
-            direction.chain().take_out(interface, &program)?;
+            direction.chain().detach(interface, &program)?;
         }
     }
     Ok(())
 }
 
-/// None from a kernel without such chains, from an interface that is gone, and where this process
-/// may not look: it may attach no program there either.
+/// The chain's program IDs. Empty if the kernel lacks TCX, the interface is gone, or the query is not permitted, in which case
+/// attaching is not permitted either.
 fn present(interface: u32, direction: Direction) -> io::Result<Vec<u32>> {
     use rustix::io::Errno;
-    let nobody = [Errno::INVAL, Errno::NODEV, Errno::PERM].map(Errno::raw_os_error);
+    let ignored = [Errno::INVAL, Errno::NODEV, Errno::PERM].map(Errno::raw_os_error);
     match direction.chain().programs(interface) {
-        Err(error) if error.raw_os_error().is_some_and(|e| nobody.contains(&e)) => Ok(Vec::new()),
+        Err(error) if error.raw_os_error().is_some_and(|e| ignored.contains(&e)) => Ok(Vec::new()),
         result => result,
     }
 }
 
-/// A program of ours; one that this process may not look at is somebody else's.
+/// Opens the program if it is a gate program. An inaccessible one counts as foreign.
 fn ours(id: u32) -> Option<Program> {
     let program = Program::by_id(id).ok()?;
     (program.label().ok()? == LABEL).then_some(program)

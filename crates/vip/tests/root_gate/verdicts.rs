@@ -1,4 +1,4 @@
-//! Every kind of packet before both programs, closed and open, without a wire in between.
+//! Runs both BPF programs on every kind of packet, with the gate closed and open, without a network.
 
 use std::net::IpAddr;
 
@@ -17,16 +17,16 @@ const NEAR4: [[u8; 4]; 4] = [
 const VIP6: [u8; 16] = [0xfd, 0, 0, 0x99, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0];
 const HOST6: [u8; 16] = [0xfd, 0, 0, 0x99, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0x11];
 const ALL_NODES: [u8; 16] = [0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1];
-const NOBODY4: [u8; 4] = [0; 4];
-const NOBODY6: [u8; 16] = [0; 16];
+const UNSPECIFIED4: [u8; 4] = [0; 4];
+const UNSPECIFIED6: [u8; 16] = [0; 16];
 
-struct Judges {
+struct Programs {
     word: Word,
     inwards: Program,
     outwards: Program,
 }
 
-/// Which of the two directions the VIP's gate is for.
+/// The directions in which the gate applies to a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Gated {
     inwards: bool,
@@ -50,13 +50,13 @@ const NEVER: Gated = Gated {
     outwards: false,
 };
 
-fn judges(vips: &[IpAddr]) -> Judges {
+fn programs(vips: &[IpAddr]) -> Programs {
     let map = WordMap::new("khactl_test").expect("map");
     let load = |direction| {
         let loaded = Program::load("khactl_test", &program(direction, vips, map.raw()));
         loaded.unwrap_or_else(|refused| panic!("{}: {}", refused.verdict, refused.cause))
     };
-    Judges {
+    Programs {
         inwards: load(Direction::In),
         outwards: load(Direction::Out),
         word: map.word().expect("mapped"),
@@ -67,11 +67,11 @@ fn now_ns() -> u64 {
     u64::try_from(khactl_sys::clock::boottime().as_nanos()).expect("a young machine")
 }
 
-impl Judges {
-    fn judge(&self, what: &str, frame: &[u8]) -> [i32; 2] {
+impl Programs {
+    fn test_run(&self, what: &str, frame: &[u8]) -> [i32; 2] {
         [&self.inwards, &self.outwards].map(|program| {
             program
-                .judge(frame)
+                .test_run(frame)
                 .unwrap_or_else(|error| panic!("{what}: {error}"))
         })
     }
@@ -81,7 +81,7 @@ impl Judges {
         for closed in [0, 1, now_ns()] {
             self.word.store(closed);
             assert_eq!(
-                self.judge(what, frame),
+                self.test_run(what, frame),
                 expected,
                 "{what}, closed by {closed}"
             );
@@ -89,7 +89,7 @@ impl Judges {
         for open in [now_ns() + 60_000_000_000, u64::MAX] {
             self.word.store(open);
             assert_eq!(
-                self.judge(what, frame),
+                self.test_run(what, frame),
                 [PASS; 2],
                 "{what}, open until {open}"
             );
@@ -155,7 +155,7 @@ fn discovery(kind: u8, target: [u8; 16]) -> Vec<u8> {
     message
 }
 
-/// Cut-off IP headers are missing: the kernel does not even ask about them.
+/// Truncated IP headers are omitted, because the kernel does not run the program on them.
 fn cases() -> Vec<(&'static str, u16, Vec<u8>, Gated)> {
     let (arp_kind, ip, ip6) = (0x0806, 0x0800, 0x86dd);
     let segment = [0; 20];
@@ -167,8 +167,18 @@ fn cases() -> Vec<(&'static str, u16, Vec<u8>, Gated)> {
         ("answer to the VIP", arp_kind, arp(2, HOST4, VIP4), IN),
         ("announcement, request", arp_kind, arp(1, VIP4, VIP4), OUT),
         ("announcement, reply", arp_kind, arp(2, VIP4, VIP4), OUT),
-        ("probe for the VIP", arp_kind, arp(1, NOBODY4, VIP4), IN),
-        ("answer to a probe", arp_kind, arp(2, VIP4, NOBODY4), OUT),
+        (
+            "probe for the VIP",
+            arp_kind,
+            arp(1, UNSPECIFIED4, VIP4),
+            IN,
+        ),
+        (
+            "answer to a probe",
+            arp_kind,
+            arp(2, VIP4, UNSPECIFIED4),
+            OUT,
+        ),
         ("who has another", arp_kind, arp(1, HOST4, NEAR4[3]), NEVER),
         ("IPv4 to the VIP", ip, ipv4(0, whole, HOST4, VIP4), IN),
         ("IPv4 from the VIP", ip, ipv4(0, whole, VIP4, HOST4), OUT),
@@ -213,22 +223,27 @@ fn cases() -> Vec<(&'static str, u16, Vec<u8>, Gated)> {
     for byte in 0..16 {
         let mut near = VIP6;
         near[byte] ^= 0x80;
-        let asked = discovery(135, near);
+        let solicit = discovery(135, near);
         cases.push(("nearly the VIP", ip6, ipv6(6, near, near, &segment), NEVER));
         cases.push((
             "nearly the VIP",
             ip6,
-            ipv6(58, near, ALL_NODES, &asked),
+            ipv6(58, near, ALL_NODES, &solicit),
             NEVER,
         ));
     }
-    let (ask, tell) = (discovery(135, VIP6), discovery(136, VIP6));
+    let (solicit, advert) = (discovery(135, VIP6), discovery(136, VIP6));
     cases.extend([
-        ("NS for the VIP", ip6, ipv6(58, HOST6, ALL_NODES, &ask), IN),
+        (
+            "NS for the VIP",
+            ip6,
+            ipv6(58, HOST6, ALL_NODES, &solicit),
+            IN,
+        ),
         (
             "DAD for the VIP",
             ip6,
-            ipv6(58, NOBODY6, ALL_NODES, &ask),
+            ipv6(58, UNSPECIFIED6, ALL_NODES, &solicit),
             IN,
         ),
         (
@@ -240,13 +255,13 @@ fn cases() -> Vec<(&'static str, u16, Vec<u8>, Gated)> {
         (
             "NA for the VIP",
             ip6,
-            ipv6(58, HOST6, ALL_NODES, &tell),
+            ipv6(58, HOST6, ALL_NODES, &advert),
             OUT,
         ),
         (
             "NA from the VIP",
             ip6,
-            ipv6(58, VIP6, ALL_NODES, &tell),
+            ipv6(58, VIP6, ALL_NODES, &advert),
             OUT,
         ),
         (
@@ -258,7 +273,7 @@ fn cases() -> Vec<(&'static str, u16, Vec<u8>, Gated)> {
         (
             "half an NS",
             ip6,
-            ipv6(58, HOST6, ALL_NODES, &ask[..20]),
+            ipv6(58, HOST6, ALL_NODES, &solicit[..20]),
             NEVER,
         ),
     ]);
@@ -267,18 +282,18 @@ fn cases() -> Vec<(&'static str, u16, Vec<u8>, Gated)> {
 
 #[test]
 fn the_vips_packets_pass_before_the_deadline_only_and_all_others_always() {
-    let judges = judges(&[VIP4.into(), VIP6.into()]);
+    let programs = programs(&[VIP4.into(), VIP6.into()]);
     for (what, kind, payload, gated) in cases() {
         for tags in [&[] as &[u16], &[0x8100], &[0x88a8], &[0x88a8, 0x8100]] {
             let frame = ethernet(tags, kind, &payload);
-            judges.check(&format!("{what} under {} tags", tags.len()), &frame, gated);
+            programs.check(&format!("{what} under {} tags", tags.len()), &frame, gated);
         }
     }
 }
 
 #[test]
 fn a_vip_of_one_family_leaves_the_other_alone() {
-    let (four, six) = (judges(&[VIP4.into()]), judges(&[VIP6.into()]));
+    let (four, six) = (programs(&[VIP4.into()]), programs(&[VIP6.into()]));
     let to_four = ethernet(&[], 0x0800, &ipv4(0, [0, 0], HOST4, VIP4));
     let to_six = ethernet(&[], 0x86dd, &ipv6(6, HOST6, VIP6, &[0; 20]));
     four.check("IPv4", &to_four, IN);
@@ -289,14 +304,14 @@ fn a_vip_of_one_family_leaves_the_other_alone() {
 
 #[test]
 fn a_deadline_passes_by_itself() {
-    let judges = judges(&[VIP4.into()]);
+    let programs = programs(&[VIP4.into()]);
     let frame = ethernet(&[], 0x0800, &ipv4(0, [0, 0], HOST4, VIP4));
-    judges.word.store(now_ns() + 50_000_000);
-    let deadline = judges.word.load();
+    programs.word.store(now_ns() + 50_000_000);
+    let deadline = programs.word.load();
     let mut passed = 0;
     loop {
         let before = now_ns();
-        let verdict = judges.inwards.judge(&frame).expect("asked");
+        let verdict = programs.inwards.test_run(&frame).expect("asked");
         let after = now_ns();
         if verdict == DROP {
             assert!(after >= deadline, "dropped before the deadline");
@@ -310,14 +325,14 @@ fn a_deadline_passes_by_itself() {
 
 #[test]
 fn a_store_decides_the_very_next_packet() {
-    let judges = judges(&[VIP4.into()]);
+    let programs = programs(&[VIP4.into()]);
     let frame = ethernet(&[], 0x0800, &ipv4(0, [0, 0], HOST4, VIP4));
     for round in 0..1_000 {
         let open = round % 2 == 0;
-        judges
+        programs
             .word
             .store(if open { now_ns() + 60_000_000_000 } else { 0 });
-        let verdict = judges.inwards.judge(&frame).expect("asked");
+        let verdict = programs.inwards.test_run(&frame).expect("asked");
         assert_eq!(verdict != DROP, open, "round {round}");
     }
 }

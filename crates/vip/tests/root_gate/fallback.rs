@@ -14,10 +14,10 @@ use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 use crate::network::{ip, until};
 use crate::segment::{ALL, NONE, OWN, Segment, in_ms, vips};
 
-/// Longer than anybody's rules take.
-const PATIENCE: Duration = Duration::from_mins(1);
+/// Longer than any ruleset takes to load.
+const TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A thread of its own may lose what the process has.
+/// Drops the capabilities for the calling thread only.
 fn without_bpf() {
     let mut sets = capabilities(None).expect("capabilities");
     sets.effective
@@ -26,11 +26,11 @@ fn without_bpf() {
 }
 
 impl Segment {
-    fn stand_weaker(&self, interface: &'static str) -> (GateWatch, Gate) {
+    fn install_fallback(&self, interface: &'static str) -> (GateWatch, Gate) {
         let index = self.index(interface);
         self.within("h", move || {
             without_bpf();
-            GateWatch::stand(vec![(index, interface.to_owned())], vips())
+            GateWatch::install(vec![(index, interface.to_owned())], vips())
         })
     }
 
@@ -45,7 +45,7 @@ impl Segment {
         let text = String::from_utf8_lossy(&listed.stdout).into_owned();
         let (_, left) = text.split_once("expires ").expect("an element with a time");
         let left = left.split([' ', ',', '}']).next().unwrap_or_default();
-        // As `4s987ms`: it is asked soon after it was opened for some seconds.
+        // Formatted like `4s987ms`, because the gate was just opened for several seconds.
         let (seconds, rest) = left.split_once('s').expect("seconds");
         let part = |text: &str| text.trim_end_matches("ms").parse::<u64>().unwrap_or(0);
         part(seconds) * 1_000 + part(rest)
@@ -63,9 +63,9 @@ impl Segment {
 }
 
 #[test]
-fn nftables_close_and_open_like_bpf_and_the_status_says_why_they_have_to() {
+fn the_nftables_gate_opens_and_closes_and_the_status_explains_the_fallback() {
     let segment = Segment::with_vips("nft");
-    let (watch, mut gate) = segment.stand_weaker("eth0");
+    let (watch, mut gate) = segment.install_fallback("eth0");
     assert_eq!(watch.status().kind, GateKind::Nft);
     let reason = &watch.status().reason;
     assert!(reason.contains("not permitted to load"), "{reason}");
@@ -85,10 +85,10 @@ fn nftables_close_and_open_like_bpf_and_the_status_says_why_they_have_to() {
 }
 
 #[test]
-fn the_timeout_of_nftables_is_renewed_shortened_and_ends_by_itself() {
+fn the_nftables_timeout_is_renewed_shortened_and_expires() {
     let segment = Segment::with_vips("tout");
-    let (_watch, mut gate) = segment.stand_weaker("eth0");
-    // Renewed before it ends: it stays open beyond the first deadline.
+    let (_watch, mut gate) = segment.install_fallback("eth0");
+    // A renewal keeps the gate open beyond the first deadline.
     let first = in_ms(400);
     gate.open(first).expect("opened");
     gate.open(in_ms(9_000)).expect("renewed");
@@ -102,12 +102,12 @@ fn the_timeout_of_nftables_is_renewed_shortened_and_ends_by_itself() {
 }
 
 #[test]
-fn either_kind_follows_the_other_without_a_moment_of_neither() {
+fn switching_the_gate_kind_leaves_no_gap() {
     let segment = Segment::with_vips("kind");
-    let (watch, mut gate) = segment.stand("eth0");
+    let (watch, mut gate) = segment.install("eth0");
     gate.open(in_ms(9_000)).expect("opened");
     drop((watch, gate));
-    let (watch, mut gate) = segment.stand_weaker("eth0");
+    let (watch, mut gate) = segment.install_fallback("eth0");
     segment.within("h", move || watch.sweep().expect("swept"));
     assert_eq!(
         segment.vips(),
@@ -116,7 +116,7 @@ fn either_kind_follows_the_other_without_a_moment_of_neither() {
     );
     gate.open(in_ms(9_000)).expect("opened");
     assert_eq!(segment.vips(), [ALL; 2], "the old one does not hinder");
-    let (watch, mut gate) = segment.stand("eth0");
+    let (watch, mut gate) = segment.install("eth0");
     assert_eq!(watch.status().kind, GateKind::Bpf);
     assert_eq!(segment.vips(), [NONE; 2]);
     assert!(segment.has_table(), "until it is swept");
@@ -129,7 +129,7 @@ fn either_kind_follows_the_other_without_a_moment_of_neither() {
 #[test]
 fn a_leftover_of_nftables_is_closed_and_removed_and_a_flushed_one_is_put_back() {
     let segment = Segment::with_vips("left");
-    let (mut watch, mut gate) = segment.stand_weaker("eth0");
+    let (mut watch, mut gate) = segment.install_fallback("eth0");
     gate.open(in_ms(9_000)).expect("opened");
     segment.within("h", || drop(Gate::leftover().expect("closed")));
     assert_eq!(segment.vips(), [NONE; 2]);
@@ -139,17 +139,17 @@ fn a_leftover_of_nftables_is_closed_and_removed_and_a_flushed_one_is_put_back() 
     ));
     assert_eq!(segment.vips(), [ALL; 2], "nothing closes it now");
     gate.open(in_ms(9_000)).expect_err("there is no set");
-    segment.within("h", move || assert!(watch.mend()));
+    segment.within("h", move || assert!(watch.repair()));
     assert_eq!(segment.vips(), [NONE; 2]);
     segment.within("h", || gate::remove().expect("removed"));
     assert!(!segment.has_table());
 }
 
-/// The kernel carries out one change after the other, and a timeout counts from when its turn comes.
+/// The kernel serializes nftables transactions, and a timeout counts from when its transaction is applied.
 #[test]
-fn others_rules_that_hold_a_renewal_up_open_for_no_longer() {
+fn a_renewal_delayed_by_other_rules_does_not_extend_the_deadline() {
     let segment = Segment::with_vips("held");
-    let (_watch, mut gate) = segment.stand_weaker("eth0");
+    let (_watch, mut gate) = segment.install_fallback("eth0");
     // As kube-proxy has them for thousands of services.
     let directory = tempfile::tempdir().expect("directory");
     let rules = directory.path().join("rules");
@@ -163,7 +163,7 @@ fn others_rules_that_hold_a_renewal_up_open_for_no_longer() {
     );
     fs::write(&rules, text).expect("written");
     let namespace = segment.namespace("h");
-    // Ends with this process, however that ends.
+    // The loop exits when this process does, even after a crash.
     let (own, rules) = (std::process::id(), rules.display());
     let script = format!("while kill -0 {own}; do nft -f {rules}; done");
     let mut others = Command::new("ip")
@@ -176,7 +176,7 @@ fn others_rules_that_hold_a_renewal_up_open_for_no_longer() {
     while held_up < Duration::from_millis(100) || monotonic() < start + Duration::from_secs(2) {
         let asked = monotonic();
         assert!(
-            asked < start + PATIENCE,
+            asked < start + TIMEOUT,
             "held up for {held_up:?} at the most"
         );
         let until = in_ms(5_000);
@@ -195,7 +195,7 @@ fn others_rules_that_hold_a_renewal_up_open_for_no_longer() {
 #[test]
 fn a_refresh_of_nftables_costs_microseconds() {
     let segment = Segment::with_vips("cost");
-    let (_watch, mut gate) = segment.stand_weaker("eth0");
+    let (_watch, mut gate) = segment.install_fallback("eth0");
     let mut spent: Vec<_> = (0..2_000)
         .map(|_| {
             let (until, start) = (in_ms(2_000), monotonic());
@@ -212,7 +212,7 @@ fn a_refresh_of_nftables_costs_microseconds() {
 }
 
 #[test]
-fn a_check_says_what_the_host_bears_and_leaves_nothing_at_any_interface() {
+fn a_check_reports_the_supported_kind_and_leaves_nothing_behind() {
     let segment = Segment::with_vips("chk");
     let best = segment.within("h", GateWatch::check);
     assert_eq!(best.kind, GateKind::Bpf, "{}", best.reason);

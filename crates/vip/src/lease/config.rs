@@ -1,4 +1,4 @@
-//! What `khad` tells the lease: who takes part, with which key, at which pace.
+//! The lease configuration that `khad` pushes: members, keys and lease duration.
 
 use std::net::SocketAddr;
 
@@ -13,7 +13,7 @@ pub struct Member {
     pub id: u64,
     /// Where its lease thread receives datagrams.
     pub address: SocketAddr,
-    /// Place in the order of preference; 0 is the most preferred. Equal places are ordered by id.
+    /// 0 is the most preferred. Ties are broken by ID.
     pub preference: u8,
     /// False for a witness, which only accepts.
     pub proposer: bool,
@@ -21,7 +21,7 @@ pub struct Member {
 
 /// One configuration of the lease, as the cluster state has it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Feed {
+pub struct PushedConfig {
     /// The configuration's number; it only rises. An older one than the last is ignored.
     pub epoch: u64,
     /// True if `khad` learned this epoch by a linearizable read made after this boot (A8).
@@ -36,9 +36,9 @@ pub struct Feed {
     pub lease_ms: u32,
 }
 
-impl std::fmt::Debug for Feed {
+impl std::fmt::Debug for PushedConfig {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Feed")
+        f.debug_struct("PushedConfig")
             .field("epoch", &self.epoch)
             .field("confirmed", &self.confirmed)
             .field("members", &self.members)
@@ -47,9 +47,9 @@ impl std::fmt::Debug for Feed {
     }
 }
 
-/// A feed that cannot be one; it is ignored and shown in the status.
+/// An invalid configuration is ignored and reported in the status.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FeedError {
+pub(super) enum ConfigError {
     /// Epoch or members.
     #[error(transparent)]
     Configuration(#[from] khactl_lease::ConfigurationError),
@@ -58,7 +58,7 @@ pub(super) enum FeedError {
     Timing(#[from] khactl_lease::TimingError),
 }
 
-/// A feed made ready outside the lease thread, which then only takes it over.
+/// A configuration that was validated and prepared off the lease thread, which only has to swap it in.
 pub(super) struct Prepared {
     pub(super) configuration: Configuration,
     pub(super) timing: Timing,
@@ -77,11 +77,11 @@ impl Prepared {
     }
 }
 
-impl TryFrom<Feed> for Prepared {
-    type Error = FeedError;
+impl TryFrom<PushedConfig> for Prepared {
+    type Error = ConfigError;
 
-    fn try_from(feed: Feed) -> Result<Self, FeedError> {
-        let members: Vec<_> = feed
+    fn try_from(pushed: PushedConfig) -> Result<Self, ConfigError> {
+        let members: Vec<_> = pushed
             .members
             .iter()
             .map(
@@ -98,11 +98,12 @@ impl TryFrom<Feed> for Prepared {
             )
             .collect();
         Ok(Self {
-            configuration: Configuration::new(feed.epoch, &members)?,
-            timing: Timing::from_lease_ms(feed.lease_ms)?,
-            confirmed: feed.confirmed,
-            authentication: Authentication::new(&feed.key).also_accepting(feed.second_key.as_ref()),
-            addresses: feed
+            configuration: Configuration::new(pushed.epoch, &members)?,
+            timing: Timing::from_lease_ms(pushed.lease_ms)?,
+            confirmed: pushed.confirmed,
+            authentication: Authentication::new(&pushed.key)
+                .also_accepting(pushed.second_key.as_ref()),
+            addresses: pushed
                 .members
                 .iter()
                 .map(|member| (member.id, member.address))

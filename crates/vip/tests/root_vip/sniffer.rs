@@ -1,4 +1,4 @@
-//! What is said on the link about the VIP: heard, and said by a machine that should not.
+//! Captures VIP announcements on the link, and sends conflicting ones.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,15 +19,15 @@ const ALL: [Instruction; 1] = [Instruction {
     value: u32::MAX,
 }];
 
-/// Hears ARP and neighbour advertisements.
-pub(crate) struct Ear {
+/// Captures ARP frames and neighbor advertisements.
+pub(crate) struct Sniffer {
     arp: OwnedFd,
     ipv6: OwnedFd,
     /// How often which hardware address has announced which address.
     announced: BTreeMap<(String, IpAddr), usize>,
 }
 
-impl Ear {
+impl Sniffer {
     /// At the client's interface.
     pub(crate) fn of_client(network: &Network) -> Self {
         network.client(Self::open)
@@ -43,7 +43,7 @@ impl Ear {
         }
     }
 
-    /// Announcements of `address` by `mac` since this ear was opened.
+    /// Announcements of `address` by `mac` since the capture started.
     pub(crate) fn announcements(&mut self, address: &str, mac: &str) -> usize {
         let mut frame = [0; 256];
         for socket in [&self.arp, &self.ipv6] {
@@ -83,7 +83,7 @@ fn announced(frame: &[u8]) -> Option<(String, IpAddr)> {
     }
 }
 
-/// Claims the address to everybody on the link, as a machine that took it by mistake would.
+/// Broadcasts a claim to the address, as a misconfigured machine would.
 pub(crate) fn claim(host: &Host, address: &str) {
     let (address, mac) = (address.parse().expect("address"), host.mac());
     host.inside(move || send_claims(address, &mac, 1));
@@ -117,7 +117,7 @@ fn send_claims(address: IpAddr, mac: &str, times: usize) {
             frame.extend([0x86, 0xdd, 0x60, 0, 0, 0, 0, 32, 58, 255]);
             frame.extend(address.octets());
             frame.extend([0xff, 2, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
-            // Nobody but the listener has to believe it, so its checksum is left out.
+            // The checksum is omitted, because only khavip's packet socket has to accept the frame.
             frame.extend([136, 0, 0, 0, 0x20, 0, 0, 0]);
             frame.extend(address.octets());
             frame.extend([2, 1]);

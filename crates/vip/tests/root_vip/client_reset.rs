@@ -1,17 +1,17 @@
-//! A watch says nothing and waits: what it hears when the VIP moves on purpose. By its own it would never notice.
+//! A planned VIP move must reset idle clients such as watches, which send nothing and would otherwise never notice.
 
 use std::io::{ErrorKind, Read};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use crate::failover::{ALL, holder, three};
-use crate::network::{Network, feed_for, until};
+use crate::network::{Network, config_for, until};
 
 const CLIENTS: usize = 5;
 const MOVES: usize = 3;
 
 /// Connects clients that then only listen, moves the VIP away from its holder, and counts those who are reset.
-fn told(network: &mut Network, go: impl FnOnce(&mut Network, u64)) -> usize {
+fn resets(network: &mut Network, go: impl FnOnce(&mut Network, u64)) -> usize {
     let from = holder(network);
     let mut clients: Vec<TcpStream> = Vec::new();
     until("all clients are served", || {
@@ -32,10 +32,10 @@ fn is_reset(mut client: &TcpStream) -> bool {
 
 /// The lease waits for the balancer for some milliseconds only, and on a busy machine that may be too short for one of
 /// the moves.
-fn assert_most(told: usize) {
+fn assert_most(resets: usize) {
     assert!(
-        told > CLIENTS * MOVES / 2,
-        "only {told} of {} clients were told",
+        resets > CLIENTS * MOVES / 2,
+        "only {resets} of {} clients were told",
         CLIENTS * MOVES
     );
 }
@@ -45,7 +45,7 @@ fn clients_that_only_listen_are_reset_when_the_vip_is_handed_over() {
     let mut network = three("told");
     let mut reset = 0;
     for _ in 0..MOVES {
-        reset += told(&mut network, |network, from| {
+        reset += resets(&mut network, |network, from| {
             assert!(network.host(from).hand_over(from % 3 + 1));
         });
     }
@@ -54,14 +54,14 @@ fn clients_that_only_listen_are_reset_when_the_vip_is_handed_over() {
 }
 
 #[test]
-fn clients_that_only_listen_are_reset_when_the_holders_khavip_is_ended() {
+fn idle_clients_are_reset_when_the_holders_khavip_stops() {
     let mut network = three("ends");
     let mut reset = 0;
     for _ in 0..MOVES {
-        reset += told(&mut network, |network, from| {
+        reset += resets(&mut network, |network, from| {
             assert_eq!(network.host(from).terminate(), Some(0));
             network.host(from).start();
-            network.host(from).feed(feed_for(from, &ALL));
+            network.host(from).push_config(config_for(from, &ALL));
         });
     }
     assert_most(reset);

@@ -1,4 +1,4 @@
-//! The balancer's part of a feed.
+//! Validates the balancer's part of a pushed configuration.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
@@ -14,28 +14,28 @@ use crate::error::VipError;
 
 /// Most backends; far more apiservers than any control plane has.
 const BACKENDS_MAX: usize = 64;
-/// Longest authorities file; some dozens of certificates.
+/// The largest CA bundle: several dozen certificates.
 const CA_BYTES_MAX: usize = 256 * 1024;
-/// A minute is longer than anybody wants a check to take.
+/// The allowed health check periods and timeouts.
 const HEALTH_MS: std::ops::RangeInclusive<u32> = 10..=60_000;
 /// As in the spec.
 const WEIGHT_MAX: u32 = 100;
 /// More descriptors than any host has to spare.
 const CONNECTIONS: std::ops::RangeInclusive<u32> = 1..=1_000_000;
-/// Less than a round trip on a slow line would end honest clients.
+/// A timeout below a slow link's round trip would disconnect legitimate clients.
 const HALF_OPEN_MS: std::ops::RangeInclusive<u32> = 100..=600_000;
 
-/// The balancer's whole desired state; nowhere to listen without a port. `own` is this host's address.
+/// The balancer's desired state. Port 0 means no listeners. `own` is this host's address.
 pub(super) fn config(
-    fed: &v1::VipBalancer,
+    pushed: &v1::VipBalancer,
     vips: &[Vip],
     own: Option<IpAddr>,
 ) -> Result<BalancerConfig, VipError> {
-    let port = u16::try_from(fed.port).map_err(|_| refused("balancer.port", "above 65535"))?;
+    let port = u16::try_from(pushed.port).map_err(|_| refused("balancer.port", "above 65535"))?;
     if port == 0 {
         return Ok(BalancerConfig::default());
     }
-    if fed.backends.len() > BACKENDS_MAX {
+    if pushed.backends.len() > BACKENDS_MAX {
         return Err(refused(
             "balancer.backends",
             format!("more than {BACKENDS_MAX}"),
@@ -46,8 +46,8 @@ pub(super) fn config(
         listeners.push(SocketAddr::from((Ipv6Addr::LOCALHOST, port)));
     }
     listeners.extend(vips.iter().map(|vip| SocketAddr::from((vip.address, port))));
-    let mut backends: Vec<BackendConfig> = Vec::with_capacity(fed.backends.len());
-    for backend in &fed.backends {
+    let mut backends: Vec<BackendConfig> = Vec::with_capacity(pushed.backends.len());
+    for backend in &pushed.backends {
         let address = socket("balancer.backends", &backend.address)?;
         if listeners.contains(&address) || backends.iter().any(|b| b.address == address) {
             return Err(refused(
@@ -65,7 +65,7 @@ pub(super) fn config(
     }
     Ok(BalancerConfig {
         listeners,
-        method: match fed.method.as_str() {
+        method: match pushed.method.as_str() {
             "" | "round-robin" => Method::RoundRobin,
             "weighted-round-robin" => Method::WeightedRoundRobin,
             "least-connections" => Method::LeastConnections,
@@ -77,31 +77,31 @@ pub(super) fn config(
                 ));
             }
         },
-        health: match &fed.health {
+        health: match &pushed.health {
             Some(health) => health_config(health)?,
             None => HealthConfig::default(),
         },
         backends,
-        limits: match &fed.limits {
+        limits: match &pushed.limits {
             Some(limits) => limits_of(limits)?,
             None => Limits::default(),
         },
-        proxy_protocol: fed.proxy_protocol,
-        no_replay: fed.no_replay,
+        proxy_protocol: pushed.proxy_protocol,
+        no_replay: pushed.no_replay,
     })
 }
 
-fn weight(fed: u32) -> Result<u8, VipError> {
-    match u8::try_from(fed) {
-        Ok(weight) if fed <= WEIGHT_MAX => Ok(weight.max(1)),
+fn weight(pushed: u32) -> Result<u8, VipError> {
+    match u8::try_from(pushed) {
+        Ok(weight) if pushed <= WEIGHT_MAX => Ok(weight.max(1)),
         _ => Err(refused(
             "balancer.backends",
-            format!("the weight {fed} is above {WEIGHT_MAX}"),
+            format!("the weight {pushed} is above {WEIGHT_MAX}"),
         )),
     }
 }
 
-fn limits_of(fed: &v1::VipLimits) -> Result<Limits, VipError> {
+fn limits_of(pushed: &v1::VipLimits) -> Result<Limits, VipError> {
     let count = |field, value: u32| match usize::try_from(value) {
         Ok(count) if CONNECTIONS.contains(&value) => Ok(count),
         _ => Err(refused(
@@ -109,24 +109,24 @@ fn limits_of(fed: &v1::VipLimits) -> Result<Limits, VipError> {
             format!("{value} is not within {CONNECTIONS:?}"),
         )),
     };
-    if !HALF_OPEN_MS.contains(&fed.half_open_ms) {
+    if !HALF_OPEN_MS.contains(&pushed.half_open_ms) {
         return Err(refused(
             "balancer.limits.half_open_ms",
-            format!("{} is not within {HALF_OPEN_MS:?}", fed.half_open_ms),
+            format!("{} is not within {HALF_OPEN_MS:?}", pushed.half_open_ms),
         ));
     }
     Ok(Limits {
-        connections: count("balancer.limits.connections", fed.connections)?,
-        half_open: count("balancer.limits.half_open", fed.half_open)?,
-        half_open_time: Duration::from_millis(fed.half_open_ms.into()),
+        connections: count("balancer.limits.connections", pushed.connections)?,
+        half_open: count("balancer.limits.half_open", pushed.half_open)?,
+        half_open_time: Duration::from_millis(pushed.half_open_ms.into()),
     })
 }
 
-fn health_config(fed: &v1::VipHealth) -> Result<HealthConfig, VipError> {
-    let scheme = match fed.scheme.as_str() {
+fn health_config(pushed: &v1::VipHealth) -> Result<HealthConfig, VipError> {
+    let scheme = match pushed.scheme.as_str() {
         "http" => Scheme::Http,
-        "https" if fed.ca_pem.len() <= CA_BYTES_MAX => Scheme::Https {
-            ca_pem: fed.ca_pem.to_vec(),
+        "https" if pushed.ca_pem.len() <= CA_BYTES_MAX => Scheme::Https {
+            ca_pem: pushed.ca_pem.to_vec(),
         },
         "https" => return Err(refused("balancer.health.ca_pem", "more than 256 KiB")),
         other => {
@@ -148,11 +148,11 @@ fn health_config(fed: &v1::VipHealth) -> Result<HealthConfig, VipError> {
     };
     Ok(HealthConfig {
         scheme,
-        path: fed.path.clone(),
-        period: millis("balancer.health.period_ms", fed.period_ms)?,
-        timeout: millis("balancer.health.timeout_ms", fed.timeout_ms)?,
-        rise: fed.rise,
-        fall: fed.fall,
-        identity: (!fed.identity_pem.is_empty()).then(|| Identity(fed.identity_pem.to_vec())),
+        path: pushed.path.clone(),
+        period: millis("balancer.health.period_ms", pushed.period_ms)?,
+        timeout: millis("balancer.health.timeout_ms", pushed.timeout_ms)?,
+        rise: pushed.rise,
+        fall: pushed.fall,
+        identity: (!pushed.identity_pem.is_empty()).then(|| Identity(pushed.identity_pem.to_vec())),
     })
 }

@@ -1,4 +1,4 @@
-//! What khad feeds, bounded and validated: the only way from the wire to anything that acts.
+//! Validates the configuration that khad pushes. Nothing acts on a pushed value that has not passed through here.
 
 mod balancer;
 
@@ -11,7 +11,7 @@ use khactl_proto::v1;
 use crate::address::{Selector, Vip};
 use crate::error::VipError;
 use crate::fence::{FENCED_MAX, ProcessId};
-use crate::lease::{Feed, Member};
+use crate::lease::{Member, PushedConfig};
 
 /// Most members of the lease; its acceptors are arrays of this size.
 const MEMBERS_MAX: usize = 9;
@@ -44,27 +44,28 @@ pub struct WantedLease {
     pub host_id: u64,
     /// Where datagrams arrive.
     pub bind: SocketAddr,
-    /// What the lease thread is fed.
-    pub feed: Feed,
+    pub pushed: PushedConfig,
     /// Names of the members, for logs.
     pub names: BTreeMap<u64, String>,
-    /// Which processes end when no majority answers, and what they are called.
+    /// The processes to kill on quorum loss, with their component names.
     pub fenced: BTreeMap<ProcessId, String>,
 }
 
 impl TryFrom<&v1::VipFeedRequest> for Wanted {
     type Error = VipError;
 
-    fn try_from(fed: &v1::VipFeedRequest) -> Result<Self, VipError> {
-        let vips = vips(&fed.addresses)?;
+    fn try_from(pushed: &v1::VipFeedRequest) -> Result<Self, VipError> {
+        let vips = vips(&pushed.addresses)?;
         Ok(Self {
-            lease: if fed.members.is_empty() {
+            lease: if pushed.members.is_empty() {
                 None
             } else {
-                Some(lease(fed)?)
+                Some(lease(pushed)?)
             },
-            balancer: match &fed.balancer {
-                Some(fed_balancer) => balancer::config(fed_balancer, &vips, own_address(fed))?,
+            balancer: match &pushed.balancer {
+                Some(pushed_balancer) => {
+                    balancer::config(pushed_balancer, &vips, own_address(pushed))?
+                }
                 None => BalancerConfig::default(),
             },
             vips,
@@ -73,31 +74,31 @@ impl TryFrom<&v1::VipFeedRequest> for Wanted {
 }
 
 fn refused(field: &'static str, reason: impl Into<String>) -> VipError {
-    VipError::Feed {
+    VipError::InvalidConfig {
         field,
         reason: reason.into(),
     }
 }
 
-fn lease(fed: &v1::VipFeedRequest) -> Result<WantedLease, VipError> {
+fn lease(pushed: &v1::VipFeedRequest) -> Result<WantedLease, VipError> {
     let bytes = |field, bytes: &[u8], wanted: usize| {
         refused(
             field,
             format!("it has {} bytes instead of {wanted}", bytes.len()),
         )
     };
-    if fed.members.len() > MEMBERS_MAX {
+    if pushed.members.len() > MEMBERS_MAX {
         return Err(refused("members", format!("more than {MEMBERS_MAX}")));
     }
-    if !LEASE_MS.contains(&fed.lease_ms) {
+    if !LEASE_MS.contains(&pushed.lease_ms) {
         return Err(refused(
             "lease_ms",
-            format!("{} is not within {LEASE_MS:?}", fed.lease_ms),
+            format!("{} is not within {LEASE_MS:?}", pushed.lease_ms),
         ));
     }
-    let mut members = Vec::with_capacity(fed.members.len());
+    let mut members = Vec::with_capacity(pushed.members.len());
     let mut names = BTreeMap::new();
-    for member in &fed.members {
+    for member in &pushed.members {
         if member.id == 0 || names.contains_key(&member.id) {
             return Err(refused(
                 "members",
@@ -118,34 +119,34 @@ fn lease(fed: &v1::VipFeedRequest) -> Result<WantedLease, VipError> {
         return Err(refused("members", "an address is listed twice"));
     }
     Ok(WantedLease {
-        cluster: fed
+        cluster: pushed
             .cluster_id
             .as_ref()
             .try_into()
-            .map_err(|_| bytes("cluster_id", &fed.cluster_id, 16))?,
-        host_id: match fed.host_id {
+            .map_err(|_| bytes("cluster_id", &pushed.cluster_id, 16))?,
+        host_id: match pushed.host_id {
             0 => return Err(refused("host_id", "it is zero")),
             id => id,
         },
-        bind: socket("bind", &fed.bind)?,
-        feed: Feed {
-            epoch: fed.epoch,
-            confirmed: fed.confirmed,
-            key: fed
+        bind: socket("bind", &pushed.bind)?,
+        pushed: PushedConfig {
+            epoch: pushed.epoch,
+            confirmed: pushed.confirmed,
+            key: pushed
                 .lease_key
                 .as_ref()
                 .try_into()
-                .map_err(|_| bytes("lease_key", &fed.lease_key, 32))?,
-            second_key: Some(fed.second_lease_key.as_ref())
+                .map_err(|_| bytes("lease_key", &pushed.lease_key, 32))?,
+            second_key: Some(pushed.second_lease_key.as_ref())
                 .filter(|key| !key.is_empty())
                 .map(TryInto::try_into)
                 .transpose()
-                .map_err(|_| bytes("second_lease_key", &fed.second_lease_key, 32))?,
+                .map_err(|_| bytes("second_lease_key", &pushed.second_lease_key, 32))?,
             members,
-            lease_ms: fed.lease_ms,
+            lease_ms: pushed.lease_ms,
         },
         names,
-        fenced: fenced(&fed.fenced)?,
+        fenced: fenced(&pushed.fenced)?,
     })
 }
 
@@ -156,7 +157,7 @@ fn fenced(processes: &[v1::VipFenced]) -> Result<BTreeMap<ProcessId, String>, Vi
         if name.is_empty() || name.len() > COMPONENT_BYTES_MAX {
             return Err(refused("fenced", "a component name is empty or too long"));
         }
-        // 1 is whoever started all others.
+        // PID 1 is init.
         if process.pid <= 1 || process.pid == std::process::id() || process.start_ticks == 0 {
             return Err(refused(
                 "fenced",
@@ -220,9 +221,9 @@ fn interface(name: &str) -> Result<Selector, VipError> {
     Ok(Selector::Named(name.to_owned()))
 }
 
-/// This host's own, by which it knows its own apiserver; the lease says more of what is wrong with it.
-fn own_address(fed: &v1::VipFeedRequest) -> Option<IpAddr> {
-    let bind: SocketAddr = fed.bind.parse().ok()?;
+/// This host's address, which identifies the local API server. An invalid one is reported by `lease`.
+fn own_address(pushed: &v1::VipFeedRequest) -> Option<IpAddr> {
+    let bind: SocketAddr = pushed.bind.parse().ok()?;
     Some(bind.ip())
 }
 
@@ -324,13 +325,13 @@ mod tests {
         }
     }
 
-    fn limits_mut(fed: &mut v1::VipFeedRequest) -> &mut v1::VipLimits {
-        let balancer = fed.balancer.as_mut().expect("there");
+    fn limits_mut(pushed: &mut v1::VipFeedRequest) -> &mut v1::VipLimits {
+        let balancer = pushed.balancer.as_mut().expect("there");
         balancer.limits.as_mut().expect("there")
     }
 
     #[test]
-    fn a_whole_feed_is_understood() {
+    fn a_complete_config_is_parsed() {
         let wanted = Wanted::try_from(&good()).expect("good");
         let listeners: Vec<String> = wanted
             .balancer
@@ -365,7 +366,7 @@ mod tests {
         assert!(wanted.balancer.proxy_protocol);
         assert_eq!(wanted.vips[1].interface, Selector::Named("eth0".to_owned()));
         let lease = wanted.lease.expect("lease");
-        assert_eq!(lease.feed.members.len(), 1);
+        assert_eq!(lease.pushed.members.len(), 1);
         let scheduler = ProcessId {
             pid: 4711,
             start_ticks: 99,
@@ -382,75 +383,77 @@ mod tests {
             ("least-connections", Method::LeastConnections),
             ("source-hash", Method::SourceHash),
         ] {
-            let mut fed = good();
-            name.clone_into(&mut fed.balancer.as_mut().expect("there").method);
-            let wanted = Wanted::try_from(&fed).expect(name);
+            let mut pushed = good();
+            name.clone_into(&mut pushed.balancer.as_mut().expect("there").method);
+            let wanted = Wanted::try_from(&pushed).expect(name);
             assert_eq!(wanted.balancer.method, method, "{name}");
         }
     }
 
     #[test]
     fn without_members_only_the_balancer_is_wanted() {
-        let mut fed = good();
-        fed.members.clear();
-        fed.lease_key.clear();
-        assert_eq!(Wanted::try_from(&fed).expect("good").lease, None);
+        let mut pushed = good();
+        pushed.members.clear();
+        pushed.lease_key.clear();
+        assert_eq!(Wanted::try_from(&pushed).expect("good").lease, None);
     }
 
     #[test]
     fn every_malformed_field_is_refused_by_its_name() {
-        type Spoil = fn(&mut v1::VipFeedRequest);
-        let cases: [(&str, Spoil); 22] = [
-            ("cluster_id", |fed| fed.cluster_id.clear()),
-            ("host_id", |fed| fed.host_id = 0),
-            ("bind", |fed| fed.bind = "nowhere".to_owned()),
-            ("bind", |fed| fed.bind = "0.0.0.0:9443".to_owned()),
-            ("lease_key", |fed| fed.lease_key = vec![0; 31].into()),
-            ("lease_ms", |fed| fed.lease_ms = 2001),
-            ("members", |fed| {
-                fed.members = vec![fed.members[0].clone(); 2];
+        type Corrupt = fn(&mut v1::VipFeedRequest);
+        let cases: [(&str, Corrupt); 22] = [
+            ("cluster_id", |pushed| pushed.cluster_id.clear()),
+            ("host_id", |pushed| pushed.host_id = 0),
+            ("bind", |pushed| pushed.bind = "nowhere".to_owned()),
+            ("bind", |pushed| pushed.bind = "0.0.0.0:9443".to_owned()),
+            ("lease_key", |pushed| pushed.lease_key = vec![0; 31].into()),
+            ("lease_ms", |pushed| pushed.lease_ms = 2001),
+            ("members", |pushed| {
+                pushed.members = vec![pushed.members[0].clone(); 2];
             }),
-            ("members", |fed| fed.members[0].preference = 256),
-            ("addresses", |fed| {
-                fed.addresses[0].cidr = "10.0.0.1".to_owned();
+            ("members", |pushed| pushed.members[0].preference = 256),
+            ("addresses", |pushed| {
+                pushed.addresses[0].cidr = "10.0.0.1".to_owned();
             }),
-            ("addresses", |fed| {
-                fed.addresses[0].interface = "../../x".to_owned();
+            ("addresses", |pushed| {
+                pushed.addresses[0].interface = "../../x".to_owned();
             }),
-            ("balancer.port", |fed| {
-                fed.balancer.as_mut().expect("there").port = 65536;
+            ("balancer.port", |pushed| {
+                pushed.balancer.as_mut().expect("there").port = 65536;
             }),
-            ("balancer.method", |fed| {
-                fed.balancer.as_mut().expect("there").method = "random".to_owned();
+            ("balancer.method", |pushed| {
+                pushed.balancer.as_mut().expect("there").method = "random".to_owned();
             }),
-            ("balancer.backends", |fed| {
-                fed.balancer.as_mut().expect("there").backends[0].address =
+            ("balancer.backends", |pushed| {
+                pushed.balancer.as_mut().expect("there").backends[0].address =
                     "127.0.0.1:6443".to_owned();
             }),
-            ("balancer.backends", |fed| {
-                fed.balancer.as_mut().expect("there").backends[0].weight = 101;
+            ("balancer.backends", |pushed| {
+                pushed.balancer.as_mut().expect("there").backends[0].weight = 101;
             }),
-            ("balancer.limits.connections", |fed| {
-                limits_mut(fed).connections = 0;
+            ("balancer.limits.connections", |pushed| {
+                limits_mut(pushed).connections = 0;
             }),
-            ("balancer.limits.half_open", |fed| {
-                limits_mut(fed).half_open = u32::MAX;
+            ("balancer.limits.half_open", |pushed| {
+                limits_mut(pushed).half_open = u32::MAX;
             }),
-            ("balancer.limits.half_open_ms", |fed| {
-                limits_mut(fed).half_open_ms = 99;
+            ("balancer.limits.half_open_ms", |pushed| {
+                limits_mut(pushed).half_open_ms = 99;
             }),
-            ("fenced", |fed| fed.fenced[0].component.clear()),
-            ("fenced", |fed| fed.fenced[0].pid = 1),
-            ("fenced", |fed| fed.fenced[0].pid = std::process::id()),
-            ("fenced", |fed| fed.fenced[0].start_ticks = 0),
-            ("fenced", |fed| fed.fenced.push(fed.fenced[0].clone())),
+            ("fenced", |pushed| pushed.fenced[0].component.clear()),
+            ("fenced", |pushed| pushed.fenced[0].pid = 1),
+            ("fenced", |pushed| pushed.fenced[0].pid = std::process::id()),
+            ("fenced", |pushed| pushed.fenced[0].start_ticks = 0),
+            ("fenced", |pushed| {
+                pushed.fenced.push(pushed.fenced[0].clone())
+            }),
         ];
-        for (field, spoil) in cases {
-            let mut fed = good();
-            spoil(&mut fed);
-            let error = Wanted::try_from(&fed).expect_err(field);
+        for (field, corrupt) in cases {
+            let mut pushed = good();
+            corrupt(&mut pushed);
+            let error = Wanted::try_from(&pushed).expect_err(field);
             assert!(
-                matches!(&error, VipError::Feed { field: named, .. } if *named == field),
+                matches!(&error, VipError::InvalidConfig { field: named, .. } if *named == field),
                 "{field}: {error}"
             );
         }
