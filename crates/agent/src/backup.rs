@@ -34,15 +34,15 @@ use std::path::Path;
 
 use crate::error::AgentError;
 
-/// Where a long step says how far it is. Whoever waits for it shows the newest text.
-pub(crate) type Note = tokio::sync::watch::Sender<String>;
+/// Publishes the progress text of a long step. The waiting caller displays the latest value.
+pub(crate) type ProgressText = tokio::sync::watch::Sender<String>;
 
-/// An error of the backup library, as a refusal.
+/// Converts an error of the backup library.
 pub(crate) fn refused(doing: &str, error: &khactl_backup::Error) -> AgentError {
     AgentError::new(error.code(), doing, error, error.advice())
 }
 
-/// A file that could not be read or written.
+/// The error for a file that could not be read or written.
 pub(crate) fn io_refused(doing: &str, path: &Path, error: &std::io::Error) -> AgentError {
     let wrong = format!("{}: {error}", path.display());
     AgentError::new(
@@ -56,7 +56,7 @@ pub(crate) fn io_refused(doing: &str, path: &Path, error: &std::io::Error) -> Ag
 /// The spec of a cluster whose etcd khactl runs.
 ///
 /// # Errors
-/// Something else runs it, or this host has no spec yet.
+/// Another tool runs etcd, or this host has no spec yet.
 pub(crate) fn managed_spec(doing: &str, state: &ClusterState) -> Result<ValidSpec, AgentError> {
     state.spec_of_data().filter(|_| state.runs_etcd()).ok_or_else(|| {
         AgentError::new(

@@ -1,10 +1,10 @@
-//! The bundle that the spec names, and that of an upgrade: where this host lacks it, it comes from the hosts that have it, so that one
-//! import is enough for a cluster.
+//! Distributes the spec's bundle and an upgrade's bundle. A host that lacks one fetches it from its peers, so one import is enough for
+//! a cluster.
 //!
 //! ```text
-//! there ──▶ nothing to do
-//! missing ─▶ ask a member for its manifest ─▶ pull each program, from where it broke off ─▶ verify ─▶ rename
-//!              ▲───────── the next member, when this one has none or what came is wrong ◀──────┘
+//! present ─▶ nothing to do
+//! missing ─▶ ask a member for its manifest ─▶ pull each binary, resuming partial downloads ─▶ verify ─▶ rename
+//!              ▲───────── try the next member if the bundle is missing or corrupt ◀─────────────┘
 //! ```
 
 pub(crate) mod fetched;
@@ -24,17 +24,16 @@ use crate::state::node::Node;
 
 pub(crate) use pull::spawn;
 
-/// What a fetched bundle must leave free: etcd may share the disk.
+/// The disk space that must remain free after a fetch, because etcd may share the disk.
 const RESERVE_BYTES: u64 = 256 << 20;
 
-/// What helps where khad is [`kept_out`].
+/// The advice for a directory that khad cannot write to; see [`kept_out`].
 pub(crate) const IMPORT_HERE: &str = "import the bundle on this host too (`khactl bundle import --store` can write where khad cannot), or set a directory \
  under /var/lib/khactl in the spec";
 
-/// What a spec says of its bundle.
+/// The bundle that a spec requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Wanted {
-    /// Its directory.
     pub directory: PathBuf,
     kubernetes: String,
 }
@@ -47,12 +46,12 @@ impl Wanted {
         })
     }
 
-    /// Of the spec in force; none before the first, and where something else runs the control plane.
+    /// The active spec's bundle. `None` before the first spec and in external mode.
     pub(crate) fn of_state(state: &ClusterState) -> Option<Self> {
         Self::of(&state.readable_spec()?)
     }
 
-    /// Of the upgrade in progress.
+    /// The target bundle of the upgrade in progress.
     fn of_upgrade(state: &ClusterState) -> Option<Self> {
         let to = state.upgrade_target()?;
         Some(Self {
@@ -61,7 +60,7 @@ impl Wanted {
         })
     }
 
-    /// Both.
+    /// The bundles of the active spec and of the upgrade in progress.
     pub(crate) fn all(state: &ClusterState) -> Vec<Self> {
         Self::of_state(state)
             .into_iter()
@@ -78,8 +77,8 @@ impl Wanted {
     }
 }
 
-/// Whether a host without the spec's bundle may count on getting it: nothing is in its place, and a member has one for
-/// this processor.
+/// Whether this host can expect to fetch the spec's bundle: it has no manifest at that path, and a member has a bundle for its
+/// architecture.
 pub(crate) async fn will_come(spec: &ValidSpec, member_arch: &str) -> bool {
     let Some(wanted) = Wanted::of(spec) else {
         return false;
@@ -87,18 +86,21 @@ pub(crate) async fn will_come(spec: &ValidSpec, member_arch: &str) -> bool {
     member_arch == khactl_host::bundle::host_arch() && wanted.manifest().await.is_none()
 }
 
-/// Why khad cannot bring a bundle to that directory, if it cannot: packaging's unit lets it only read below `/usr` and in
-/// homes.
+/// The reason why khad cannot write a bundle to `directory`, if any. The packaged systemd unit makes `/usr` and home directories
+/// read-only.
 pub(crate) fn kept_out(directory: &Path) -> Option<String> {
-    let above = directory.ancestors().skip(1).find(|above| above.exists())?;
-    let error = io::Error::from(access(above, Access::WRITE_OK).err()?);
+    let ancestor = directory
+        .ancestors()
+        .skip(1)
+        .find(|ancestor| ancestor.exists())?;
+    let error = io::Error::from(access(ancestor, Access::WRITE_OK).err()?);
     Some(format!(
         "khad may not write to {}: {error}",
-        above.display()
+        ancestor.display()
     ))
 }
 
-/// The processor that this host's own bundle is for; empty if it has none.
+/// The architecture of this host's bundle; empty if it has none.
 pub(crate) async fn own_arch(state: &ClusterState) -> String {
     let Some(wanted) = Wanted::of_state(state) else {
         return String::new();
@@ -121,11 +123,11 @@ pub(crate) async fn missing(node: &Node) -> Option<String> {
 }
 
 /// Why this host neither has the bundle of a planned upgrade nor could fetch it.
-pub(crate) async fn obstacle(asked: &CheckBundleRequest) -> Option<String> {
-    let (directory, path) = (&asked.bundle, Path::new(&asked.bundle));
+pub(crate) async fn obstacle(request: &CheckBundleRequest) -> Option<String> {
+    let (directory, path) = (&request.bundle, Path::new(&request.bundle));
     if let Ok(Some(text)) = files::read(path.join(MANIFEST), MANIFEST_BYTES_MAX).await {
         return match Manifest::parse(&text) {
-            Ok(own) if own.kubernetes == asked.kubernetes && own.etcd == asked.etcd => None,
+            Ok(own) if own.kubernetes == request.kubernetes && own.etcd == request.etcd => None,
             Ok(own) => Some(format!(
                 "{directory} holds Kubernetes {} and etcd {}",
                 own.kubernetes, own.etcd
@@ -133,16 +135,16 @@ pub(crate) async fn obstacle(asked: &CheckBundleRequest) -> Option<String> {
             Err(why) => Some(format!("{directory}: {why}")),
         };
     }
-    let above = path.ancestors().find(|above| above.exists())?;
-    let free = khactl_host::network::disk_space(above).map_or(0, |space| space.free);
-    let why = if asked.arch != khactl_host::bundle::host_arch() {
-        format!("the other host's bundle is for {}", asked.arch)
+    let ancestor = path.ancestors().find(|ancestor| ancestor.exists())?;
+    let free = khactl_host::network::disk_space(ancestor).map_or(0, |space| space.free);
+    let why = if request.arch != khactl_host::bundle::host_arch() {
+        format!("the other host's bundle is for {}", request.arch)
     } else if std::fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_some()) {
         "the directory holds other files".to_owned()
-    } else if free < asked.bytes.saturating_add(RESERVE_BYTES) {
+    } else if free < request.bytes.saturating_add(RESERVE_BYTES) {
         format!(
             "it needs {} MiB, and {} MiB are free",
-            asked.bytes.saturating_add(RESERVE_BYTES) >> 20,
+            request.bytes.saturating_add(RESERVE_BYTES) >> 20,
             free >> 20
         )
     } else if khactl_host::bundle::is_noexec(path).await {
@@ -160,10 +162,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn where_khad_may_not_write_is_known_before_anything_is_fetched() {
+    fn unwritable_directory_is_detected_before_fetching() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(kept_out(&dir.path().join("bundles/v1.30.1")), None);
-        // Not even root makes anything there.
+        // Even root cannot create files there.
         let why = kept_out(Path::new("/proc/sys/khactl/v1.30.1")).unwrap_or_default();
         assert!(
             why.starts_with("khad may not write to /proc/sys: "),

@@ -1,4 +1,4 @@
-//! What khad is started with: the command line over `khad.yaml` over defaults.
+//! khad's configuration. Command-line flags override `khad.yaml`, which overrides the defaults.
 
 use khactl_daemons::khad::Arguments;
 use khactl_model::state::Host;
@@ -30,30 +30,26 @@ pub struct Config {
     pub run_dir: PathBuf,
     /// `/var/log/khactl`
     pub log_dir: PathBuf,
-    /// This host's name.
     pub host_name: String,
-    /// This host's own address; `None`: there is no default route, and nobody said.
+    /// This host's address. `None` if it is not configured and there is no default route.
     pub advertise_address: Option<IpAddr>,
 }
 
 /// Why the configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file is there and cannot be read.
+    /// The file exists but cannot be read.
     #[error("reading {path}: make the file readable, or remove it")]
     Read {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: std::io::Error,
     },
-    /// The file does not hold what it should.
+    /// The file's content is invalid.
     #[error("reading {path}: {text}")]
     Parse {
-        /// The file.
         path: PathBuf,
-        /// What is wrong, with line and column.
+        /// The parser's message, with line and column.
         text: String,
     },
     /// No usable host name.
@@ -61,18 +57,15 @@ pub enum ConfigError {
         "the host name `{name}` is not a DNS label (at most 63 lowercase letters, digits and hyphens); set hostName in \
          /etc/khactl/khad.yaml"
     )]
-    HostName {
-        /// What it is.
-        name: String,
-    },
+    HostName { name: String },
 }
 
 impl Config {
-    /// Puts the configuration together. `machine_name`, with or without its domain, and `default_address` are what the
-    /// machine says of itself.
+    /// Merges the flags, the file and the defaults. `machine_name` (with or without a domain) and `default_address` come from the
+    /// operating system.
     ///
     /// # Errors
-    /// A file that cannot be used, or a host name that cannot be one.
+    /// The file is unreadable or invalid, or the host name is not a DNS label.
     pub fn load(
         arguments: &Arguments,
         machine_name: &str,
@@ -143,7 +136,6 @@ fn read(path: &Path) -> Result<File, ConfigError> {
     })
 }
 
-/// Whether a text can be a host's name.
 pub(crate) fn is_dns_label(name: &str) -> bool {
     !name.is_empty()
         && name.len() <= 63
@@ -154,12 +146,12 @@ pub(crate) fn is_dns_label(name: &str) -> bool {
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')
 }
 
-/// A program that is installed in the same directory as khad.
-pub(crate) fn beside_khad(program: &str) -> PathBuf {
+/// The path of a binary that is installed in the same directory as khad.
+pub(crate) fn beside_khad(binary: &str) -> PathBuf {
     std::env::current_exe()
         .ok()
-        .and_then(|khad| khad.parent().map(|directory| directory.join(program)))
-        .unwrap_or_else(|| PathBuf::from("/usr/bin").join(program))
+        .and_then(|khad| khad.parent().map(|directory| directory.join(binary)))
+        .unwrap_or_else(|| PathBuf::from("/usr/bin").join(binary))
 }
 
 #[cfg(test)]
@@ -204,7 +196,7 @@ mod tests {
         for machine in ["cp1", "cp1.example.org", "CP1", "Cp1.Example.ORG."] {
             assert_eq!(named(machine, &[]).unwrap(), "cp1", "{machine}");
         }
-        // What somebody wrote on purpose is taken as it is, or not at all.
+        // An explicit host name is validated but never normalized.
         assert!(named("cp1", &["--host-name", "cp1.example.org"]).is_err());
         assert!(named("", &[]).is_err());
     }

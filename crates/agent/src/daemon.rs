@@ -33,7 +33,7 @@ pub fn main() -> anyhow::Result<()> {
         khactl_host::network::default_address(),
     )?;
     let configured = Config::load(&arguments, &machine, None)?.advertise_address;
-    // Two threads: one may wait for a disk while the other answers.
+    // Two threads, so that one can serve requests while the other blocks on disk I/O.
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -43,7 +43,7 @@ pub fn main() -> anyhow::Result<()> {
             match arguments.once {
                 None => run(config, configured).await,
                 Some(Once::Reset { force, logs }) => commands::reset(config, force, logs).await,
-                Some(Once::EndComponents) => commands::end_components(config).await,
+                Some(Once::EndComponents) => commands::stop_components(config).await,
             }
         })
 }
@@ -62,38 +62,38 @@ async fn run(config: Config, configured: Option<std::net::IpAddr>) -> anyhow::Re
     if reset::is_begun(&agent.config).await? {
         reset::clean(&agent.config, &agent.processes).await?;
         drop(socket);
-        match commands::begin_anew()? {}
+        match commands::re_exec()? {}
     }
     work::clear(&agent.config);
     member::resume(&agent, configured).await?;
     member::serve_start_requests(&agent, start_requests);
     member::serve_root(&agent, socket);
     crate::service::metrics::serve_loopback(&agent);
-    // Without systemd there is nobody to tell.
+    // Has no effect without systemd.
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
-    let looked_at = agent.clone();
-    let look = move || drop(looked_at.node());
+    let probed = agent.clone();
+    let probe = move || drop(probed.node());
     let reset = tokio::select! {
         _ = terminate.recv() => false,
         _ = interrupt.recv() => false,
         () = agent.reset_asked.notified() => true,
         () = agent.restart_asked.notified() => {
             member::stop(&agent).await;
-            match commands::begin_anew()? {}
+            match commands::re_exec()? {}
         }
-        never = watchdog::keep_telling(look) => match never {},
+        never = watchdog::run(probe) => match never {},
     };
     if reset {
         let cleaned = async {
             member::stop(&agent).await;
             reset::clean(&agent.config, &agent.processes).await
         };
-        // etcd may take its time to end.
+        // etcd can be slow to stop, so keep notifying the watchdog.
         tokio::select! {
             cleaned = cleaned => cleaned?,
-            never = watchdog::keep_telling(|| ()) => match never {},
+            never = watchdog::run(|| ()) => match never {},
         }
-        match commands::begin_anew()? {}
+        match commands::re_exec()? {}
     }
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     tracing::info!("exiting; the components and the VIP are not affected");

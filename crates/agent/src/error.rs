@@ -1,4 +1,4 @@
-//! Why the agent refused or failed a call: what was being done, what is wrong, what to try.
+//! The agent's error type: a code, the attempted action, the cause and a next step.
 
 use khactl_model::status::Problem;
 use khactl_proto::v1;
@@ -7,23 +7,23 @@ use tonic::{Code, Status};
 
 use crate::net;
 
-/// A refusal on its way to whoever asked.
+/// An error that is reported to the caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentError {
-    /// How gRPC classes it.
+    /// The gRPC status code.
     pub kind: Code,
     /// `KHA…`
     pub code: String,
-    /// What was being done.
+    /// The attempted action, such as "take a backup".
     pub doing: String,
-    /// What is wrong; several problems on several lines.
+    /// Why it failed, one problem per line.
     pub wrong: String,
-    /// What to try.
+    /// The suggested next step.
     pub advice: String,
 }
 
 impl AgentError {
-    /// Something about this host or cluster does not allow it.
+    /// Creates a `FailedPrecondition` error.
     pub fn new(
         code: &str,
         doing: impl Into<String>,
@@ -39,21 +39,21 @@ impl AgentError {
         }
     }
 
-    /// Something did not come about in time.
+    /// Marks the error as a timeout.
     #[must_use]
     pub fn late(mut self) -> Self {
         self.kind = Code::DeadlineExceeded;
         self
     }
 
-    /// The same refusal of something larger.
+    /// Replaces the context with that of the enclosing action.
     #[must_use]
     pub fn while_doing(mut self, doing: impl Into<String>) -> Self {
         self.doing = doing.into();
         self
     }
 
-    /// A call to another agent that failed. What that agent refused is passed on as it is.
+    /// Converts a failed call to another agent. A structured error from that agent is passed on unchanged.
     pub fn of_call(doing: &str, status: &Status) -> Self {
         match net::refusal(status) {
             Some(r) => Self {
@@ -112,7 +112,7 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Something of the host crate's that failed.
+/// Converts an error of `khactl_host`.
 pub(crate) fn host_refused(doing: &str, error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
         "KHA3061",
@@ -122,7 +122,7 @@ pub(crate) fn host_refused(doing: &str, error: &khactl_host::HostError) -> Agent
     )
 }
 
-/// A refusal as a problem of a host.
+/// Converts an error to a problem in a host's status.
 pub(crate) fn problem(host: &str, refused: &AgentError) -> Problem {
     Problem {
         code: refused.code.clone(),

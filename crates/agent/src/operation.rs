@@ -37,11 +37,11 @@ use progress::{Progress, STEP_TIMEOUT, WAITING_EVERY};
 
 pub(crate) use progress::ProgressSender;
 
-/// Between two questions to a leader who is not known yet.
+/// The retry interval while no leader is known.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 /// The log reaches a host within an election and a few messages.
 const LOG_TIMEOUT: Duration = Duration::from_mins(1);
-/// A change of the leader meanwhile takes an election.
+/// Allows for a leader election during the call.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// This host's init, join or recovery that a command can follow again: one that is running, or one that the leader finished
@@ -63,7 +63,7 @@ fn resumable(
 /// The id of this host's init or join, which is begun if there is none to follow.
 ///
 /// # Errors
-/// The journal does not take it.
+/// The operation could not be journaled.
 async fn own_operation(
     node: &Node,
     doing: &str,
@@ -84,17 +84,17 @@ async fn own_operation(
     Ok(id)
 }
 
-/// Has the leader begin an operation: by `here` if this host leads, and otherwise by sending `message` with `there`. Tries again
-/// across a change of the leader, so beginning it twice must do no harm.
+/// Starts an operation on the leader: calls `local` if this host leads, and otherwise sends `message` with `remote`. Retries across
+/// leader changes, so the request must be idempotent.
 ///
 /// # Errors
-/// The leader's refusal, or that there is none.
+/// The leader rejects the request, or there is no leader.
 async fn on_leader<M: Clone, H, T>(
     node: &Node,
     doing: &str,
-    here: impl Fn() -> H,
+    local: impl Fn() -> H,
     message: &M,
-    there: impl Fn(PeerClient<Channel>, tonic::Request<M>) -> T,
+    remote: impl Fn(PeerClient<Channel>, tonic::Request<M>) -> T,
 ) -> Result<u64, AgentError>
 where
     H: Future<Output = Result<u64, AgentError>>,
@@ -102,24 +102,24 @@ where
 {
     let deadline = khactl_sys::clock::boottime() + LEADER_TIMEOUT;
     loop {
-        let asked = match node.leader_address() {
-            None => here().await,
-            Some(leader) => there(
+        let result = match node.leader_address() {
+            None => local().await,
+            Some(leader) => remote(
                 node.peer(leader),
                 time::within(LEADER_TIMEOUT, message.clone()),
             )
             .await
             .map_err(|status| AgentError::of_call(doing, &status)),
         };
-        let again = |refused: &AgentError| {
+        let is_retryable = |refused: &AgentError| {
             matches!(
                 refused.kind,
                 tonic::Code::Aborted | tonic::Code::Unavailable | tonic::Code::Unknown
             ) && khactl_sys::clock::boottime() < deadline
         };
-        match asked {
-            Err(refused) if again(&refused) => time::pause(Duration::from_millis(100)).await,
-            asked => return asked,
+        match result {
+            Err(refused) if is_retryable(&refused) => time::pause(Duration::from_millis(100)).await,
+            result => return result,
         }
     }
 }
@@ -133,27 +133,27 @@ fn no_host(doing: &str, name: &str) -> AgentError {
     )
 }
 
-/// To be kept while this host itself becomes, or ceases to be, one of several, and no longer: what comes then is waited for by whoever
-/// wants to know. Another run is waited for, since it may be this very one's: who asked for it may have gone, and come back.
+/// Acquires the lock that serializes changes to this host's own membership. Release it before following the operation. A current holder
+/// is waited for, because it may be an earlier run of the same command whose client has reconnected.
 ///
 /// # Errors
-/// It did not end in time, or this host is a damaged member.
-async fn one_at_a_time<'a>(
+/// The wait timed out, or this host is a damaged member.
+async fn lock_membership<'a>(
     agent: &'a Agent,
     progress: &Progress<'_>,
     doing: &str,
 ) -> Result<MutexGuard<'a, ()>, AgentError> {
     agent.refuse_if_damaged(doing)?;
-    if let Ok(one) = agent.operation.try_lock() {
-        return Ok(one);
+    if let Ok(guard) = agent.operation.try_lock() {
+        return Ok(guard);
     }
     let other = "another init, join or recover is in progress on this host";
     let deadline = khactl_sys::clock::boottime() + STEP_TIMEOUT;
     while khactl_sys::clock::boottime() < deadline {
-        let shows = format!("{other}: `khactl status` shows its progress");
-        progress.waiting("check", &shows).await;
-        if let Ok(one) = tokio::time::timeout(WAITING_EVERY, agent.operation.lock()).await {
-            return Ok(one);
+        let message = format!("{other}: `khactl status` shows its progress");
+        progress.waiting("check", &message).await;
+        if let Ok(guard) = tokio::time::timeout(WAITING_EVERY, agent.operation.lock()).await {
+            return Ok(guard);
         }
     }
     Err(AgentError::new(
@@ -165,7 +165,7 @@ async fn one_at_a_time<'a>(
     .late())
 }
 
-/// A warning about a number of hosts that bears fewer faults than it seems to.
+/// Warns that an even number of hosts tolerates no more failures than one host fewer.
 fn count_warning(hosts: usize) -> Option<String> {
     (hosts.is_multiple_of(2)).then(|| {
         format!(
@@ -176,10 +176,10 @@ fn count_warning(hosts: usize) -> Option<String> {
     })
 }
 
-/// Waits until this host has applied what `check` looks for in the replicated state.
+/// Waits until this host's replicated state satisfies `check`.
 ///
 /// # Errors
-/// It did not come in time.
+/// The wait timed out.
 async fn applied(
     node: &Node,
     doing: &str,
@@ -208,8 +208,8 @@ async fn applied(
     }
 }
 
-/// Waits until this host has applied all that the cluster agreed on before: a host that was just started has its log,
-/// and hears only from the leader how much of it counts. What an earlier run completed is known from then on.
+/// Waits until this host has applied all committed entries, including the steps of an earlier run. A restarted host has its log, but
+/// learns the commit index only from the leader.
 ///
 /// # Errors
 /// No leader answered in time.

@@ -6,8 +6,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::{Instrument, info_span};
 
-/// The agent's tasks. A panic in one is a bug and ends khad, whose components go on and are
-/// adopted by the next one.
+/// The agent's tasks. A panic in one exits khad; the components keep running, and the next khad adopts them.
 #[derive(Debug)]
 pub struct Tasks {
     set: Mutex<JoinSet<&'static str>>,
@@ -24,37 +23,37 @@ impl Default for Tasks {
 }
 
 impl Tasks {
-    /// Starts a task. It must end soon after [`Tasks::stopping`] does.
+    /// Starts a task, which must return soon after [`Tasks::stopping`] completes.
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
         let named = async move {
-            let _guard = EndOnPanic(name);
+            let _guard = ExitOnPanic(name);
             task.await;
             name
         }
         .instrument(info_span!("task", name));
         let mut set = self.set.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some(ended) = set.try_join_next() {
-            report(ended);
+        while let Some(result) = set.try_join_next() {
+            report(result);
         }
         set.spawn(named);
     }
 
-    /// Ends when the agent is to stop.
+    /// Completes when shutdown is requested.
     pub fn stopping(&self) -> impl Future<Output = ()> + Send + 'static {
         let mut stop = self.stop.subscribe();
         async move {
-            // The sender lives as long as the agent; its end means the same.
+            // A dropped sender means that the agent is gone, which also counts as shutdown.
             let _ = stop.wait_for(|stop| *stop).await;
         }
     }
 
-    /// Tells every task to end and waits for them; those that do not end in time are dropped.
+    /// Signals shutdown and waits for all tasks, aborting any that exceed `within`.
     pub async fn stop(&self, within: std::time::Duration) {
         self.stop.send_replace(true);
         let mut set = std::mem::take(&mut *self.set.lock().unwrap_or_else(PoisonError::into_inner));
         let all = async {
-            while let Some(ended) = set.join_next().await {
-                report(ended);
+            while let Some(result) = set.join_next().await {
+                report(result);
             }
         };
         if tokio::time::timeout(within, all).await.is_err() {
@@ -66,11 +65,10 @@ impl Tasks {
     }
 }
 
-/// A khad whose loop is gone looks alive and supervises nothing: better none, which whoever
-/// started it starts again.
-struct EndOnPanic(&'static str);
+/// Exits the process when a task panics, so that the supervisor restarts it. Otherwise khad would appear healthy with a dead loop.
+struct ExitOnPanic(&'static str);
 
-impl Drop for EndOnPanic {
+impl Drop for ExitOnPanic {
     fn drop(&mut self) {
         if std::thread::panicking() {
             tracing::error!(task = self.0, "a task of khad panicked; khad is exiting");
@@ -79,8 +77,8 @@ impl Drop for EndOnPanic {
     }
 }
 
-fn report(ended: Result<&'static str, tokio::task::JoinError>) {
-    if let Err(error) = ended {
+fn report(result: Result<&'static str, tokio::task::JoinError>) {
+    if let Err(error) = result {
         tracing::error!(%error, "a task of khad panicked");
     }
 }

@@ -1,4 +1,4 @@
-//! The few ways in which the agent reads time and waits.
+//! Clock, timeout and sleep helpers.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,19 +15,19 @@ pub(crate) fn boot_ms() -> u64 {
     u64::try_from(khactl_sys::clock::boottime().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// A call that gives up after that time.
+/// Wraps `message` in a gRPC request with a timeout.
 pub(crate) fn within<T>(timeout: Duration, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.set_timeout(timeout);
     request
 }
 
-/// Lets time pass between two tries of something that nothing announces.
+/// Sleeps between polls of a condition that has no change notification.
 pub(crate) async fn pause(time: Duration) {
     tokio::time::sleep(time).await;
 }
 
-/// A wall-clock time for people.
+/// Formats a wall-clock time for messages.
 pub(crate) fn wall_text(at_ms: i64) -> String {
     time::OffsetDateTime::from_unix_timestamp_nanos(i128::from(at_ms) * 1_000_000)
         .map_or_else(|_| format!("{at_ms} ms"), |at| at.to_string())

@@ -1,6 +1,6 @@
-//! The timelines that this cluster has had, which tell its backups from those of a copy with the same cluster ID.
+//! The timelines that this cluster has had, which distinguish its backups from those of a clone with the same cluster ID.
 //!
-//! The list is a sealed secret. Every version keeps those, also through a restore on a clean host.
+//! The list is stored as a sealed secret because every version preserves those, even through a restore on a clean host.
 
 use khactl_backup::{Ancestor, Description};
 use khactl_model::command::Command;
@@ -19,11 +19,11 @@ use crate::time;
 /// The name of the secret.
 pub(crate) const TIMELINES: &str = "backup-timelines";
 const DOING: &str = "record the backups' timeline";
-/// A rotation of all keys adds three.
+/// A rotation of all keys adds three timelines.
 const RECORDED_MAX: usize = 256;
 const ETCD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Oldest first, as that state has them.
+/// The timelines recorded in `state`, oldest first.
 pub(super) fn recorded(state: &ClusterState, sealing: &SealingKey) -> Vec<Ancestor> {
     let text = issue::secret(state, sealing, TIMELINES).unwrap_or_default();
     serde_json::from_slice(&text).unwrap_or_default()
@@ -34,7 +34,7 @@ pub(crate) async fn current(node: &Node) -> Vec<Ancestor> {
     known(node).await.0
 }
 
-/// The same, and whether etcd answered. If not, the newest timelines may be missing, because 0.2.0 records none.
+/// Like `current`, but also returns whether etcd responded. If not, the newest timelines may be missing, because 0.2.0 records none.
 pub(crate) async fn known(node: &Node) -> (Vec<Ancestor>, bool) {
     let position = async { create::etcd(DOING, node).ok()?.position().await.ok() };
     let position = timeout(ETCD_TIMEOUT, position).await.ok().flatten();

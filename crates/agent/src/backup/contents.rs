@@ -36,7 +36,6 @@ type Secret = Zeroizing<Vec<u8>>;
 /// A file that a component's argument names, with its content.
 pub(crate) type ArgumentFile = (FileUse, Secret);
 
-/// The contents.
 pub(crate) struct Contents {
     pub state: Arc<ClusterState>,
     pub sealing: SealingKey,
@@ -44,7 +43,7 @@ pub(crate) struct Contents {
 }
 
 impl Contents {
-    /// Those of the running cluster, as this host has them, and a warning for each file that had to be left out.
+    /// Collects the running cluster's contents from this host, with a warning for each file that had to be left out.
     ///
     /// # Errors
     /// The encryption configuration cannot be read: a backup without it would be useless.
@@ -132,7 +131,7 @@ impl Contents {
         needed.cloned().collect()
     }
 
-    /// As entries of an archive.
+    /// Serializes the contents as archive entries.
     pub(crate) fn entries(&self) -> BTreeMap<String, Secret> {
         let index: Vec<&FileUse> = self.files.iter().map(|(file, _)| file).collect();
         let index = serde_json::to_vec(&index).expect("it has text keys alone");
@@ -150,10 +149,10 @@ impl Contents {
         entries
     }
 
-    /// From the entries of a verified archive.
+    /// Parses the entries of a verified archive.
     ///
     /// # Errors
-    /// One is missing, or was written by a newer khad.
+    /// An entry is missing, or was written by a newer khad.
     pub(crate) fn parse(
         doing: &str,
         mut entries: BTreeMap<String, Secret>,
@@ -246,7 +245,7 @@ impl Contents {
         found.map_or(NO_ENCRYPTION, |(_, content)| content)
     }
 
-    /// The one that the API servers ran with, which may have the keys of an earlier restore too.
+    /// The encryption configuration that the API servers ran with, which may include the keys of an earlier restore.
     ///
     /// # Errors
     /// Those keys cannot be opened or added.
@@ -286,7 +285,7 @@ pub(crate) fn effective_encryption(
 /// The configuration of the keys that khactl manages, if there are any. Until the first one is active, nothing is encrypted.
 ///
 /// # Errors
-/// They cannot be opened.
+/// The keys cannot be unsealed.
 pub(crate) fn managed_encryption(
     state: &ClusterState,
     sealing: &SealingKey,
@@ -318,7 +317,7 @@ pub(crate) fn managed_encryption(
 /// Refuses a spec with an encryption configuration of its own in a cluster whose keys khactl manages.
 ///
 /// # Errors
-/// That refusal.
+/// `extraArgs` sets the encryption flag.
 pub(crate) fn refuse_second_encryption(doing: &str, spec: &ValidSpec) -> Result<(), AgentError> {
     if !spec.control_plane.api_server.extra_args.contains_key(FLAG) {
         return Ok(());
@@ -375,7 +374,7 @@ pub(crate) fn refuse_different_files(
 /// Writes the files that this host lacks, for the components that read them.
 ///
 /// # Errors
-/// The file system's.
+/// A file system operation fails.
 pub(crate) async fn write_missing_files(
     doing: &str,
     config: &Config,
@@ -388,7 +387,8 @@ pub(crate) async fn write_missing_files(
         }
         let mut readers = wanted.iter().filter(|(other, _)| other.path == file.path);
         let shared = readers.any(|(other, _)| other.component != file.component);
-        // One owner cannot serve two components. Anything secret is left for the operator, whom the next check tells.
+        // A file has one owner, so two components can share it only if it is world-readable. Secret files stay private, and the next
+        // check reports them to the operator.
         let public = shared && is_public(content);
         let missing: Vec<&Path> = path
             .ancestors()
@@ -432,7 +432,7 @@ fn is_public(content: &[u8]) -> bool {
 /// Reads the encryption configuration that an argument names, if it names one.
 ///
 /// # Errors
-/// The file system's.
+/// The file cannot be read.
 pub(crate) fn read_encryption(doing: &str, path: Option<&str>) -> Result<Secret, AgentError> {
     let Some(path) = path.filter(|path| !path.is_empty()) else {
         return Ok(NO_ENCRYPTION.to_vec().into());

@@ -36,7 +36,7 @@ pub(super) fn of(state: &ClusterState, sealing: &SealingKey, spec: &ValidSpec) -
     }
 }
 
-/// Makes the keys that the segments were written under read keys of `contents`. Returns a warning for each that does not fit.
+/// Adds the segments' encryption keys to `contents` as read keys. Returns a warning for each key that cannot be added.
 ///
 /// # Errors
 /// The archive's own keys cannot be opened.
@@ -64,8 +64,8 @@ pub(super) fn add_later_keys(
     Ok(warnings)
 }
 
-/// Keeps only the join tokens that are known not to have been used or revoked since the full backup. `is_newest` says that no
-/// later full backup exists, and `last` is the last segment's account.
+/// Keeps only the join tokens that are known not to have been used or revoked since the full backup. `is_newest` means that no later
+/// full backup exists, and `last` holds the remaining uses recorded in the last segment.
 pub(super) fn drop_spent_tokens(
     state: &mut ClusterState,
     point: Point,

@@ -1,4 +1,4 @@
-//! Another host's directory as a target. `service::backup_copies` is the other end.
+//! Another host's directory as a backup target. `service::backup_copies` is the server side.
 
 use khactl_backup::{Error, Target};
 use khactl_model::state::Host;
@@ -16,8 +16,8 @@ use crate::state::node::Node;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 const PATHS_PER_CALL: usize = 1_000;
-/// Only a transfer that makes no progress for this long is given up.
-const STALL: Duration = Duration::from_mins(1);
+/// A transfer is aborted only after this long without progress.
+const STALL_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The copies that one host keeps for one target.
 #[derive(Debug)]
@@ -30,14 +30,14 @@ pub(super) struct PeerCopies {
 impl PeerCopies {
     pub(super) fn new(node: &Node, host: &Host, target: &str) -> Self {
         Self {
-            client: BackupCopiesClient::new(node.peers.channel_apart(host.agent_address())),
+            client: BackupCopiesClient::new(node.peers.dedicated_channel(host.agent_address())),
             host: host.name.clone(),
             target: target.to_owned(),
         }
     }
 
     async fn step<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Error> {
-        let answer = tokio::time::timeout(STALL, call).await;
+        let answer = tokio::time::timeout(STALL_TIMEOUT, call).await;
         answer
             .unwrap_or_else(|_| Err(stalled()))
             .map_err(|status| self.failed(&status))
@@ -92,15 +92,15 @@ impl Target for PeerCopies {
     }
 
     async fn put(&self, path: &str, file: &Path) -> Result<(), Error> {
-        let unread =
+        let read_error =
             |error: std::io::Error| Status::internal(format!("{}: {error}", file.display()));
         let (sender, chunks) = mpsc::channel(2);
         let send = async move {
-            let mut source = tokio::fs::File::open(file).await.map_err(unread)?;
+            let mut source = tokio::fs::File::open(file).await.map_err(read_error)?;
             let mut chunk = v1::CopyChunk {
                 target: self.target.clone(),
                 path: path.to_owned(),
-                size: source.metadata().await.map_err(unread)?.len(),
+                size: source.metadata().await.map_err(read_error)?.len(),
                 ..Default::default()
             };
             loop {
@@ -109,20 +109,21 @@ impl Target for PeerCopies {
                     .take(CHUNK_BYTES)
                     .read_to_end(&mut data)
                     .await
-                    .map_err(unread)?;
+                    .map_err(read_error)?;
                 if data.is_empty() {
                     break;
                 }
                 chunk.data = data.into();
                 let sent =
-                    tokio::time::timeout(STALL, sender.send(std::mem::take(&mut chunk))).await;
+                    tokio::time::timeout(STALL_TIMEOUT, sender.send(std::mem::take(&mut chunk)))
+                        .await;
                 if sent.map_err(|_| stalled())?.is_err() {
                     break;
                 }
             }
             drop(sender);
-            // The answer is due now.
-            tokio::time::sleep(STALL).await;
+            // All data is sent, so the stall timeout now applies to the response.
+            tokio::time::sleep(STALL_TIMEOUT).await;
             Err(stalled())
         };
         let mut client = self.client.clone();
@@ -144,7 +145,7 @@ impl Target for PeerCopies {
         Ok(())
     }
 
-    /// The other end takes a request to delete nothing as a probe.
+    /// The server treats an empty delete request as a probe.
     async fn probe(&self, _: &str) -> Result<(), Error> {
         let request = v1::DeleteCopiesRequest {
             target: self.target.clone(),

@@ -26,7 +26,7 @@ const CHUNKS_QUEUED: usize = 128;
 
 /// A complete archive.
 #[derive(Debug)]
-pub(crate) struct Taken<W> {
+pub(crate) struct CreatedArchive<W> {
     pub out: W,
     pub manifest: Manifest,
     /// See [`Contents::inputs`].
@@ -93,9 +93,9 @@ async fn snapshot_source(node: &Node) -> Result<(EtcdClient, Option<String>), Ag
     Ok((etcd_without(DOING, node, &excluded)?, warning))
 }
 
-/// Names one history of revisions. A restore changes etcd's cluster ID. A recovery in place does not, though it may serve the
-/// same revisions again; but every recovery changes the lease key. Another sealing or encryption key begins a new one too,
-/// because 0.2.0 restores a timeline with the signer and the keys of its full backup alone.
+/// Identifies one history of revisions. A restore changes etcd's cluster ID. An in-place recovery does not, though it may reuse
+/// revisions; but every recovery changes the lease key. A new sealing or encryption key also starts a timeline, because 0.2.0 restores
+/// a timeline with only the signer and the keys of its full backup.
 pub(super) fn timeline(state: &ClusterState, etcd_cluster_id: u64) -> u64 {
     let lease_key = state
         .secrets
@@ -111,10 +111,10 @@ pub(super) fn timeline(state: &ClusterState, etcd_cluster_id: u64) -> u64 {
     etcd_cluster_id ^ u64::from_str_radix(&digest[..16], 16).unwrap_or(0)
 }
 
-/// The operator's recipients. Whatever encrypts adds the cluster's own, which drills and restores on the running cluster use.
+/// Parses the operator's recipients. Encrypting code adds the cluster's own recipient, for drills and restores on the running cluster.
 ///
 /// # Errors
-/// One is no age public key.
+/// A key is not an age public key.
 pub(crate) fn recipients(keys: &[String]) -> Result<Recipients, AgentError> {
     Recipients::parse(keys).map_err(|error| refused(DOING, &error))
 }
@@ -137,7 +137,7 @@ pub(crate) fn bundle_facts(spec: &ValidSpec) -> (String, String) {
 /// Refuses a witness, which lacks the API server's files.
 ///
 /// # Errors
-/// This host is one.
+/// This host is a witness.
 pub(crate) fn require_control_plane(doing: &str, node: &Node) -> Result<(), AgentError> {
     if node.host().is_some_and(|host| host.role == Role::Witness) {
         return Err(AgentError::new(
@@ -150,7 +150,7 @@ pub(crate) fn require_control_plane(doing: &str, node: &Node) -> Result<(), Agen
     Ok(())
 }
 
-/// Writes an archive to `out`. `progress` gets the snapshot's bytes so far and in all.
+/// Writes an archive to `out`. `progress` receives the snapshot's transferred and total bytes.
 ///
 /// # Errors
 /// etcd has no quorum or no member with trusted data, a file is missing, or `out` fails.
@@ -160,7 +160,7 @@ pub(crate) async fn take<W: Write + Send + 'static>(
     recipients: Option<Recipients>,
     out: W,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
-) -> Result<Taken<W>, AgentError> {
+) -> Result<CreatedArchive<W>, AgentError> {
     let spec = managed_spec(DOING, &node.state())?;
     require_control_plane(DOING, node)?;
     let (source, differs) = snapshot_source(node).await?;
@@ -223,7 +223,7 @@ pub(crate) async fn take<W: Write + Send + 'static>(
     let (written, received) = tokio::join!(write, receive);
     received.map_err(etcd_failed)?;
     let (out, manifest) = written.map_err(|error| refused(DOING, &error))?;
-    Ok(Taken {
+    Ok(CreatedArchive {
         out,
         manifest,
         inputs,
@@ -231,7 +231,7 @@ pub(crate) async fn take<W: Write + Send + 'static>(
     })
 }
 
-/// Reads on a blocking thread what a task sends.
+/// Adapts a channel of chunks to `Read`, for use on a blocking thread.
 struct Chunks {
     chunks: mpsc::Receiver<Vec<u8>>,
     current: Cursor<Vec<u8>>,

@@ -10,9 +10,9 @@ use khactl_plan::backup::drill_is_due;
 use std::time::Duration;
 
 use super::rebuild::EtcdTools;
-use super::source::{self, Source, Verified, Wanted};
-use super::targets::{Place, places};
-use super::{Note, managed_spec};
+use super::source::{self, Selection, Source, Verified};
+use super::targets::{BackupTarget, open_targets};
+use super::{ProgressText, managed_spec};
 use crate::error::AgentError;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
@@ -22,34 +22,40 @@ pub(crate) const DOING: &str = "run a backup drill";
 pub(crate) const SKIPPED: &str = "KHA2531";
 const DISK_SHORT: &str = "KHA2511";
 const NO_BACKUP: &str = "KHA2509";
-const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// etcd and kube-apiserver without data. They take about five times the database's size on top.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Memory used by etcd and kube-apiserver without data. They also need about five times the database's size.
 const MEMORY_BASE: u64 = 600 << 20;
 const MEMORY_PER_BYTE: u64 = 5;
 
-/// Never returns.
+/// Runs drills when they are due. Never returns.
 pub(super) async fn on_schedule(agent: &Agent, node: &Node, spec: &BackupSpec) {
     loop {
-        time::pause(LOOK_EVERY).await;
+        time::pause(POLL_INTERVAL).await;
         if drill_is_due(spec, &node.state(), time::wall_ms())
-            && let Err(refused) = run(agent, node, &places(node, spec), &Note::default()).await
+            && let Err(refused) = run(
+                agent,
+                node,
+                &open_targets(node, spec),
+                &ProgressText::default(),
+            )
+            .await
         {
             tracing::warn!(%refused, "the drill was not recorded");
         }
     }
 }
 
-/// Runs a drill on the first of `places` that can be listed and has a backup, and records it.
+/// Runs a drill on the first of `targets` that can be listed and has a backup, and records it.
 ///
 /// # Errors
-/// The result could not be recorded. A drill that fails is a result.
+/// The result could not be recorded. A failed drill is returned as `Ok`.
 pub(crate) async fn run(
     agent: &Agent,
     node: &Node,
-    places: &[Place],
-    detail: &Note,
+    targets: &[BackupTarget],
+    detail: &ProgressText,
 ) -> Result<DrillRecord, AgentError> {
-    let _one = node.backup.drill.lock().await;
+    let _guard = node.backup.drill.lock().await;
     let (started_at_ms, began_ms) = (time::wall_ms(), time::boot_ms());
     let mut outcome = Err(AgentError::new(
         NO_BACKUP,
@@ -57,20 +63,20 @@ pub(crate) async fn run(
         "this host cannot read any backup target",
         "",
     ));
-    for place in places.iter().filter(|place| place.readable) {
+    for target in targets.iter().filter(|target| target.readable) {
         let named = |refused: AgentError| AgentError {
-            wrong: format!("target {}: {}", place.id, refused.wrong),
+            wrong: format!("target {}: {}", target.id, refused.wrong),
             ..refused
         };
         let cluster_id = &node.member.cluster_id;
         let listed =
-            place.with(|target| async move { Catalog::read_fulls(&*target, cluster_id).await });
-        // A target that is down has a problem of its own, and must not keep the others from being tested.
+            target.with(|backend| async move { Catalog::read_fulls(&*backend, cluster_id).await });
+        // An unavailable target is reported separately, and must not prevent testing the others.
         if let Err(refused) = listed.await {
             outcome = Err(named(refused));
             continue;
         }
-        outcome = restore(agent, node, place, detail).await.map_err(named);
+        outcome = restore(agent, node, target, detail).await.map_err(named);
         if !outcome
             .as_ref()
             .is_err_and(|refused| refused.code == NO_BACKUP)
@@ -104,16 +110,16 @@ pub(crate) async fn run(
     Ok(record)
 }
 
-/// Gives what it found.
+/// Restores the target's newest backup, and returns a summary of the objects read.
 async fn restore(
     agent: &Agent,
     node: &Node,
-    place: &Place,
-    detail: &Note,
+    target: &BackupTarget,
+    detail: &ProgressText,
 ) -> Result<String, AgentError> {
     require_memory(available_memory(), 0)?;
     let spec = managed_spec(DOING, &node.state())?;
-    let wanted = Wanted {
+    let wanted = Selection {
         cluster_id: Some(node.member.cluster_id.clone()),
         history: None,
         ancestors: super::ancestors::current(node).await,
@@ -122,7 +128,7 @@ async fn restore(
         keys: super::create::with_cluster_keys(node, Keys::default()),
         signer: Some(Signer::derive(node.sealing().bytes()).fingerprint()),
     };
-    let source = Source::Target(place.target.clone()?);
+    let source = Source::Target(target.backend.clone()?);
     let Verified {
         contents,
         data,
@@ -132,7 +138,7 @@ async fn restore(
     } = source::verify(&node.config, &source, wanted, detail).await?;
     let size = data.size();
     require_memory(available_memory(), size)?;
-    data.require_room(&data.work.path(""))?;
+    data.require_space(&data.work.path(""))?;
     let tools = EtcdTools::of(&spec, &agent.digests, &data.work).await?;
     let rebuilt = data
         .rebuild(&tools, &spec, ("drill", "http://127.0.0.1:2380"), detail)
@@ -158,7 +164,7 @@ async fn restore(
     Ok(format!(
         "restored revision {revision} of {} from target {}, and read {namespaces} namespaces and {secrets} Secrets",
         time::utc_text(at_ms),
-        place.id
+        target.id
     ))
 }
 

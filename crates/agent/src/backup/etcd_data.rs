@@ -19,8 +19,8 @@ use std::path::{Path, PathBuf};
 
 use super::private_etcd::DATA;
 use super::rebuild::{Data, EtcdTools, SNAPSHOT, etcd_refused};
-use super::work::{self, WorkDir, require_room};
-use super::{Note, blocking, io_refused, managed_spec};
+use super::work::{self, WorkDir, require_space};
+use super::{ProgressText, blocking, io_refused, managed_spec};
 use crate::config::Config;
 use crate::error::{AgentError, host_refused};
 use crate::state::agent::Agent;
@@ -30,7 +30,7 @@ use crate::time;
 const DOING: &str = "replace etcd's data";
 const MEMBER: &str = "member";
 const GENERATION: &str = "khactl-generation";
-/// A [`RecoveryFact`].
+/// The file that holds a [`RecoveryFact`].
 const RECOVERY: &str = "khactl-recovery";
 const STAGED: &str = "staged-";
 const REPLACED: &str = "replaced-";
@@ -40,7 +40,7 @@ pub(crate) fn new_generation() -> u64 {
     time::wall_ms().unsigned_abs()
 }
 
-/// Where data is copied to before it is whole.
+/// The temporary directory for an incomplete copy.
 pub(super) fn partial(config: &Config) -> PathBuf {
     config.data("etcd/partial")
 }
@@ -97,7 +97,7 @@ pub(crate) fn recovery_of(root: &Path) -> Option<RecoveryFact> {
 /// Moves a `member` directory next to the one in use, as that generation.
 ///
 /// # Errors
-/// The file system's.
+/// A file system operation fails.
 pub(crate) async fn stage(
     config: &Config,
     member: &Path,
@@ -143,7 +143,7 @@ pub(crate) fn unstage(config: &Config, generation: u64) {
 /// [`switch`] on a member of a cluster. The data that is set aside keeps its encryption keys.
 ///
 /// # Errors
-/// The file system's.
+/// A file system operation fails.
 pub(crate) async fn replace(node: &Node, generation: u64) -> Result<(), AgentError> {
     let root = node.config.data("etcd");
     let present = generation_of(&root.join(MEMBER));
@@ -157,10 +157,10 @@ pub(crate) async fn replace(node: &Node, generation: u64) -> Result<(), AgentErr
     Ok(())
 }
 
-/// Makes that generation the one in use: its staged data, or what was set aside of it, or an empty directory. etcd must not run.
+/// Activates a generation from its staged data, its set-aside data, or else an empty directory. etcd must be stopped.
 ///
 /// # Errors
-/// The file system's.
+/// A file system operation fails.
 pub(crate) async fn switch(config: &Config, generation: u64) -> Result<(), AgentError> {
     let (root, owner) = (
         config.data("etcd"),
@@ -198,7 +198,7 @@ fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Res
         let [own_name, spare_name] =
             [present, unused].map(|number| root.join(format!("{REPLACED}{number}")));
         if present == generation {
-            // A recovery keeps the generation, and what it replaces must never be taken back.
+            // A recovery keeps the generation, and a rollback must never reactivate the data that it replaces.
             fs::rename(&member, spare_name)?;
         } else {
             // A rollback looks for the newer data under this name.
@@ -212,11 +212,11 @@ fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Res
     sync(root)
 }
 
-/// Replaces the data with a copy that has one member and a higher revision. Where that fails, notes why, and etcd then drops the
-/// other members in place. etcd must not run.
+/// Replaces the data with a copy that has one member and a higher revision. On failure it records the reason, and etcd then drops the
+/// other members in place. etcd must be stopped.
 ///
 /// # Errors
-/// The file system's.
+/// A file system operation fails.
 pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Result<(), AgentError> {
     let (config, spec) = (&*agent.config, &managed_spec(DOING, &node.state())?);
     let Some(host) = node.host() else {
@@ -238,7 +238,12 @@ pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Resul
         let member = (host.name.as_str(), host.etcd_peer_url());
         // Data that is over the quota must be recovered too.
         let rebuilt = data
-            .rebuild_any_size(&tools, spec, (member.0, &member.1), &Note::default())
+            .rebuild_any_size(
+                &tools,
+                spec,
+                (member.0, &member.1),
+                &ProgressText::default(),
+            )
             .await?;
         mark(&rebuilt.member, None).await?;
         stage(config, &rebuilt.member, host.etcd.generation).await
@@ -259,7 +264,7 @@ async fn snapshot_of_copy(
     tools: &EtcdTools,
 ) -> Result<Data, AgentError> {
     let size = tree_size(member);
-    require_room(DOING, &work.path(""), 2 * size)?;
+    require_space(DOING, &work.path(""), 2 * size)?;
     let (copy, user) = (work.create_dir("copy", tools.user)?.join(DATA), tools.user);
     let from = member.to_owned();
     let copied = blocking(move || {
@@ -374,7 +379,7 @@ mod tests {
             disk
         }
 
-        /// What is in use afterwards, and how many directories are set aside.
+        /// Returns the active data after the switch, and the number of set-aside directories.
         fn switch(&self, generation: u64) -> (String, usize) {
             let owner = Owner {
                 uid: rustix::process::getuid().as_raw(),
@@ -439,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_a_recovery_has_replaced_is_never_taken_back() {
+    fn data_replaced_by_a_recovery_is_never_reactivated() {
         let disk = Disk::with(&[("member", "old"), ("staged-0", "bumped")]);
         assert_eq!(disk.switch(0), ("bumped".into(), 1));
         fs::remove_dir_all(disk.0.path().join(MEMBER)).unwrap();

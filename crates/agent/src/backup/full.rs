@@ -16,48 +16,47 @@ use tokio::time::timeout;
 use super::ancestors;
 use super::create::{self, DOING};
 use super::prune::{Newest, prune};
-use super::targets::Place;
-use super::work::{WorkDir, require_room};
+use super::targets::BackupTarget;
+use super::work::{WorkDir, require_space};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 
 const ARCHIVE: &str = "archive";
-/// How long a backup waits for a target that is still receiving an earlier one. Meanwhile it takes room on etcd's disk.
+/// How long a backup waits for a target that is still receiving an earlier one. Meanwhile it uses space on etcd's disk.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A place's ID, and where the backup is or why it is not.
+/// A target's ID, with the backup's location or the upload error.
 type Outcome = (String, Result<String, AgentError>);
 
-/// Uploads in progress. Each sets or clears the problems of its place.
+/// Uploads in progress. Each sets or clears the problems of its target.
 pub(super) type Uploads<'a> = FuturesUnordered<BoxFuture<'a, Outcome>>;
 
-/// A backup that has been taken, and may still be on its way to some places.
+/// A backup that has been taken, and may still be uploading to some targets.
 pub(super) struct Started<'a> {
     pub manifest: Manifest,
     pub warnings: Vec<String>,
     pub uploads: Uploads<'a>,
-    /// Those of the uploads that have ended.
+    /// The results of the finished uploads.
     outcomes: Vec<Outcome>,
 }
 
-/// A backup that has reached at least one place.
+/// A backup that is stored in at least one target.
 #[derive(Debug)]
 pub(crate) struct Stored {
     pub manifest: Manifest,
-    /// Where it is.
     pub locations: Vec<String>,
     pub warnings: Vec<String>,
 }
 
-/// Takes a backup and stores it in `places`. It becomes the cluster's newest as soon as one place has it.
+/// Takes a backup and stores it in `targets`. It becomes the cluster's newest as soon as one target has it.
 ///
 /// # Errors
-/// It could not be taken, or reached no place.
+/// The backup could not be taken, or every upload failed.
 pub(crate) async fn store(
     node: &Node,
     spec: &BackupSpec,
-    places: &[Place],
+    targets: &[BackupTarget],
     kind: FullKind,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Stored, AgentError> {
@@ -66,7 +65,7 @@ pub(crate) async fn store(
         mut warnings,
         uploads,
         mut outcomes,
-    } = start(node, spec, places, kind, true, progress).await?;
+    } = start(node, spec, targets, kind, true, progress).await?;
     outcomes.extend(uploads.collect::<Vec<_>>().await);
     let failures: Vec<_> = outcomes
         .iter()
@@ -76,7 +75,7 @@ pub(crate) async fn store(
         .iter()
         .map(|(id, failure)| format!("target {id}: {}", failure.wrong))
         .collect();
-    if let Some((_, first)) = failures.first().filter(|_| failures.len() == places.len()) {
+    if let Some((_, first)) = failures.first().filter(|_| failures.len() == targets.len()) {
         return Err(AgentError::new(
             &first.code,
             DOING,
@@ -95,20 +94,20 @@ pub(crate) async fn store(
     })
 }
 
-/// The first part of [`store`]: takes the backup and, with `record`, waits until one place has it or all have failed. The caller
-/// drives the remaining uploads, so a slow place delays neither the next backup nor the other places.
+/// The first part of [`store`]: takes the backup and, with `record`, waits until one target has it or all have failed. The caller
+/// drives the remaining uploads, so a slow target delays neither the next backup nor the other targets.
 ///
 /// # Errors
-/// It could not be taken.
+/// The backup could not be taken.
 pub(super) async fn start<'a>(
     node: &'a Node,
     spec: &'a BackupSpec,
-    places: &[Place],
+    targets: &[BackupTarget],
     kind: FullKind,
     record: bool,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Started<'a>, AgentError> {
-    let _one = node.backup.full.lock().await;
+    let _guard = node.backup.full.lock().await;
     ancestors::update(node).await;
     let work = Arc::new(WorkDir::new(&node.config)?);
     // The archive shares a disk with etcd, and may not compress at all.
@@ -116,7 +115,7 @@ pub(super) async fn start<'a>(
         .status()
         .await
         .map_or(0, |status| status.db_size);
-    require_room(DOING, &work.path(""), size)?;
+    require_space(DOING, &work.path(""), size)?;
     let recipients = create::recipients(&spec.recipients)?;
     let taken = create::take(
         node,
@@ -136,13 +135,13 @@ pub(super) async fn start<'a>(
     });
     let (mut outcomes, mut warnings) = (Vec::new(), taken.warnings.clone());
     let mut uploads = Uploads::new();
-    for place in places.iter().cloned() {
+    for target in targets.iter().cloned() {
         let (work, path) = (Arc::clone(&work), path.clone());
         let uploaded = async move {
-            let stored = upload(node, spec, &place, &path, &work.path(ARCHIVE)).await;
+            let stored = upload(node, spec, &target, &path, &work.path(ARCHIVE)).await;
             (
-                place.id,
-                stored.map(|()| format!("{}/{path}", place.location)),
+                target.id,
+                stored.map(|()| format!("{}/{path}", target.location)),
             )
         };
         uploads.push(uploaded.boxed());
@@ -170,17 +169,17 @@ pub(super) async fn start<'a>(
     })
 }
 
-/// Stores an archive and prunes. A place without room is pruned first; one that fails otherwise keeps what it has.
+/// Uploads an archive, then prunes. A full target is pruned and retried; after any other failure nothing is pruned.
 async fn upload(
     node: &Node,
     spec: &BackupSpec,
-    place: &Place,
+    target: &BackupTarget,
     path: &str,
     file: &Path,
 ) -> Result<(), AgentError> {
-    let turn = timeout(QUEUE_TIMEOUT, place.upload.lock()).await;
-    let put = || place.with(|target| async move { target.put(path, file).await });
-    let mut stored = if turn.is_ok() {
+    let upload_guard = timeout(QUEUE_TIMEOUT, target.upload.lock()).await;
+    let put = || target.with(|backend| async move { backend.put(path, file).await });
+    let mut stored = if upload_guard.is_ok() {
         put().await
     } else {
         Err(AgentError::new(
@@ -191,12 +190,12 @@ async fn upload(
         ))
     };
     let is_full = |failure: &AgentError| failure.code == Error::TARGET_FULL;
-    if stored.as_ref().is_err_and(is_full) && prune(node, spec, place, Newest::Unverified).await {
+    if stored.as_ref().is_err_and(is_full) && prune(node, spec, target, Newest::Unverified).await {
         stored = put().await;
     }
-    place.note(node, Activity::Full, stored.as_ref().err());
+    target.set_problem(node, Activity::Full, stored.as_ref().err());
     stored?;
-    tracing::info!(place = place.id, path, "a full backup was stored");
-    prune(node, spec, place, Newest::JustStored).await;
+    tracing::info!(place = target.id, path, "a full backup was stored");
+    prune(node, spec, target, Newest::JustStored).await;
     Ok(())
 }

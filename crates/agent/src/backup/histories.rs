@@ -7,7 +7,7 @@ use khactl_plan::backup::is_recent_restore;
 use khactl_plan::problem::FOREIGN_HISTORY;
 
 use super::ancestors;
-use super::targets::Place;
+use super::targets::BackupTarget;
 use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
@@ -15,22 +15,22 @@ use crate::time;
 
 pub(crate) const DOING: &str = "delete a foreign backup history";
 const REFUSED: &str = "KHA2516";
-/// A running cluster writes a segment far more often.
+/// A history written within this period counts as active. A running cluster writes segments far more often.
 const ACTIVE_MS: i64 = 120_000;
 
-/// Sets or clears the problem of a target. One that cannot be listed has another problem.
-pub(super) async fn report(node: &Node, spec: &BackupSpec, place: &Place) {
+/// Sets or clears a target's foreign-history problem. A listing failure is reported separately.
+pub(super) async fn report(node: &Node, spec: &BackupSpec, target: &BackupTarget) {
     let (cluster_id, ancestors) = (&node.member.cluster_id, ancestors::current(node).await);
     // Former hosts that return ship only segments until their next full backup is due. Listing segments is expensive.
     let with_segments = is_recent_restore(spec, node.restored_at_ms, time::wall_ms())
-        || node.backup.is_failing(&place.id, Activity::History);
+        || node.backup.is_failing(&target.id, Activity::History);
     let former = ancestors
         .iter()
         .rfind(|ancestor| with_segments && ancestor.from_ms < node.restored_at_ms);
-    let read = place.with(|target| async move {
+    let read = target.with(|backend| async move {
         match former {
-            Some(former) => Catalog::read_tail(&*target, cluster_id, former.timeline).await,
-            None => Catalog::read_fulls(&*target, cluster_id).await,
+            Some(former) => Catalog::read_tail(&*backend, cluster_id, former.timeline).await,
+            None => Catalog::read_fulls(&*backend, cluster_id).await,
         }
     });
     let Some(catalog) = read.await.ok().filter(|_| !ancestors.is_empty()) else {
@@ -43,14 +43,14 @@ pub(super) async fn report(node: &Node, spec: &BackupSpec, place: &Place) {
         host: node.member.host_name.clone(),
         text: format!(
             "target {} holds backups that another cluster with this ID wrote: history {}",
-            place.id,
+            target.id,
             ids.join(", ")
         ),
         advice: "find out which cluster that is; `khactl backup list` shows when it wrote. If it is a rehearsal or a former \
                  host whose data you do not need, shut it down and run `khactl backup delete-history ID`"
             .to_owned(),
     });
-    node.backup.note(&place.id, Activity::History, found);
+    node.backup.note(&target.id, Activity::History, found);
 }
 
 /// Deletes the foreign history with the timeline `id` from every target, and returns a line for each.
@@ -59,7 +59,7 @@ pub(super) async fn report(node: &Node, spec: &BackupSpec, place: &Place) {
 /// etcd does not answer, no target has it, a target has no backup of this cluster, it is not `confirmed`, or a target fails.
 pub(crate) async fn delete(
     node: &Node,
-    places: &[Place],
+    targets: &[BackupTarget],
     id: &str,
     confirmed: bool,
 ) -> Result<Vec<String>, AgentError> {
@@ -71,16 +71,16 @@ pub(crate) async fn delete(
         return Err(AgentError::new(REFUSED, DOING, wrong, advice));
     }
     let (mut found, mut unlisted) = (Vec::new(), Vec::new());
-    for place in places {
-        let read = place.with(|target| async move { Catalog::read(&*target, cluster_id).await });
+    for target in targets {
+        let read = target.with(|backend| async move { Catalog::read(&*backend, cluster_id).await });
         match read.await {
             Ok(catalog) => {
-                let part = deletable(&catalog, &ancestors, id, &place.id)?;
-                found.extend(part.map(|(history, objects)| (place, history, objects)));
+                let part = deletable(&catalog, &ancestors, id, &target.id)?;
+                found.extend(part.map(|(history, objects)| (target, history, objects)));
             }
             Err(refused) => unlisted.push(format!(
                 "target {} cannot be listed: {}",
-                place.id, refused.wrong
+                target.id, refused.wrong
             )),
         }
     }
@@ -91,7 +91,7 @@ pub(crate) async fn delete(
     }
     let lines = found
         .iter()
-        .map(|(place, history, _)| format!("history {history} from target {}", place.id));
+        .map(|(target, history, _)| format!("history {history} from target {}", target.id));
     let lines: Vec<String> = lines.collect();
     if !confirmed {
         let now_ms = time::wall_ms();
@@ -108,13 +108,13 @@ pub(crate) async fn delete(
         let advice = "run the command again with `--yes`; nothing was changed";
         return Err(AgentError::new("KHA2520", DOING, wrong, advice));
     }
-    for (place, _, objects) in found {
+    for (target, _, objects) in found {
         // Full backups last: `status` reports the history until they are gone.
         let segments = objects.segments.iter().rev().map(|s| s.path(cluster_id));
         let fulls = objects.fulls.iter().map(|(f, _)| f.path(cluster_id));
         let paths: Vec<String> = segments.chain(fulls).collect();
-        place
-            .with(|target| async move { target.delete(&paths).await })
+        target
+            .with(|backend| async move { backend.delete(&paths).await })
             .await?;
     }
     let deleted = lines.into_iter().map(|line| format!("deleted {line}"));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::histories;
 use super::prune::{Newest, prune};
-use super::targets::Place;
+use super::targets::BackupTarget;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
@@ -18,31 +18,31 @@ const REPROBE_AFTER: Duration = Duration::from_secs(5);
 const PRUNE_RETRY_MS: u64 = 5 * 60_000;
 
 /// Never returns. Prunes first: the retention may have been lowered because the target is full.
-pub(super) async fn run(node: &Node, spec: &BackupSpec, place: &Place) {
+pub(super) async fn run(node: &Node, spec: &BackupSpec, target: &BackupTarget) {
     let cluster_id = &node.member.cluster_id;
     let (mut failed_before, mut prune_due_ms) = (false, Some(0));
     loop {
-        let probe = place.with(|target| async move { target.probe(cluster_id).await });
+        let probe = target.with(|backend| async move { backend.probe(cluster_id).await });
         let failure = probe.await.err();
         let is_full = failure
             .as_ref()
             .is_some_and(|failure| failure.code == Error::TARGET_FULL);
-        // A backup that is being stored takes room until the one that it replaces has been pruned.
-        if !(is_full && place.is_uploading()) {
-            // One failure is no problem yet: another host's agent may be restarting.
+        // An upload uses extra space until the backup that it replaces has been pruned.
+        if !(is_full && target.is_uploading()) {
+            // A single failure is not reported: another host's agent may be restarting.
             let repeated = failure.as_ref().filter(|_| failed_before);
-            place.note(node, Activity::Probe, repeated);
+            target.set_problem(node, Activity::Probe, repeated);
         }
         failed_before = failure.is_some();
         if (is_full || failure.is_none())
-            && !place.is_uploading()
+            && !target.is_uploading()
             && prune_due_ms.is_some_and(|due_ms| time::boot_ms() >= due_ms)
         {
-            let pruned = prune(node, spec, place, Newest::Unverified).await;
+            let pruned = prune(node, spec, target, Newest::Unverified).await;
             prune_due_ms = (!pruned).then(|| time::boot_ms() + PRUNE_RETRY_MS);
         }
         if failure.is_none() {
-            histories::report(node, spec, place).await;
+            histories::report(node, spec, target).await;
         }
         let delay = if failed_before {
             REPROBE_AFTER

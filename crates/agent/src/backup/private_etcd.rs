@@ -16,7 +16,7 @@ use crate::error::{AgentError, chain};
 const CLIENT_SOCKET: &str = "client:0";
 /// The data directory, below the private directory.
 pub(super) const DATA: &str = "data";
-/// Room above the data's size, so that data which has filled its quota can still be prepared.
+/// Added to the data's size, so that data which has filled its quota can still be prepared.
 const HEADROOM: u64 = 256 << 20;
 const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// Ample for compacting or rewriting the largest database that etcd supports.
@@ -42,7 +42,7 @@ pub(super) struct PrivateEtcd {
 }
 
 impl EtcdTools {
-    /// Those of a spec.
+    /// Locates the tools in the spec's bundle.
     ///
     /// # Errors
     /// The bundle is missing, or its etcd cannot bump revisions.
@@ -61,8 +61,9 @@ impl EtcdTools {
             request_limits: limit("max-request-bytes").into_iter().collect(),
         };
         let help = ["snapshot", "restore", "--help"].map(str::to_owned);
-        let told = PrivateProcess::start(work, &tools.etcdutl, &help, tools.user, &work.path(""))?;
-        if !told.finish().await?.contains("--bump-revision") {
+        let process =
+            PrivateProcess::start(work, &tools.etcdutl, &help, tools.user, &work.path(""))?;
+        if !process.finish().await?.contains("--bump-revision") {
             let advice = "use a bundle with etcd 3.5.16 or later";
             return Err(AgentError::new(
                 "KHA2523",

@@ -81,7 +81,7 @@ impl PrivateProcess {
             .kill_on_drop(true)
             .spawn()
             .map_err(failed)?;
-        // It would inherit khad's protection. When memory runs out, it must go before the control plane.
+        // The child inherits khad's OOM protection, but the OOM killer must choose it before the control plane.
         if let Some(pid) = child.id() {
             let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), "1000");
         }
@@ -92,7 +92,7 @@ impl PrivateProcess {
         })
     }
 
-    /// Waits for its successful exit, and gives what it printed.
+    /// Waits for a successful exit, and returns the output.
     pub(super) async fn finish(mut self) -> Result<String, AgentError> {
         match self.child.wait().await {
             Ok(status) if status.success() => Ok(self.output()),
@@ -101,7 +101,7 @@ impl PrivateProcess {
         }
     }
 
-    /// Asks `ready` until it succeeds, while the process runs and for at most `limit`.
+    /// Polls `ready` until it succeeds, the process exits, or `limit` elapses.
     pub(super) async fn wait_until<F>(
         &mut self,
         limit: Duration,
@@ -125,7 +125,7 @@ impl PrivateProcess {
         }
     }
 
-    /// Stops it gracefully, or else kills it.
+    /// Sends SIGTERM, then SIGKILL after `STOP_TIMEOUT`.
     pub(super) async fn stop(mut self) {
         if let Some(pid) = self
             .child

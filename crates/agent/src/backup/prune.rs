@@ -5,8 +5,8 @@ use khactl_model::spec::BackupSpec;
 use khactl_plan::backup::is_recent_restore;
 use std::fs::File;
 
-use super::targets::Place;
-use super::work::{WorkDir, require_room, room};
+use super::targets::BackupTarget;
+use super::work::{WorkDir, require_space, usable_space};
 use super::{ancestors, blocking, create, io_refused, refused};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
@@ -14,7 +14,8 @@ use crate::state::node::Node;
 use crate::time;
 
 const DOING: &str = "prune a backup target";
-/// After a restore on a clean host, the original may still be running. Only what it writes after the restore shows that.
+/// Pruning pauses for this long after a restore on a clean host. The original cluster may still be running, which is only detectable
+/// once it writes again.
 const AFTER_RESTORE_MS: u64 = 5 * 60_000;
 
 /// What is known of the newest full backup in a target.
@@ -27,28 +28,33 @@ pub(super) enum Newest {
 }
 
 /// Prunes a target, and sets or clears its problem. Returns whether that succeeded.
-pub(super) async fn prune(node: &Node, spec: &BackupSpec, place: &Place, newest: Newest) -> bool {
+pub(super) async fn prune(
+    node: &Node,
+    spec: &BackupSpec,
+    target: &BackupTarget,
+    newest: Newest,
+) -> bool {
     if node.restored_at_ms.abs_diff(time::wall_ms()) < AFTER_RESTORE_MS {
         return false;
     }
-    let failure = delete_expired(node, spec, place, newest).await.err();
-    place.note(node, Activity::Prune, failure.as_ref());
+    let failure = delete_expired(node, spec, target, newest).await.err();
+    target.set_problem(node, Activity::Prune, failure.as_ref());
     failure.is_none()
 }
 
 async fn delete_expired(
     node: &Node,
     spec: &BackupSpec,
-    place: &Place,
+    target: &BackupTarget,
     newest: Newest,
 ) -> Result<(), AgentError> {
     let cluster_id = &node.member.cluster_id;
-    let read = place.with(|target| async move { Catalog::read(&*target, cluster_id).await });
+    let read = target.with(|backend| async move { Catalog::read(&*backend, cluster_id).await });
     let catalog = read.await?;
     let (kept, unverified) = (spec.retention, newest == Newest::Unverified);
     // If the newest is on another host, or this disk is too full for a copy, it cannot be verified, so the one before it stays too.
     let largest = catalog.fulls.iter().map(|(_, size)| *size).max();
-    let verifiable = place.readable && largest.unwrap_or(0) <= room(&node.config.data_dir);
+    let verifiable = target.readable && largest.unwrap_or(0) <= usable_space(&node.config.data_dir);
     let least = if unverified && !verifiable { 2 } else { 1 };
     let retention = Retention {
         count: kept.count.max(least),
@@ -65,21 +71,26 @@ async fn delete_expired(
         let fulls = catalog.own(&ancestors).fulls.into_iter();
         let mut fulls = fulls.map(|(full, size)| (full.path(cluster_id), size));
         if let Some((path, size)) = fulls.rfind(|(path, _)| !expired.contains(path)) {
-            verify(node, place, &path, size).await?;
+            verify(node, target, &path, size).await?;
         }
     }
-    place
-        .with(|target| async move { target.delete(expired).await })
+    target
+        .with(|backend| async move { backend.delete(expired).await })
         .await
 }
 
 /// Reads a whole archive.
-async fn verify(node: &Node, place: &Place, path: &str, size: u64) -> Result<(), AgentError> {
+async fn verify(
+    node: &Node,
+    target: &BackupTarget,
+    path: &str,
+    size: u64,
+) -> Result<(), AgentError> {
     let work = WorkDir::new(&node.config)?;
-    require_room(DOING, &work.path(""), size)?;
+    require_space(DOING, &work.path(""), size)?;
     let copy = &work.path("archive");
-    place
-        .with(|target| async move { target.get(path, copy, &|_| ()).await })
+    target
+        .with(|backend| async move { backend.get(path, copy, &|_| ()).await })
         .await?;
     let input = File::open(copy).map_err(|error| io_refused(DOING, copy, &error))?;
     let keys = create::with_cluster_keys(node, Keys::default());

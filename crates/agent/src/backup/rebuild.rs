@@ -14,18 +14,18 @@ use std::path::{Path, PathBuf};
 pub(crate) use super::private_etcd::EtcdTools;
 use super::private_etcd::{DATA, PrivateEtcd};
 use super::private_process::PrivateProcess;
-use super::work::{self, WorkDir, require_room};
-use super::{Note, blocking, io_refused, refused};
+use super::work::{self, WorkDir, require_space};
+use super::{ProgressText, blocking, io_refused, refused};
 use crate::error::{AgentError, chain};
 use crate::time;
 
 const DOING: &str = "prepare etcd's data";
-/// The files in the temporary directory. That of the changes may be missing.
+/// File names in the temporary directory. The changes file is optional.
 pub(crate) const SNAPSHOT: &str = "snapshot";
 pub(super) const CHANGES: &str = "changes";
-/// The private etcd's directory in it.
+/// The private etcd's subdirectory.
 pub(super) const ETCD: &str = "etcd";
-/// Within etcd's default limits of 128 operations and 1.5 MiB. A larger value goes alone.
+/// Within etcd's default limits of 128 operations and 1.5 MiB. A larger value gets its own batch.
 const BATCH_KEYS: usize = 128;
 const BATCH_BYTES: usize = 1 << 20;
 /// Leased keys are almost all Events, which live for an hour by default.
@@ -72,22 +72,22 @@ impl Data {
     /// Refuses if the data directory would not fit here, or at `destination`.
     ///
     /// # Errors
-    /// With the numbers.
-    pub(crate) fn require_room(&self, destination: &Path) -> Result<(), AgentError> {
-        require_room(DOING, &self.work.path(""), self.size() + WAL_BYTES)?;
-        require_room(DOING, destination, self.size() + WAL_BYTES)
+    /// Disk space is insufficient.
+    pub(crate) fn require_space(&self, destination: &Path) -> Result<(), AgentError> {
+        require_space(DOING, &self.work.path(""), self.size() + WAL_BYTES)?;
+        require_space(DOING, destination, self.size() + WAL_BYTES)
     }
 
     /// Makes the data directory for the member of that name and peer URL. The snapshot is deleted.
     ///
     /// # Errors
-    /// etcd's, or the data does not fit into the quota.
+    /// An etcd call fails, or the data exceeds the quota.
     pub(crate) async fn rebuild(
         &self,
         tools: &EtcdTools,
         spec: &ValidSpec,
         member: (&str, &str),
-        note: &Note,
+        note: &ProgressText,
     ) -> Result<Rebuilt, AgentError> {
         let rebuilt = self.rebuild_any_size(tools, spec, member, note).await?;
         if rebuilt.bytes < tools.quota {
@@ -109,7 +109,7 @@ impl Data {
         tools: &EtcdTools,
         spec: &ValidSpec,
         (name, peer_url): (&str, &str),
-        note: &Note,
+        note: &ProgressText,
     ) -> Result<Rebuilt, AgentError> {
         let (work, size, now_ms) = (&self.work, self.size(), time::wall_ms());
         let directory = work.create_dir(ETCD, tools.user)?;
@@ -180,14 +180,14 @@ impl Data {
     }
 }
 
-/// Discards the history before `revision`, and gives the database's size. Replayed changes lie beside their old versions, and a
-/// compaction does not shrink the file, so a database near the quota is defragmented too.
+/// Compacts the history before `revision`, and returns the database's size. Replayed changes are stored in addition to their old
+/// versions, and compaction does not shrink the file, so a database near the quota is defragmented too.
 async fn shrink(
     etcd: &PrivateEtcd,
     work: &WorkDir,
     revision: i64,
     limit: u64,
-    note: &Note,
+    note: &ProgressText,
 ) -> Result<u64, AgentError> {
     let client = etcd.maintenance_client();
     let status = async || client.status().await.map_err(etcd_refused);
@@ -198,7 +198,7 @@ async fn shrink(
         .map_err(etcd_refused)?;
     if is_large {
         note.send_replace("defragmenting the database".to_owned());
-        require_room(DOING, &work.path(""), status().await?.db_size_in_use)?;
+        require_space(DOING, &work.path(""), status().await?.db_size_in_use)?;
         client.defragment().await.map_err(etcd_refused)?;
     }
     Ok(status().await?.db_size)
@@ -211,7 +211,11 @@ async fn check_hash(path: PathBuf) -> Result<(), AgentError> {
     checked.map(drop).map_err(|error| refused(DOING, &error))
 }
 
-async fn replay(client: &EtcdClient, changes: &Path, note: &Note) -> Result<(), AgentError> {
+async fn replay(
+    client: &EtcdClient,
+    changes: &Path,
+    note: &ProgressText,
+) -> Result<(), AgentError> {
     let lease = client
         .grant_lease(LEASE_SECONDS)
         .await

@@ -10,7 +10,7 @@ use tokio::sync::watch;
 
 use super::shipper::Unshipped;
 use super::spool::Spool;
-use super::targets::{Place, credentials_name, places, reserve};
+use super::targets::{BackupTarget, credentials_name, open_targets, reserve};
 use super::{drill, monitor, schedule, shipper};
 use crate::state::agent::Agent;
 use crate::state::backup::Activity;
@@ -18,9 +18,9 @@ use crate::state::current_spec::CurrentSpec;
 use crate::state::node::Node;
 use crate::time;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the tasks depend on. They start over when it changes.
+/// The inputs of the backup tasks, which restart when these change.
 #[derive(PartialEq)]
 struct Setup {
     spec: Arc<ValidSpec>,
@@ -28,7 +28,6 @@ struct Setup {
     hosts: Vec<(u64, bool)>,
 }
 
-/// Starts them.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let stopping = agent.tasks.stopping();
     let (owner, agent, node) = (agent, Arc::clone(agent), Arc::clone(node));
@@ -78,14 +77,14 @@ fn setup(node: &Node, current: &mut CurrentSpec) -> Option<Setup> {
 
 async fn serve(agent: &Agent, node: &Node, spec: &ValidSpec, unshipped: &mut Option<Unshipped>) {
     let Some(backup) = &spec.backup else { return };
-    let places = places(node, backup);
-    let spool = Spool::new(&node.config, &places, reserve(node));
-    let uploads = join_all(places.iter().map(|place| spool.upload(node, place)));
+    let targets = open_targets(node, backup);
+    let spool = Spool::new(&node.config, &targets, reserve(node));
+    let uploads = join_all(targets.iter().map(|target| spool.upload(node, target)));
     let lead = async {
         loop {
             until(|| is_backup_host(node)).await;
             tokio::select! {
-                () = take_backups(agent, node, spec, &places, &spool, unshipped) => {}
+                () = take_backups(agent, node, spec, &targets, &spool, unshipped) => {}
                 () = until(|| !is_backup_host(node)) => {}
             }
             *unshipped = None;
@@ -99,25 +98,29 @@ async fn take_backups(
     agent: &Agent,
     node: &Node,
     spec: &ValidSpec,
-    places: &[Place],
+    targets: &[BackupTarget],
     spool: &Spool,
     unshipped: &mut Option<Unshipped>,
 ) {
     let Some(backup) = &spec.backup else { return };
-    for place in places {
-        place.update_share(node);
+    for target in targets {
+        target.update_share(node);
     }
     // Counts the times that the shipper has started. A full backup must not precede the first, or its chain would have a gap.
     let (started, starts) = watch::channel(0);
     tokio::join!(
-        shipper::run(node, spec, backup, places, spool, &started, unshipped),
-        schedule::run(node, spec, backup, places, spool, starts),
+        shipper::run(node, spec, backup, targets, spool, &started, unshipped),
+        schedule::run(node, spec, backup, targets, spool, starts),
         drill::on_schedule(agent, node, backup),
-        join_all(places.iter().map(|place| monitor::run(node, backup, place))),
+        join_all(
+            targets
+                .iter()
+                .map(|target| monitor::run(node, backup, target))
+        ),
     );
 }
 
-/// Not while etcd's data is being created or replaced.
+/// Whether this host takes the backups. False while etcd's data is being created or replaced.
 fn is_backup_host(node: &Node) -> bool {
     let state = node.state();
     let own = state.host_by_id(node.member.host_id);
@@ -130,6 +133,6 @@ fn is_backup_host(node: &Node) -> bool {
 
 async fn until(mut holds: impl FnMut() -> bool) {
     while !holds() {
-        time::pause(LOOK_EVERY).await;
+        time::pause(POLL_INTERVAL).await;
     }
 }

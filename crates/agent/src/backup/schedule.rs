@@ -16,7 +16,7 @@ use super::contents::{Contents, DIGEST_DIGITS};
 use super::create::{self, DOING};
 use super::full::{self, Uploads};
 use super::spool::Spool;
-use super::targets::Place;
+use super::targets::BackupTarget;
 use crate::error::{AgentError, problem};
 use crate::state::backup::Activity;
 use crate::state::node::Node;
@@ -24,18 +24,18 @@ use crate::time;
 
 /// An advisory: full backups lack a file that a component needs.
 const FILE_LEFT_OUT: &str = "KHA3265";
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the files that arguments name are read for changes.
 const INPUTS_EVERY_MS: u64 = 30_000;
 const FIRST_DELAY_MS: u64 = 5_000;
-/// Between two listings of a healthy target.
+/// The maximum interval between listings of a healthy target.
 const CHECK_MAX_MS: u64 = 5 * 60_000;
-/// Between two listings of a failing one.
+/// The maximum interval between listings of a failing target.
 const RECHECK_MAX_MS: u64 = 30_000;
-/// Between two full backups that fail: each reads the whole database.
+/// The maximum retry delay for a full backup. It is long because each attempt reads the whole database.
 const RETRY_MAX_MS: u64 = 10 * 60_000;
 
-/// A delay that doubles. The default is over.
+/// Exponential backoff. The default value has already elapsed.
 #[derive(Debug, Clone, Copy, Default)]
 struct Backoff {
     until_ms: u64,
@@ -43,12 +43,12 @@ struct Backoff {
 }
 
 impl Backoff {
-    fn is_over(self) -> bool {
+    fn has_elapsed(self) -> bool {
         time::boot_ms() >= self.until_ms
     }
 
-    fn wait(&mut self, most_ms: u64) {
-        self.delay_ms = (self.delay_ms * 2).clamp(FIRST_DELAY_MS, most_ms);
+    fn wait(&mut self, max_ms: u64) {
+        self.delay_ms = (self.delay_ms * 2).clamp(FIRST_DELAY_MS, max_ms);
         self.until_ms = time::boot_ms() + self.delay_ms;
     }
 }
@@ -58,7 +58,7 @@ pub(super) async fn run(
     node: &Node,
     spec: &ValidSpec,
     backup: &BackupSpec,
-    places: &[Place],
+    targets: &[BackupTarget],
     spool: &Spool,
     starts: watch::Receiver<u64>,
 ) {
@@ -74,7 +74,7 @@ pub(super) async fn run(
     };
     tokio::select! {
         () = finish_uploads => {}
-        () = take_when_due(node, spec, backup, places, spool, starts, &sender) => {}
+        () = take_when_due(node, spec, backup, targets, spool, starts, &sender) => {}
     }
 }
 
@@ -83,13 +83,13 @@ async fn take_when_due<'a>(
     node: &'a Node,
     spec: &ValidSpec,
     backup: &'a BackupSpec,
-    places: &[Place],
+    targets: &[BackupTarget],
     spool: &Spool,
     mut starts: watch::Receiver<u64>,
     background: &mpsc::Sender<Uploads<'a>>,
 ) {
     let _ = starts.wait_for(|count| *count > 0).await;
-    let (mut retry, mut checks) = (Backoff::default(), vec![Backoff::default(); places.len()]);
+    let (mut retry, mut checks) = (Backoff::default(), vec![Backoff::default(); targets.len()]);
     let (mut inputs, mut inputs_due_ms) = (String::new(), 0);
     loop {
         if starts.has_changed().unwrap_or(false) {
@@ -97,9 +97,9 @@ async fn take_when_due<'a>(
             checks.fill(Backoff::default());
         }
         let is_due = |inputs: &str| full_is_due(backup, &node.state(), inputs, time::wall_ms());
-        if time::boot_ms() >= inputs_due_ms || (retry.is_over() && is_due(&inputs)) {
+        if time::boot_ms() >= inputs_due_ms || (retry.has_elapsed() && is_due(&inputs)) {
             inputs_due_ms = time::boot_ms() + INPUTS_EVERY_MS;
-            // Files that cannot be read make a backup due, whose failure then says why.
+            // Unreadable files make a backup due, and its failure then reports the cause.
             let gathered = Contents::gather(DOING, node, spec).await;
             let warnings;
             (inputs, warnings) = gathered
@@ -109,26 +109,26 @@ async fn take_when_due<'a>(
         }
         if !is_due(&inputs) {
             retry = Backoff::default();
-            let lacking = lacking(node, places, spool, &mut checks).await;
-            if lacking.is_empty() {
+            let needing_full = needing_full(node, targets, spool, &mut checks).await;
+            if needing_full.is_empty() {
                 node.backup.note("", Activity::Full, None);
             }
             for kind in [FullKind::Counted, FullKind::Triggered] {
-                let of_kind = lacking.iter().filter(|(_, wanted)| *wanted == kind);
-                let places: Vec<_> = of_kind.map(|(place, _)| place.clone()).collect();
-                if !places.is_empty() {
-                    take(node, backup, &places, kind, false, background).await;
+                let of_kind = needing_full.iter().filter(|(_, wanted)| *wanted == kind);
+                let targets: Vec<_> = of_kind.map(|(target, _)| target.clone()).collect();
+                if !targets.is_empty() {
+                    take(node, backup, &targets, kind, false, background).await;
                 }
             }
-        } else if retry.is_over() {
+        } else if retry.has_elapsed() {
             let last = node.state().backups.last_full.clone();
             let kind = kind_of_due(&backup.schedule, last.as_ref(), &inputs, time::wall_ms());
-            take(node, backup, places, kind, true, background).await;
+            take(node, backup, targets, kind, true, background).await;
             checks.fill(Backoff::default());
-            // Forgotten as soon as no backup is due.
+            // The backoff is reset as soon as no backup is due.
             retry.wait(RETRY_MAX_MS);
         }
-        time::pause(LOOK_EVERY).await;
+        time::pause(POLL_INTERVAL).await;
     }
 }
 
@@ -154,14 +154,14 @@ fn kind_of_due(
 async fn take<'a>(
     node: &'a Node,
     backup: &'a BackupSpec,
-    places: &[Place],
+    targets: &[BackupTarget],
     kind: FullKind,
     record: bool,
     background: &mpsc::Sender<Uploads<'a>>,
 ) {
-    let started = full::start(node, backup, places, kind, record, &|_, _| {}).await;
+    let started = full::start(node, backup, targets, kind, record, &|_, _| {}).await;
     // Each failing target has a problem of its own.
-    note_failure(node, Activity::Full, started.as_ref().err().cloned());
+    report_failure(node, Activity::Full, started.as_ref().err().cloned());
     if let Ok(started) = started {
         for warning in &started.warnings {
             tracing::warn!("{warning}");
@@ -183,7 +183,7 @@ fn advise(node: &Node, warnings: Vec<String>) {
 }
 
 /// Sets or clears the problem that a backup cannot be taken from etcd.
-pub(super) fn note_failure(node: &Node, activity: Activity, failure: Option<AgentError>) {
+pub(super) fn report_failure(node: &Node, activity: Activity, failure: Option<AgentError>) {
     let found = failure.map(|mut failure| {
         BACKUP_FAILING.clone_into(&mut failure.code);
         problem(&node.member.host_name, &failure)
@@ -192,22 +192,22 @@ pub(super) fn note_failure(node: &Node, activity: Activity, failure: Option<Agen
 }
 
 /// Returns the targets that need a full backup, and its kind, among those due for a check.
-async fn lacking(
+async fn needing_full(
     node: &Node,
-    places: &[Place],
+    targets: &[BackupTarget],
     spool: &Spool,
     checks: &mut [Backoff],
-) -> Vec<(Place, FullKind)> {
+) -> Vec<(BackupTarget, FullKind)> {
     // A target that fails its probe could not take a backup, and listing it could delay the next one.
-    let is_due = |place: &Place, check: &Backoff| {
-        check.is_over()
-            && !place.is_uploading()
-            && !node.backup.is_failing(&place.id, Activity::Probe)
+    let is_due = |target: &BackupTarget, check: &Backoff| {
+        check.has_elapsed()
+            && !target.is_uploading()
+            && !node.backup.is_failing(&target.id, Activity::Probe)
     };
-    if !places
+    if !targets
         .iter()
         .zip(&*checks)
-        .any(|(place, check)| is_due(place, check))
+        .any(|(target, check)| is_due(target, check))
     {
         return Vec::new();
     }
@@ -223,20 +223,20 @@ async fn lacking(
         .last_full
         .as_ref()
         .map_or(0, |last| last.created_at_ms);
-    let mut looks = Vec::new();
-    for (place, check) in places
+    let mut listings = Vec::new();
+    for (target, check) in targets
         .iter()
         .zip(checks)
-        .filter(|(place, check)| is_due(place, check))
+        .filter(|(target, check)| is_due(target, check))
     {
-        looks.push(async move {
-            let catching_up = spool.has_backlog(place);
+        listings.push(async move {
+            let catching_up = spool.has_backlog(target);
             let cluster_id = &node.member.cluster_id;
-            let read = place.with(|target| async move {
-                Catalog::read_tail(&*target, cluster_id, timeline).await
+            let read = target.with(|backend| async move {
+                Catalog::read_tail(&*backend, cluster_id, timeline).await
             });
             let catalog = read.await;
-            place.note(node, Activity::List, catalog.as_ref().err());
+            target.set_problem(node, Activity::List, catalog.as_ref().err());
             let Ok(catalog) = catalog else {
                 check.wait(RECHECK_MAX_MS);
                 return None;
@@ -246,7 +246,7 @@ async fn lacking(
                 tail.full.created_at_ms < newest_ms || (tail.gap && !catching_up)
             });
             if !lacks {
-                place.note(node, Activity::Full, None);
+                target.set_problem(node, Activity::Full, None);
             }
             check.wait(if lacks { RETRY_MAX_MS } else { CHECK_MAX_MS });
             // Otherwise nothing would ever expire in a target that keeps missing the scheduled backups.
@@ -257,8 +257,8 @@ async fn lacking(
             } else {
                 FullKind::Triggered
             };
-            lacks.then(|| (place.clone(), kind))
+            lacks.then(|| (target.clone(), kind))
         });
     }
-    join_all(looks).await.into_iter().flatten().collect()
+    join_all(listings).await.into_iter().flatten().collect()
 }

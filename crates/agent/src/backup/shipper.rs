@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::schedule::note_failure;
+use super::schedule::report_failure;
 use super::spool::Spool;
-use super::targets::Place;
+use super::targets::BackupTarget;
 use super::{ancestors, blocking, context, create, refused};
 use crate::error::{AgentError, host_refused};
 use crate::state::backup::Activity;
@@ -23,17 +23,17 @@ const DOING: &str = "back up etcd's changes";
 /// Events carry no time, so the revision is noted this often. It is the resolution of `--to-time`.
 const MARK_EVERY: Duration = Duration::from_millis(500);
 const SEGMENT_MS: u64 = 3_000;
-/// A cluster without changes still shows that it was watched.
+/// An idle cluster still writes empty segments, to record that it was watched.
 const IDLE_SEGMENT_MS: u64 = 30_000;
 const SEGMENT_BYTES: usize = 4 << 20;
 /// A watch that is behind and delivers nothing for this long is replaced.
 const STALL_MS: u64 = 15_000;
-/// A restart of etcd or an election is no problem to report.
+/// Shorter failures, such as an etcd restart or an election, are not reported.
 const TOLERATED_MS: u64 = 15_000;
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_EVERY: Duration = Duration::from_secs(1);
 /// Earlier versions can silently drop a delete at the revision of a compaction.
-const ETCD_LEAST: [u32; 3] = [3, 5, 16];
+const ETCD_MIN_VERSION: [u32; 3] = [3, 5, 16];
 
 /// More revisions than a watch can lag, and fewer than a restore or a recovery skips.
 const LAG_MAX: i64 = 500_000;
@@ -52,22 +52,22 @@ pub(super) struct Unshipped {
 struct Shipper<'a> {
     node: &'a Node,
     spec: &'a ValidSpec,
-    places: &'a [Place],
+    targets: &'a [BackupTarget],
     spool: &'a Spool,
     recipients: Recipients,
     started: &'a watch::Sender<u64>,
     building: &'a mut Option<Unshipped>,
-    /// Where other targets end, to go on from if the present revision turns out to be compacted. The lowest is last.
+    /// The last revisions of the other targets, lowest last. The watch resumes from the next one if its revision was compacted.
     later_starts: Vec<i64>,
     healthy_ms: u64,
 }
 
-/// Never returns, unless there is no continuous backup. Counts `started` up whenever it has chosen a revision to begin at.
+/// Never returns, unless continuous backup is off. Increments `started` whenever it has chosen a start revision.
 pub(super) async fn run(
     node: &Node,
     spec: &ValidSpec,
     backup: &BackupSpec,
-    places: &[Place],
+    targets: &[BackupTarget],
     spool: &Spool,
     started: &watch::Sender<u64>,
     building: &mut Option<Unshipped>,
@@ -79,7 +79,7 @@ pub(super) async fn run(
     let recipients = match ready {
         Ok(recipients) if backup.continuous => recipients,
         ready => {
-            note_failure(
+            report_failure(
                 node,
                 Activity::Ship,
                 ready.err().filter(|_| backup.continuous),
@@ -94,7 +94,7 @@ pub(super) async fn run(
     let mut shipper = Shipper {
         node,
         spec,
-        places,
+        targets,
         spool,
         recipients,
         started,
@@ -104,7 +104,7 @@ pub(super) async fn run(
     };
     loop {
         if let Err(failure) = shipper.follow().await {
-            // What has been received is worth most when etcd has just failed.
+            // Spool the received changes now: they matter most when etcd has just failed.
             if shipper
                 .building
                 .as_ref()
@@ -113,7 +113,7 @@ pub(super) async fn run(
                 let _ = shipper.spool_segment().await;
             }
             if time::boot_ms() > shipper.healthy_ms + TOLERATED_MS {
-                note_failure(node, Activity::Ship, Some(failure));
+                report_failure(node, Activity::Ship, Some(failure));
             }
             time::pause(RETRY_EVERY).await;
         }
@@ -126,7 +126,7 @@ fn require_version(etcd: &str) -> Result<(), AgentError> {
         .split('.')
         .map_while(|part| part.parse().ok())
         .collect();
-    if version.as_slice() >= ETCD_LEAST.as_slice() {
+    if version.as_slice() >= ETCD_MIN_VERSION.as_slice() {
         return Ok(());
     }
     Err(AgentError::new(
@@ -204,13 +204,13 @@ impl Shipper<'_> {
             if now_ms >= cut_ms + every_ms || builder.bytes() >= SEGMENT_BYTES {
                 self.spool_segment().await?;
                 (cut_ms, self.healthy_ms) = (now_ms, now_ms);
-                note_failure(self.node, Activity::Ship, None);
+                report_failure(self.node, Activity::Ship, None);
             }
         }
     }
 
-    /// Where to continue, highest first: where each target's part of this timeline ends, since segments that overlap do no harm.
-    /// If no target has it yet, where the one before it ends, so that the restorable range continues.
+    /// Candidate start revisions, highest first: each target's last revision on this timeline. Overlapping segments are harmless. If no
+    /// target has the timeline yet, uses the last revision of the previous one, so that the restorable range has no gap.
     async fn ends_of_targets(&self, position: Position) -> Vec<i64> {
         let state = self.node.state();
         let timeline = create::timeline(&state, position.cluster_id);
@@ -229,9 +229,9 @@ impl Shipper<'_> {
 
     async fn ends_of(&self, timeline: u64) -> impl Iterator<Item = i64> + use<> {
         let (cluster_id, mut reads) = (&self.node.member.cluster_id, Vec::new());
-        for place in self.places {
-            let read = place.with(move |target| async move {
-                Catalog::read_tail(&*target, cluster_id, timeline).await
+        for target in self.targets {
+            let read = target.with(move |backend| async move {
+                Catalog::read_tail(&*backend, cluster_id, timeline).await
             });
             reads.push(async move { timeout(LIST_TIMEOUT, read).await.ok()?.ok()?.tail(timeline) });
         }
@@ -280,8 +280,8 @@ impl Shipper<'_> {
             .map_err(|error| refused(DOING, &error))
     }
 
-    /// Notes the present revision, and gives whether the watch has reached it. The time is read afterwards, so a restore to that
-    /// time holds nothing later.
+    /// Records the current revision, and returns whether the watch has reached it. The clock is read after the revision, so a restore
+    /// to that time contains no later change.
     async fn mark(&mut self, member: &EtcdClient) -> Result<bool, AgentError> {
         let position = member
             .position()

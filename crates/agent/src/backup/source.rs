@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use super::contents::Contents;
 use super::rebuild::{CHANGES, Data, SNAPSHOT};
-use super::work::{self, WorkDir, require_room};
-use super::{Note, blocking, context, io_refused, refused};
+use super::work::{self, WorkDir, require_space};
+use super::{ProgressText, blocking, context, io_refused, refused};
 use crate::config::Config;
 use crate::error::AgentError;
 
@@ -29,13 +29,13 @@ pub(crate) enum Source {
     Target(Arc<dyn Target>),
 }
 
-/// Which backup is wanted, and what opens it.
-pub(crate) struct Wanted {
+/// Selects a backup, and provides the keys that decrypt it.
+pub(crate) struct Selection {
     /// `None`: whichever cluster the source has.
     pub cluster_id: Option<String>,
     /// The history that the operator has chosen.
     pub history: Option<String>,
-    /// Otherwise, those of the running cluster whose history is wanted. Without any, the source must hold only one history.
+    /// The running cluster's timelines, used if `history` is unset. If empty, the source must hold only one history.
     pub ancestors: Vec<Ancestor>,
     /// Whether `ancestors` is known to end with the current timeline.
     pub ancestors_complete: bool,
@@ -46,12 +46,12 @@ pub(crate) struct Wanted {
     pub signer: Option<String>,
 }
 
-/// A backup that is whole and authentic.
+/// A complete and authenticated backup.
 pub(crate) struct Verified {
     pub manifest: Manifest,
     pub contents: Contents,
     pub data: Data,
-    /// The revision and the time that the data stands at.
+    /// The revision and time of the restored data.
     pub revision: i64,
     pub at_ms: i64,
     pub warnings: Vec<String>,
@@ -60,12 +60,12 @@ pub(crate) struct Verified {
 /// Unpacks and verifies the archive, and folds the segments up to the point.
 ///
 /// # Errors
-/// By name: the key, the signer, damage, a missing segment, a point outside the range, another cluster, or disk space.
+/// A wrong key or signer, corruption, a missing segment, a point outside the range, another cluster's backup, or too little disk space.
 pub(crate) async fn verify(
     config: &Config,
     source: &Source,
-    wanted: Wanted,
-    note: &Note,
+    wanted: Selection,
+    note: &ProgressText,
 ) -> Result<Verified, AgentError> {
     let work = WorkDir::new(config)?;
     match source {
@@ -80,7 +80,7 @@ pub(crate) async fn verify(
         }
         Source::File(path) => {
             let (manifest, mut contents) = unpack(&work, path, &wanted, note).await?;
-            // The archive cannot know which have been used or revoked since.
+            // The archive does not show which tokens were used or revoked later.
             Arc::make_mut(&mut contents.state).tokens.clear();
             Ok(Verified::archive(work, manifest, contents))
         }
@@ -108,8 +108,8 @@ impl Verified {
 async fn verify_target(
     work: WorkDir,
     target: &dyn Target,
-    wanted: &Wanted,
-    note: &Note,
+    wanted: &Selection,
+    note: &ProgressText,
 ) -> Result<Verified, AgentError> {
     let failed = |error: khactl_backup::Error| refused(DOING, &error);
     let cluster_id = cluster_in(target, wanted.cluster_id.as_deref()).await?;
@@ -140,10 +140,10 @@ async fn verify_target(
                     ..refusal
                 }
             }
-            Err(refusal) => return Err(after(&damaged, refusal)),
+            Err(refusal) => return Err(with_damaged_backups(&damaged, refusal)),
         };
         let Some(earlier) = wanted.point.and_then(|_| catalog.fall_back(&chain)) else {
-            return Err(after(&damaged, refusal));
+            return Err(with_damaged_backups(&damaged, refusal));
         };
         damaged.push(refusal.wrong);
         chain = earlier;
@@ -160,7 +160,7 @@ async fn verify_target(
         note,
     )
     .await;
-    folded.map_err(|refusal| after(&damaged, refusal))?;
+    folded.map_err(|refusal| with_damaged_backups(&damaged, refusal))?;
     verified.warnings.extend(damaged.iter().map(|damage| {
         format!(
             "{damage}. The same data is restored from the earlier full backup {} and the segments after it; on a clean host, \
@@ -172,7 +172,7 @@ async fn verify_target(
 }
 
 /// Names the damaged full backups that were tried before the one that `refusal` is about.
-fn after(damaged: &[String], refusal: AgentError) -> AgentError {
+fn with_damaged_backups(damaged: &[String], refusal: AgentError) -> AgentError {
     if damaged.is_empty() {
         return refusal;
     }
@@ -192,39 +192,40 @@ async fn fetch(
     target: &dyn Target,
     cluster_id: &str,
     chain: &Chain,
-    wanted: &Wanted,
-    note: &Note,
+    wanted: &Selection,
+    note: &ProgressText,
 ) -> Result<(Manifest, Contents), AgentError> {
     let (path, download) = (chain.full.path(cluster_id), work.path(DOWNLOAD));
     work::remove(&work.path(SNAPSHOT));
     if let Some(archive) = target.local_path(&path) {
         return unpack(work, &archive, wanted, note).await;
     }
-    require_room(DOING, &work.path(""), chain.size)?;
-    let told = |done: u64| {
+    require_space(DOING, &work.path(""), chain.size)?;
+    let progress = |done: u64| {
         let text = format!("downloaded {} of {} MiB", done >> 20, chain.size >> 20);
         note.send_replace(text);
     };
-    let copied = target.get(&path, &download, &told).await;
+    let copied = target.get(&path, &download, &progress).await;
     copied.map_err(|error| refused(DOING, &error))?;
     let unpacked = unpack(work, &download, wanted, note).await;
     work::remove(&download);
     unpacked
 }
 
-/// Folds the segments of a chain, and takes over their keys and tokens. `is_newest` says that no later full backup was skipped.
+/// Folds the segments of a chain, and applies their keys and tokens. `is_newest` means that no later full backup was skipped.
 async fn add_segments(
     verified: &mut Verified,
     target: &dyn Target,
     chain: &Chain,
-    wanted: &Wanted,
+    wanted: &Selection,
     is_newest: bool,
-    note: &Note,
+    note: &ProgressText,
 ) -> Result<(), AgentError> {
     let (manifest, contents) = (&verified.manifest, &mut verified.contents);
     let changes = verified.data.work.path(CHANGES);
-    let told = |done, all| drop(note.send_replace(format!("verified {done} of {all} segments")));
-    let folded = fold(target, chain, manifest, &wanted.keys, &changes, &told).await;
+    let progress =
+        |done, all| drop(note.send_replace(format!("verified {done} of {all} segments")));
+    let folded = fold(target, chain, manifest, &wanted.keys, &changes, &progress).await;
     let folded = folded.map_err(|error| refused(DOING, &error))?;
     (verified.revision, verified.at_ms) = (folded.revision, folded.at_ms);
     let state = Arc::make_mut(&mut contents.state);
@@ -281,20 +282,20 @@ async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String,
 async fn unpack(
     work: &WorkDir,
     archive: &Path,
-    wanted: &Wanted,
-    note: &Note,
+    wanted: &Selection,
+    note: &ProgressText,
 ) -> Result<(Manifest, Contents), AgentError> {
     let input = File::open(archive).map_err(|error| io_refused(DOING, archive, &error))?;
     let mut snapshot = work.create(SNAPSHOT, work::owner_of(ComponentName::Etcd).await?)?;
     // etcd's data directory is made from a copy of the snapshot.
-    let (room, keys) = (work::room(&work.path("")) / 2, wanted.keys.clone());
+    let (usable_space, keys) = (work::usable_space(&work.path("")) / 2, wanted.keys.clone());
     note.send_replace("unpacking the archive".to_owned());
-    let opened = blocking(move || read_archive(input, &keys, None, &mut snapshot, room))
+    let opened = blocking(move || read_archive(input, &keys, None, &mut snapshot, usable_space))
         .await
         .map_err(|error| refused(DOING, &error))?;
     let manifest = opened.manifest;
     let description = &manifest.description;
-    // Before the signer, which differs too and would explain less.
+    // Check the cluster first: the signer would differ too, but its error is less helpful.
     if let Some(id) = wanted
         .cluster_id
         .as_ref()

@@ -1,5 +1,5 @@
-//! Encrypted segments that wait for their targets, in one directory for each. A target that fails holds up no other, and catches
-//! up later, also if this host no longer takes the backups.
+//! Queues encrypted segments for upload, in one directory per target. A failing target does not block the others, and catches up later,
+//! even if this host is no longer the backup host.
 
 use futures::future::join_all;
 use khactl_backup::{Reserve, SegmentName};
@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 
-use super::targets::Place;
-use super::work::{remove, require_room};
+use super::targets::BackupTarget;
+use super::work::{remove, require_space};
 use super::{blocking, io_refused};
 use crate::config::{BACKUP_SPOOL, Config};
 use crate::error::AgentError;
@@ -27,7 +27,7 @@ const BYTES_MAX: u64 = 1 << 30;
 /// The limit while the disk is down to etcd's reserve: enough for a target that keeps up.
 const BYTES_MAX_WHEN_SHORT: u64 = 64 << 20;
 const BLOCK_BYTES: u64 = 4096;
-const UPLOADS_AT_ONCE: usize = 8;
+const CONCURRENT_UPLOADS: usize = 8;
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(15);
 
@@ -37,15 +37,15 @@ pub(super) struct Spool {
     queues: Vec<PathBuf>,
     added: watch::Sender<()>,
     reserve: Reserve,
-    /// At least the disk space of the longest queue, so that most additions need no scan.
+    /// An upper bound on the longest queue's disk usage, so that most additions need no scan.
     bytes: AtomicU64,
 }
 
 impl Spool {
-    /// Drops the queues of places that are gone.
-    pub(super) fn new(config: &Config, places: &[Place], reserve: Reserve) -> Self {
+    /// Deletes the queues of targets that are no longer configured.
+    pub(super) fn new(config: &Config, targets: &[BackupTarget], reserve: Reserve) -> Self {
         let root = config.data(BACKUP_SPOOL);
-        let queues: Vec<PathBuf> = places.iter().map(|place| root.join(&place.id)).collect();
+        let queues: Vec<PathBuf> = targets.iter().map(|target| root.join(&target.id)).collect();
         for entry in fs::read_dir(&root).into_iter().flatten().flatten() {
             if !queues.contains(&entry.path()) {
                 remove(&entry.path());
@@ -60,10 +60,10 @@ impl Spool {
         }
     }
 
-    /// Queues the segment with that object path for every place. The queues share one copy.
+    /// Queues the segment with that object path for every target. The queues share one hard-linked copy.
     pub(super) async fn add(&self, path: &str, bytes: Vec<u8>) -> Result<(), AgentError> {
-        self.make_room(bytes.len() as u64).await;
-        require_room(DOING, &self.root, bytes.len() as u64)?;
+        self.trim_backlog(bytes.len() as u64).await;
+        require_space(DOING, &self.root, bytes.len() as u64)?;
         let name = path.rsplit('/').next().unwrap_or_default().to_owned();
         let (root, queues) = (self.root.clone(), self.queues.clone());
         let written = blocking(move || -> io::Result<()> {
@@ -96,8 +96,8 @@ impl Spool {
         Ok(())
     }
 
-    /// Drops the backlog of targets that do not keep up, so that it takes room neither from etcd nor from the other targets.
-    async fn make_room(&self, size: u64) {
+    /// Trims the backlog of lagging targets, to preserve disk space for etcd and the other targets.
+    async fn trim_backlog(&self, size: u64) {
         let short =
             disk_space(&self.root).is_ok_and(|space| space.free < self.reserve.bytes(space.total));
         let limit = if short {
@@ -115,24 +115,24 @@ impl Spool {
         }
     }
 
-    /// Whether more is waiting for a place than the segment that has just been cut.
-    pub(super) fn has_backlog(&self, place: &Place) -> bool {
-        fs::read_dir(self.root.join(&place.id)).is_ok_and(|mut entries| entries.nth(1).is_some())
+    /// Whether a target's queue holds more than the latest segment.
+    pub(super) fn has_backlog(&self, target: &BackupTarget) -> bool {
+        fs::read_dir(self.root.join(&target.id)).is_ok_and(|mut entries| entries.nth(1).is_some())
     }
 
-    /// Uploads a place's queue, oldest first. Never returns.
-    pub(super) async fn upload(&self, node: &Node, place: &Place) {
+    /// Uploads a target's queue, oldest first. Never returns.
+    pub(super) async fn upload(&self, node: &Node, target: &BackupTarget) {
         let (mut added, mut delay) = (self.added.subscribe(), RETRY_FIRST);
         loop {
             added.mark_unchanged();
-            let queue = self.root.join(&place.id);
+            let queue = self.root.join(&target.id);
             let waiting = blocking(move || waiting(&queue)).await;
             if waiting.is_empty() {
                 let _ = added.changed().await;
                 continue;
             }
-            let outcome = drain(node, place, &waiting).await;
-            place.note(node, Activity::Upload, outcome.as_ref().err());
+            let outcome = drain(node, target, &waiting).await;
+            target.set_problem(node, Activity::Upload, outcome.as_ref().err());
             if outcome.is_ok() {
                 delay = RETRY_FIRST;
             } else {
@@ -145,14 +145,14 @@ impl Spool {
 
 async fn drain(
     node: &Node,
-    place: &Place,
+    target: &BackupTarget,
     waiting: &[(SegmentName, PathBuf)],
 ) -> Result<(), AgentError> {
-    for batch in waiting.chunks(UPLOADS_AT_ONCE) {
+    for batch in waiting.chunks(CONCURRENT_UPLOADS) {
         let mut uploads = Vec::new();
         for (name, file) in batch {
-            uploads.push(place.with(move |target| async move {
-                target
+            uploads.push(target.with(move |backend| async move {
+                backend
                     .put(&name.path(&node.member.cluster_id), file)
                     .await?;
                 remove(file);

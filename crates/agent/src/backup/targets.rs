@@ -1,4 +1,4 @@
-//! The places that `spec.backup.targets` stands for on this host.
+//! Resolves `spec.backup.targets` to the targets that this host uses.
 
 use khactl_backup::{
     Directory, Reserve, S3, S3Credentials, S3Options, Safeguards, Supervised, Target,
@@ -23,24 +23,24 @@ const DOING: &str = "open a backup target";
 /// How long a bucket or another host may take to answer a probe. Longer than the limit of that host's own directory.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
-/// One place that holds backups. A target with `allHosts` is one for each control-plane host, so that each fails alone.
+/// One storage location for backups. A spec entry with `allHosts` yields one per control-plane host, so that they fail independently.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct BackupTarget {
     /// The target's name, and `@HOST` for a copy on a host.
     pub id: String,
     /// The path or URL.
     pub location: String,
-    /// Whether backups can be read back from here: not those of another host.
+    /// Whether this host can read the backups. False for copies on another host.
     pub readable: bool,
-    /// The error says why it cannot be used at all.
-    pub target: Result<Arc<dyn Target>, AgentError>,
+    /// The storage backend, or the error that prevented opening it.
+    pub backend: Result<Arc<dyn Target>, AgentError>,
     /// Held while a full backup is stored here and the older ones are pruned.
     pub upload: Arc<Mutex<()>>,
     /// For a share: its spec, and [`Safeguards::established`].
     share: Option<(TargetSpec, Arc<AtomicBool>)>,
 }
 
-impl Place {
+impl BackupTarget {
     /// Whether a full backup is being stored here.
     pub(super) fn is_uploading(&self) -> bool {
         self.upload.try_lock().is_err()
@@ -53,8 +53,13 @@ impl Place {
         }
     }
 
-    /// Sets or clears the problem of an activity in this place.
-    pub(crate) fn note(&self, node: &Node, activity: Activity, failure: Option<&AgentError>) {
+    /// Sets or clears this target's problem for `activity`.
+    pub(crate) fn set_problem(
+        &self,
+        node: &Node,
+        activity: Activity,
+        failure: Option<&AgentError>,
+    ) {
         let (code, what) = match activity {
             Activity::Prune => (
                 problem::PRUNING_FAILED,
@@ -74,10 +79,10 @@ impl Place {
         node.backup.note(&self.id, activity, found);
     }
 
-    /// Runs a call of the library on its target.
+    /// Runs `call` on the storage backend.
     ///
     /// # Errors
-    /// The call's, or the reason why there is no target.
+    /// The call fails, or the backend could not be opened.
     pub(crate) async fn with<T, F>(
         &self,
         call: impl FnOnce(Arc<dyn Target>) -> F,
@@ -85,15 +90,15 @@ impl Place {
     where
         F: Future<Output = Result<T, khactl_backup::Error>>,
     {
-        let done = call(self.target.clone()?).await;
+        let done = call(self.backend.clone()?).await;
         done.map_err(|error| refused(&format!("use backup target {}", self.id), &error))
     }
 }
 
-/// The backups of a spec.
+/// Returns `spec.backup`.
 ///
 /// # Errors
-/// It has none.
+/// The spec configures no backups.
 pub(crate) fn configured<'a>(
     doing: &str,
     spec: &'a ValidSpec,
@@ -108,17 +113,17 @@ pub(crate) fn configured<'a>(
     })
 }
 
-/// Every place, buckets first.
-pub(crate) fn places(node: &Node, spec: &BackupSpec) -> Vec<Place> {
+/// Opens all targets, buckets first.
+pub(crate) fn open_targets(node: &Node, spec: &BackupSpec) -> Vec<BackupTarget> {
     let state = node.state();
-    let mut places = Vec::new();
-    for (name, target) in &spec.targets {
-        let share = target.is_share().then(|| (target.clone(), Arc::default()));
-        let place = |id: String, readable, found| Place {
+    let mut targets = Vec::new();
+    for (name, entry) in &spec.targets {
+        let share = entry.is_share().then(|| (entry.clone(), Arc::default()));
+        let target = |id: String, readable, found| BackupTarget {
             id,
-            location: target.location().to_owned(),
+            location: entry.location().to_owned(),
             readable,
-            target: found,
+            backend: found,
             upload: Arc::default(),
             share: share.clone(),
         };
@@ -130,17 +135,17 @@ pub(crate) fn places(node: &Node, spec: &BackupSpec) -> Vec<Place> {
                 limit: ANSWER_TIMEOUT,
             })
         };
-        match target {
+        match entry {
             TargetSpec::S3(bucket) => {
                 let opened = credentials(node, name, bucket)
                     .and_then(|found| open_s3(bucket, found))
-                    .map(|opened| supervised(opened, target.location()));
-                places.insert(0, place(name.clone(), true, opened));
+                    .map(|opened| supervised(opened, entry.location()));
+                targets.insert(0, target(name.clone(), true, opened));
             }
             TargetSpec::Directory(directory) if !directory.all_hosts => {
                 let established = share.as_ref().map(|(_, flag)| Arc::clone(flag));
                 let opened = open_directory(node, &directory.directory, established);
-                places.push(place(name.clone(), true, Ok(Arc::new(opened))));
+                targets.push(target(name.clone(), true, Ok(Arc::new(opened))));
             }
             TargetSpec::Directory(directory) => {
                 let hosts = state.hosts.values();
@@ -153,15 +158,15 @@ pub(crate) fn places(node: &Node, spec: &BackupSpec) -> Vec<Place> {
                     } else {
                         supervised(Arc::new(PeerCopies::new(node, host, name)), &host.name)
                     };
-                    places.push(place(format!("{name}@{}", host.name), own, Ok(found)));
+                    targets.push(target(format!("{name}@{}", host.name), own, Ok(found)));
                 }
             }
         }
     }
-    for place in &places {
-        place.update_share(node);
+    for target in &targets {
+        target.update_share(node);
     }
-    places
+    targets
 }
 
 /// A directory target on this host.
@@ -221,12 +226,12 @@ pub(crate) fn credentials(
 /// Credentials from the text of a file.
 ///
 /// # Errors
-/// It holds none.
+/// The text contains no credentials.
 pub(crate) fn parse_credentials(text: &str) -> Result<S3Credentials, AgentError> {
     S3Credentials::parse(text).map_err(|error| refused("read S3 credentials", &error))
 }
 
-/// A bucket.
+/// Opens an S3 bucket.
 ///
 /// # Errors
 /// A setting is unusable.

@@ -18,7 +18,7 @@ const RESERVE_BYTES: u64 = 256 << 20;
 
 static NEXT: AtomicU64 = AtomicU64::new(1);
 
-/// One temporary directory. Other users can pass through it to the files that are given to them, and cannot list it.
+/// A temporary directory. Other users can traverse it to reach the files that they own, but cannot list it.
 #[derive(Debug)]
 pub(crate) struct WorkDir(PathBuf);
 
@@ -29,24 +29,24 @@ pub(crate) fn clear(config: &Config) {
 }
 
 /// The bytes that may still be written on the file system of that path.
-pub(crate) fn room(path: &Path) -> u64 {
+pub(crate) fn usable_space(path: &Path) -> u64 {
     network::disk_space(path).map_or(0, |space| space.free.saturating_sub(RESERVE_BYTES))
 }
 
-/// Refuses if there is no room for so many bytes at that path.
+/// Checks that `needed` bytes can be written at `path`.
 ///
 /// # Errors
-/// With the numbers.
-pub(crate) fn require_room(doing: &str, path: &Path, needed: u64) -> Result<(), AgentError> {
-    let room = room(path);
-    if needed <= room {
+/// Disk space is insufficient.
+pub(crate) fn require_space(doing: &str, path: &Path, needed: u64) -> Result<(), AgentError> {
+    let usable_space = usable_space(path);
+    if needed <= usable_space {
         return Ok(());
     }
     let wrong = format!(
         "{} MiB of disk space are needed in {}, and {} MiB are available",
         needed.div_ceil(1 << 20),
         path.display(),
-        room >> 20
+        usable_space >> 20
     );
     Err(AgentError::new(
         "KHA2511",
@@ -67,10 +67,6 @@ pub(crate) async fn owner_of(component: ComponentName) -> Result<Owner, AgentErr
 }
 
 impl WorkDir {
-    /// A new one.
-    ///
-    /// # Errors
-    /// The file system's.
     pub(crate) fn new(config: &Config) -> Result<Self, AgentError> {
         let parent = config.data(BACKUP_WORK);
         let path = parent.join(NEXT.fetch_add(1, Ordering::Relaxed).to_string());
@@ -85,7 +81,6 @@ impl WorkDir {
         Ok(Self(path))
     }
 
-    /// The path of something in it.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.0.join(name)
     }
@@ -93,7 +88,7 @@ impl WorkDir {
     /// Creates a file that only `owner` can read.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub(crate) fn create(&self, name: &str, owner: Owner) -> Result<File, AgentError> {
         let path = self.path(name);
         let created = OpenOptions::new()
@@ -109,7 +104,7 @@ impl WorkDir {
     /// Creates a directory that only `owner` can enter.
     ///
     /// # Errors
-    /// The file system's.
+    /// A file system operation fails.
     pub(crate) fn create_dir(&self, name: &str, owner: Owner) -> Result<PathBuf, AgentError> {
         let path = self.path(name);
         let made = fs::DirBuilder::new().mode(0o700).create(&path);

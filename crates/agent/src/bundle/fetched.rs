@@ -1,7 +1,7 @@
-//! Which bundles khad fetched by itself: `khactl reset` takes those away, and leaves what somebody imported.
+//! Tracks the bundles that khad fetched. `khactl reset` deletes those and keeps imported ones.
 //!
-//! Such a bundle has a mark among its files from the first byte on: whoever puts another one into its place has one
-//! without. The spec may name any directory, so those in which marks are to be looked for are kept below `state`.
+//! A fetched bundle contains a marker file from the start of its download, so replacing the bundle also removes the marker. The spec
+//! may name any directory, so the parent directories to search for markers are recorded under `state`.
 
 use khactl_bundle::FETCHED;
 use khactl_host::HostError;
@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 
 use crate::config::Config;
 
-/// Below the data directory: the directories in which fetched bundles lie, a line each.
+/// Lists the parent directories of fetched bundles, one per line. Relative to the data directory.
 const STORES: &str = "state/bundle-folders";
 
-/// What lies beside `mark` now, and at `bundle` when it is whole, is fetched.
-pub(super) async fn note(config: &Config, bundle: &Path, mark: PathBuf) -> Result<(), HostError> {
+/// Creates the marker file `mark` in a staging directory that will be renamed to `bundle`, and records the parent directory.
+pub(super) async fn record(config: &Config, bundle: &Path, mark: PathBuf) -> Result<(), HostError> {
     let mut stores = stores(config);
     if let Some(store) = bundle.parent()
         && stores.insert(store.to_owned())
@@ -28,36 +28,36 @@ pub(super) async fn note(config: &Config, bundle: &Path, mark: PathBuf) -> Resul
     files::write(mark, Vec::new(), Attributes::mode(0o644)).await
 }
 
-/// All that were fetched, also those that are not whole.
+/// All fetched bundles, including partial downloads.
 pub(crate) fn directories(config: &Config) -> BTreeSet<PathBuf> {
     let entries = stores(config).into_iter().flat_map(fs::read_dir).flatten();
     entries
         .flatten()
-        // khad fetches into real directories. A symbolic link leads to somebody else's copy.
+        // khad fetches into real directories, so a symbolic link points to a copy that it does not own.
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
         .map(|entry| entry.path())
         .filter(|bundle| bundle.join(FETCHED).is_file())
         .collect()
 }
 
-/// Removes them.
+/// Deletes all fetched bundles.
 ///
 /// # Errors
-/// The file system's.
+/// A file system operation fails.
 pub(crate) async fn remove(config: &Config) -> Result<(), HostError> {
     for bundle in directories(config) {
         remove_one(&bundle).await?;
     }
     for store in stores(config) {
         if store.starts_with(&config.data_dir) {
-            // Made for them; it stays where somebody has put another one into it.
+            // khad created this directory. The removal fails, as intended, if it contains another bundle.
             let _ = fs::remove_dir(store);
         }
     }
     Ok(())
 }
 
-/// The mark goes last, so that an interrupted removal is found again.
+/// Deletes the marker last, so that an interrupted removal can be resumed.
 pub(super) async fn remove_one(bundle: &Path) -> Result<(), HostError> {
     for entry in fs::read_dir(bundle).into_iter().flatten().flatten() {
         if entry.file_name() != FETCHED {
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_was_fetched_goes_whole_or_not_and_what_was_imported_stays() {
+    async fn remove_deletes_fetched_and_partial_bundles_and_keeps_imported_ones() {
         let data = tempfile::tempdir().unwrap();
         let config = Config {
             data_dir: data.path().to_owned(),
@@ -87,23 +87,23 @@ mod tests {
             advertise_address: None,
         };
         let store = config.data("bundles");
-        let (whole, partial) = (store.join("v1.2.3"), store.join(".v1.2.3.0a.partial"));
+        let (complete, partial) = (store.join("v1.2.3"), store.join(".v1.2.3.0a.partial"));
         let imported = store.join("v1.2.4");
-        for directory in [&config.data("state"), &whole, &partial, &imported] {
+        for directory in [&config.data("state"), &complete, &partial, &imported] {
             fs::create_dir_all(directory).unwrap();
         }
         assert!(directories(&config).is_empty());
-        for directory in [&whole, &partial] {
-            note(&config, &whole, directory.join(FETCHED))
+        for directory in [&complete, &partial] {
+            record(&config, &complete, directory.join(FETCHED))
                 .await
                 .unwrap();
         }
         assert_eq!(
             directories(&config),
-            BTreeSet::from([whole.clone(), partial.clone()])
+            BTreeSet::from([complete.clone(), partial.clone()])
         );
         remove(&config).await.unwrap();
-        assert!(!whole.exists() && !partial.exists() && imported.exists());
+        assert!(!complete.exists() && !partial.exists() && imported.exists());
 
         let elsewhere = data.path().join("elsewhere");
         fs::rename(&imported, &elsewhere).unwrap();

@@ -26,7 +26,7 @@ fn unused(state: &ClusterState) -> Vec<PathBuf> {
     former
 }
 
-/// Deletes those that khad has fetched itself, except the newest. What an operator has imported stays.
+/// Deletes unused bundles that khad fetched, except the newest. Imported bundles are kept.
 pub(super) async fn prune(config: &Config, state: &ClusterState) {
     let unused = unused(state);
     let Some((newest, older)) = unused.split_last() else {
@@ -42,7 +42,7 @@ pub(super) async fn prune(config: &Config, state: &ClusterState) {
     }
 }
 
-/// Names them, if there are any.
+/// An advisory that lists the leftovers, if there are any.
 pub(crate) fn advisory(config: &Config, state: &ClusterState, host: &str) -> Option<Problem> {
     let backup = config.data(SAFETY_BACKUP);
     let backup = (backup.is_dir() && state.upgrades.current.is_none()).then_some(backup);

@@ -1,7 +1,6 @@
-//! Fetches the bundle that the spec names from the members that have it, and keeps at it until it is there.
+//! Fetches the spec's bundle from other members, and retries until it succeeds.
 //!
-//! What comes is believed only after its digest was verified. A member that gives wrong bytes costs time and
-//! nothing else.
+//! Downloaded data is used only after its digest is verified, so a member that sends corrupt data only causes a delay.
 
 use khactl_bundle::{FETCHED, Staging, Store};
 use khactl_host::bundle::{Bundle, DigestCache, Manifest};
@@ -24,35 +23,34 @@ use crate::state::node::Node;
 use crate::time;
 
 const DOING: &str = "fetch the bundle from the other hosts";
-/// A member answers with a manifest in milliseconds, or is away.
+/// A reachable member returns its manifest within milliseconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// So long a stream may stand still.
+/// How long a download may stall.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-/// Flushing a whole program at once would stall an etcd on the same disk.
+/// Flushing a whole binary at once would stall an etcd on the same disk.
 const SYNC_EVERY_BYTES: u64 = 8 << 20;
-/// After no member had it, or none could give it.
-const AGAIN: Duration = Duration::from_secs(2);
-/// A bundle that is there is looked for so often; an entry of the log wakes the loop too.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// The delay after no member could provide the bundle.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// How often an existing bundle is rechecked. An applied Raft entry also wakes the loop.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Starts the loop.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let stopping = agent.tasks.stopping();
     let (node, digests) = (Arc::clone(node), agent.digests.clone());
     agent.tasks.spawn("fetch the bundle", async move {
         tokio::select! {
-            () = keep(&node, &digests) => {}
+            () = run(&node, &digests) => {}
             () = stopping => {}
         }
     });
 }
 
-async fn keep(node: &Node, digests: &DigestCache) {
+async fn run(node: &Node, digests: &DigestCache) {
     let mut applied = node.raft.applied();
     loop {
         applied.borrow_and_update();
         let state = node.state();
-        let outcome = provide(node, &state, digests).await;
+        let outcome = ensure_bundles(node, &state, digests).await;
         let verified = outcome
             .as_ref()
             .map_or_else(|_| String::new(), Clone::clone);
@@ -66,14 +64,18 @@ async fn keep(node: &Node, digests: &DigestCache) {
             .and(check_manifest(&state, digests).await)
             .err()
             .map(|refused| crate::error::problem(&node.member.host_name, &refused));
-        let pause = if problem.is_some() { AGAIN } else { LOOK_EVERY };
-        tell(node, problem);
+        let pause = if problem.is_some() {
+            RETRY_INTERVAL
+        } else {
+            POLL_INTERVAL
+        };
+        publish_problem(node, problem);
         let _ = tokio::time::timeout(pause, applied.changed()).await;
     }
 }
 
-/// Fetches what is missing. Gives the directory of the upgrade's bundle, which it has verified; empty without one.
-async fn provide(
+/// Fetches missing bundles. Returns the directory of the upgrade's verified bundle, or an empty string without an upgrade.
+async fn ensure_bundles(
     node: &Node,
     state: &ClusterState,
     digests: &DigestCache,
@@ -141,8 +143,8 @@ async fn check_manifest(state: &ClusterState, digests: &DigestCache) -> Result<(
     })
 }
 
-/// Logs a problem once, and lets whoever waits see it.
-fn tell(node: &Node, problem: Option<Problem>) {
+/// Publishes a problem to its watchers, and logs it when it changes.
+fn publish_problem(node: &Node, problem: Option<Problem>) {
     node.bundle_problem.send_if_modified(|known| {
         if *known == problem {
             return false;
@@ -155,14 +157,14 @@ fn tell(node: &Node, problem: Option<Problem>) {
     });
 }
 
-/// Asks one member after the other, the leader first, as it has the spec's bundle if anybody has.
+/// Tries each member in turn, starting with the leader, which is the most likely to have the bundle.
 async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), AgentError> {
     if let Some(why) = kept_out(&wanted.directory) {
         let wrong = format!("{} does not exist, and {why}", wanted.directory.display());
         return Err(AgentError::new("KHA3071", DOING, wrong, IMPORT_HERE));
     }
-    // All of it would come, and not be put over somebody's files.
-    if std::fs::read_dir(&wanted.directory).is_ok_and(|mut there| there.next().is_some()) {
+    // Fail early: the completed download would not be allowed to overwrite the existing files.
+    if std::fs::read_dir(&wanted.directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(AgentError::new(
             "KHA3071",
             DOING,
@@ -170,14 +172,14 @@ async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), AgentError> {
             "remove that directory; this host then fetches the bundle automatically",
         ));
     }
-    // Whoever imports one writes to the same files on the way.
+    // Lock the store, because an import writes to the same staging files.
     let store = Store::new(wanted.directory.parent().unwrap_or(&wanted.directory));
     let reserved = blocking(move || store.reserve()).await;
     let refused = |why: String| {
         let advice = "this host retries automatically every few seconds";
         AgentError::new("KHA3071", DOING, why, advice)
     };
-    let Some(_alone) = reserved.map_err(refused)? else {
+    let Some(_lock) = reserved.map_err(refused)? else {
         return Err(refused(format!(
             "another bundle import is in progress next to {}",
             wanted.directory.display()
@@ -212,10 +214,10 @@ async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), AgentError> {
     ))
 }
 
-/// All of it from one member; what another one gave before is gone on from.
+/// Fetches the bundle from one member, resuming any partial download from another.
 async fn fetch_from(node: &Node, wanted: &Wanted, address: SocketAddr) -> Result<(), String> {
-    // Connections of its own: a program of 130 MB would hold up the heartbeats on the others'.
-    let channel = node.peers.channel_apart(address);
+    // Use a separate connection: a 130 MB binary would delay Raft heartbeats on the shared one.
+    let channel = node.peers.dedicated_channel(address);
     let mut client = BundleClient::new(channel);
     let text = client
         .describe(time::within(
@@ -240,59 +242,61 @@ async fn fetch_from(node: &Node, wanted: &Wanted, address: SocketAddr) -> Result
     }
     let target = wanted.directory.clone();
     let staging = blocking(move || Staging::begin(&target, &text)).await?;
-    fetched::note(&node.config, &wanted.directory, staging.path(FETCHED))
+    fetched::record(&node.config, &wanted.directory, staging.path(FETCHED))
         .await
         .map_err(|error| chain(&error))?;
     let staging = Arc::new(staging);
-    for program in manifest.programs.keys() {
-        pull(&mut client, &staging, program).await?;
-        let (verifying, name) = (Arc::clone(&staging), program.clone());
+    for binary in manifest.programs.keys() {
+        pull(&mut client, &staging, binary).await?;
+        let (verifying, name) = (Arc::clone(&staging), binary.clone());
         blocking(move || verifying.verify(&name)).await?;
     }
     let staging = Arc::into_inner(staging).ok_or("it is still being verified")?;
     blocking(move || staging.commit()).await
 }
 
-/// The rest of one program.
+/// Downloads the missing part of one binary.
 async fn pull(
     client: &mut BundleClient<Channel>,
     staging: &Staging,
-    program: &str,
+    binary: &str,
 ) -> Result<(), String> {
     let size = staging
         .manifest()
         .programs
-        .get(program)
+        .get(binary)
         .map_or(0, |entry| entry.size);
-    let (mut file, mut have) = staging.open(program).map_err(|error| chain(&error))?;
-    if have >= size {
+    let (mut file, mut offset) = staging.open(binary).map_err(|error| chain(&error))?;
+    if offset >= size {
         return Ok(());
     }
-    let ask = v1::PullProgramRequest {
+    let request = v1::PullProgramRequest {
         digest: staging.digest().to_owned(),
-        program: program.to_owned(),
-        offset: have,
+        program: binary.to_owned(),
+        offset,
     };
-    let asked = tokio::time::timeout(CHUNK_TIMEOUT, client.pull(ask)).await;
-    let mut stream = asked
+    let response = tokio::time::timeout(CHUNK_TIMEOUT, client.pull(request)).await;
+    let mut stream = response
         .map_err(|_| "it does not respond".to_owned())?
         .map_err(|status| AgentError::of_call(DOING, &status).wrong)?
         .into_inner();
-    while have < size {
+    while offset < size {
         let chunk = tokio::time::timeout(CHUNK_TIMEOUT, stream.message())
             .await
-            .map_err(|_| format!("the download of {program} stalled after {have} of {size} bytes"))?
-            .map_err(|status| format!("the download of {program} failed: {}", status.message()))?
+            .map_err(|_| {
+                format!("the download of {binary} stalled after {offset} of {size} bytes")
+            })?
+            .map_err(|status| format!("the download of {binary} failed: {}", status.message()))?
             .ok_or_else(|| {
-                format!("the download of {program} ended after {have} of {size} bytes")
+                format!("the download of {binary} ended after {offset} of {size} bytes")
             })?;
-        have += chunk.data.len() as u64;
-        file = blocking(move || append(file, &chunk.data, have)).await?;
+        offset += chunk.data.len() as u64;
+        file = blocking(move || append(file, &chunk.data, offset)).await?;
     }
     Ok(())
 }
 
-/// `size` is the file's with that data.
+/// `size` is the file's size after appending `data`.
 fn append(mut file: File, data: &[u8], size: u64) -> io::Result<File> {
     file.write_all(data)?;
     if size % SYNC_EVERY_BYTES < data.len() as u64 {
@@ -301,7 +305,7 @@ fn append(mut file: File, data: &[u8], size: u64) -> io::Result<File> {
     Ok(file)
 }
 
-/// Work on the disk, beside the threads that serve.
+/// Runs disk I/O on a blocking thread.
 async fn blocking<T, E>(work: impl FnOnce() -> Result<T, E> + Send + 'static) -> Result<T, String>
 where
     T: Send + 'static,

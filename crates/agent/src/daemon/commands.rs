@@ -1,5 +1,4 @@
-//! What khad does at once instead of running: cleaning a host on which no khad runs, ending the components of a host that
-//! goes down, and beginning anew in its own place.
+//! khad's one-shot actions: resetting a host while no khad runs, stopping the components at host shutdown, and re-executing itself.
 
 use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
@@ -26,21 +25,19 @@ use tokio::net::UnixStream;
 use tonic::transport::{Endpoint, Uri};
 
 const CLEANING: &str = "clean this host";
-/// RocksDB's own lock on the store of consensus: every khad that is a member holds it, of whatever version and wherever
-/// its socket is.
+/// RocksDB's lock on the Raft store. Every khad that runs as a member holds it, regardless of its version or socket path.
 const STORE_LOCK: &str = "raft/LOCK";
-/// Longer than the graces of all of them.
-const END_DEADLINE: Duration = Duration::from_secs(55);
-/// A khad that has just ended has its socket and its store for some milliseconds more: the kernel closes what it had one
-/// by one.
-const GONE_MS: u64 = 2_000;
-/// Between two looks whether it is gone.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// Longer than the grace periods of all components together.
+const STOP_TIMEOUT: Duration = Duration::from_secs(55);
+/// How long to wait for an exiting khad to release its socket and store. The kernel closes its file descriptors one by one, which takes
+/// a few milliseconds.
+const RELEASE_TIMEOUT_MS: u64 = 2_000;
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// `khad reset`: one line of JSON, either `{"kept": […]}` or `{"refused": {…}}`.
 pub(crate) async fn reset(config: Config, force: bool, logs: bool) -> anyhow::Result<()> {
     let kept = reset::kept(&config, logs);
-    let told = match clean(&config, force, logs).await {
+    let result = match clean(&config, force, logs).await {
         Ok(()) => json!({ "kept": kept }),
         Err(refused) => json!({ "refused": {
             "code": refused.code,
@@ -49,19 +46,21 @@ pub(crate) async fn reset(config: Config, force: bool, logs: bool) -> anyhow::Re
             "advice": refused.advice,
         } }),
     };
-    writeln!(std::io::stdout(), "{told}").context("writing the result")
+    writeln!(std::io::stdout(), "{result}").context("writing the result")
 }
 
 async fn clean(config: &Config, force: bool, logs: bool) -> Result<(), AgentError> {
-    // Whoever forces it may not know of a khad that runs elsewhere.
-    let store = hold_store(config).await?;
-    reset::judge_offline(config, force).await?;
-    // No khad starts beside this.
+    // Lock even with `force`: the operator may be unaware of a khad that uses another socket.
+    let store = lock_store(config).await?;
+    reset::check_offline(config, force).await?;
+    // Holding the socket prevents another khad from starting.
     std::fs::create_dir_all(&config.run_dir).map_err(|error| failed(&error))?;
-    let socket = socket_left(config).await.map_err(|error| match error {
-        NetError::AlreadyRunning { .. } => runs_elsewhere(),
-        error => failed(&error),
-    })?;
+    let socket = bind_when_released(config)
+        .await
+        .map_err(|error| match error {
+            NetError::AlreadyRunning { .. } => runs_elsewhere(),
+            error => failed(&error),
+        })?;
     let processes = Processes::open(&config.data("state"), &config.log_dir)
         .await
         .map_err(|error| failed(&error))?;
@@ -71,18 +70,18 @@ async fn clean(config: &Config, force: bool, logs: bool) -> Result<(), AgentErro
     Ok(())
 }
 
-/// Keeps every khad from being a member with this host's data; `None` where there is no store.
-async fn hold_store(config: &Config) -> Result<Option<File>, AgentError> {
+/// Locks the Raft store, so that no khad can run as a member with this host's data. `None` if there is no store.
+async fn lock_store(config: &Config) -> Result<Option<File>, AgentError> {
     let lock = match OpenOptions::new().write(true).open(config.data(STORE_LOCK)) {
         Ok(lock) => lock,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed(&error)),
     };
-    let give_up_ms = time::boot_ms() + GONE_MS;
+    let deadline_ms = time::boot_ms() + RELEASE_TIMEOUT_MS;
     loop {
         match fcntl_lock(&lock, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(Some(lock)),
-            Err(Errno::AGAIN) if time::boot_ms() < give_up_ms => time::pause(LOOK_EVERY).await,
+            Err(Errno::AGAIN) if time::boot_ms() < deadline_ms => time::pause(POLL_INTERVAL).await,
             Err(Errno::AGAIN) => return Err(runs_elsewhere()),
             Err(error) => return Err(failed(&error)),
         }
@@ -107,31 +106,31 @@ fn failed(error: &dyn std::error::Error) -> AgentError {
     )
 }
 
-/// `khad end-components`: the khad that runs does it, so that nothing is started beside it and the Leases of what ends are
-/// given back; this one where none runs, or where that one ended over it.
-pub(crate) async fn end_components(config: Config) -> anyhow::Result<()> {
+/// `khad end-components`. Delegates to the running khad, so that it does not restart the components and releases their Leases. Stops
+/// them directly if no khad is running, or if it exits during the call.
+pub(crate) async fn stop_components(config: Config) -> anyhow::Result<()> {
     std::fs::create_dir_all(&config.run_dir).context("creating the run directory")?;
-    let asked = match UnixSocket::bind(&config.socket()) {
-        Ok(socket) => return end_here(&config, socket).await,
-        Err(NetError::AlreadyRunning { .. }) => ask_to_end(config.socket()).await,
+    let delegated = match UnixSocket::bind(&config.socket()) {
+        Ok(socket) => return stop_directly(&config, socket).await,
+        Err(NetError::AlreadyRunning { .. }) => request_stop(config.socket()).await,
         Err(error) => Err(error).context("locking khad's socket"),
     };
-    let Err(failure) = asked else {
+    let Err(failure) = delegated else {
         return Ok(());
     };
-    match socket_left(&config).await {
-        Ok(socket) => end_here(&config, socket).await,
+    match bind_when_released(&config).await {
+        Ok(socket) => stop_directly(&config, socket).await,
         Err(_) => Err(failure),
     }
 }
 
-/// The socket of a khad that may be ending.
-async fn socket_left(config: &Config) -> Result<UnixSocket, NetError> {
-    let give_up_ms = time::boot_ms() + GONE_MS;
+/// Binds khad's socket, waiting briefly for an exiting khad to release it.
+async fn bind_when_released(config: &Config) -> Result<UnixSocket, NetError> {
+    let deadline_ms = time::boot_ms() + RELEASE_TIMEOUT_MS;
     loop {
         match UnixSocket::bind(&config.socket()) {
-            Err(NetError::AlreadyRunning { .. }) if time::boot_ms() < give_up_ms => {
-                time::pause(LOOK_EVERY).await;
+            Err(NetError::AlreadyRunning { .. }) if time::boot_ms() < deadline_ms => {
+                time::pause(POLL_INTERVAL).await;
             }
             bound => return bound,
         }
@@ -139,44 +138,43 @@ async fn socket_left(config: &Config) -> Result<UnixSocket, NetError> {
 }
 
 /// No khad starts while the socket is held.
-async fn end_here(config: &Config, socket: UnixSocket) -> anyhow::Result<()> {
+async fn stop_directly(config: &Config, socket: UnixSocket) -> anyhow::Result<()> {
     let processes = Processes::open(&config.data("state"), &config.log_dir)
         .await
         .context("looking for running components")?;
-    // Whatever their cluster: the host goes down with all of them.
+    // Adopt the components of any cluster, since the whole host is shutting down.
     processes
         .adopt_all("")
         .await
         .context("adopting running components")?;
-    let ended = shutdown::end_components(&processes).await;
+    let stopped = shutdown::stop_components(&processes).await;
     drop(socket);
-    ended?;
+    stopped?;
     Ok(())
 }
 
-async fn ask_to_end(socket: PathBuf) -> anyhow::Result<()> {
+async fn request_stop(socket: PathBuf) -> anyhow::Result<()> {
     let connector = tower::service_fn(move |_: Uri| {
         let path = socket.clone();
         async move { UnixStream::connect(path).await.map(TokioIo::new) }
     });
-    // The address is never looked up: the connector knows its path.
+    // The URL is never resolved: the connector uses the socket path.
     let channel = Endpoint::from_static("http://khad")
         .connect_with_connector(connector)
         .await
         .context("connecting to the running khad")?;
-    let request = time::within(END_DEADLINE, EndComponentsRequest {});
+    let request = time::within(STOP_TIMEOUT, EndComponentsRequest {});
     match AdminClient::new(channel).end_components(request).await {
         Ok(_) => Ok(()),
         Err(status) => bail!("the running khad returned an error: {}", status.message()),
     }
 }
 
-/// Puts a new khad into the place of this process, with the same arguments: whoever supervises it goes on doing so.
-/// Returns only if that fails.
-pub(crate) fn begin_anew() -> anyhow::Result<Infallible> {
-    let program = std::env::current_exe().context("locating the khad binary")?;
-    let error = Command::new(&program)
+/// Re-executes khad with the same arguments and PID, so that its supervisor keeps tracking it. Returns only on failure.
+pub(crate) fn re_exec() -> anyhow::Result<Infallible> {
+    let binary = std::env::current_exe().context("locating the khad binary")?;
+    let error = Command::new(&binary)
         .args(std::env::args_os().skip(1))
         .exec();
-    Err(error).with_context(|| format!("restarting {}", program.display()))
+    Err(error).with_context(|| format!("restarting {}", binary.display()))
 }

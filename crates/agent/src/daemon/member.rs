@@ -1,4 +1,4 @@
-//! Starts, serves and stops the member that this host is.
+//! Starts and stops this host's cluster member and its gRPC services.
 
 use khactl_model::state::ClusterState;
 use khactl_pki::LeafFacts;
@@ -51,14 +51,14 @@ use crate::time::{boot_ms, pause};
 use crate::vip::clients;
 use crate::vip::transfer::hand_leadership_over;
 
-/// How long an orderly end may take.
+/// The time limit for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A request to join holds a certificate request and a few short texts.
 const ENROL_BYTES_MAX: usize = 64 * 1024;
 
-/// How long a killed agent may have its socket still.
-const PREDECESSOR_ENDS_MS: u64 = 2_000;
+/// How long to wait for a killed khad to release its socket.
+const PREDECESSOR_EXIT_MS: u64 = 2_000;
 
 struct PeersDial {
     peers: Arc<Peers>,
@@ -78,17 +78,16 @@ impl Dial for PeersDial {
     }
 }
 
-/// Takes the Unix socket, so that no second khad starts beside this one. Whoever calls there
-/// waits until [`serve_root`]. A predecessor that was killed has it for some
-/// milliseconds more: the kernel closes what a process had one by one, and waits for packet sockets.
+/// Binds the Unix socket, which prevents a second khad from starting. Clients block until [`serve_root`]. A killed predecessor holds
+/// the socket for a few more milliseconds, because the kernel closes its descriptors one by one and packet sockets close slowly.
 ///
 /// # Errors
-/// Another khad has the socket still after two seconds, or it cannot be made.
+/// Another khad still holds the socket after two seconds, or it cannot be created.
 pub(super) async fn bind_root(agent: &Agent) -> Result<UnixSocket, NetError> {
-    let give_up = boot_ms() + PREDECESSOR_ENDS_MS;
+    let deadline_ms = boot_ms() + PREDECESSOR_EXIT_MS;
     loop {
         match UnixSocket::bind(&agent.config.socket()) {
-            Err(NetError::AlreadyRunning { .. }) if boot_ms() < give_up => {
+            Err(NetError::AlreadyRunning { .. }) if boot_ms() < deadline_ms => {
                 pause(Duration::from_millis(10)).await;
             }
             bound => return bound,
@@ -96,7 +95,7 @@ pub(super) async fn bind_root(agent: &Agent) -> Result<UnixSocket, NetError> {
     }
 }
 
-/// The services for people, each behind the check of their role.
+/// The user-facing services, each wrapped in a role check.
 fn user_routes(agent: &Arc<Agent>) -> Routes {
     fn guarded<S>(agent: &Arc<Agent>, server: impl FnOnce(AdminService) -> S) -> Guarded<S> {
         Guarded {
@@ -118,8 +117,8 @@ fn user_routes(agent: &Arc<Agent>) -> Routes {
         .add_service(guarded(agent, UsersServer::new))
 }
 
-/// Serves root on this host. Only after [`resume`]: a member that is not up yet would
-/// pass for a host that is none.
+/// Serves the local root user. Call it after [`resume`], or a member that is still starting would be reported as not being in a
+/// cluster.
 pub(super) fn serve_root(agent: &Arc<Agent>, socket: UnixSocket) {
     let routes = user_routes(agent);
     let stopping = agent.tasks.stopping();
@@ -140,7 +139,7 @@ pub(super) async fn resume(
 ) -> Result<(), AgentError> {
     match start_from_disk(agent, configured).await {
         Err(damage) if quarantine::is_damage(&damage) => {
-            // They have to be known for a shutdown or a reset.
+            // Adopt the running components, so that a shutdown or a reset can stop them.
             if let Ok(Some(member)) = agent.store.member().await {
                 adopt(agent, &member.cluster_id).await?;
             }
@@ -158,10 +157,10 @@ async fn adopt(agent: &Agent, cluster_id: &str) -> Result<(), AgentError> {
         .map_err(|error| crate::error::host_refused("find running components", &error))
 }
 
-/// Starts as whatever the disk says that this host is. `configured` is `advertiseAddress`, if it is set.
+/// Starts as a member or as a removed host, according to the local store. `configured` is `advertiseAddress`, if it is set.
 ///
 /// # Errors
-/// What is on the disk cannot be used.
+/// The stored state is unusable.
 pub(super) async fn start_from_disk(
     agent: &Arc<Agent>,
     configured: Option<IpAddr>,
@@ -195,7 +194,7 @@ pub(super) fn serve_start_requests(agent: &Arc<Agent>, mut requests: mpsc::Recei
     tasks.spawn("start a member", async move {
         let serve = async {
             while let Some((member, answer)) = requests.recv().await {
-                // Whoever asked may have gone; the member runs all the same.
+                // The member keeps running even if the requester has been cancelled.
                 let _ = answer.send(start_member(&agent, member, false).await);
             }
         };
@@ -272,7 +271,7 @@ async fn start_member(
         );
         AgentError::new(STORE_DAMAGED, doing, chain(&error), advice)
     })?;
-    // Before anybody is answered: from then on it holds promises.
+    // Record that the store exists before serving any peer: from then on it holds votes and entries that must not be lost.
     if is_first {
         agent.store.save_has_store().await?;
     }
@@ -300,7 +299,7 @@ async fn start_member(
     Ok(node)
 }
 
-/// A new store passes through the cluster's whole history, and an earlier state would have the loops undo what is right.
+/// A new store replays the cluster's whole history. The loops wait for that, or they would reconcile towards an outdated state.
 fn start_loops_when_caught_up(
     agent: &Arc<Agent>,
     node: &Arc<Node>,
@@ -362,13 +361,12 @@ fn start_loops(agent: &Arc<Agent>, node: &Arc<Node>, live: Arc<LiveCertificate>)
 }
 
 fn serve_agents(agent: &Arc<Agent>, node: &Arc<Node>, listener: TlsListener) {
-    let judging = Arc::clone(node);
+    let guard_node = Arc::clone(node);
     let for_hosts = move |request: tonic::Request<()>| {
-        require_member(&judging, &request)?;
+        require_member(&guard_node, &request)?;
         Ok(request)
     };
-    // Before a message is read: whoever has no certificate reaches `Enrol` alone, with
-    // small messages.
+    // Interceptors authenticate before a message is read. A client without a certificate can only call `Enrol`, with small messages.
     let routes = user_routes(agent)
         .add_service(InterceptedService::new(
             node.raft.service(),
@@ -428,8 +426,8 @@ fn follow_members(agent: &Arc<Agent>, node: &Arc<Node>) {
     });
 }
 
-/// Reads once through a quorum: what this host has on its disk may be old, and the lease
-/// takes part only in an epoch that is confirmed (docs/lease.md, A8).
+/// Performs one quorum read. The local state may be stale, and the VIP lease participates only in a confirmed epoch (docs/lease.md,
+/// A8).
 fn confirm(agent: &Arc<Agent>, node: &Arc<Node>) {
     let node = Arc::clone(node);
     let stopping = agent.tasks.stopping();
@@ -451,8 +449,8 @@ fn confirm(agent: &Arc<Agent>, node: &Arc<Node>) {
     });
 }
 
-/// Consensus that stopped (a disk that failed) cannot be started again inside this
-/// process: khad ends, its supervisor starts it anew, and the components go on meanwhile.
+/// Exits khad if Raft stops, for example after a disk failure, because Raft cannot restart within the process. The supervisor restarts
+/// khad while the components keep running.
 fn watch_consensus(agent: &Arc<Agent>, node: &Arc<Node>) {
     let node = Arc::clone(node);
     let stopping = agent.tasks.stopping();
@@ -467,8 +465,7 @@ fn watch_consensus(agent: &Arc<Agent>, node: &Arc<Node>) {
     });
 }
 
-/// Ends in order: leadership first, then the services, then the store. Touches neither
-/// components nor the VIP.
+/// Shuts down gracefully: transfers leadership, stops the services, then closes the store. The components and the VIP are unaffected.
 pub(super) async fn stop(agent: &Agent) {
     if let Some(node) = agent.node() {
         hand_leadership_over(&node).await;

@@ -30,7 +30,7 @@ pub(super) fn is_damage(refused: &AgentError) -> bool {
 
 /// Keeps trying to start as a member.
 pub(super) fn spawn(agent: &Arc<Agent>, configured: Option<IpAddr>, damage: AgentError) {
-    tell(agent, &damage);
+    publish_damage(agent, &damage);
     let stopping = agent.tasks.stopping();
     let (tasks, agent) = (&agent.tasks, Arc::clone(agent));
     tasks.spawn("quarantine", async move {
@@ -41,7 +41,7 @@ pub(super) fn spawn(agent: &Arc<Agent>, configured: Option<IpAddr>, damage: Agen
     });
 }
 
-fn tell(agent: &Agent, damage: &AgentError) {
+fn publish_damage(agent: &Agent, damage: &AgentError) {
     if agent.damage.send_replace(Some(damage.clone())).as_ref() != Some(damage) {
         tracing::error!(code = damage.code, "{damage}");
     }
@@ -67,7 +67,7 @@ async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: AgentEr
         }
         match member::start_from_disk(agent, configured).await {
             Ok(()) => {
-                // A member that rejoins has put another reason in its place.
+                // Clear only this error: a rejoining member has already replaced it with its own.
                 agent
                     .damage
                     .send_if_modified(|known| known.take_if(|known| *known == damage).is_some());
@@ -75,7 +75,7 @@ async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: AgentEr
             }
             Err(refused) => damage = refused,
         }
-        tell(agent, &damage);
+        publish_damage(agent, &damage);
     }
 }
 

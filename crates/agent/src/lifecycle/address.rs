@@ -93,20 +93,25 @@ async fn complete(agent: &Agent, node: &Node) {
     tracing::info!(address = %node.member.address, "this host has moved to its new address");
 }
 
-/// The host's loop starts nothing while there is such a problem.
+/// Sets or clears the pending-move problem. The host loop starts no component while it is set.
 fn report(node: &Node, refused: Option<&AgentError>) {
-    let told = refused.map(|refused| {
-        let mut told = problem(&node.member.host_name, refused);
-        told.text = format!(
+    let pending = refused.map(|refused| {
+        let mut pending = problem(&node.member.host_name, refused);
+        pending.text = format!(
             "the new address {} is not recorded yet: {}",
             node.member.address, refused.wrong
         );
-        told
+        pending
     });
-    if node.moving.send_replace(told.clone()) != told
-        && let Some(told) = told
+    if node.moving.send_replace(pending.clone()) != pending
+        && let Some(pending) = pending
     {
-        tracing::warn!(code = told.code, advice = told.advice, "{}", told.text);
+        tracing::warn!(
+            code = pending.code,
+            advice = pending.advice,
+            "{}",
+            pending.text
+        );
     }
     node.changed.notify_one();
 }

@@ -33,8 +33,8 @@ pub(crate) async fn survey(node: &Node) -> Copies {
 
 async fn status_of(node: &Node, host: &Host) -> Option<ClusterStatus> {
     let mut peer = node.peer(host.agent_address());
-    let asked = peer.status(time::within(ANSWER_TIMEOUT, v1::StatusRequest {}));
-    let answer = tokio::time::timeout(ANSWER_TIMEOUT, asked)
+    let call = peer.status(time::within(ANSWER_TIMEOUT, v1::StatusRequest {}));
+    let answer = tokio::time::timeout(ANSWER_TIMEOUT, call)
         .await
         .ok()?
         .ok()?;

@@ -1,11 +1,10 @@
-//! Who is a host of this cluster: whether a caller still is one, and whether this host is.
+//! Checks whether a caller, or this host itself, is still a member of the cluster.
 //!
-//! A host that was removed keeps its certificate, its log and its processes, and nobody may be
-//! able to tell it. So the others refuse it by the record that its removal left, and it takes that
-//! refusal for the news, and departs.
+//! A removed host keeps its certificate, log and processes, and may be unreachable when it is removed. The other hosts therefore reject
+//! its calls based on the removal record. It learns of its removal from that rejection, and cleans up.
 //!
 //! ```text
-//! member ──a host refuses it with KHA3021──▶ removed (see `departure`)
+//! member ──a host refuses it with KHA3021──▶ removed (see `post_removal`)
 //! ```
 
 use khactl_model::state::Host;
@@ -22,22 +21,19 @@ use crate::state::node::Node;
 use crate::state::removal::{AGAIN, REMOVED, RemovalRecord};
 use crate::time;
 
-/// A host that is out of touch asks one of the others so often.
-const ASK_EVERY: Duration = Duration::from_secs(1);
-/// Every how many times also without a doubt.
-const ASK_ANYWAY: usize = 10;
-/// How long one of them may take.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// An election, and a question to each of the others after it.
+/// How often a host that has lost contact probes one of its peers.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// A host that is in contact still probes once in this many intervals.
+const UNCONDITIONAL_PROBE_TICKS: usize = 10;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Long enough for an election, followed by a probe of each peer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
-/// Between two tries to get that answer.
-const TRY_EVERY: Duration = Duration::from_millis(200);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The calling host's name, unless it was removed. A host that this one has not heard of yet may
-/// call: it may be ahead.
+/// Returns the calling host's name, unless it was removed. An unknown host is accepted, because the local state may be behind.
 ///
 /// # Errors
-/// `PermissionDenied` for who is no host; KHA3021 for one that was removed.
+/// `PermissionDenied` if the caller is not a host; KHA3021 if it was removed.
 pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<String, Status> {
     let name = net::require_host(request)?;
     let caller = net::caller(request);
@@ -65,7 +61,7 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
     }
 }
 
-/// A restore on a clean host has replaced the hosts of the earlier cluster. Only these are told to leave.
+/// Rejects a call between the clusters from before and after a restore on a clean host. Only hosts of the earlier one get `REMOVED`.
 fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> AgentError {
     let (doing, cluster) = (
         "handle a request from another agent",
@@ -81,10 +77,10 @@ fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> Agent
     AgentError::new("KHA3020", doing, wrong, "shut down the former host")
 }
 
-/// Asks through a quorum, or hears from any of the others that this host is none of theirs any more.
+/// Determines whether this host was removed, from a quorum read or a peer's rejection.
 ///
 /// # Errors
-/// Nobody could tell in a quarter of a minute.
+/// Neither happened within 15 seconds.
 pub(crate) async fn was_removed(node: &Node) -> Result<bool, AgentError> {
     let deadline = khactl_sys::clock::boottime() + ANSWER_TIMEOUT;
     loop {
@@ -97,14 +93,14 @@ pub(crate) async fn was_removed(node: &Node) -> Result<bool, AgentError> {
             Err(refused) if khactl_sys::clock::boottime() >= deadline => return Err(refused),
             Err(_) => {
                 node.membership.doubt();
-                time::pause(TRY_EVERY).await;
+                time::pause(RETRY_INTERVAL).await;
             }
         }
     }
 }
 
-/// Asks the others while this host is out of touch or on its way out, and now and then in any case: hosts that were given up
-/// together and come back together are in touch with each other. Departs once it is removed.
+/// Probes peers while this host has lost contact or is being removed, and starts the cleanup once it is removed. It also probes
+/// periodically, because hosts that were removed together and return together are still in contact with each other.
 pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let stopping = agent.tasks.stopping();
     let (agent, node) = (Arc::clone(agent), Arc::clone(node));
@@ -113,15 +109,17 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
         .tasks
         .spawn("watch this host's membership", async move {
             let watch = async {
-                let mut asked = 0_usize;
-                for turn in 0_usize.. {
+                let mut probes = 0_usize;
+                for round in 0_usize.. {
                     if let Some(why) = node.membership.removed() {
                         post_removal::clean_up(&agent, RemovalRecord::of(&node.member, why)).await;
-                    } else if turn.is_multiple_of(ASK_ANYWAY) || is_in_doubt(&node) {
-                        ask(&node, asked).await;
-                        asked += 1;
+                    } else if round.is_multiple_of(UNCONDITIONAL_PROBE_TICKS)
+                        || may_be_removed(&node)
+                    {
+                        probe_peer(&node, probes).await;
+                        probes += 1;
                     }
-                    time::pause(ASK_EVERY).await;
+                    time::pause(PROBE_INTERVAL).await;
                 }
             };
             tokio::select! {
@@ -131,15 +129,15 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
         });
 }
 
-/// A host that is not in consensus any more hears of no leader.
-fn is_in_doubt(node: &Node) -> bool {
+/// A host that was removed from the Raft group sees no leader.
+fn may_be_removed(node: &Node) -> bool {
     !node.membership.is_in_touch()
         || node.raft.leader().is_none()
         || node.host().is_none_or(|host| host.removal.is_some())
 }
 
-/// One after the other: the leader that this host remembers may be gone for good.
-async fn ask(node: &Node, turn: usize) {
+/// Probes the peers round-robin, because the last known leader may be permanently lost.
+async fn probe_peer(node: &Node, round: usize) {
     let state = node.state();
     let mut others: Vec<_> = state
         .hosts
@@ -150,10 +148,10 @@ async fn ask(node: &Node, turn: usize) {
     if others.is_empty() {
         others = node.member.contacts.iter().map(|c| c.address).collect();
     }
-    let Some(address) = others.get(turn % others.len().max(1)) else {
+    let Some(address) = others.get(round % others.len().max(1)) else {
         return;
     };
-    let call = time::within(ASK_TIMEOUT, v1::BarrierRequest {});
+    let call = time::within(PROBE_TIMEOUT, v1::BarrierRequest {});
     if let Err(status) = node.peer(*address).barrier(call).await {
         node.membership.missed(&status);
     }

@@ -1,12 +1,12 @@
-//! What a host does once it is no host of its cluster any more: nothing of it runs on, nothing of it stays in the
-//! kernel, and no key of the cluster stays on the disk. Being removed survives a restart.
+//! Cleans up a host that was removed from its cluster: stops the components, clears khavip's kernel state, and deletes the cluster's
+//! keys. The removal is persisted across restarts.
 //!
 //! ```text
-//! removed (KHA3021) ─ state/departed.json ─ components ended ─ VIP and gate gone ─ keys gone ─▶ concluded
-//!                     └ a later start of khad goes on from here, and starts no member
+//! removed (KHA3021) ─ state/departed.json ─ stop components ─ remove VIP and gate ─ delete keys ─▶ complete
+//!                     └ a restarted khad resumes here instead of starting as a member
 //! ```
 //!
-//! It never touches etcd's data, the log of consensus, or what others wrote: that is `khactl reset`'s.
+//! etcd's data, the Raft log and files written by others are not touched here; see `khactl reset`.
 
 use khactl_model::component::ComponentName;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::state::agent::Agent;
 use crate::state::removal::RemovalRecord;
 use crate::time;
 
-/// A component may take so long to end in order; etcd writes its state out.
+/// The grace period for each component; etcd flushes its state.
 const GRACE: Duration = Duration::from_secs(5);
 /// `khavip gate remove` sends some netlink requests and starts `nft` at most.
 const GATE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,13 +29,12 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 const LOCK_RETRY: Duration = Duration::from_millis(50);
 /// The lock's file, which khavip's error names.
 const LOCK: &str = "khavip.lock";
-/// Between two tries.
-const AGAIN_AFTER: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Refuses what a host must not begin that still has the rest of another membership on it.
+/// Refuses an operation on a host that still has data from a previous membership.
 ///
 /// # Errors
-/// It was removed, and not reset since.
+/// The host was removed, and has not been reset since.
 pub(crate) fn refuse(agent: &Agent, doing: &str) -> Result<(), AgentError> {
     match agent.post_removal.known() {
         None => Ok(()),
@@ -52,11 +51,11 @@ pub(crate) fn refuse(agent: &Agent, doing: &str) -> Result<(), AgentError> {
     }
 }
 
-/// Tries until nothing is left to do, and then once in a while whether that is still so.
+/// Retries the cleanup until it succeeds, then keeps checking that no component runs. Never returns.
 pub(crate) async fn clean_up(agent: &Agent, removal: RemovalRecord) {
     agent.post_removal.set(removal.clone());
     loop {
-        let outcome = conclude(agent, &removal).await;
+        let outcome = try_clean_up(agent, &removal).await;
         if agent.post_removal.tried(&outcome) {
             match &outcome {
                 Ok(()) => tracing::info!(
@@ -68,18 +67,18 @@ pub(crate) async fn clean_up(agent: &Agent, removal: RemovalRecord) {
                 }
             }
         }
-        time::pause(AGAIN_AFTER).await;
+        time::pause(RETRY_INTERVAL).await;
     }
 }
 
-async fn conclude(agent: &Agent, removal: &RemovalRecord) -> Result<(), AgentError> {
-    // On a full disk it cannot be written down, and all the same nothing of the cluster may run on.
-    let kept = if agent.post_removal.is_concluded() {
+async fn try_clean_up(agent: &Agent, removal: &RemovalRecord) -> Result<(), AgentError> {
+    // Saving fails on a full disk, but the components must be stopped regardless, so the error is returned later.
+    let saved = if agent.post_removal.is_concluded() {
         Ok(())
     } else {
         agent.store.save_removal(removal).await
     };
-    // khavip is the first of them.
+    // khavip stops first.
     for name in ComponentName::ALL {
         let running = agent
             .processes
@@ -96,17 +95,17 @@ async fn conclude(agent: &Agent, removal: &RemovalRecord) -> Result<(), AgentErr
     }
     if !agent.post_removal.is_concluded() {
         clear_kernel(&agent.config.run_dir).await?;
-        // Without the record the next start would look for them.
-        kept?;
+        // Delete the keys only once the record is saved, or the next start would try to load them.
+        saved?;
         agent.store.forget_keys().await?;
     }
     Ok(())
 }
 
-/// Takes away what this host's khavip, which has ended, left in the kernel: the VIP, the gate, its neighbour entries.
+/// Removes the kernel state of a stopped khavip: the VIP, the gate and its neighbour entries.
 ///
 /// # Errors
-/// Some of it is there still.
+/// Some of that state could not be removed.
 pub(crate) async fn clear_kernel(run_dir: &Path) -> Result<(), AgentError> {
     remove_gate_when_unlocked(&beside_khad("khavip"), run_dir, LOCK_TIMEOUT).await
 }
@@ -151,8 +150,8 @@ async fn remove_gate(khavip: &Path, run_dir: &Path) -> Result<(), AgentError> {
     match tokio::time::timeout(GATE_TIMEOUT, run).await {
         Ok(Ok(output)) if output.status.success() => Ok(()),
         Ok(Ok(output)) => {
-            let said = String::from_utf8_lossy(&output.stderr);
-            Err(failed(said.lines().last().unwrap_or_default().to_owned()))
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            Err(failed(stderr.lines().last().unwrap_or_default().to_owned()))
         }
         Ok(Err(error)) => Err(failed(format!("{}: {}", khavip.display(), chain(&error)))),
         Err(_) => Err(failed(format!("{} did not stop", khavip.display()))),

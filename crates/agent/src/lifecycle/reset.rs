@@ -1,12 +1,11 @@
-//! `khactl reset`: takes away everything that khactl made on this host, and nothing else.
+//! `khactl reset`: removes everything that khactl created on this host, and nothing else.
 //!
 //! ```text
-//! judged ─ state/reset written ─ khad's tasks ended ─ processes ended ─ kernel cleared ─ files removed ─▶ as before init
-//!          └ from here on every start of khad, or `khad reset`, goes on with it          (state/reset is the last one)
+//! check ─ write state/reset ─ stop khad's tasks ─ stop processes ─ clear kernel state ─ remove files ─▶ as before init
+//!         └ any start of khad, or `khad reset`, resumes from here                       (state/reset last)
 //! ```
 //!
-//! It leaves what others may want still: users, `/etc/khactl`, bundles that somebody imported, backups, every file that it
-//! does not know, and the logs unless they are to go too.
+//! It keeps user accounts, `/etc/khactl`, imported bundles, backups, unknown files, and, without `--logs`, the logs.
 
 use khactl_host::HostError;
 use khactl_host::files::{self, Attributes};
@@ -27,18 +26,17 @@ use crate::state::agent::Agent;
 use crate::state::local_store::IDENTITY;
 
 const DOING: &str = "clean this host";
-/// Written before anything is taken away, removed after everything was.
-const MARK: &str = "state/reset";
-/// What is in the mark where the logs are to go too.
+/// The marker of a reset in progress. It is written first and removed last.
+const MARKER: &str = "state/reset";
+/// The marker's content if the logs are to be deleted too.
 const LOGS: &[u8] = b"logs";
-/// Far more than a mark holds.
-const MARK_BYTES_MAX: u64 = 1 << 10;
-/// khavip hands the VIP over and drains; etcd writes its state out.
+const MARKER_BYTES_MAX: u64 = 1 << 10;
+/// The grace period for each component: khavip hands the VIP over and drains, and etcd flushes its state.
 const GRACE: Duration = Duration::from_secs(5);
-/// The directories below the data directory that are khactl's own, but for `state`, which goes last.
-const OURS: [&str; 6] = [IDENTITY, "etcd", "raft", "pki", BACKUP_WORK, BACKUP_SPOOL];
-/// Of the run directory, what khavip has there; `new` is what each is called until it is whole. khad's own goes with khad.
-const KHAVIPS: [&str; 9] = [
+/// khactl's own subdirectories of the data directory, except `state`, which is removed last.
+const OWNED_DIRECTORIES: [&str; 6] = [IDENTITY, "etcd", "raft", "pki", BACKUP_WORK, BACKUP_SPOOL];
+/// khavip's files in the run directory; `.new` files are incomplete writes. khad removes its own when it exits.
+const KHAVIP_FILES: [&str; 9] = [
     "khavip.sock",
     "khavip.new",
     "khavip.lock",
@@ -49,8 +47,8 @@ const KHAVIPS: [&str; 9] = [
     "vip.addresses",
     "vip.new",
 ];
-/// Who uses another's answers ends before it; khavip, which hands the VIP over, is the first.
-const ORDER: [ComponentName; 5] = [
+/// Clients stop before their servers. khavip stops first, to hand the VIP over.
+const STOP_ORDER: [ComponentName; 5] = [
     ComponentName::Khavip,
     ComponentName::KubeScheduler,
     ComponentName::KubeControllerManager,
@@ -66,15 +64,17 @@ pub(crate) async fn warning(agent: &Agent) -> Option<String> {
     reset_warning(&copies::survey(&node).await, &node.member.host_name)
 }
 
-/// Whether this host may be cleaned, as its running agent sees it.
+/// Checks whether this host may be reset, using the running agent's state.
 ///
 /// # Errors
-/// Nobody forces it, and it is one of several hosts of a cluster that works, or of one that does not answer: a host that
-/// is cut off looks the same from here as one that is left.
+/// Without `force`: the host is one of several in a cluster that is running or unreachable. A partitioned host cannot distinguish
+/// itself from the last surviving one.
 pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), AgentError> {
     let Some(node) = agent.node() else {
         if !force && agent.damage.borrow().is_some() {
-            return Err(nobody_tells("this host is a damaged member of a cluster"));
+            return Err(membership_unknown(
+                "this host is a damaged member of a cluster",
+            ));
         }
         return Ok(());
     };
@@ -82,14 +82,14 @@ pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), AgentError> 
         return Ok(());
     }
     let alone = node.state().hosts.len() < 2;
-    // One that has just joined knows of no host yet, and is one of several all the same.
+    // A host that has just joined has no hosts in its state yet, but is not alone.
     if alone
         && (node.member.is_founder() || node.state().hosts.contains_key(&node.member.host_name))
     {
         return Ok(());
     }
     let removed = membership::was_removed(&node).await.map_err(|refused| {
-        nobody_tells(&format!(
+        membership_unknown(&format!(
             "this host is a member of cluster {}, and a majority of its hosts does not respond ({})",
             node.member.cluster_name, refused.wrong
         ))
@@ -117,30 +117,30 @@ pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), AgentError> 
     ))
 }
 
-/// The same where no agent runs that could be asked.
+/// Checks whether this host may be reset while no agent is running.
 ///
 /// # Errors
-/// This host is a member as far as its disk tells, and nobody forces it.
-pub(crate) async fn judge_offline(config: &Config, force: bool) -> Result<(), AgentError> {
-    let is_there = |below: &'static str| async move {
+/// Without `force`: the files on disk show that this host is a member.
+pub(crate) async fn check_offline(config: &Config, force: bool) -> Result<(), AgentError> {
+    let exists = |below: &'static str| async move {
         let found = files::facts(config.data(below)).await;
         found
             .map(|found| found.is_some())
             .map_err(|error| failed(&error))
     };
-    let free = force || is_there("state/departed.json").await? || is_there(MARK).await?;
-    let member = is_there("state/member.json").await?
-        || is_there(IDENTITY).await?
-        || is_there("raft/CURRENT").await?;
+    let free = force || exists("state/departed.json").await? || exists(MARKER).await?;
+    let member = exists("state/member.json").await?
+        || exists(IDENTITY).await?
+        || exists("raft/CURRENT").await?;
     if free || !member {
         return Ok(());
     }
-    Err(nobody_tells(
+    Err(membership_unknown(
         "this host is a member of a cluster, and khad is not running",
     ))
 }
 
-fn nobody_tells(why: &str) -> AgentError {
+fn membership_unknown(why: &str) -> AgentError {
     AgentError::new(
         "KHA2091",
         DOING,
@@ -150,10 +150,10 @@ fn nobody_tells(why: &str) -> AgentError {
     )
 }
 
-/// From now on this host is being cleaned; khad's main loop goes on with it. Gives what will stay.
+/// Starts a reset, which khad's main loop completes. Returns a description of what is kept.
 ///
 /// # Errors
-/// The file system's.
+/// See `mark`.
 pub(crate) async fn begin(agent: &Agent, logs: bool) -> Result<Vec<String>, AgentError> {
     mark(&agent.config, logs).await?;
     let kept = kept(&agent.config, logs);
@@ -164,13 +164,13 @@ pub(crate) async fn begin(agent: &Agent, logs: bool) -> Result<Vec<String>, Agen
 /// Whether a reset was begun here and is not complete.
 ///
 /// # Errors
-/// The file system's.
+/// The marker cannot be inspected.
 pub(crate) async fn is_begun(config: &Config) -> Result<bool, AgentError> {
-    let found = files::facts(config.data(MARK)).await;
+    let found = files::facts(config.data(MARKER)).await;
     Ok(found.map_err(|error| failed(&error))?.is_some())
 }
 
-/// From now on every start of khad cleans this host, `logs` too if they are to go.
+/// Writes the marker, so that every start of khad resumes the reset. `logs` also deletes the logs.
 ///
 /// # Errors
 /// The reset would delete files that are not khactl's, or the file system's error.
@@ -185,28 +185,27 @@ pub(crate) async fn mark(config: &Config, logs: bool) -> Result<(), AgentError> 
             .map_err(|error| failed(&error))?;
     }
     let text = if logs { LOGS.to_vec() } else { Vec::new() };
-    files::write(config.data(MARK), text, Attributes::mode(0o600))
+    files::write(config.data(MARKER), text, Attributes::mode(0o600))
         .await
         .map_err(|error| failed(&error))
 }
 
-/// Takes everything away on a host with the mark. No task of an agent runs any more. May be interrupted anywhere and
-/// called again.
+/// Performs a marked reset. The agent's tasks must have stopped. Safe to interrupt and repeat.
 ///
 /// # Errors
-/// Something is there still.
+/// A process, kernel state or a file could not be removed.
 pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), AgentError> {
-    let asked = files::read(config.data(MARK), MARK_BYTES_MAX)
+    let content = files::read(config.data(MARKER), MARKER_BYTES_MAX)
         .await
         .map_err(|error| failed(&error))?;
-    let logs = asked.is_some_and(|asked| asked == LOGS);
+    let logs = content.is_some_and(|content| content == LOGS);
     // Again, because a reset may resume long after it was marked.
     refuse_foreign_files(config, logs)?;
     processes
         .adopt_all("")
         .await
         .map_err(|error| failed(&error))?;
-    for name in ORDER {
+    for name in STOP_ORDER {
         processes
             .stop(name, GRACE)
             .await
@@ -217,13 +216,13 @@ pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), 
     for path in single_files(config, logs) {
         remove(&path).await?;
     }
-    for below in OURS {
+    for below in OWNED_DIRECTORIES {
         remove(&config.data(below)).await?;
     }
     fetched::remove(config)
         .await
         .map_err(|error| failed(&error))?;
-    let (state, mark) = (config.data("state"), config.data(MARK));
+    let (state, mark) = (config.data("state"), config.data(MARKER));
     for name in names_in(&state) {
         let path = state.join(name);
         if path != mark {
@@ -238,7 +237,7 @@ pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), 
 
 /// The files that a reset removes from directories which it otherwise leaves alone.
 fn single_files(config: &Config, logs: bool) -> Vec<PathBuf> {
-    let mut paths = KHAVIPS.map(|name| config.run_dir.join(name)).to_vec();
+    let mut paths = KHAVIP_FILES.map(|name| config.run_dir.join(name)).to_vec();
     if logs {
         let names = names_in(&config.log_dir).into_iter();
         paths.extend(
@@ -256,7 +255,7 @@ fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
     let unreadable =
         |error| AgentError::new("KHA2093", DOING, error, "check that /proc is mounted");
     let mut mounts = BTreeSet::new();
-    for below in OURS.into_iter().chain(["state"]) {
+    for below in OWNED_DIRECTORIES.into_iter().chain(["state"]) {
         mounts.extend(tree::nested_mount(&config.data(below)).map_err(unreadable)?);
     }
     for path in single_files(config, logs)
@@ -288,7 +287,7 @@ fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
     ))
 }
 
-/// What stays, for people, whether or not the logs go.
+/// Describes to the operator what a reset keeps.
 pub(crate) fn kept(config: &Config, logs: bool) -> Vec<String> {
     let mut kept = vec![
         "/etc/khactl: your configuration files".to_owned(),
@@ -304,24 +303,24 @@ pub(crate) fn kept(config: &Config, logs: bool) -> Vec<String> {
     for name in names_in(&config.data_dir) {
         let directory = config.data_dir.join(&name);
         let inside = names_in(&directory);
-        let goes = |bundle: &String| fetched.contains(&directory.join(bundle));
-        let all_go = !inside.is_empty() && inside.iter().all(goes);
-        if name != "state" && !OURS.contains(&name.as_str()) && !all_go {
+        let is_fetched = |bundle: &String| fetched.contains(&directory.join(bundle));
+        let all_fetched = !inside.is_empty() && inside.iter().all(is_fetched);
+        if name != "state" && !OWNED_DIRECTORIES.contains(&name.as_str()) && !all_fetched {
             kept.push(directory.display().to_string());
         }
     }
     kept
 }
 
-/// Of a component, also one that was rotated.
+/// Whether `name` is a component's current or rotated log.
 fn is_log(name: &str) -> bool {
-    ORDER.iter().any(|component| {
+    STOP_ORDER.iter().any(|component| {
         let rest = name.strip_prefix(component.as_str());
         rest.is_some_and(|rest| rest == ".log" || rest.starts_with(".log."))
     })
 }
 
-/// Nothing where there is no such directory.
+/// Empty if the directory does not exist.
 fn names_in(directory: &Path) -> BTreeSet<String> {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     entries
@@ -359,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stays_is_told_and_what_goes_is_not() {
+    fn kept_lists_only_what_survives_a_reset() {
         let data = tempfile::tempdir().unwrap();
         let config = Config {
             data_dir: data.path().to_owned(),
@@ -371,13 +370,13 @@ mod tests {
         for directory in ["state", "raft", "backups", "bundles/v1.2.3"] {
             std::fs::create_dir_all(config.data(directory)).unwrap();
         }
-        let told = |logs: bool| kept(&config, logs).join("\n");
+        let listed = |logs: bool| kept(&config, logs).join("\n");
         let has = |text: &str, below: &str| {
             let path = config.data(below).display().to_string();
             text.lines().any(|line| line == path)
         };
-        assert!(told(false).contains("/var/log/khactl") && !told(true).contains("/var/log"));
-        assert!(has(&told(true), "backups") && has(&told(true), "bundles"));
-        assert!(!has(&told(true), "state") && !has(&told(true), "raft"));
+        assert!(listed(false).contains("/var/log/khactl") && !listed(true).contains("/var/log"));
+        assert!(has(&listed(true), "backups") && has(&listed(true), "bundles"));
+        assert!(!has(&listed(true), "state") && !has(&listed(true), "raft"));
     }
 }

@@ -1,13 +1,12 @@
-//! The end of this host's components when the host itself goes down: each before what it needs.
+//! Stops this host's components at host shutdown, each before its dependencies.
 //!
 //! ```text
 //! drained ──▶ scheduler, controller-manager ──▶ API server ──▶ etcd ──▶ khavip
 //! ```
 //!
-//! First no balancer sends the API server anything new. The controllers have their Leases given back through an API that
-//! still answers. An API server takes itself off the list of API servers and finishes what it was asked: it needs its
-//! etcd for both. khavip, by which this host's components reach the API, and which the lease's other members count, is
-//! the last. The VIP is handed over before all of this, by `khavip hand-over`.
+//! First the load balancers stop sending new connections to the API server. The controllers' Leases are released while the API is still
+//! available. The API server needs etcd to deregister itself and finish its requests. khavip stops last, because local components reach
+//! the API through it and it counts towards the VIP lease's quorum. `khavip hand-over` has already moved the VIP.
 
 use futures::future::join_all;
 use khactl_host::process::Processes;
@@ -24,15 +23,13 @@ use crate::state::node::Node;
 use crate::time::pause;
 use crate::vip::transfer;
 
-/// So long balancers are waited for: hosts hear from the leader once a second, and one that cannot be told holds nothing
-/// up for long.
-const DRAIN: Duration = Duration::from_secs(3);
-/// Between two looks at them.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// How long to wait for the load balancers. Hosts get updates from the leader once a second, and an unreachable one must not delay the
+/// shutdown for long.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Who ends with whom, and how long they may take. Together it is less than `TimeoutStopSec` of
-/// `khactl-shutdown.service`.
-const ORDER: [(&[ComponentName], Duration); 4] = [
+/// The groups that stop together, with their grace periods. The total is below `TimeoutStopSec` of `khactl-shutdown.service`.
+const STOP_ORDER: [(&[ComponentName], Duration); 4] = [
     (
         &[
             ComponentName::KubeScheduler,
@@ -40,18 +37,18 @@ const ORDER: [(&[ComponentName], Duration); 4] = [
         ],
         Duration::from_secs(5),
     ),
-    // It refuses nothing for 1.5 s more (`--shutdown-delay-duration`); then come the requests that it has.
+    // The API server accepts requests for another 1.5 s (`--shutdown-delay-duration`), then finishes those in flight.
     (&[ComponentName::KubeApiserver], Duration::from_secs(20)),
-    // A leader hands over first.
+    // An etcd leader transfers its leadership first.
     (&[ComponentName::Etcd], Duration::from_secs(10)),
     // It drains for 2 s.
     (&[ComponentName::Khavip], Duration::from_secs(5)),
 ];
 
-/// What the khad of a host that goes down does.
+/// Drains this host's API server, then stops all components.
 ///
 /// # Errors
-/// Those of [`end_components`].
+/// Those of [`stop_components`].
 pub(crate) async fn shut_down(agent: &Agent) -> Result<(), AgentError> {
     let serves = agent
         .processes
@@ -61,16 +58,18 @@ pub(crate) async fn shut_down(agent: &Agent) -> Result<(), AgentError> {
     if let Some(node) = agent.node().filter(|_| serves) {
         agent.shutting_down.store(true, Ordering::Relaxed);
         node.changed.notify_one();
-        let drained = tokio::time::timeout(DRAIN, drain(&node)).await.is_ok();
+        let drained = tokio::time::timeout(DRAIN_TIMEOUT, drain(&node))
+            .await
+            .is_ok();
         tracing::info!(
             drained,
             "this host's API server receives no new connections"
         );
     }
-    end_components(&agent.processes).await
+    stop_components(&agent.processes).await
 }
 
-/// Waits until no balancer sends this host's API server anything new; it is the host's loop that tells the leader.
+/// Waits until every load balancer drains this host's API server. The host loop reports the shutdown to the leader.
 async fn drain(node: &Node) {
     loop {
         let hosts: Vec<Host> = node.state().hosts.values().cloned().collect();
@@ -78,30 +77,30 @@ async fn drain(node: &Node) {
         if is_drained(&views, &node.member.host_name) {
             return;
         }
-        pause(LOOK_EVERY).await;
+        pause(POLL_INTERVAL).await;
     }
 }
 
-/// A khavip that does not answer cannot be told anything either.
+/// Ignores unreachable khavip instances, which could not receive the update anyway.
 fn is_drained(views: &BTreeMap<u64, VipFact>, host: &str) -> bool {
     let drains = |view: &VipFact| view.draining.iter().any(|drained| drained == host);
     views.values().all(drains)
 }
 
-/// Ends them; what does not end in its time is killed. From then on none is started.
+/// Stops all components, kills those that exceed their grace period, and prevents further starts.
 ///
 /// # Errors
-/// One survived even that. The others have been ended all the same.
-pub(crate) async fn end_components(processes: &Processes) -> Result<(), AgentError> {
+/// A component could not be killed. The others are still stopped.
+pub(crate) async fn stop_components(processes: &Processes) -> Result<(), AgentError> {
     processes.close();
     let mut outcome = Ok(());
-    for (names, grace) in ORDER {
-        let ends = names
+    for (names, grace) in STOP_ORDER {
+        let stops = names
             .iter()
             .copied()
             .map(|name| processes.stop(name, grace));
-        for ended in join_all(ends).await {
-            if let Err(error) = ended {
+        for stopped in join_all(stops).await {
+            if let Err(error) = stopped {
                 let refused = host_refused("stop this host's components", &error);
                 tracing::warn!(code = refused.code, "{refused}");
                 outcome = Err(refused);
@@ -124,19 +123,19 @@ pub(crate) mod tests {
     use super::*;
 
     /// Far longer than anything here takes on an idle machine.
-    const PATIENCE: Duration = Duration::from_mins(1);
+    const TIMEOUT: Duration = Duration::from_mins(1);
 
-    /// In a component's place: told to end, it does so after a while, and says when.
-    pub(crate) fn stand_in(name: ComponentName, said: &Path) -> ProcessSpec {
-        // An API server takes longest: what did not wait for it would have ended before it.
-        let takes = if name == ComponentName::KubeApiserver {
+    /// A fake component that appends its name to `exit_log` when it exits after SIGTERM.
+    pub(crate) fn stand_in(name: ComponentName, exit_log: &Path) -> ProcessSpec {
+        // The API server is slowest, so a component that did not wait for it would exit first.
+        let delay = if name == ComponentName::KubeApiserver {
             "0.5"
         } else {
             "0"
         };
-        let said = said.display();
+        let exit_log = exit_log.display();
         let script = format!(
-            "trap 'sleep {takes}; echo {name} >> {said}; exit 0' TERM; echo up; while :; do sleep 0.05; done"
+            "trap 'sleep {delay}; echo {name} >> {exit_log}; exit 0' TERM; echo up; while :; do sleep 0.05; done"
         );
         ProcessSpec {
             name,
@@ -149,7 +148,7 @@ pub(crate) mod tests {
     }
 
     pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
-        let deadline = clock::monotonic() + PATIENCE;
+        let deadline = clock::monotonic() + TIMEOUT;
         while !holds() {
             assert!(clock::monotonic() < deadline, "never: {what}");
             tokio::task::yield_now().await;
@@ -163,25 +162,25 @@ pub(crate) mod tests {
     }
 
     #[tokio::test]
-    async fn what_others_need_ends_after_them_and_nothing_is_started_again() {
+    async fn dependencies_stop_last_and_nothing_restarts() {
         let directory = tempfile::tempdir().unwrap();
         let (state, log) = (directory.path().join("state"), directory.path().join("log"));
-        let said = directory.path().join("said");
+        let exit_log = directory.path().join("said");
         let processes = Processes::open(&state, &log).await.unwrap();
         processes.adopt_all("c").await.unwrap();
         for name in ComponentName::ALL {
-            processes.ensure(stand_in(name, &said)).await.unwrap();
+            processes.ensure(stand_in(name, &exit_log)).await.unwrap();
             until_up(&log, name).await;
         }
 
-        end_components(&processes).await.unwrap();
+        stop_components(&processes).await.unwrap();
 
-        let text = fs::read_to_string(&said).unwrap();
-        let mut ended: Vec<&str> = text.lines().collect();
-        // These two end at the same time.
-        ended[..2].sort_unstable();
+        let text = fs::read_to_string(&exit_log).unwrap();
+        let mut stopped: Vec<&str> = text.lines().collect();
+        // These two stop concurrently.
+        stopped[..2].sort_unstable();
         assert_eq!(
-            ended,
+            stopped,
             [
                 "kube-controller-manager",
                 "kube-scheduler",
@@ -193,15 +192,15 @@ pub(crate) mod tests {
         assert!(processes.facts().values().all(|process| !process.running));
 
         let refused = processes
-            .ensure(stand_in(ComponentName::Etcd, &said))
+            .ensure(stand_in(ComponentName::Etcd, &exit_log))
             .await
             .unwrap_err();
         assert!(matches!(refused, HostError::GoingDown { .. }), "{refused}");
-        end_components(&processes).await.unwrap();
+        stop_components(&processes).await.unwrap();
     }
 
     #[test]
-    fn a_host_is_drained_when_every_khavip_that_answers_says_so() {
+    fn a_host_is_drained_when_every_reachable_khavip_reports_it() {
         let view = |draining: &[&str]| VipFact {
             draining: draining.iter().map(|&host| host.to_owned()).collect(),
             ..VipFact::default()
@@ -214,8 +213,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn all_components_are_ended_and_in_less_time_than_the_host_gives_them() {
-        let mut named: Vec<_> = ORDER.iter().flat_map(|(names, _)| names.to_vec()).collect();
+    fn all_components_stop_within_the_unit_timeout() {
+        let mut named: Vec<_> = STOP_ORDER
+            .iter()
+            .flat_map(|(names, _)| names.to_vec())
+            .collect();
         named.sort_unstable();
         let mut all = ComponentName::ALL.to_vec();
         all.sort_unstable();
@@ -227,8 +229,8 @@ pub(crate) mod tests {
             .and_then(|seconds| seconds.parse().ok())
             .map(Duration::from_secs)
             .unwrap();
-        let graces: Duration = ORDER.iter().map(|(_, grace)| *grace).sum();
+        let graces: Duration = STOP_ORDER.iter().map(|(_, grace)| *grace).sum();
         // `khavip hand-over` takes 5 s at the most.
-        assert!(graces + DRAIN + Duration::from_secs(5) < limit);
+        assert!(graces + DRAIN_TIMEOUT + Duration::from_secs(5) < limit);
     }
 }

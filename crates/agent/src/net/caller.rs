@@ -1,4 +1,4 @@
-//! Who made a request, as the services see it.
+//! The authenticated caller of a request.
 
 use std::net::SocketAddr;
 
@@ -11,19 +11,18 @@ use khactl_proto::v1::Refusal;
 /// The other end of the connection that a request came over.
 #[derive(Debug, Clone, Default)]
 pub struct Caller {
-    /// Its role.
     pub identity: Identity,
-    /// It is root on this host, over the Unix socket.
+    /// Whether the caller is local root, on the Unix socket.
     pub local: bool,
     /// SHA-256 of its certificate's public key, in hexadecimal; none without a certificate.
     pub key_pin: Option<String>,
     /// See [`khactl_pki::LeafFacts::restored_at_ms`].
     pub restored_at_ms: i64,
-    /// Where it called from; none over the Unix socket.
+    /// The remote address; `None` on the Unix socket.
     pub address: Option<SocketAddr>,
 }
 
-/// The caller of a request; the anonymous one if the transport said nothing.
+/// The caller of a request; anonymous if the transport attached none.
 pub fn caller<T>(request: &Request<T>) -> Caller {
     request
         .extensions()

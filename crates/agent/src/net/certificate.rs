@@ -19,20 +19,20 @@ use super::tls::{ALPN, clock, provider};
 pub struct TlsFiles {
     /// The agents' CA (khactl-ca); during its rotation, both.
     pub ca_pem: String,
-    /// The host's leaf; more of its chain may follow.
+    /// The host's certificate, optionally followed by its chain.
     pub cert_pem: String,
-    /// The leaf's key.
+    /// The certificate's private key.
     pub key_pem: Zeroizing<String>,
 }
 
 impl TlsFiles {
-    fn authority(&self) -> Result<Vec<CertificateDer<'static>>, NetError> {
+    fn ca(&self) -> Result<Vec<CertificateDer<'static>>, NetError> {
         certificates(&self.ca_pem, "CA certificate")
     }
 
     fn trusted(&self) -> Result<Arc<RootCertStore>, NetError> {
         let mut trusted = RootCertStore::empty();
-        for certificate in self.authority()? {
+        for certificate in self.ca()? {
             trusted
                 .add(certificate)
                 .map_err(|e| NetError::identity("CA certificate")(e.into()))?;
@@ -40,12 +40,12 @@ impl TlsFiles {
         Ok(Arc::new(trusted))
     }
 
-    /// The leaf and, for joiners that know only the authority's pin, the authority itself.
+    /// The chain includes the CA, for joining hosts that know only the CA's pin.
     fn certified_key(&self) -> Result<Arc<CertifiedKey>, NetError> {
         let mut chain = certificates(&self.cert_pem, "certificate")?;
-        for authority in self.authority()? {
-            if !chain.contains(&authority) {
-                chain.push(authority);
+        for ca in self.ca()? {
+            if !chain.contains(&ca) {
+                chain.push(ca);
             }
         }
         let key = PrivateKeyDer::from_pem_slice(self.key_pem.as_bytes())
@@ -68,56 +68,55 @@ fn certificates(pem: &str, what: &'static str) -> Result<Vec<CertificateDer<'sta
     Ok(found)
 }
 
-/// The certificate that this host shows to clients and servers from now on, until it is
-/// replaced; open connections keep the one they began with.
+/// The replaceable certificate that this host presents to clients and servers. Open connections keep the one from their handshake.
 #[derive(Debug)]
 pub struct LiveCertificate {
     current: ArcSwap<CertifiedKey>,
-    authority: ArcSwap<RootCertStore>,
-    /// How often a CA has lost its trust.
+    ca: ArcSwap<RootCertStore>,
+    /// Counts the replacements that removed a trusted CA.
     revocations: AtomicU64,
 }
 
 impl LiveCertificate {
-    /// Takes the texts into service.
+    /// Loads a TLS identity.
     ///
     /// # Errors
-    /// A text that does not parse, or a key that is not the certificate's.
+    /// A PEM text is invalid, or the key does not match the certificate.
     pub fn new(files: &TlsFiles) -> Result<Arc<Self>, NetError> {
         Ok(Arc::new(Self {
             current: ArcSwap::new(files.certified_key()?),
-            authority: ArcSwap::new(files.trusted()?),
+            ca: ArcSwap::new(files.trusted()?),
             revocations: AtomicU64::new(0),
         }))
     }
 
-    /// Shows that leaf and trusts those CAs from the next handshake on. If a CA is no longer among them, accepted connections end.
+    /// Uses this certificate and these CAs for new handshakes. Removing a CA closes all accepted connections.
     ///
     /// # Errors
     /// As for [`Self::new`]; then the old one stays.
     pub fn replace(&self, files: &TlsFiles) -> Result<(), NetError> {
         let trusted = files.trusted()?;
         self.current.store(files.certified_key()?);
-        let before = self.authority.swap(Arc::clone(&trusted));
+        let before = self.ca.swap(Arc::clone(&trusted));
         if before.roots.iter().any(|ca| !trusted.roots.contains(ca)) {
             self.revocations.fetch_add(1, Ordering::SeqCst);
         }
         Ok(())
     }
 
-    /// Tells from now on whether a CA has lost its trust since this call.
+    /// Returns a predicate that becomes true once a trusted CA is removed after this call.
     pub(super) fn revoked_since(self: &Arc<Self>) -> impl Fn() -> bool + Send + Sync + use<> {
         let (live, before) = (Arc::clone(self), self.revocations.load(Ordering::SeqCst));
         move || live.revocations.load(Ordering::SeqCst) != before
     }
 
-    pub(super) fn authority(&self) -> Arc<RootCertStore> {
-        self.authority.load_full()
+    pub(super) fn ca(&self) -> Arc<RootCertStore> {
+        self.ca.load_full()
     }
 
-    /// A server that shows this certificate and judges a client's, if the client shows one.
+    /// A server configuration that presents this certificate and verifies optional client certificates.
     pub(super) fn server(self: &Arc<Self>, http1: bool) -> Result<Arc<ServerConfig>, NetError> {
-        let verifier = WebPkiClientVerifier::builder_with_provider(self.authority(), provider())
+        let verifier = WebPkiClientVerifier::builder_with_provider(self.ca(), provider())
             .allow_unauthenticated()
             .build()
             .map_err(|e| NetError::identity("CA certificate")(e.into()))?;
@@ -144,7 +143,7 @@ impl ResolvesServerCert for LiveCertificate {
 impl ResolvesClientCert for LiveCertificate {
     fn resolve(
         &self,
-        _authorities: &[&[u8]],
+        _root_hints: &[&[u8]],
         _schemes: &[SignatureScheme],
     ) -> Option<Arc<CertifiedKey>> {
         Some(self.current.load_full())

@@ -10,21 +10,21 @@ use tonic::transport::server::Connected;
 
 use super::caller::Caller;
 
-/// Bytes of one client. Holds its place among the open connections until it is dropped.
+/// A client's stream. Holds a connection permit until it is dropped.
 pub(super) struct Connection<S> {
     stream: S,
     caller: Caller,
-    _place: OwnedSemaphorePermit,
-    /// Whether the CA that vouched for the caller may have lost its trust.
+    _permit: OwnedSemaphorePermit,
+    /// Whether the CA that signed the caller's certificate may no longer be trusted.
     revoked: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl<S> Connection<S> {
-    pub(super) fn new(stream: S, caller: Caller, place: OwnedSemaphorePermit) -> Self {
+    pub(super) fn new(stream: S, caller: Caller, permit: OwnedSemaphorePermit) -> Self {
         Self {
             stream,
             caller,
-            _place: place,
+            _permit: permit,
             revoked: Box::new(|| false),
         }
     }

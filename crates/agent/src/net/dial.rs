@@ -1,4 +1,4 @@
-//! One TLS connection out, with a deadline and with errors that say which part failed.
+//! Opens an outgoing TLS connection with a timeout. Errors identify the stage that failed.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,100 +11,74 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-/// Why another agent could not be reached, or is not the one that was meant.
+/// Why another agent could not be reached or authenticated.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// The text is no endpoint.
+    /// The endpoint is malformed.
     #[error(
         "parse the endpoint {endpoint}: it is not HOST:PORT; use a form such as 10.77.0.11:9443"
     )]
-    Endpoint {
-        /// What was given.
-        endpoint: String,
-    },
+    Endpoint { endpoint: String },
     /// The name has no address.
     #[error("look up {endpoint}: the name has no address; check it, or use the IP address")]
     Resolve {
-        /// What was given.
         endpoint: String,
-        /// The resolver's reason, if it gave one.
         #[source]
         source: Option<io::Error>,
     },
-    /// The host answers, the port does not.
+    /// The host is reachable, but the port is closed.
     #[error(
         "connect to {address}: refused; check that khad is running on that host and is a member of a cluster"
     )]
-    Refused {
-        /// Whom.
-        address: SocketAddr,
-    },
-    /// No answer at all, or a handshake that does not end.
+    Refused { address: SocketAddr },
+    /// The TCP connection or the handshake timed out.
     #[error(
         "connect to {address}: no response within {} ms; check that the host is up and that firewalls allow 9443/tcp",
         after.as_millis()
     )]
     TimedOut {
-        /// Whom.
         address: SocketAddr,
-        /// The deadline.
         after: Duration,
     },
-    /// The network has no way there.
+    /// There is no route to the host.
     #[error("connect to {address}: unreachable; check the routes and this host's network")]
     Unreachable {
-        /// Whom.
         address: SocketAddr,
-        /// The system's reason.
         #[source]
         source: io::Error,
     },
-    /// Something else than an agent listens there.
+    /// The server is not an agent.
     #[error(
         "connect to {address}: the server does not use TLS; check that this is khad's port (9443)"
     )]
-    NotTls {
-        /// Whom.
-        address: SocketAddr,
-    },
-    /// The authority is not the pinned one.
+    NotTls { address: SocketAddr },
+    /// The CA does not match the pin.
     #[error(
         "connect to {address}: the server's CA does not match the token; create a new token on the intended cluster, and \
          if the error persists, check whether the connection is intercepted"
     )]
-    WrongPin {
-        /// Whom.
-        address: SocketAddr,
-    },
+    WrongPin { address: SocketAddr },
     /// The certificate's key is not the expected one.
     #[error(
         "connect to {address}: a different host responds at this address; check for an address conflict"
     )]
-    WrongKey {
-        /// Whom.
-        address: SocketAddr,
-    },
+    WrongKey { address: SocketAddr },
     /// The certificate is not valid at this host's time.
     #[error(
         "connect to {address}: the server's certificate is expired or not yet valid; compare both clocks, then renew the \
          certificate"
     )]
-    Dates {
-        /// Whom.
-        address: SocketAddr,
-    },
+    Dates { address: SocketAddr },
     /// The handshake failed otherwise.
     #[error("connect to {address}: the TLS handshake failed; see khad's log on that host")]
     Handshake {
-        /// Whom.
         address: SocketAddr,
-        /// TLS' reason.
         #[source]
         source: io::Error,
     },
 }
 
-/// Connects and shakes hands, all within `deadline`.
+/// Connects and completes the TLS handshake within `deadline`.
 pub(super) async fn dial(
     address: SocketAddr,
     config: Arc<ClientConfig>,
@@ -113,15 +87,15 @@ pub(super) async fn dial(
     let attempt = async {
         let stream = TcpStream::connect(address)
             .await
-            .map_err(|source| not_connected(address, source))?;
+            .map_err(|source| connect_error(address, source))?;
         stream
             .set_nodelay(true)
-            .map_err(|source| not_connected(address, source))?;
+            .map_err(|source| connect_error(address, source))?;
         let name = ServerName::IpAddress(address.ip().into());
         TlsConnector::from(config)
             .connect(name, stream)
             .await
-            .map_err(|source| no_handshake(address, source))
+            .map_err(|source| handshake_error(address, source))
     };
     match tokio::time::timeout(deadline, attempt).await {
         Ok(result) => result,
@@ -132,14 +106,14 @@ pub(super) async fn dial(
     }
 }
 
-fn not_connected(address: SocketAddr, source: io::Error) -> DialError {
+fn connect_error(address: SocketAddr, source: io::Error) -> DialError {
     match source.kind() {
         io::ErrorKind::ConnectionRefused => DialError::Refused { address },
         _ => DialError::Unreachable { address, source },
     }
 }
 
-fn no_handshake(address: SocketAddr, source: io::Error) -> DialError {
+fn handshake_error(address: SocketAddr, source: io::Error) -> DialError {
     if source.kind() == io::ErrorKind::UnexpectedEof {
         return DialError::NotTls { address };
     }
@@ -164,7 +138,7 @@ fn no_handshake(address: SocketAddr, source: io::Error) -> DialError {
     }
 }
 
-/// What a judge found, on its way through rustls.
+/// A verification failure, carried through rustls as a custom certificate error.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 pub(super) enum Mismatch {
     #[error("the certificate is not signed by a CA with the pinned key")]

@@ -1,7 +1,7 @@
-//! Roles: who a verified certificate says that its owner is.
+//! Derives a caller's role from its certificate.
 //!
-//! The certificate was judged before (chain, dates, usage); here its subject is read, nothing
-//! else. A subject with two organisations or two common names gives no role.
+//! The handshake has already verified the chain, validity and key usage, so only the subject is read here. A subject with two
+//! organisations or two common names has no role.
 
 use std::fmt;
 
@@ -18,21 +18,18 @@ const HOST_PREFIX: &str = "khactl:host:";
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Identity {
     /// A control-plane host's agent.
-    Host {
-        /// The host's name.
-        name: String,
-    },
+    Host { name: String },
     /// May do everything.
     Admin {
         /// The certificate's common name; "root" over the Unix socket.
         name: String,
     },
-    /// May run operations, not change who may do what.
+    /// May run operations, but not change permissions.
     Operator {
         /// The certificate's common name.
         name: String,
     },
-    /// May look.
+    /// Has read-only access.
     Reader {
         /// The certificate's common name.
         name: String,
@@ -43,7 +40,7 @@ pub enum Identity {
 }
 
 impl Identity {
-    /// The role in a certificate (DER) that has been verified against the agents' authority.
+    /// The role in a certificate (DER) that has been verified against the agents' CA.
     pub fn of_certificate(der: &[u8]) -> Self {
         let Ok((_, certificate)) = X509Certificate::from_der(der) else {
             return Self::None;
@@ -126,7 +123,7 @@ mod tests {
 
     use super::*;
 
-    /// A real one: making it anew for each damage would take its time.
+    /// A valid certificate, cached because generating one per test case is slow.
     static ADMIN: LazyLock<Vec<u8>> = LazyLock::new(|| {
         der(&[
             (DnType::OrganizationName, ADMINS),
@@ -202,12 +199,12 @@ mod tests {
     }
     proptest! {
         #[test]
-        fn arbitrary_bytes_are_nobody(der in prop::collection::vec(any::<u8>(), 0..600)) {
+        fn arbitrary_bytes_have_no_role(der in prop::collection::vec(any::<u8>(), 0..600)) {
             prop_assert_eq!(Identity::of_certificate(&der), Identity::None);
         }
 
         #[test]
-        fn no_damage_to_a_certificate_does_harm(
+        fn corrupt_certificate_does_not_panic(
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
             left in any::<prop::sample::Index>(),
             cut: bool,
@@ -220,7 +217,7 @@ mod tests {
             if cut {
                 der.truncate(left.index(der.len()));
             }
-            // It is judged before it gets here; whoever it names now, it names somebody.
+            // The handshake would reject a corrupt certificate, so any identity is acceptable as long as parsing does not panic.
             prop_assert!(!Identity::of_certificate(&der).to_string().is_empty());
         }
     }

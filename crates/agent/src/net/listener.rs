@@ -1,7 +1,7 @@
-//! Port 9443: accepts TCP, shakes hands, hands over connections with their callers.
+//! The TLS listener on port 9443. It accepts connections and attaches the authenticated caller to each.
 //!
-//! A handshake runs in its own task under a deadline. When too many are under way the oldest
-//! is given up, so that clients that never finish cannot keep out those that do.
+//! Each handshake runs in its own task with a timeout. At the concurrency limit the oldest is aborted, so that stalled clients cannot
+//! lock out others.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -28,12 +28,11 @@ use super::serving::{READY_MAX, serve};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 const HANDSHAKES_MAX: usize = 128;
-/// Open connections of callers without a role: joiners come one by one.
+/// The connection limit for callers without a role. Hosts join one at a time.
 const ANONYMOUS_MAX: usize = 64;
-/// Open connections of callers with a role: seven hosts and some people.
-const KNOWN_MAX: usize = 512;
-/// After a failed accept, most often for want of file descriptors: what frees one is another
-/// connection's end, which gives no sign here.
+/// The connection limit for callers with a role: seven hosts and a few users.
+const AUTHENTICATED_MAX: usize = 512;
+/// The delay after a failed accept. The usual cause is file descriptor exhaustion, and no event signals that one was freed.
 pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The agents' port, bound and not yet served.
@@ -45,7 +44,7 @@ pub struct TlsListener {
 }
 
 impl TlsListener {
-    /// Binds the port; `live` is shown to clients, and its authority judges theirs.
+    /// Binds the port. `live` provides the server certificate and the CAs that verify clients.
     ///
     /// # Errors
     /// [`NetError::PortTaken`], [`NetError::Listen`], [`NetError::Identity`].
@@ -72,16 +71,15 @@ impl TlsListener {
         }
     }
 
-    /// Where it listens, with the port that the system chose if 0 was asked for.
+    /// The bound address, including the assigned port if 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Serves `routes` until `shutdown` ends, and up to two seconds more for calls under way.
-    /// Every request carries its [`Caller`].
+    /// Serves `routes` until `shutdown` completes, then drains calls for up to two seconds. Every request carries its [`Caller`].
     ///
     /// # Errors
-    /// [`NetError::Serve`]: nothing a client does leads there.
+    /// [`NetError::Serve`], which no client can cause.
     pub async fn serve(
         self,
         routes: Routes,
@@ -101,7 +99,7 @@ impl TlsListener {
     }
 }
 
-/// Binds a TCP port; a taken one is its own error.
+/// Binds a TCP port, reporting `PortTaken` if it is in use.
 pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener, NetError> {
     TcpListener::bind(address).await.map_err(|source| {
         if source.kind() == io::ErrorKind::AddrInUse {
@@ -112,16 +110,16 @@ pub(super) async fn bind(address: SocketAddr) -> Result<TcpListener, NetError> {
     })
 }
 
-struct Places {
+struct ConnectionLimits {
     anonymous: Arc<Semaphore>,
-    known: Arc<Semaphore>,
+    authenticated: Arc<Semaphore>,
 }
 
-impl Places {
-    fn take(&self, identity: &Identity) -> Option<OwnedSemaphorePermit> {
+impl ConnectionLimits {
+    fn try_acquire(&self, identity: &Identity) -> Option<OwnedSemaphorePermit> {
         let class = match identity {
             Identity::None => &self.anonymous,
-            _ => &self.known,
+            _ => &self.authenticated,
         };
         Arc::clone(class).try_acquire_owned().ok()
     }
@@ -133,9 +131,9 @@ async fn accept(
     http1: bool,
     ready: mpsc::Sender<Connection<TlsStream<TcpStream>>>,
 ) -> Infallible {
-    let places = Arc::new(Places {
+    let limits = Arc::new(ConnectionLimits {
         anonymous: Arc::new(Semaphore::new(ANONYMOUS_MAX)),
-        known: Arc::new(Semaphore::new(KNOWN_MAX)),
+        authenticated: Arc::new(Semaphore::new(AUTHENTICATED_MAX)),
     });
     let mut handshakes = JoinSet::new();
     let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
@@ -150,8 +148,8 @@ async fn accept(
                         tracing::debug!("too many concurrent handshakes; dropping the oldest");
                         oldest.abort();
                     }
-                    let task = welcome(
-                        stream, peer, Arc::clone(&live), http1, Arc::clone(&places), ready.clone(),
+                    let task = authenticate(
+                        stream, peer, Arc::clone(&live), http1, Arc::clone(&limits), ready.clone(),
                     );
                     oldest_first.push_back(handshakes.spawn(task));
                 }
@@ -165,16 +163,15 @@ async fn accept(
     }
 }
 
-async fn welcome(
+async fn authenticate(
     stream: TcpStream,
     peer: SocketAddr,
     live: Arc<LiveCertificate>,
     http1: bool,
-    places: Arc<Places>,
+    limits: Arc<ConnectionLimits>,
     ready: mpsc::Sender<Connection<TlsStream<TcpStream>>>,
 ) {
-    // Raft's messages are small and must not wait for more to send. A socket that refuses
-    // the option is already dead, as the handshake will show.
+    // Raft messages are small and latency-sensitive. If the option cannot be set, the socket is dead and the handshake will fail.
     let _ = stream.set_nodelay(true);
     let revoked = live.revoked_since();
     let Ok(acceptor) = live.server(http1).map(TlsAcceptor::from) else {
@@ -192,22 +189,22 @@ async fn welcome(
         }
     };
     let (identity, key_pin) = match stream.get_ref().1.peer_certificates() {
-        Some([leaf, ..]) => (
-            Identity::of_certificate(leaf),
-            Pin::of_certificate(leaf).map(Pin::to_hex),
+        Some([cert, ..]) => (
+            Identity::of_certificate(cert),
+            Pin::of_certificate(cert).map(Pin::to_hex),
         ),
         _ => (Identity::None, None),
     };
-    let Some(place) = places.take(&identity) else {
+    let Some(permit) = limits.try_acquire(&identity) else {
         tracing::warn!(%peer, %identity, "too many open connections; closing the new connection");
         return;
     };
-    let leaf = stream
+    let cert = stream
         .get_ref()
         .1
         .peer_certificates()
         .and_then(<[_]>::first);
-    let facts = leaf.and_then(|leaf| LeafFacts::from_der(leaf).ok());
+    let facts = cert.and_then(|cert| LeafFacts::from_der(cert).ok());
     let caller = Caller {
         restored_at_ms: facts.map_or(0, |facts| facts.restored_at_ms()),
         identity,
@@ -215,8 +212,8 @@ async fn welcome(
         key_pin,
         address: Some(peer),
     };
-    // The receiver is gone only at the shutdown; then so is this connection.
+    // Sending fails only during shutdown, which drops the connection.
     let _ = ready
-        .send(Connection::new(stream, caller, place).until(revoked))
+        .send(Connection::new(stream, caller, permit).until(revoked))
         .await;
 }

@@ -36,10 +36,10 @@ impl LoopbackListener {
         })
     }
 
-    /// Serves `routes` until `shutdown` ends.
+    /// Serves `routes` until `shutdown` completes.
     ///
     /// # Errors
-    /// [`NetError::Serve`]: nothing a client does leads there.
+    /// [`NetError::Serve`], which no client can cause.
     pub async fn serve(
         self,
         routes: Routes,
@@ -47,20 +47,20 @@ impl LoopbackListener {
     ) -> Result<(), NetError> {
         let Self { listener, address } = self;
         let (sender, ready) = mpsc::channel(READY_MAX);
-        let places = Arc::new(Semaphore::new(OPEN_MAX));
+        let permits = Arc::new(Semaphore::new(OPEN_MAX));
         let accepting = async move {
             loop {
                 let Ok((stream, _)) = listener.accept().await else {
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                     continue;
                 };
-                if let (Ok(place), Ok(())) = (
-                    Arc::clone(&places).try_acquire_owned(),
+                if let (Ok(permit), Ok(())) = (
+                    Arc::clone(&permits).try_acquire_owned(),
                     stream.set_nodelay(true),
                 ) {
-                    // The receiver is gone only at the shutdown.
+                    // Sending fails only during shutdown.
                     let _ = sender
-                        .send(Connection::new(stream, Caller::default(), place))
+                        .send(Connection::new(stream, Caller::default(), permit))
                         .await;
                 }
             }

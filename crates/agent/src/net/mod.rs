@@ -1,7 +1,7 @@
 //! The agents' channel: gRPC over mutual TLS on port 9443, and over the Unix socket for root.
 //!
-//! It says who calls and carries the call. It never decides what a caller may do beyond the
-//! role that a service asks for, and it holds no cluster state.
+//! This layer authenticates callers and transports calls. It holds no cluster state, and authorizes nothing beyond the role check that
+//! a service requests.
 //!
 //! ```text
 //! TCP 9443 ── handshake (its own task, deadline, cap) ── Connection{stream, Caller} ─┐

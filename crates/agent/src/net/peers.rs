@@ -20,10 +20,10 @@ use tower::service_fn;
 use super::certificate::LiveCertificate;
 use super::dial::{DialError, dial};
 use super::identity::Identity;
-use super::tls::{Judge, Presented, client, provider};
+use super::tls::{Presented, ServerPolicy, client, provider};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// A peer that vanished is noticed after the sum of both.
+/// A dead peer is detected after the interval plus the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -46,7 +46,7 @@ impl fmt::Debug for Peers {
 }
 
 impl Peers {
-    /// No peers yet; `own` is shown to them.
+    /// Creates an empty pool that presents `own` as its client certificate.
     pub fn new(own: Arc<LiveCertificate>) -> Arc<Self> {
         Arc::new(Self {
             own,
@@ -56,8 +56,8 @@ impl Peers {
 
     /// The channel to the agent at `address`. Cheap; connects at the first call.
     ///
-    /// Who answers must be the host that [`Self::set_members`] named for this address, or,
-    /// for an address it did not name, a host whose certificate holds the address.
+    /// The server must be the host that [`Self::set_members`] gave for this address. For any other address, it must be a host whose
+    /// certificate is valid for that address.
     pub fn channel(&self, address: SocketAddr) -> Channel {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries
@@ -70,15 +70,15 @@ impl Peers {
             .clone()
     }
 
-    /// A connection of its own to the same agent, for what would hold up the calls on the others' one.
-    pub fn channel_apart(&self, address: SocketAddr) -> Channel {
+    /// A dedicated connection to the agent, for bulk transfers that would delay calls on the shared one.
+    pub fn dedicated_channel(&self, address: SocketAddr) -> Channel {
         let entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         let host = entries.get(&address).and_then(|entry| entry.host.clone());
         self.open(address, host)
     }
 
-    /// Says which hosts there are now: (address, name). Entries of hosts that left or moved
-    /// are dropped; their channels close when the last user lets go.
+    /// Sets the current hosts as (address, name). Entries of removed or moved hosts are dropped; their channels close with the last
+    /// clone.
     pub fn set_members(&self, members: impl IntoIterator<Item = (SocketAddr, String)>) {
         let members: HashMap<_, _> = members.into_iter().collect();
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
@@ -104,7 +104,7 @@ impl Peers {
 
 /// HTTP/2 settings of every channel between agents.
 pub(super) fn endpoint(address: SocketAddr) -> Endpoint {
-    // The scheme is for tonic alone: TLS is the connector's.
+    // tonic requires a scheme, but the connector handles TLS.
     Endpoint::from_shared(format!("http://{address}"))
         .expect("an address and a port always make a URI")
         .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
@@ -117,12 +117,9 @@ async fn connect(
     own: Arc<LiveCertificate>,
     host: Option<String>,
 ) -> Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>, DialError> {
-    let judge = PeerJudge {
-        authority: own.authority(),
-        host,
-    };
+    let policy = PeerPolicy { ca: own.ca(), host };
     let own: Arc<dyn ResolvesClientCert> = own;
-    let config = client(judge, Some(own)).map_err(|source| DialError::Handshake {
+    let config = client(policy, Some(own)).map_err(|source| DialError::Handshake {
         address,
         source: std::io::Error::other(source),
     })?;
@@ -130,25 +127,25 @@ async fn connect(
 }
 
 #[derive(Debug)]
-struct PeerJudge {
-    authority: Arc<RootCertStore>,
+struct PeerPolicy {
+    ca: Arc<RootCertStore>,
     host: Option<String>,
 }
 
-impl Judge for PeerJudge {
-    fn judge(&self, presented: &Presented<'_>) -> Result<(), Error> {
-        let leaf = ParsedCertificate::try_from(presented.leaf)?;
+impl ServerPolicy for PeerPolicy {
+    fn check(&self, presented: &Presented<'_>) -> Result<(), Error> {
+        let cert = ParsedCertificate::try_from(presented.cert)?;
         verify_server_cert_signed_by_trust_anchor(
-            &leaf,
-            &self.authority,
-            presented.rest,
+            &cert,
+            &self.ca,
+            presented.intermediates,
             presented.now,
             provider().signature_verification_algorithms.all,
         )?;
-        let identity = Identity::of_certificate(presented.leaf);
+        let identity = Identity::of_certificate(presented.cert);
         match (&self.host, identity) {
             (Some(expected), Identity::Host { name }) if *expected == name => Ok(()),
-            (None, Identity::Host { .. }) => verify_server_name(&leaf, presented.name),
+            (None, Identity::Host { .. }) => verify_server_name(&cert, presented.name),
             _ => Err(Error::InvalidCertificate(
                 CertificateError::ApplicationVerificationFailure,
             )),

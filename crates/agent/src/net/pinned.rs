@@ -1,7 +1,7 @@
-//! The joiner's way in: it knows the authority's pin and nothing else.
+//! Connects a joining host, which knows only the CA's pin.
 //!
-//! Nothing is sent before the server has shown the pinned authority and a leaf that it signed,
-//! and has proved that it owns the leaf's key. The server's name is not judged.
+//! Nothing is sent until the server has presented the pinned CA and a certificate signed by it, and has proved possession of the
+//! certificate's key. The server's name is not verified.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,16 +19,14 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::dial::{DialError, Mismatch, dial};
 use super::peers::endpoint;
-use super::tls::{Judge, Presented, client, key_pin, provider};
+use super::tls::{Presented, ServerPolicy, client, key_pin, provider};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connects to `endpoint` ("HOST:9443") and checks the pin: the SHA-256 of the authority's
-/// public key. When the channel has to reconnect, the pin is checked again.
+/// Connects to `endpoint` ("HOST:9443") and verifies `pin`, the SHA-256 of the CA's public key. Every reconnect verifies it again.
 ///
 /// # Errors
-/// One variant each for: no endpoint, no such name, refused, no answer in 5 s, unreachable,
-/// no TLS, wrong pin, not valid at this time. Of several addresses of a name the last one's.
+/// See `DialError`; the timeout is 5 s. If the name has several addresses, the last error is returned.
 pub async fn connect_pinned(endpoint: &str, pin: [u8; 32]) -> Result<Channel, DialError> {
     let mut failed = None;
     for address in addresses(endpoint).await? {
@@ -63,12 +61,12 @@ async fn addresses(endpoint: &str) -> Result<Vec<SocketAddr>, DialError> {
 }
 
 async fn connect(address: SocketAddr, pin: [u8; 32]) -> Result<Channel, DialError> {
-    let config = client(PinJudge { pin }, None).map_err(|source| DialError::Handshake {
+    let config = client(CaPinPolicy { pin }, None).map_err(|source| DialError::Handshake {
         address,
         source: std::io::Error::other(source),
     })?;
     let first = dial(address, Arc::clone(&config), CONNECT_TIMEOUT).await?;
-    // The channel's first connection is the one that was just judged.
+    // The channel reuses the connection that was just verified.
     let first = Arc::new(Mutex::new(Some(first)));
     let connector = service_fn(move |_| {
         let ready = first.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -86,35 +84,37 @@ async fn connect(address: SocketAddr, pin: [u8; 32]) -> Result<Channel, DialErro
 }
 
 #[derive(Debug)]
-struct PinJudge {
+struct CaPinPolicy {
     pin: [u8; 32],
 }
 
-impl PinJudge {
-    fn pinned<'a>(&self, rest: &'a [CertificateDer<'a>]) -> Option<&'a CertificateDer<'a>> {
-        rest.iter().find(|der| {
+impl CaPinPolicy {
+    fn pinned<'a>(
+        &self,
+        intermediates: &'a [CertificateDer<'a>],
+    ) -> Option<&'a CertificateDer<'a>> {
+        intermediates.iter().find(|der| {
             key_pin(der).is_some_and(|pin| verify_slices_are_equal(&pin, &self.pin).is_ok())
         })
     }
 }
 
-impl Judge for PinJudge {
-    fn judge(&self, presented: &Presented<'_>) -> Result<(), Error> {
-        let authority = self.pinned(presented.rest).ok_or(Mismatch::Pin)?;
-        check_authority(authority, presented.now)?;
+impl ServerPolicy for CaPinPolicy {
+    fn check(&self, presented: &Presented<'_>) -> Result<(), Error> {
+        let ca = self.pinned(presented.intermediates).ok_or(Mismatch::Pin)?;
+        check_ca(ca, presented.now)?;
         let mut roots = RootCertStore::empty();
-        roots.add(authority.clone()).map_err(|_| Mismatch::Pin)?;
-        let leaf = ParsedCertificate::try_from(presented.leaf)?;
-        let judged = verify_server_cert_signed_by_trust_anchor(
-            &leaf,
+        roots.add(ca.clone()).map_err(|_| Mismatch::Pin)?;
+        let cert = ParsedCertificate::try_from(presented.cert)?;
+        let verified = verify_server_cert_signed_by_trust_anchor(
+            &cert,
             &roots,
-            presented.rest,
+            presented.intermediates,
             presented.now,
             provider().signature_verification_algorithms.all,
         );
-        match judged {
-            // Somebody shows the authority's certificate, which is no secret, with a leaf
-            // that it never signed.
+        match verified {
+            // The server presents the CA's certificate, which is public, with a certificate that the CA did not sign.
             Err(Error::InvalidCertificate(
                 CertificateError::UnknownIssuer | CertificateError::BadSignature,
             )) => Err(Mismatch::Pin.into()),
@@ -123,15 +123,14 @@ impl Judge for PinJudge {
     }
 }
 
-/// What the chain's verification takes for granted in an anchor: that it is an authority, and
-/// its dates.
-fn check_authority(der: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
-    let (_, authority) = X509Certificate::from_der(der).map_err(|_| Mismatch::Pin)?;
-    if !authority.is_ca() {
+/// Checks the CA flag and the validity period, which chain verification skips for a trust anchor.
+fn check_ca(der: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
+    let (_, ca) = X509Certificate::from_der(der).map_err(|_| Mismatch::Pin)?;
+    if !ca.is_ca() {
         return Err(Mismatch::Pin.into());
     }
     let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    let validity = authority.validity();
+    let validity = ca.validity();
     if now < validity.not_before.timestamp() {
         return Err(CertificateError::NotValidYet.into());
     }

@@ -1,5 +1,5 @@
-//! Reachability back: before a host is admitted, the leader calls its port 9443, and the key
-//! that answers must be the one the host asked a certificate for.
+//! The reverse reachability check. Before admitting a host, the leader connects to its port 9443 and verifies that it presents the key
+//! from its certificate request.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,29 +19,28 @@ use tokio_rustls::TlsAcceptor;
 use super::dial::{DialError, Mismatch, dial};
 use super::error::NetError;
 use super::listener::bind;
-use super::tls::{ALPN, Judge, Presented, client, key_pin, provider};
+use super::tls::{ALPN, Presented, ServerPolicy, client, key_pin, provider};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWERS_MAX: usize = 16;
-/// How long the temporary certificate says it is valid; nobody judges its dates.
+/// The temporary certificate's validity, which the probe does not check.
 const VALID_FOR: Duration = Duration::from_hours(1);
 
-/// Calls `address` and checks that what answers owns the key whose SHA-256 (of the public
-/// key, in hex, with or without "sha256:") is given.
+/// Connects to `address` and verifies the server's key. `key_pin_hex` is the SHA-256 of the public key, optionally prefixed "sha256:".
 ///
 /// # Errors
 /// Refused, no answer within 2 s, unreachable, no TLS, or [`DialError::WrongKey`].
 pub async fn probe_back(address: SocketAddr, key_pin_hex: &str) -> Result<(), DialError> {
-    let judge = KeyJudge {
+    let policy = KeyPinPolicy {
         expected: from_hex(key_pin_hex).ok_or(DialError::WrongKey { address })?,
     };
-    let config = client(judge, None).map_err(|source| DialError::Handshake {
+    let config = client(policy, None).map_err(|source| DialError::Handshake {
         address,
         source: std::io::Error::other(source),
     })?;
     let mut stream = dial(address, config, PROBE_TIMEOUT).await?;
-    // The answer is known; whether the farewell arrives does not matter.
+    // The probe has succeeded even if the TLS shutdown fails.
     let _ = stream.shutdown().await;
     Ok(())
 }
@@ -52,21 +51,20 @@ fn from_hex(text: &str) -> Option<[u8; 32]> {
 }
 
 #[derive(Debug)]
-struct KeyJudge {
+struct KeyPinPolicy {
     expected: [u8; 32],
 }
 
-impl Judge for KeyJudge {
-    fn judge(&self, presented: &Presented<'_>) -> Result<(), rustls::Error> {
-        match key_pin(presented.leaf) {
+impl ServerPolicy for KeyPinPolicy {
+    fn check(&self, presented: &Presented<'_>) -> Result<(), rustls::Error> {
+        match key_pin(presented.cert) {
             Some(pin) if verify_slices_are_equal(&pin, &self.expected).is_ok() => Ok(()),
             _ => Err(Mismatch::Key.into()),
         }
     }
 }
 
-/// The joiner's side: answers on its port with its key until closed or dropped. It serves
-/// nothing.
+/// The joining host's side of the probe. It completes handshakes with its key until closed or dropped, and serves no requests.
 #[derive(Debug)]
 pub struct ProbeAnswer {
     address: SocketAddr,
@@ -89,12 +87,12 @@ impl ProbeAnswer {
         Ok(Self { address, tasks })
     }
 
-    /// Where it answers, with the port that the system chose if 0 was asked for.
+    /// The bound address, including the assigned port if 0 was requested.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Ends, and returns once the port is free for the agent's own listener.
+    /// Stops listening, and returns once the port is free for the agent's own listener.
     pub async fn close(mut self) {
         self.tasks.shutdown().await;
     }
@@ -128,7 +126,7 @@ async fn answer(listener: TcpListener, acceptor: TlsAcceptor) {
                 let Ok((stream, _)) = accepted else { continue };
                 let handshake = acceptor.accept(stream);
                 answers.spawn(async move {
-                    // Whether the caller liked what it saw, it says elsewhere.
+                    // The leader reports the probe's result in its admission response.
                     if let Ok(Ok(mut stream)) =
                         tokio::time::timeout(ANSWER_TIMEOUT, handshake).await
                     {

@@ -9,23 +9,23 @@ use tonic::{Code, Status};
 const TEXT_BYTES_MAX: usize = 8 * 1024;
 const MESSAGE_BYTES_MAX: usize = 512;
 
-/// A status that carries the refusal. Long texts are cut, and say so.
+/// Encodes a refusal as a status. Long texts are truncated and marked.
 pub fn status(code: Code, refusal: &Refusal) -> Status {
     let refusal = Refusal {
-        code: cut(&refusal.code, MESSAGE_BYTES_MAX),
-        doing: cut(&refusal.doing, MESSAGE_BYTES_MAX),
-        wrong: cut(&refusal.wrong, TEXT_BYTES_MAX),
-        advice: cut(&refusal.advice, MESSAGE_BYTES_MAX * 2),
+        code: truncate(&refusal.code, MESSAGE_BYTES_MAX),
+        doing: truncate(&refusal.doing, MESSAGE_BYTES_MAX),
+        wrong: truncate(&refusal.wrong, TEXT_BYTES_MAX),
+        advice: truncate(&refusal.advice, MESSAGE_BYTES_MAX * 2),
     };
     let first = refusal.wrong.lines().next().unwrap_or_default();
-    let message = cut(
+    let message = truncate(
         &format!("{}: {first} ({})", refusal.doing, refusal.code),
         MESSAGE_BYTES_MAX,
     );
     Status::with_details(code, message, refusal.encode_to_vec().into())
 }
 
-/// The refusal in a status; `None` where the status came from the transport or a stranger.
+/// Decodes the refusal in a status; `None` if the status came from the transport or another kind of server.
 pub fn refusal(status: &Status) -> Option<Refusal> {
     if status.details().is_empty() {
         return None;
@@ -35,7 +35,7 @@ pub fn refusal(status: &Status) -> Option<Refusal> {
         .filter(|refusal| !refusal.code.is_empty())
 }
 
-fn cut(text: &str, bytes_max: usize) -> String {
+fn truncate(text: &str, bytes_max: usize) -> String {
     const MARK: &str = " … (cut)";
     if text.len() <= bytes_max {
         return text.to_owned();
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn refusal_survives_its_way_through_a_status() {
+    fn refusal_round_trips_through_a_status() {
         let sent = example("the name is taken\nby 10.77.0.12");
         let status = status(Code::AlreadyExists, &sent);
         assert_eq!(status.code(), Code::AlreadyExists);
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn status_of_a_stranger_holds_no_refusal() {
+    fn foreign_status_holds_no_refusal() {
         assert_eq!(refusal(&Status::unavailable("gone")), None);
         let noise = Status::with_details(Code::Internal, "x", b"\xff\xff\xff".to_vec().into());
         assert_eq!(refusal(&noise), None);
@@ -97,7 +97,7 @@ mod tests {
 
         #[test]
         fn no_text_is_cut_within_a_character(text in "\\PC{0,80}", bytes_max in 20..100_usize) {
-            let short = cut(&text, bytes_max);
+            let short = truncate(&text, bytes_max);
             prop_assert!(short.len() <= bytes_max);
             prop_assert_eq!(short == text, text.len() <= bytes_max);
         }

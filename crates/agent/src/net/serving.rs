@@ -15,13 +15,12 @@ use tonic::transport::Server;
 use super::connection::Connection;
 use super::error::NetError;
 
-/// How long calls under way may go on after the stop: long enough for a Raft append, short
-/// enough that a followed log does not hold up the agent's end.
-const DRAIN: Duration = Duration::from_secs(2);
-/// A client that went away without a word frees its place after the sum of these.
+/// The grace period for calls in flight: long enough for a Raft append, short enough that a log stream does not delay shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// A dead client's connection permit is released after the interval plus the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Calls at once on one connection.
+/// The limit of concurrent calls per connection.
 const STREAMS_MAX: u32 = 256;
 /// Accepted connections that wait to be served.
 pub(super) const READY_MAX: usize = 16;
@@ -48,24 +47,26 @@ where
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
             .add_routes(routes)
             .serve_with_incoming_shutdown(incoming, async {
-                // A dropped sender means the same: stop.
+                // Dropping the sender also signals shutdown.
                 let _ = stopped.await;
             })
     );
-    let ended = {
+    let result = {
         let accepting = pin!(accepting);
         let shutdown = pin!(shutdown);
         tokio::select! {
-            ended = &mut serving => Some(ended),
+            result = &mut serving => Some(result),
             never = accepting => match never {},
             () = shutdown => None,
         }
     };
-    let ended = if let Some(ended) = ended {
-        ended
+    let result = if let Some(result) = result {
+        result
     } else {
         drop(stop);
-        tokio::time::timeout(DRAIN, serving).await.unwrap_or(Ok(()))
+        tokio::time::timeout(DRAIN_TIMEOUT, serving)
+            .await
+            .unwrap_or(Ok(()))
     };
-    ended.map_err(|source| NetError::Serve { at, source })
+    result.map_err(|source| NetError::Serve { at, source })
 }

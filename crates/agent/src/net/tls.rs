@@ -1,7 +1,7 @@
-//! What every TLS end here has in common: one provider, TLS 1.3 alone, HTTP/2, no resumption.
+//! TLS settings shared by clients and servers: one provider, TLS 1.3 only, HTTP/2, no resumption.
 //!
-//! Without resumption every connection shows and judges certificates anew, so that a replaced
-//! or expired one counts at once. They are judged by the clock that everything else reads.
+//! Without resumption every connection verifies certificates again, so replacement and expiry take effect immediately. Verification
+//! uses the same wall clock as the rest of khad.
 
 use std::fmt;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ impl TimeProvider for WallClock {
     }
 }
 
-/// What the time is for whoever judges a certificate.
+/// The clock for certificate verification.
 pub(super) fn clock() -> Arc<dyn TimeProvider> {
     Arc::new(WallClock)
 }
@@ -44,54 +44,53 @@ pub(super) fn key_pin(der: &[u8]) -> Option<[u8; 32]> {
     hash.as_ref().try_into().ok()
 }
 
-/// What a server shows in the handshake.
+/// What a server presents in the handshake.
 pub(super) struct Presented<'a> {
-    pub(super) leaf: &'a CertificateDer<'a>,
-    pub(super) rest: &'a [CertificateDer<'a>],
+    pub(super) cert: &'a CertificateDer<'a>,
+    pub(super) intermediates: &'a [CertificateDer<'a>],
     pub(super) name: &'a ServerName<'a>,
     pub(super) now: UnixTime,
 }
 
-/// Decides whether a server is the right one. That the server owns the leaf's key is checked
-/// elsewhere, for all judges.
-pub(super) trait Judge: fmt::Debug + Send + Sync + 'static {
-    fn judge(&self, presented: &Presented<'_>) -> Result<(), Error>;
+/// Checks a server's certificate chain. `Verifier` separately checks that the server possesses the certificate's key.
+pub(super) trait ServerPolicy: fmt::Debug + Send + Sync + 'static {
+    fn check(&self, presented: &Presented<'_>) -> Result<(), Error>;
 }
 
 #[derive(Debug)]
-struct Verifier<J> {
-    judge: J,
+struct Verifier<P> {
+    policy: P,
     provider: Arc<CryptoProvider>,
 }
 
-impl<J: Judge> ServerCertVerifier for Verifier<J> {
+impl<P: ServerPolicy> ServerCertVerifier for Verifier<P> {
     fn verify_server_cert(
         &self,
-        leaf: &CertificateDer<'_>,
-        rest: &[CertificateDer<'_>],
+        cert: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let presented = Presented {
-            leaf,
-            rest,
+            cert,
+            intermediates,
             name,
             now,
         };
-        self.judge.judge(&presented)?;
+        self.policy.check(&presented)?;
         Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        leaf: &CertificateDer<'_>,
+        cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls12_signature(
             message,
-            leaf,
+            cert,
             signature,
             &self.provider.signature_verification_algorithms,
         )
@@ -100,12 +99,12 @@ impl<J: Judge> ServerCertVerifier for Verifier<J> {
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        leaf: &CertificateDer<'_>,
+        cert: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         verify_tls13_signature(
             message,
-            leaf,
+            cert,
             signature,
             &self.provider.signature_verification_algorithms,
         )
@@ -118,16 +117,16 @@ impl<J: Judge> ServerCertVerifier for Verifier<J> {
     }
 }
 
-/// A client that accepts the servers its judge accepts, and shows `own` if there is one.
+/// A client configuration that verifies servers with `policy`, and presents `own` if it is set.
 pub(super) fn client(
-    judge: impl Judge,
+    policy: impl ServerPolicy,
     own: Option<Arc<dyn ResolvesClientCert>>,
 ) -> Result<Arc<ClientConfig>, Error> {
     let provider = provider();
     let builder = ClientConfig::builder_with_details(Arc::clone(&provider), clock())
         .with_protocol_versions(&[&rustls::version::TLS13])?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(Verifier { judge, provider }));
+        .with_custom_certificate_verifier(Arc::new(Verifier { policy, provider }));
     let mut config = match own {
         Some(own) => builder.with_client_cert_resolver(own),
         None => builder.with_no_client_auth(),

@@ -1,7 +1,7 @@
-//! The Unix socket of root on this host.
+//! The local Unix socket for root.
 //!
-//! Two things keep a second agent away: a lock beside the socket, held as long as the socket
-//! is, and a socket on which somebody answers is never removed.
+//! Two mechanisms exclude a second agent: a lock file that is held for the socket's lifetime, and never removing a socket that still
+//! accepts connections.
 
 use std::convert::Infallible;
 use std::ffi::OsString;
@@ -27,7 +27,7 @@ use super::serving::{READY_MAX, serve};
 
 const OPEN_MAX: usize = 128;
 const BACKLOG: i32 = 128;
-/// As for the TLS port: nothing tells when a file descriptor gets free.
+/// The delay after a failed accept. As on the TLS port, no event signals that a file descriptor was freed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The socket, bound (mode 0600) and not yet served. It is removed when this is dropped.
@@ -46,7 +46,7 @@ struct SocketGuard {
 
 impl Drop for SocketGuard {
     fn drop(&mut self) {
-        // A socket that stays is stale, and the next agent removes it.
+        // If this fails, the next agent removes the stale socket.
         let _ = std::fs::remove_file(&self.path);
     }
 }
@@ -57,9 +57,9 @@ impl UnixSocket {
     /// # Errors
     /// [`NetError::AlreadyRunning`] if another agent has it, [`NetError::Socket`] otherwise.
     pub fn bind(path: &Path) -> Result<Self, NetError> {
-        let failed = |doing| {
+        let failed = |action| {
             move |source| NetError::Socket {
-                doing,
+                action,
                 path: path.to_owned(),
                 source,
             }
@@ -78,11 +78,10 @@ impl UnixSocket {
         })
     }
 
-    /// Serves `routes` to root until `shutdown` ends, and up to two seconds more for calls
-    /// under way. Connections of other users are closed at once.
+    /// Serves `routes` to root until `shutdown` completes, then drains calls for up to two seconds. Other users are disconnected.
     ///
     /// # Errors
-    /// [`NetError::Serve`]: nothing a client does leads there.
+    /// [`NetError::Serve`], which no client can cause.
     pub async fn serve(
         mut self,
         routes: Routes,
@@ -102,7 +101,7 @@ fn lock(path: &Path) -> Result<File, NetError> {
     name.push(".lock");
     let name = PathBuf::from(name);
     let failed = |source| NetError::Socket {
-        doing: "lock",
+        action: "lock",
         path: name.clone(),
         source,
     };
@@ -121,8 +120,8 @@ fn lock(path: &Path) -> Result<File, NetError> {
 }
 
 fn remove_stale(path: &Path) -> Result<(), NetError> {
-    let failed = |doing, source| NetError::Socket {
-        doing,
+    let failed = |action, source| NetError::Socket {
+        action,
         path: path.into(),
         source,
     };
@@ -163,7 +162,7 @@ fn listen(path: &Path) -> io::Result<std::os::unix::net::UnixListener> {
 }
 
 async fn accept(listener: UnixListener, ready: mpsc::Sender<Connection<UnixStream>>) -> Infallible {
-    let places = Arc::new(Semaphore::new(OPEN_MAX));
+    let permits = Arc::new(Semaphore::new(OPEN_MAX));
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -184,7 +183,7 @@ async fn accept(listener: UnixListener, ready: mpsc::Sender<Connection<UnixStrea
             tracing::warn!(uid, "closing a local connection from a non-root user");
             continue;
         };
-        let Ok(place) = Arc::clone(&places).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
             tracing::warn!("too many open local connections; closing the new connection");
             continue;
         };
@@ -195,7 +194,7 @@ async fn accept(listener: UnixListener, ready: mpsc::Sender<Connection<UnixStrea
             key_pin: None,
             address: None,
         };
-        // The receiver is gone only at the shutdown; then so is this connection.
-        let _ = ready.send(Connection::new(stream, caller, place)).await;
+        // Sending fails only during shutdown, which drops the connection.
+        let _ = ready.send(Connection::new(stream, caller, permit)).await;
     }
 }

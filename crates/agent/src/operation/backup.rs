@@ -12,8 +12,10 @@ use tokio::sync::mpsc;
 
 use super::ProgressSender;
 use super::progress::Progress;
-use crate::backup::targets::{self, configured, places};
-use crate::backup::{Note, ancestors, blocking, create, drill, full, histories, managed_spec};
+use crate::backup::targets::{self, configured, open_targets};
+use crate::backup::{
+    ProgressText, ancestors, blocking, create, drill, full, histories, managed_spec,
+};
 use crate::error::AgentError;
 use crate::pki::issue;
 use crate::state::agent::Agent;
@@ -35,15 +37,15 @@ pub(crate) async fn create(
     events: &EventSender,
 ) -> Result<(), AgentError> {
     let doing = create::DOING;
-    // The keys and files in it should be the newest, but a cluster without a leader needs a backup all the more.
+    // Prefer up-to-date keys and files, but continue on failure: a cluster without a leader still needs backups.
     let _ = node.barrier().await;
     let spec = managed_spec(doing, &node.state())?;
-    let told = AtomicU64::new(0);
+    let reported_bytes = AtomicU64::new(0);
     let progress = |done_bytes: u64, total_bytes: u64| {
         if done_bytes == total_bytes
-            || done_bytes >= told.load(Ordering::Relaxed) + PROGRESS_EVERY_BYTES
+            || done_bytes >= reported_bytes.load(Ordering::Relaxed) + PROGRESS_EVERY_BYTES
         {
-            told.store(done_bytes, Ordering::Relaxed);
+            reported_bytes.store(done_bytes, Ordering::Relaxed);
             let _ = events.try_send(Ok(v1::BackupEvent {
                 done_bytes,
                 total_bytes,
@@ -64,7 +66,7 @@ pub(crate) async fn create(
         let stored = full::store(
             node,
             backup,
-            &places(node, backup),
+            &open_targets(node, backup),
             FullKind::Counted,
             &progress,
         )
@@ -144,20 +146,20 @@ impl Write for Streamed {
 pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, AgentError> {
     let doing = "list the backups";
     let spec = managed_spec(doing, &node.state())?;
-    let (places, id) = (
-        places(node, configured(doing, &spec)?),
+    let (targets, id) = (
+        open_targets(node, configured(doing, &spec)?),
         &node.member.cluster_id,
     );
     let (ancestors, mut reads) = (&ancestors::current(node).await, Vec::new());
-    for place in &places {
+    for target in &targets {
         reads.push(async move {
-            match &place.target {
-                Ok(target) => {
-                    Listing::read(&place.id, &place.location, &**target, id, ancestors).await
+            match &target.backend {
+                Ok(backend) => {
+                    Listing::read(&target.id, &target.location, &**backend, id, ancestors).await
                 }
                 Err(refused) => Listing::failed(
-                    &place.id,
-                    &place.location,
+                    &target.id,
+                    &target.location,
                     id,
                     format!("{}; {}", refused.wrong, refused.advice),
                 ),
@@ -180,8 +182,8 @@ pub(crate) async fn delete_history(
         .await
         .map_err(|refused| refused.while_doing(histories::DOING))?;
     let spec = managed_spec(histories::DOING, &node.state())?;
-    let places = places(node, configured(histories::DOING, &spec)?);
-    histories::delete(node, &places, &request.id, request.confirmed).await
+    let targets = open_targets(node, configured(histories::DOING, &spec)?);
+    histories::delete(node, &targets, &request.id, request.confirmed).await
 }
 
 /// Runs a drill now.
@@ -191,24 +193,24 @@ pub(crate) async fn delete_history(
 pub(crate) async fn drill(
     agent: &Agent,
     node: &Node,
-    target: &str,
+    name: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
-    let (doing, progress, detail) = (drill::DOING, Progress::new(sender), Note::default());
+    let (doing, progress, detail) = (drill::DOING, Progress::new(sender), ProgressText::default());
     let spec = managed_spec(doing, &node.state())?;
     create::require_control_plane(doing, node)?;
-    let mut places = places(node, configured(doing, &spec)?);
-    places.retain(|place| target.is_empty() || place.id.split('@').next() == Some(target));
-    if places.is_empty() {
+    let mut targets = open_targets(node, configured(doing, &spec)?);
+    targets.retain(|target| name.is_empty() || target.id.split('@').next() == Some(name));
+    if targets.is_empty() {
         return Err(AgentError::new(
             "KHA2525",
             doing,
-            format!("the spec has no target {target:?}"),
+            format!("the spec has no target {name:?}"),
             "`khactl backup list` shows the targets",
         ));
     }
     let record = progress
-        .during("drill", &detail, drill::run(agent, node, &places, &detail))
+        .during("drill", &detail, drill::run(agent, node, &targets, &detail))
         .await?;
     match record.result {
         DrillResult::Passed => {

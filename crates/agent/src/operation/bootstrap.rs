@@ -1,6 +1,5 @@
-//! What a new cluster begins with: authorities, secrets and the first host's leaf. Kept
-//! sealed in `state/founding.json` until the log holds it, so that an interrupted init goes on
-//! with the same. In external mode there is nothing of Kubernetes in it.
+//! The initial CAs, secrets and host certificate of a new cluster. They are sealed in a file (see `path`) until they are in the Raft
+//! log, so that an interrupted init resumes with the same keys. External mode has no Kubernetes keys.
 
 use khactl_host::files::{self, Attributes};
 use khactl_model::carried_keys::{InterruptedRotation, split_secrets};
@@ -22,21 +21,20 @@ use crate::state::agent::Agent;
 const DOING: &str = "create the CAs of a new cluster";
 const BYTES_MAX: u64 = 1 << 20;
 
-/// Everything that `CreateCluster` holds and that must not change between two tries.
+/// The parts of `CreateCluster` that must not change between attempts.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Bootstrap {
     /// 32 hexadecimal digits.
     pub cluster_id: String,
     host_name: String,
     address: IpAddr,
-    /// What it was made for.
+    /// The spec that the keys were generated for.
     #[serde(default)]
     spec_yaml: String,
     /// SHA-256 of the first agent's public key.
     pub key_pin: String,
-    /// With sealed keys.
+    /// The CAs, with sealed keys.
     pub authorities: Vec<SealedAuthority>,
-    /// Sealed.
     pub secrets: Vec<SealedSecret>,
     /// The rotation that a restored backup was taken in.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,11 +60,11 @@ fn source_of(params: &Params) -> String {
 }
 
 impl Bootstrap {
-    /// What an earlier try left, or a new one. `running` is the cluster whose consensus was begun here: that one alone can be
-    /// gone on with.
+    /// Loads the data of an earlier attempt, or generates it. `running` is the cluster whose Raft group has already started here; only
+    /// that cluster can be resumed.
     ///
     /// # Errors
-    /// The disk's or the cryptography's; or what is left was for another spec or name, and consensus has begun with it.
+    /// A disk or cryptographic operation fails, or Raft has started with another spec or name.
     pub(super) async fn prepare(
         agent: &Agent,
         spec: &ValidSpec,
@@ -76,27 +74,27 @@ impl Bootstrap {
         running: Option<&str>,
     ) -> Result<Self, AgentError> {
         agent.store.prepare().await?;
-        let left = files::read(path(agent), BYTES_MAX)
+        let saved = files::read(path(agent), BYTES_MAX)
             .await
-            .map_err(|error| disk(&error))?
+            .map_err(|error| disk_error(&error))?
             .and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok());
-        // Only what belongs to the identity that stands beside it: between the two tries this
-        // host may have begun to join elsewhere.
-        let beside = agent.store.tls().await.ok().map(|tls| tls.ca_pem);
-        let ours = |left: &Self| {
-            left.authorities.iter().any(|a| {
-                a.name == issue::AGENT_AUTHORITY && Some(&a.certificate_pem) == beside.as_ref()
+        // Reuse the data only if it matches the stored identity: this host may have started to join another cluster between the
+        // attempts.
+        let stored_ca = agent.store.tls().await.ok().map(|tls| tls.ca_pem);
+        let matches_identity = |saved: &Self| {
+            saved.authorities.iter().any(|a| {
+                a.name == issue::AGENT_AUTHORITY && Some(&a.certificate_pem) == stored_ca.as_ref()
             })
         };
-        if let Some(left) = left
-            && left.host_name == host_name
-            && left.address == address
-            && left.source == source_of(&seed.params)
-            && left.spec_yaml == spec.to_yaml()
-            && running.is_none_or(|cluster_id| cluster_id == left.cluster_id)
-            && ours(&left)
+        if let Some(saved) = saved
+            && saved.host_name == host_name
+            && saved.address == address
+            && saved.source == source_of(&seed.params)
+            && saved.spec_yaml == spec.to_yaml()
+            && running.is_none_or(|cluster_id| cluster_id == saved.cluster_id)
+            && matches_identity(&saved)
         {
-            return Ok(left);
+            return Ok(saved);
         }
         if running.is_some() {
             return Err(AgentError::new(
@@ -107,25 +105,25 @@ impl Bootstrap {
                 "run it again with the original settings, or start over with `khactl reset`",
             ));
         }
-        let bootstrap = Self::make(agent, spec, seed, host_name, address).await?;
+        let bootstrap = Self::generate(agent, spec, seed, host_name, address).await?;
         let text = serde_json::to_vec(&bootstrap).expect("a founding has no foreign types");
         files::write(path(agent), text, Attributes::mode(0o600))
             .await
-            .map_err(|error| disk(&error))?;
+            .map_err(|error| disk_error(&error))?;
         Ok(bootstrap)
     }
 
-    /// The log has it: the file goes.
+    /// Deletes the file once its content is in the Raft log.
     ///
     /// # Errors
-    /// The disk's.
+    /// The file cannot be removed.
     pub async fn forget(agent: &Agent) -> Result<(), AgentError> {
         files::remove(path(agent))
             .await
-            .map_err(|error| disk(&error))
+            .map_err(|error| disk_error(&error))
     }
 
-    async fn make(
+    async fn generate(
         agent: &Agent,
         spec: &ValidSpec,
         mut seed: Seed,
@@ -168,7 +166,7 @@ impl Bootstrap {
     }
 }
 
-fn disk(error: &khactl_host::HostError) -> AgentError {
+fn disk_error(error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
         "KHA3042",
         DOING,

@@ -1,4 +1,4 @@
-//! The spec while the cluster runs: its revisions, what another one would change, and putting it in force.
+//! Reads, compares and applies revisions of a running cluster's spec.
 
 use khactl_host::bundle::DigestCache;
 use khactl_model::command::Command;
@@ -24,7 +24,7 @@ use crate::state::node::Node;
 
 const DOING: &str = "change the cluster's spec";
 
-/// The revisions that are kept, as a quorum knows them.
+/// Returns the retained revisions, after a quorum read.
 ///
 /// # Errors
 /// No quorum answered.
@@ -45,10 +45,10 @@ pub(crate) async fn read(node: &Node) -> Result<v1::ReadConfigResponse, AgentErr
     Ok(v1::ReadConfigResponse { revisions })
 }
 
-/// Judges a spec and, if so asked, puts it in force: in the log, from where every host takes it.
+/// Validates a spec and, in apply mode, commits it to the Raft log, from which every host applies it.
 ///
 /// # Errors
-/// What is wrong with the spec, what of it cannot change while the cluster runs, or that another change was quicker.
+/// The spec is invalid, changes an immutable field, or conflicts with a concurrent change.
 pub(crate) async fn apply(
     node: &Node,
     actor: &str,
@@ -64,7 +64,7 @@ pub(crate) async fn apply(
     node.barrier().await?;
     let state = node.state();
     let mut next = parse(&state)?;
-    let (revision, present) = in_force(&state)?;
+    let (revision, present) = active_spec(&state)?;
     if request.based_on != 0 && request.based_on != revision {
         return Err(AgentError::new(
             "KHA2302",
@@ -105,7 +105,7 @@ pub(crate) async fn apply(
     if mode != Mode::Compare {
         refuse(&changes)?;
         features::require(node, DOING, spec_requirement(&next.to_yaml())).await?;
-        // Hosts that have not had their turn go by older arguments.
+        // Hosts that a rollout has not reached yet still run with older arguments.
         for running in still_run_with(&state) {
             refuse(&refuse_two_leaders(&running, &next))?;
         }
@@ -137,7 +137,7 @@ pub(crate) async fn apply(
         let number = node
             .propose(actor, command)
             .await
-            .map_err(|refused| refused.while_doing(DOING))?;
+            .map_err(|rejected| rejected.while_doing(DOING))?;
         let paths: Vec<_> = changes.iter().map(|change| change.path.as_str()).collect();
         tracing::info!(revision = number, actor, changed = ?paths, "the spec was changed");
         number
@@ -147,7 +147,7 @@ pub(crate) async fn apply(
     Ok(v1::ApplyConfigResponse {
         revision,
         notes,
-        changes: changes.into_iter().map(shown).collect(),
+        changes: changes.into_iter().map(to_proto).collect(),
     })
 }
 
@@ -160,7 +160,7 @@ fn keep_rehearsal(node: &Node, state: &ClusterState, next: &mut ValidSpec) -> Op
     })
 }
 
-fn in_force(state: &ClusterState) -> Result<(u64, ValidSpec), AgentError> {
+fn active_spec(state: &ClusterState) -> Result<(u64, ValidSpec), AgentError> {
     state
         .specs
         .last()
@@ -176,16 +176,16 @@ fn in_force(state: &ClusterState) -> Result<(u64, ValidSpec), AgentError> {
 }
 
 fn refuse(changes: &[SpecChange]) -> Result<(), AgentError> {
-    let refused: Vec<_> = changes
+    let rejected: Vec<_> = changes
         .iter()
         .filter_map(|change| Some((change, change.refusal?)))
         .collect();
-    let code = match refused.as_slice() {
+    let code = match rejected.as_slice() {
         [] => return Ok(()),
         [(_, only)] => only.code,
         _ => "KHA2300",
     };
-    let lines: Vec<_> = refused
+    let lines: Vec<_> = rejected
         .iter()
         .map(|(change, refusal)| {
             format!(
@@ -209,9 +209,9 @@ fn or_absent(text: &str) -> &str {
     if text.is_empty() { "unset" } else { text }
 }
 
-/// What is allowed and yet hardly meant.
+/// Notes about restarts, and about settings that are valid but probably unintended.
 fn notes(state: &ClusterState, next: &ValidSpec, restarts: bool) -> Vec<String> {
-    let turns = "components whose arguments, environment or files change are restarted one host at a time; `khactl status` shows the \
+    let restart_note = "components whose arguments, environment or files change are restarted one host at a time; `khactl status` shows the \
      progress";
     next.vip
         .preference
@@ -220,14 +220,14 @@ fn notes(state: &ClusterState, next: &ValidSpec, restarts: bool) -> Vec<String> 
         .map(|name| {
             format!("spec.vip.preference lists {name}, which is not a host of this cluster")
         })
-        .chain(idle_weights(next))
-        .chain(restarts.then(|| turns.to_owned()))
+        .chain(unused_weights(next))
+        .chain(restarts.then(|| restart_note.to_owned()))
         .collect()
 }
 
 fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item = String> {
     let dropped = khactl_kube::health::node_restriction_dropped(next);
-    // A VIP that goes away has notes of its own.
+    // `vip_notes` covers a removed VIP.
     let stays = present.endpoint.is_some()
         || khactl_plan::addresses::vips_only_in(present, next).is_empty();
     let moved = (stays && present.api_endpoint() != next.api_endpoint()).then(|| {
@@ -276,7 +276,7 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
         .flatten()
 }
 
-fn idle_weights(next: &ValidSpec) -> Option<String> {
+fn unused_weights(next: &ValidSpec) -> Option<String> {
     let idle =
         next.balancer.method == BalanceMethod::RoundRobin && !next.balancer.weights.is_empty();
     idle.then(|| {
@@ -286,7 +286,7 @@ fn idle_weights(next: &ValidSpec) -> Option<String> {
     })
 }
 
-fn shown(change: SpecChange) -> v1::ConfigChange {
+fn to_proto(change: SpecChange) -> v1::ConfigChange {
     let (code, reason) = change
         .refusal
         .map_or(("", ""), |refusal| (refusal.code, refusal.reason));

@@ -1,4 +1,4 @@
-//! Follows an operation in the journal for whoever asked for it. The leader drives it, with or without a follower.
+//! Reports the progress of a journaled operation to its client. The leader drives the operation whether or not it is followed.
 
 use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::state::{ABORTED, Operation, OperationState};
@@ -12,8 +12,8 @@ use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::status::cluster_status;
 
-/// A host hears of its own removal without an entry.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Polling is needed because a host learns of its own removal without a log entry.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const DOING: &str = "follow the operation";
 /// The leader has paused the operation for an operator.
 pub(super) const HALTED: &str = "KHA2705";
@@ -47,7 +47,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Tells the steps of the operation's table from `first` on, and returns when it is done.
+    /// Reports the operation's steps from `first` on, and returns when it is done.
     ///
     /// # Errors
     /// It was aborted, or a step has waited for too long.
@@ -90,11 +90,11 @@ impl<'a> Follower<'a> {
             .map(drop)
     }
 
-    /// The same for an operation that repeats its steps for each host. They are told as `drain/cp1`.
+    /// Like `steps_from`, for an operation that repeats its steps for each host. Steps are reported as `drain/cp1`.
     ///
     /// # Errors
     /// As [`Self::steps_from`].
-    pub(super) async fn turns(&self) -> Result<(), AgentError> {
+    pub(super) async fn per_host_steps(&self) -> Result<(), AgentError> {
         for at in 0.. {
             let next = self
                 .until("next-host", |record| record.steps.len() > at)
@@ -123,11 +123,11 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Waits until the record is so. `None` if this host will never see that, and need not.
+    /// Waits until the record satisfies `condition`. `None` if the operation has succeeded but this host will never see that recorded.
     async fn until(
         &self,
         step: &str,
-        so: impl Fn(&Operation) -> bool,
+        condition: impl Fn(&Operation) -> bool,
     ) -> Result<Option<Operation>, AgentError> {
         if self.unjournaled.load(Ordering::Relaxed) {
             return Ok(None);
@@ -142,7 +142,7 @@ impl<'a> Follower<'a> {
             if record.state == OperationState::Failed {
                 return Err(aborted(&record));
             }
-            if so(&record) {
+            if condition(&record) {
                 return Ok(Some(record));
             }
             if record.paused && !record.note.is_empty() {
@@ -157,7 +157,7 @@ impl<'a> Follower<'a> {
                     advice,
                 ));
             }
-            // In a migration the VIP is somebody else's until an operator takes it away there.
+            // During a migration, another tool holds the VIP until an operator releases it there.
             if record.paused || (step == API_AT_VIP && !self.node.state().runs_etcd()) {
                 deadline.extend();
             }
@@ -168,10 +168,10 @@ impl<'a> Follower<'a> {
                     return Ok(None);
                 }
                 deadline
-                    .report(self.progress, &self.missing(&status))
+                    .report(self.progress, &self.waiting_reason(&status))
                     .await?;
             }
-            let _ = tokio::time::timeout(LOOK_EVERY, applied.changed()).await;
+            let _ = tokio::time::timeout(POLL_INTERVAL, applied.changed()).await;
         }
     }
 
@@ -191,8 +191,8 @@ impl<'a> Follower<'a> {
             })
     }
 
-    /// What the operation waits for, in the leader's words.
-    fn missing(&self, status: &ClusterStatus) -> String {
+    /// What the operation is waiting for, as reported by the leader.
+    fn waiting_reason(&self, status: &ClusterStatus) -> String {
         if let Some(why) = self.node.membership.removed() {
             return why.to_owned();
         }
@@ -231,10 +231,10 @@ fn aborted(record: &Operation) -> AgentError {
     )
 }
 
-/// Proposes a command that begins or changes an operation with turns, and follows that to its end.
+/// Proposes a command that starts or changes a per-host operation, and follows it to completion.
 ///
 /// # Errors
-/// The state's refusal, or as [`Follower::turns`].
+/// The state machine rejects the command, or see [`Follower::per_host_steps`].
 pub(super) async fn propose_and_follow(
     node: &Node,
     doing: &str,
@@ -250,5 +250,8 @@ pub(super) async fn propose_and_follow(
     // The entry may have resumed the operation, so its mere presence is not enough.
     super::caught_up(node, doing, super::LOG_TIMEOUT).await?;
     let follower = Follower::new(node, progress, id, before.operations.contains_key(&id));
-    follower.turns().await.map_err(|r| r.while_doing(doing))
+    follower
+        .per_host_steps()
+        .await
+        .map_err(|r| r.while_doing(doing))
 }

@@ -19,7 +19,7 @@ use super::rerun::{self, Params};
 use super::seed::{Prepared, Seed};
 use crate::backup::contents::{self, ArgumentFile};
 use crate::backup::rebuild::{Data, SNAPSHOT};
-use crate::backup::work::{self, WorkDir, require_room};
+use crate::backup::work::{self, WorkDir, require_space};
 use crate::backup::{blocking, io_refused, refused};
 use crate::error::{AgentError, chain};
 use crate::preflight::argument_files;
@@ -36,7 +36,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// What was read from kubeadm's directory.
 pub(super) struct Import {
-    /// The operator's, with the flags that the data and the tokens depend on.
+    /// The operator's spec, plus the flags that the data and the tokens depend on.
     pub spec: ValidSpec,
     seed: Seed,
     snapshot: PathBuf,
@@ -94,7 +94,7 @@ impl Import {
             {
                 return Err(unusable(format!("pki/{file}.crt has expired")));
             }
-            seed.add_authority(name, &certificate, &key)?;
+            seed.add_ca(name, &certificate, &key)?;
         }
         let keys = ServiceAccountKeys::import(
             &text(directory, "pki/sa.key")?,
@@ -204,7 +204,7 @@ async fn copy_snapshot(agent: &Agent, path: PathBuf) -> Result<Data, AgentError>
         .metadata()
         .map_err(|error| io_refused(DOING, &path, &error))?
         .len();
-    require_room(DOING, &work.path(""), 2 * size)?;
+    require_space(DOING, &work.path(""), 2 * size)?;
     let (mut copy, copy_path) = (
         work.create(SNAPSHOT, work::owner_of(ComponentName::Etcd).await?)?,
         work.path(SNAPSHOT),

@@ -2,12 +2,11 @@
 //!
 //! ```text
 //! check ─ authorities ─ consensus ─ record ─ certificates ─ etcd ─ kube-apiserver ─ … ─ vip
-//!         └ kept sealed in state/founding.json until the log has them ┘
+//!         └ sealed on disk until they are in the Raft log
 //! ```
 //! In external mode nothing stands between `record` and `khavip`.
 //!
-//! Before the first entry there is no journal in Raft: what must be the same in a second run
-//! is in `founding.json`, sealed.
+//! There is no Raft journal before the first entry, so `Bootstrap` persists, sealed, whatever a rerun must reuse.
 
 use khactl_model::command::{Command, CreateCluster, INIT_ON_RECORD, OperationKind};
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
@@ -24,7 +23,7 @@ use super::import::Import;
 use super::progress::Progress;
 use super::rerun::{self, Params};
 use super::seed::{Prepared, Seed};
-use super::{caught_up, one_at_a_time, own_operation, resumable};
+use super::{caught_up, lock_membership, own_operation, resumable};
 use crate::backup::etcd_data;
 use crate::error::AgentError;
 use crate::lifecycle::post_removal;
@@ -41,10 +40,10 @@ const DOING: &str = "initialize a cluster";
 /// A group of one elects itself within a second.
 pub(super) const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs or resumes it.
+/// Runs or resumes `init`.
 ///
 /// # Errors
-/// The refusal that ended it; nothing is half done, and it may be run again.
+/// A check or a step failed. The command can safely be run again.
 pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
@@ -53,7 +52,7 @@ pub(crate) async fn run(
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     progress.begin("check").await;
-    let one = one_at_a_time(agent, &progress, DOING).await?;
+    let guard = lock_membership(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let spec = parse(agent, &request.spec_yaml, &request.file)?;
     let params = Import::params(request).await;
@@ -64,7 +63,7 @@ pub(crate) async fn run(
         Some(node) => {
             resume_consensus(&node).await?;
             may_resume(&node.state(), &node, &spec, unreported)?;
-            // Refused above without a quorum where what is known is enough; what is not known yet is waited for.
+            // The check above fails fast without a quorum. Repeat it on the up-to-date state.
             caught_up(&node, DOING, LOG_TIMEOUT).await?;
             may_resume(&node.state(), &node, &spec, unreported)?;
             rerun::refuse_different(&node, DOING, &params)?;
@@ -87,14 +86,14 @@ pub(crate) async fn run(
         (Some(node), _) if node.state().cluster.is_some() => node,
         (node, Some(import)) => {
             let (seed, data) = import.prepare(agent, &progress).await?;
-            found(agent, actor, &spec, (seed, Some(data)), node, &progress).await?
+            create_cluster(agent, actor, &spec, (seed, Some(data)), node, &progress).await?
         }
         (node, None) => {
             let seed = Seed::new(Params::new())?;
-            found(agent, actor, &spec, (seed, None), node, &progress).await?
+            create_cluster(agent, actor, &spec, (seed, None), node, &progress).await?
         }
     };
-    follow(agent, &node, actor, one, &progress, resumed).await?;
+    follow(agent, &node, actor, guard, &progress, resumed).await?;
     warn_of_certificate(&progress, &spec).await;
     progress.done(&what_next(&node, &spec)).await;
     Ok(())
@@ -120,12 +119,12 @@ pub(super) async fn check_host(
     flags::refuse_unknown(doing, spec, &flags::all_of(spec), &agent.digests).await
 }
 
-/// From a state in the log until the API answers at the VIP.
+/// Follows the init operation from the cluster's creation until the API is available at the VIP.
 pub(super) async fn follow(
     agent: &Agent,
     node: &Node,
     actor: &str,
-    one: MutexGuard<'_, ()>,
+    guard: MutexGuard<'_, ()>,
     progress: &Progress<'_>,
     resumed: bool,
 ) -> Result<(), AgentError> {
@@ -135,7 +134,7 @@ pub(super) async fn follow(
         .set_unreported(Some(OperationKind::Init))
         .await?;
     let id = own_operation(node, DOING, actor, OperationKind::Init).await?;
-    drop(one);
+    drop(guard);
     Follower::new(node, progress, id, resumed)
         .steps_from(INIT_ON_RECORD)
         .await?;
@@ -158,7 +157,7 @@ pub(super) fn what_next(node: &Node, spec: &ValidSpec) -> String {
         .iter()
         .map(|vip| std::net::SocketAddr::new(vip.address(), spec.balancer.port).to_string())
         .collect();
-    let answers = match (&spec.endpoint, vips.is_empty()) {
+    let urls = match (&spec.endpoint, vips.is_empty()) {
         (None, _) => format!("https://{}", vips.join(" and https://")),
         (Some(_), false) => format!(
             "https://{}; point {} at it",
@@ -176,12 +175,12 @@ pub(super) fn what_next(node: &Node, spec: &ValidSpec) -> String {
         Mode::External => "point clients at that address",
     };
     format!(
-        "the API is available at {answers}. Next: {clients}; add hosts with `khactl token create \
+        "the API is available at {urls}. Next: {clients}; add hosts with `khactl token create \
          --print-join-command`. A single host tolerates no failures; three hosts tolerate one"
     )
 }
 
-/// This host as a member of the agents' group.
+/// This host as a Raft peer.
 pub(super) fn me(node: &Node) -> Peer {
     Peer {
         id: node.member.host_id,
@@ -211,7 +210,7 @@ fn may_resume(
         )
     };
     let Some(cluster) = &state.cluster else {
-        // A host that was admitted and has not got the log yet is no founder.
+        // A joining host also has no cluster state until it receives the log.
         return if node.member.is_founder() {
             Ok(())
         } else {
@@ -223,7 +222,7 @@ fn may_resume(
         Some(_) if resumable(state, node, OperationKind::Init, unreported).is_none() => {
             return Err(member(&cluster.name));
         }
-        // A joined host has no init of its own; the founder's is begun right after the state.
+        // A joined host has no init operation. The first host starts one right after creating the cluster.
         None if node.member.host_id != 1 || state.hosts.len() > 1 => {
             return Err(member(&cluster.name));
         }
@@ -250,8 +249,8 @@ fn may_resume(
     }
 }
 
-/// From nothing to a state in the log. etcd starts with `data`, or empty.
-pub(super) async fn found(
+/// Generates the keys, starts Raft and commits `CreateCluster`. etcd starts with `data`, or empty.
+pub(super) async fn create_cluster(
     agent: &Arc<Agent>,
     actor: &str,
     spec: &ValidSpec,
@@ -297,7 +296,7 @@ pub(super) async fn found(
     if node.state().cluster.is_none() {
         // First, so that no crash leaves a new cluster below the highest level.
         features::raise(&node, actor).await?;
-        // Before the cluster exists, so that a rerun always finds them.
+        // Record the parameters before the cluster exists, so that a rerun always finds them.
         if !params.is_empty() {
             let init = Command::BeginOperation {
                 kind: OperationKind::Init,

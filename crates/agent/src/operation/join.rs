@@ -1,12 +1,12 @@
-//! `khactl join`: this host becomes one more of a cluster.
+//! `khactl join`: adds this host to a cluster.
 //!
 //! ```text
 //! check ─ contact ─ admit ─ consensus ─ certificates ─ etcd ─ kube-apiserver ─ … ─ lease
 //!                   └ the same key and token again: a resumption, not a second use
 //! ```
 //!
-//! Order of membership: Raft learner and voter, etcd learner and voter, lease member. The
-//! leader does all of that; this host waits for it and tells.
+//! The host becomes a Raft learner and voter, an etcd learner and voter, and then a VIP lease member. The leader drives these steps;
+//! this host only reports their progress.
 
 use khactl_model::command::OperationKind;
 use khactl_model::spec::ClusterSpec;
@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::follow::Follower;
 use super::progress::Progress;
 use super::{
-    LOG_TIMEOUT, applied, caught_up, count_warning, one_at_a_time, own_operation, resumable,
+    LOG_TIMEOUT, applied, caught_up, count_warning, lock_membership, own_operation, resumable,
 };
 use crate::error::{AgentError, chain};
 use crate::lifecycle::post_removal;
@@ -35,10 +35,10 @@ use crate::time;
 
 const DOING: &str = "join a cluster";
 
-/// Runs or resumes it.
+/// Runs or resumes `join`.
 ///
 /// # Errors
-/// The refusal that ended it; nothing is half done, and it may be run again.
+/// A check or a step failed. The command can safely be run again.
 pub(crate) async fn run(
     agent: &Arc<Agent>,
     request: &v1::JoinClusterRequest,
@@ -47,7 +47,7 @@ pub(crate) async fn run(
     let actor = format!("root@{}", agent.config.host_name);
     let progress = Progress::new(sender);
     progress.begin("check").await;
-    let one = one_at_a_time(agent, &progress, DOING).await?;
+    let guard = lock_membership(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let token = JoinToken::parse(&request.token).map_err(|error| {
         AgentError::new(
@@ -61,7 +61,7 @@ pub(crate) async fn run(
     let resumed = agent.node().is_some();
     let node = if let Some(node) = agent.node() {
         may_resume(&node, unreported)?;
-        // Refused above without a quorum where what is known is enough; what is not known yet is waited for.
+        // The check above fails fast without a quorum. Repeat it on the up-to-date state.
         caught_up(&node, DOING, LOG_TIMEOUT).await?;
         may_resume(&node, unreported)?;
         progress.finish("check").await;
@@ -69,14 +69,14 @@ pub(crate) async fn run(
     } else {
         preflight::refuse_blocking(agent, None, "", DOING).await?;
         progress.finish("check").await;
-        enter(agent, request, &token, &progress).await?
+        enrol(agent, request, &token, &progress).await?
     };
 
     agent
         .store
         .set_unreported(Some(OperationKind::Join))
         .await?;
-    drop(one);
+    drop(guard);
 
     progress.begin("consensus").await;
     let id = node.member.host_id;
@@ -111,15 +111,15 @@ fn may_resume(node: &Node, unreported: bool) -> Result<(), AgentError> {
     let state = node.state();
     let ours = state.operation_of(OperationKind::Join, &node.member.host_name);
     let host = state.host_by_id(node.member.host_id);
-    let under_way = match (host, ours) {
+    let in_progress = match (host, ours) {
         (Some(host), Some((_, operation))) if operation.started_at_ms >= host.admitted_at_ms => {
             resumable(&state, node, OperationKind::Join, unreported).is_some()
         }
-        // The log has not reached this host yet, or what it has is the join of a host that had the name before; a
-        // founder has its own from the beginning.
+        // The log has not reached this host yet, or the recorded join belongs to an earlier host of the same name. Host 1 bootstrapped
+        // the cluster and never joins.
         _ => node.member.host_id != 1,
     };
-    if under_way {
+    if in_progress {
         return Ok(());
     }
     Err(AgentError::new(
@@ -133,8 +133,8 @@ fn may_resume(node: &Node, unreported: bool) -> Result<(), AgentError> {
     ))
 }
 
-/// From nothing to a started member.
-async fn enter(
+/// Requests admission, stores the issued identity, and starts the member.
+async fn enrol(
     agent: &Arc<Agent>,
     request: &v1::JoinClusterRequest,
     token: &JoinToken,
@@ -158,23 +158,25 @@ async fn enter(
     progress.begin("admit").await;
     agent.store.prepare().await?;
     let key = if let Some(pem) = agent.store.key().await? {
-        LeafKey::from_pem("agent", &pem).map_err(|e| keys(&e))?
+        LeafKey::from_pem("agent", &pem).map_err(|e| key_error(&e))?
     } else {
-        let key = LeafKey::generate("agent").map_err(|e| keys(&e))?;
+        let key = LeafKey::generate("agent").map_err(|e| key_error(&e))?;
         agent.store.save_key(&key.pem()).await?;
         key
     };
-    let ask = v1::AdmitRequest {
+    let admission = v1::AdmitRequest {
         token_id: token.id().to_owned(),
         token_secret: token.secret().to_vec().into(),
-        csr_pem: key.request(&agent.config.host_name).map_err(|e| keys(&e))?,
+        csr_pem: key
+            .request(&agent.config.host_name)
+            .map_err(|e| key_error(&e))?,
         host_name: agent.config.host_name.clone(),
         address: address.to_string(),
         clock_ms: 0,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         rehearse: false,
     };
-    // The leader asks back at this host's address before it admits it.
+    // The leader connects back to this host's address before admitting it.
     let here = SocketAddr::new(address, khactl_model::AGENT_PORT);
     let answer = ProbeAnswer::start(here, &key.pem())
         .await
@@ -187,14 +189,13 @@ async fn enter(
             )
         })?;
     let admitted = {
-        // First everything is checked on both sides, this host against the spec too; only then
-        // is the token used up.
-        let rehearsed = admit(&mut client, &ask, true).await?;
-        let spec = ClusterSpec::parse_in_force(&rehearsed.spec_yaml)
+        // A dry run performs all checks on both sides, including this host against the spec, before the token is consumed.
+        let dry_run = admit(&mut client, &admission, true).await?;
+        let spec = ClusterSpec::parse_in_force(&dry_run.spec_yaml)
             .map_err(|problems| preflight::spec_refused(&problems, "the cluster's spec", DOING))?;
-        preflight::refuse_blocking_beside_agent_port(agent, &spec, &rehearsed.bundle_arch, DOING)
+        preflight::refuse_blocking_beside_agent_port(agent, &spec, &dry_run.bundle_arch, DOING)
             .await?;
-        let files: JoinCheck = serde_json::from_str(&rehearsed.files_json).map_err(|error| {
+        let files: JoinCheck = serde_json::from_str(&dry_run.files_json).map_err(|error| {
             AgentError::new(
                 "KHA3011",
                 DOING,
@@ -205,13 +206,13 @@ async fn enter(
         if let Some(warning) = files.run(DOING, &agent.config).await? {
             progress.warn("admit", &warning).await;
         }
-        admit(&mut client, &ask, false).await?
+        admit(&mut client, &admission, false).await?
     };
     answer.close().await;
     let spec = ClusterSpec::parse_in_force(&admitted.spec_yaml)
         .map_err(|problems| preflight::spec_refused(&problems, "the cluster's spec", DOING))?;
     let sealing =
-        khactl_pki::SealingKey::from_slice(&admitted.sealing_key).map_err(|e| keys(&e))?;
+        khactl_pki::SealingKey::from_slice(&admitted.sealing_key).map_err(|e| key_error(&e))?;
     let tls = TlsFiles {
         cert_pem: format!("{}{}", admitted.certificate_pem, admitted.authority_pem),
         ca_pem: admitted.authority_pem,
@@ -250,16 +251,16 @@ async fn enter(
 
 async fn admit(
     client: &mut EnrolClient<tonic::transport::Channel>,
-    ask: &v1::AdmitRequest,
-    rehearse: bool,
+    admission: &v1::AdmitRequest,
+    dry_run: bool,
 ) -> Result<v1::AdmitResponse, AgentError> {
-    let ask = v1::AdmitRequest {
+    let admission = v1::AdmitRequest {
         clock_ms: time::wall_ms(),
-        rehearse,
-        ..ask.clone()
+        rehearse: dry_run,
+        ..admission.clone()
     };
     client
-        .admit(time::within(Duration::from_secs(30), ask))
+        .admit(time::within(Duration::from_secs(30), admission))
         .await
         .map(tonic::Response::into_inner)
         .map_err(|status| AgentError::of_call(DOING, &status))
@@ -276,7 +277,7 @@ fn dial_code(error: &DialError) -> &'static str {
     }
 }
 
-fn keys(error: &khactl_pki::PkiError) -> AgentError {
+fn key_error(error: &khactl_pki::PkiError) -> AgentError {
     AgentError::new(
         "KHA3044",
         DOING,

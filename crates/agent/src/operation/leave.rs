@@ -1,12 +1,12 @@
-//! `khactl leave`: this host leaves its cluster in order.
+//! `khactl leave`: gracefully removes this host from its cluster.
 //!
 //! ```text
 //! check ─ vip ─ lease ─ control-plane ─ etcd ─ consensus ─ record ─ keys
-//! └ the leader judges and begins it; its loop carries it out, journaled by the entries themselves
+//! └ the leader validates and starts it; the leader loop runs the steps, whose log entries are the journal
 //! ```
 //!
-//! The same removal as `khactl remove` makes. This host asks, waits and tells; when the others call it removed it ends
-//! what still runs and forgets its keys (see `departure`), whether anybody waits for that or not.
+//! This is the same removal as `khactl remove`. This host requests it and reports progress. Once the other hosts report it as removed,
+//! it stops its components and deletes its keys (see `post_removal`), even if no client is waiting.
 
 use khactl_proto::v1;
 use std::sync::Arc;
@@ -25,12 +25,12 @@ use crate::state::removal::RemovalRecord;
 use crate::time;
 
 const DOING: &str = "leave the cluster";
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs it, or follows one that is under way or was complete before.
+/// Leaves the cluster, or follows a removal that is in progress or complete.
 ///
 /// # Errors
-/// The refusal that ended it; nothing is half done, and it may be run again.
+/// A check or a step failed. The command can safely be run again.
 pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
@@ -52,17 +52,17 @@ pub(crate) async fn run(
         if !removed.map_err(|refused| refused.while_doing(DOING))? {
             let resumed = node.host().is_some_and(|host| host.removal.is_some());
             let operation = begin(&node, actor, request.force).await?;
-            // The others may call this host removed before its log has the operation.
+            // This host may learn of its removal before the operation reaches its log.
             if node.state().operations.contains_key(&operation) {
                 Follower::new(&node, &progress, operation, resumed)
                     .steps_from("check")
                     .await?;
-                return conclude(agent, &progress).await;
+                return await_cleanup(agent, &progress).await;
             }
         }
     }
     progress.finish("check").await;
-    conclude(agent, &progress).await
+    await_cleanup(agent, &progress).await
 }
 
 async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, AgentError> {
@@ -75,12 +75,12 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, AgentError>
             "join another host first; or run `khactl reset` to destroy the cluster and its data",
         ));
     }
-    let ask = Ask {
+    let removal = Ask {
         host_name: name.clone(),
         force,
         leaves: true,
     };
-    let operation = ask.leader(node, actor).await?;
+    let operation = removal.submit(node, actor).await?;
     applied(node, DOING, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&operation) || node.membership.removed().is_some()
     })
@@ -88,8 +88,8 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, AgentError>
     Ok(operation)
 }
 
-/// Until nothing of the cluster runs here any more and its keys are gone.
-async fn conclude(agent: &Agent, progress: &Progress<'_>) -> Result<(), AgentError> {
+/// Waits until all components have stopped and the cluster's keys are deleted.
+async fn await_cleanup(agent: &Agent, progress: &Progress<'_>) -> Result<(), AgentError> {
     progress.begin("keys").await;
     let mut deadline = StepDeadline::new("keys");
     while !agent.post_removal.is_concluded() {
@@ -98,7 +98,7 @@ async fn conclude(agent: &Agent, progress: &Progress<'_>) -> Result<(), AgentErr
                 .report(progress, &agent.post_removal.hindered())
                 .await?;
         }
-        time::pause(ASK_EVERY).await;
+        time::pause(POLL_INTERVAL).await;
     }
     progress.finish("keys").await;
     let cluster = agent.post_removal.known();

@@ -17,18 +17,18 @@ use crate::state::{etcd_client, etcd_hashes, features};
 use crate::time;
 
 pub(crate) const DISARMING: &str = "disarm etcd's alarms";
-/// The evidence is another host's text, and goes into the journal.
+/// Limits the damage report, which comes from another host and is stored in the journal.
 const CAUSE_CHARS_MAX: usize = 500;
 
-/// What is being done, the kind of operation, and its host.
+/// The error context, the operation kind and the target host.
 pub(crate) fn describe(work: &Work) -> (&'static str, OperationKind, &str) {
     match work {
-        Work::Repair(ask) => ("repair a host", OperationKind::Repair, &ask.host),
-        Work::Defragment(ask) => ("defragment etcd", OperationKind::Defrag, &ask.host),
+        Work::Repair(request) => ("repair a host", OperationKind::Repair, &request.host),
+        Work::Defragment(request) => ("defragment etcd", OperationKind::Defrag, &request.host),
     }
 }
 
-/// Runs it, or follows the same one that is in progress.
+/// Runs the operation, or follows an identical one in progress.
 ///
 /// # Errors
 /// It is refused, has failed or was aborted.
@@ -42,7 +42,7 @@ pub(crate) async fn run(
     let (doing, kind, host) = describe(work);
     // The damaged host may have been the leader.
     caught_up(node, doing, LEADER_TIMEOUT).await?;
-    // Here too, because an older leader does not know the call.
+    // Also checked here, because an older leader does not implement the call.
     let feature = format!("the operation `{}`", kind.as_str());
     features::require(node, doing, Some(Requirement { level: 1, feature })).await?;
     let earlier = node.state().running(kind).map(|(id, _)| id);
@@ -71,7 +71,7 @@ pub(crate) async fn run(
         progress.done(&text).await;
         return Ok(());
     }
-    follower.turns().await?;
+    follower.per_host_steps().await?;
     let state = node.state();
     let steps = state
         .operations
@@ -91,7 +91,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Validates it and begins it. On the leader only.
+/// Validates and starts the operation. Runs on the leader only.
 ///
 /// # Errors
 /// It is refused, or this host does not lead.
@@ -106,17 +106,18 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
         return Ok(id);
     }
     let host = state.hosts.get(name);
-    let not_now = |why: String| {
+    let unsafe_error = |why: String| {
         let advice = "nothing was changed; resolve that, then run the command again";
         AgentError::new("KHA2601", doing, why, advice)
     };
     let command = match (work, host) {
-        (Work::Repair(ask), Some(host)) => {
+        (Work::Repair(request), Some(host)) => {
             etcd_hashes::compare_briefly(node).await;
-            let verdict =
-                leader_loop::judge(node, doing, |cx| plan::begin_repair(cx, host, ask.force))?;
+            let verdict = leader_loop::judge(node, doing, |cx| {
+                plan::begin_repair(cx, host, request.force)
+            })?;
             verdict.map_err(|refusal| match refusal {
-                RepairRefusal::Unsafe(why) => not_now(why),
+                RepairRefusal::Unsafe(why) => unsafe_error(why),
                 RepairRefusal::NoDamage => AgentError::new(
                     "KHA2600",
                     doing,
@@ -125,14 +126,14 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
                 ),
             })?
         }
-        (Work::Defragment(ask), _) if host.is_some() || name.is_empty() => {
+        (Work::Defragment(request), _) if host.is_some() || name.is_empty() => {
             require_etcd(node, doing)?;
-            let judge = |cx: &khactl_plan::ClusterCx<'_>| {
+            let evaluate = |cx: &khactl_plan::ClusterCx<'_>| {
                 (plan::judge_defrag(cx), plan::begin_defrag(cx, name, None))
             };
-            match leader_loop::judge(node, doing, judge)? {
-                (RestartVerdict::Unsafe(why), _) => return Err(not_now(why)),
-                (RestartVerdict::Interrupts(why), _) if !ask.accept_interruption => {
+            match leader_loop::judge(node, doing, evaluate)? {
+                (RestartVerdict::Unsafe(why), _) => return Err(unsafe_error(why)),
+                (RestartVerdict::Interrupts(why), _) if !request.accept_interruption => {
                     let advice = "run the command again with `--yes`";
                     return Err(AgentError::new("KHA2353", doing, why, advice));
                 }
@@ -170,7 +171,7 @@ pub(crate) async fn disarm(node: &Node) -> Result<(), AgentError> {
     disarmed.map_err(|error| host_refused(DISARMING, &error))
 }
 
-/// A host reports that its store is damaged. Whether it may set the store aside now, which only the leader can tell.
+/// Handles a host's report of a damaged store. Returns whether it may set the store aside now, which only the leader can decide.
 pub(crate) async fn hear_quarantined(node: &Node, host_name: &str, cause: &str) -> bool {
     if !node.raft.is_leader() {
         return false;

@@ -1,18 +1,18 @@
-//! Tells the operator how far a command is. It writes nothing into the journal: the leader does.
+//! Streams a command's progress to the operator. Only the leader writes the journal.
 
 use khactl_proto::v1::{self, progress::State};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::backup::Note;
+use crate::backup::ProgressText;
 use crate::error::AgentError;
 
-/// The longest that a command waits for one step. Slow disks take a minute; after that the operator needs to hear what is wrong.
+/// How long a command waits for one step before it reports an error. A step can take a minute on slow disks.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_mins(10);
-/// How often the operator hears what a step waits for.
+/// How often a waiting step reports its reason.
 pub(super) const WAITING_EVERY: Duration = Duration::from_secs(5);
 
-/// Where progress lines go. An operator who went away stops nothing.
+/// The stream of progress lines. A disconnected client does not cancel the command.
 pub(crate) type ProgressSender = tokio::sync::mpsc::Sender<Result<v1::Progress, tonic::Status>>;
 
 /// The progress of one command.
@@ -30,14 +30,14 @@ impl<'a> Progress<'a> {
         }
     }
 
-    /// A step begins, unless it has: a step may begin on this host and end in the journal.
+    /// Reports the start of a step once: a step may start locally and then appear again in the journal.
     pub(super) async fn begin(&self, step: &str) {
         let before = {
             let mut begun = self.begun.lock().unwrap_or_else(PoisonError::into_inner);
             std::mem::replace(&mut *begun, step.to_owned())
         };
         if before != step {
-            self.tell(step, State::Started, "", false).await;
+            self.send(step, State::Started, "", false).await;
         }
     }
 
@@ -45,34 +45,33 @@ impl<'a> Progress<'a> {
         self.finished(step, false).await;
     }
 
-    /// A step is complete; `earlier` if it was before this command was run.
+    /// Reports a completed step. `earlier` means that it completed before this command ran.
     pub(super) async fn finished(&self, step: &str, earlier: bool) {
-        self.tell(step, State::Finished, "", earlier).await;
+        self.send(step, State::Finished, "", earlier).await;
     }
 
     pub(super) async fn done(&self, text: &str) {
-        self.tell("done", State::Done, text, false).await;
+        self.send("done", State::Done, text, false).await;
     }
 
-    /// Something that the operator has to know, and that stops nothing.
     pub(super) async fn warn(&self, step: &str, text: &str) {
-        self.tell(step, State::Warning, text, false).await;
+        self.send(step, State::Warning, text, false).await;
     }
 
     pub(super) async fn waiting(&self, step: &str, text: &str) {
-        self.tell(step, State::Waiting, text, false).await;
+        self.send(step, State::Waiting, text, false).await;
     }
 
-    /// Runs a step that says how far it is, and passes that on every second.
+    /// Runs `work` as a step, and forwards its latest progress text every second.
     pub(super) async fn during<T>(
         &self,
         step: &str,
-        note: &Note,
+        note: &ProgressText,
         work: impl Future<Output = T>,
     ) -> T {
         self.begin(step).await;
         let mut notes = note.subscribe();
-        let tell = async {
+        let send = async {
             loop {
                 crate::time::pause(Duration::from_secs(1)).await;
                 if notes.has_changed().unwrap_or(false) {
@@ -83,11 +82,11 @@ impl<'a> Progress<'a> {
         };
         tokio::select! {
             outcome = work => outcome,
-            never = tell => never,
+            never = send => never,
         }
     }
 
-    async fn tell(&self, step: &str, state: State, text: &str, resumed: bool) {
+    async fn send(&self, step: &str, state: State, text: &str, resumed: bool) {
         let line = v1::Progress {
             step: step.to_owned(),
             state: state.into(),
@@ -98,55 +97,54 @@ impl<'a> Progress<'a> {
     }
 }
 
-/// How long a step is waited for, and when the operator hears of it.
+/// A step's timeout and the schedule of its progress reports.
 #[derive(Debug)]
 pub(super) struct StepDeadline<'a> {
     step: &'a str,
     deadline: Duration,
-    told: Duration,
+    reported_at: Duration,
 }
 
 impl<'a> StepDeadline<'a> {
-    /// Begins now.
     pub(super) fn new(step: &'a str) -> Self {
         let now = khactl_sys::clock::boottime();
         Self {
             step,
             deadline: now + STEP_TIMEOUT,
-            told: now,
+            reported_at: now,
         }
     }
 
-    /// The time so far does not count: the step waits for an operator.
+    /// Restarts the timeout, for a step that is waiting for an operator.
     pub(super) fn extend(&mut self) {
         self.deadline = khactl_sys::clock::boottime() + STEP_TIMEOUT;
     }
 
     /// Whether it is time to call [`Self::report`].
     pub(super) fn is_due(&self) -> bool {
-        khactl_sys::clock::boottime() >= self.told + WAITING_EVERY
+        khactl_sys::clock::boottime() >= self.reported_at + WAITING_EVERY
     }
 
-    /// Tells what the step waits for.
+    /// Reports what the step is waiting for.
     ///
     /// # Errors
-    /// It has waited for too long.
+    /// The step has timed out.
     pub(super) async fn report(
         &mut self,
         progress: &Progress<'_>,
-        missing: &str,
+        reason: &str,
     ) -> Result<(), AgentError> {
-        self.told = khactl_sys::clock::boottime();
-        if self.told >= self.deadline {
+        self.reported_at = khactl_sys::clock::boottime();
+        if self.reported_at >= self.deadline {
             return Err(AgentError::new(
                 "KHA2063",
                 format!("wait for {}", self.step),
-                missing,
+                reason,
                 "fix the cause above; the operation resumes automatically, and you can run the same command to follow it",
             )
             .late());
         }
-        progress.waiting(self.step, missing).await;
+        progress.waiting(self.step, reason).await;
         Ok(())
     }
 }

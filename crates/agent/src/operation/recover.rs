@@ -1,14 +1,14 @@
-//! `khactl recover`: this host goes on alone after a majority of the cluster was lost for good.
+//! `khactl recover`: makes this host the only member after a majority of the cluster was permanently lost.
 //!
 //! ```text
 //! check ─ leases ─ consensus ─ members ─ etcd ─ kube-apiserver ─ … ─ vip
-//!         │        │           └ etcd's data goes on as that of one member
-//!         │        └ one write: this host alone votes, the others are removed, the lease has another key
-//!         └ until none that the others gave each other can run (docs/lease.md, M4)
+//!         │        │           └ etcd restarts as a single member with its existing data
+//!         │        └ one write: this host alone votes, the others are removed, the lease gets a new key
+//!         └ wait until all leases granted by the other hosts have expired (docs/lease.md, M4)
 //! ```
 //!
-//! Nobody can tell a host that is lost from one that is cut off: whoever asks for it has switched the others off. What can
-//! be seen is refused. One of them that comes back is told by this host that it was removed, and departs.
+//! A lost host cannot be distinguished from a partitioned one, so the operator must have powered the others off. Recovery is refused if
+//! any of them responds. A former host that returns learns from this one that it was removed, and cleans up.
 
 use futures::future::join_all;
 use khactl_model::command::{Command, Entry, OperationKind, Recover, SealedSecret};
@@ -26,7 +26,7 @@ use tokio::net::TcpStream;
 use super::follow::Follower;
 use super::init::{me, warn_of_certificate};
 use super::progress::Progress;
-use super::{applied, one_at_a_time, resumable};
+use super::{applied, lock_membership, resumable};
 use crate::backup::etcd_data;
 use crate::error::AgentError;
 use crate::lifecycle::{copies, post_removal};
@@ -40,29 +40,28 @@ use crate::state::node::{Node, raft_refused};
 use crate::time;
 
 const DOING: &str = "recover the cluster from this host";
-/// It is all on this host.
+/// Short, because no other host is involved.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
-/// A host that lives answers a connect in far less.
+/// A running host accepts a connection much faster.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-/// khavips that live hear of each other about once a second.
-const HEARD_MS: u32 = 2_500;
-/// Where etcd's members meet.
+/// Running khavip instances exchange messages about once a second.
+const LEASE_SILENCE_MS: u32 = 2_500;
 pub(super) const ETCD_PEER_PORT: u16 = 2380;
 /// The other hosts may have data that this one lacks, so the advice never deletes it.
 const STOP_OTHERS: &str = "shut the other hosts down and keep their disks, or copy /var/lib/khactl/etcd from each to a safe place and \
     then run `khactl reset --force` there";
 
-/// Runs or resumes it.
+/// Runs or resumes a recovery.
 ///
 /// # Errors
-/// The refusal that ended it. Before `consensus` nothing was changed; afterwards it goes on when it is run again.
+/// A check or a step failed. Nothing changes before the `consensus` step; after it, running the command again resumes.
 pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    let one = one_at_a_time(agent, &progress, DOING).await?;
+    let guard = lock_membership(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let node = agent.node().ok_or_else(|| {
         AgentError::new(
@@ -72,7 +71,7 @@ pub(crate) async fn run(
             "run the command on a host that was a member of the cluster and still has its data",
         )
     })?;
-    // Others may have joined since an earlier one: a majority that is lost then is another loss.
+    // Hosts may have joined since an earlier recovery. Losing that majority requires a new recovery.
     let resumes = node.state().hosts.len() == 1 || node.barrier().await.is_ok();
     let unreported = agent.store.is_unreported(OperationKind::Recover).await?;
     let earlier =
@@ -80,11 +79,11 @@ pub(crate) async fn run(
     let (id, first) = match earlier {
         Some(id) => (id, "check"),
         None => (
-            go_on_alone(agent, &node, actor, &progress).await?,
+            become_sole_member(agent, &node, actor, &progress).await?,
             "consensus",
         ),
     };
-    drop(one);
+    drop(guard);
     Follower::new(&node, &progress, id, earlier.is_some())
         .steps_from(first)
         .await?;
@@ -119,8 +118,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Gives the operation's id.
-async fn go_on_alone(
+/// Makes this host the only Raft member, and returns the operation's ID.
+async fn become_sole_member(
     agent: &Agent,
     node: &Arc<Node>,
     actor: &str,
@@ -135,33 +134,33 @@ async fn go_on_alone(
             lease_key: lease_key(node)?,
         }),
     };
-    let rehearsed = ClusterState::clone(&node.state()).apply(&entry);
+    let dry_run = ClusterState::clone(&node.state()).apply(&entry);
     let mut copies = copies::survey(node).await;
     if let Some(why) = fault_on_disk(node) {
         copies.insert(node.member.host_name.clone(), DataCopy::Unusable(why));
     }
     let better = better_host(&copies, &node.member.host_name);
-    rehearsed.map_err(|r| {
+    dry_run.map_err(|r| {
         let advice = better.map_or(r.advice, recover_on);
         AgentError::new(r.code, DOING, r.wrong, advice)
     })?;
     check_data(node, &copies)?;
-    judge(node).await?;
+    require_lost_majority(node).await?;
     progress.finish("check").await;
 
     progress.begin("leases").await;
     time::pause(Duration::from_millis(LEASE_S_MS)).await;
-    // Who has no agent any more may have a khavip still, and with it a part in the old lease.
-    let spoke = |host: &&Host| {
+    // A host whose agent is down may still run khavip, and so participate in the old lease.
+    let is_alive = |host: &&Host| {
         let silent_ms = preflight::lease_silent_ms(node, host.id);
-        silent_ms.is_some_and(|silent_ms| silent_ms < HEARD_MS)
+        silent_ms.is_some_and(|silent_ms| silent_ms < LEASE_SILENCE_MS)
     };
-    let living: Vec<String> = others(node)
+    let reachable: Vec<String> = others(node)
         .iter()
-        .filter(spoke)
+        .filter(is_alive)
         .map(|host| format!("{}'s khavip answers", host.name))
         .collect();
-    refuse_living(node, &living).await?;
+    refuse_if_reachable(node, &reachable).await?;
     progress.finish("leases").await;
 
     progress.begin("consensus").await;
@@ -184,7 +183,7 @@ async fn go_on_alone(
     })
 }
 
-/// Why the files of this host are no use. An agent that has just started has no report that would say so.
+/// Why this host's etcd files are unusable, if they are. Reads the disk, because a newly started agent has no report yet.
 fn fault_on_disk(node: &Node) -> Option<String> {
     let host = node.host().filter(|_| node.state().runs_etcd())?;
     let (root, mut facts) = (node.config.data("etcd"), Facts::default());
@@ -237,7 +236,7 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
 }
 
 /// Refuses while the cluster has a majority, or may get one back.
-async fn judge(node: &Node) -> Result<(), AgentError> {
+async fn require_lost_majority(node: &Node) -> Result<(), AgentError> {
     if node.barrier().await.is_ok() {
         return Err(AgentError::new(
             "KHA2094",
@@ -251,9 +250,9 @@ async fn judge(node: &Node) -> Result<(), AgentError> {
     }
     let runs_etcd = node.state().runs_etcd();
     let others = others(node);
-    let answers = join_all(others.iter().map(|host| answers(host, runs_etcd))).await;
-    let living: Vec<String> = answers.into_iter().flatten().collect();
-    refuse_living(node, &living).await
+    let answers = join_all(others.iter().map(|host| probe_host(host, runs_etcd))).await;
+    let reachable: Vec<String> = answers.into_iter().flatten().collect();
+    refuse_if_reachable(node, &reachable).await
 }
 
 fn others(node: &Node) -> Vec<Host> {
@@ -265,8 +264,8 @@ fn others(node: &Node) -> Vec<Host> {
         .collect()
 }
 
-async fn refuse_living(node: &Node, living: &[String]) -> Result<(), AgentError> {
-    if living.is_empty() {
+async fn refuse_if_reachable(node: &Node, reachable: &[String]) -> Result<(), AgentError> {
+    if reachable.is_empty() {
         return Ok(());
     }
     let last = node.raft.last_entry().await;
@@ -278,7 +277,7 @@ async fn refuse_living(node: &Node, living: &[String]) -> Result<(), AgentError>
         format!(
             "{}: this host would miss any changes made there. The last entry in this host's log has term {term}, index \
              {index}{etcd}",
-            living.join(", "),
+            reachable.join(", "),
         ),
         format!(
             "bring a majority of the hosts back; no recovery is needed then. If those hosts are permanently lost, recover on \
@@ -288,7 +287,7 @@ async fn refuse_living(node: &Node, living: &[String]) -> Result<(), AgentError>
     ))
 }
 
-/// How far this host's etcd member is. It holds the data of Kubernetes, and its log does not advance with the agents'.
+/// Describes the local etcd member's Raft index. etcd holds the Kubernetes data, and its log is independent of the agents' log.
 async fn own_etcd(node: &Node) -> String {
     let status = async {
         let endpoint = node
@@ -306,8 +305,8 @@ async fn own_etcd(node: &Node) -> String {
     })
 }
 
-/// Which part of it answers, if any does.
-pub(super) async fn answers(host: &Host, runs_etcd: bool) -> Option<String> {
+/// Describes which service of `host` accepts connections, if any.
+pub(super) async fn probe_host(host: &Host, runs_etcd: bool) -> Option<String> {
     let mut ports = vec![(khactl_model::AGENT_PORT, "agent")];
     if runs_etcd {
         ports.push((ETCD_PEER_PORT, "etcd"));
@@ -321,7 +320,7 @@ pub(super) async fn answers(host: &Host, runs_etcd: bool) -> Option<String> {
     None
 }
 
-/// A new one: what the others have left on the wire, or send when they come back, is none of this lease's.
+/// Generates a new lease key, so that delayed or future packets from the former hosts are rejected.
 fn lease_key(node: &Node) -> Result<SealedSecret, AgentError> {
     let secret = issue::entropy::<32>()?;
     issue::seal(&node.sealing(), &node.member.cluster_id, LEASE_KEY, &secret)

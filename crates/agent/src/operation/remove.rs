@@ -1,11 +1,11 @@
-//! `khactl remove`: another host leaves the cluster for good, whether it lives or not.
+//! `khactl remove`: permanently removes another host, whether or not it is running.
 //!
 //! ```text
 //! check ─ lease ─ etcd ─ consensus ─ record
-//! └ the leader judges and begins it; from then on the leader's loop carries it out
+//! └ the leader validates and starts it; the leader loop runs the remaining steps
 //! ```
 //!
-//! This host only asks, waits and tells: the removal goes on without it.
+//! This host only requests the removal and reports progress. The removal continues without it.
 
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::facts::HostReport;
@@ -30,10 +30,10 @@ use crate::time;
 const DOING: &str = "remove a host";
 const LEAVING: &str = "leave the cluster";
 
-/// Runs it, or follows one that is under way.
+/// Removes a host, or follows a removal in progress.
 ///
 /// # Errors
-/// The refusal that ended it; nothing is half done, and it may be run again.
+/// A check or a step failed. The command can safely be run again.
 pub(crate) async fn run(
     agent: &Arc<Agent>,
     actor: &str,
@@ -62,12 +62,12 @@ pub(crate) async fn run(
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
     let state = node.state();
     let (operation, resumed) = if let Some(host) = state.hosts.get(name) {
-        let ask = Ask {
+        let removal = Ask {
             host_name: name.clone(),
             force: request.force,
             leaves: false,
         };
-        (ask.leader(&node, actor).await?, host.removal.is_some())
+        (removal.submit(&node, actor).await?, host.removal.is_some())
     } else {
         (
             removed_earlier(&state, name).ok_or_else(|| no_host(DOING, name))?,
@@ -85,64 +85,69 @@ pub(crate) async fn run(
     if let Some(warning) = count_warning(left).filter(|_| state.hosts.contains_key(name)) {
         progress.warn("record", &warning).await;
     }
-    progress.done(&what_is(name, left)).await;
+    progress.done(&summary(name, left)).await;
     Ok(())
 }
 
-/// Judges a removal and begins it. On the leader only.
+/// Validates and starts a removal. Runs on the leader only.
 ///
 /// # Errors
 /// The removal is refused, or this host does not lead.
-pub(crate) async fn begin(node: &Node, actor: &str, ask: &Ask) -> Result<u64, AgentError> {
-    let host_name = &ask.host_name;
+pub(crate) async fn begin(node: &Node, actor: &str, removal: &Ask) -> Result<u64, AgentError> {
+    let host_name = &removal.host_name;
     heard_from_hosts(node).await;
-    let _one = node.removing.lock().await;
+    let _guard = node.removing.lock().await;
     let state = node.state();
     let host = state
         .hosts
         .get(host_name)
         .ok_or_else(|| no_host(DOING, host_name))?;
     if host.removal.is_none() {
-        ask.refuse(leader_loop::judge(node, "validate a removal", |cx| {
+        removal.refuse(leader_loop::judge(node, "validate a removal", |cx| {
             judge_removal(cx, host.id)
         })?)?;
-        refuse_loss_of_good_data(node, host, ask).await?;
+        refuse_loss_of_good_data(node, host, removal).await?;
     }
     let command = Command::StartRemoval {
         host_name: host_name.clone(),
-        forced: ask.force,
-        leaves: ask.leaves,
+        forced: removal.force,
+        leaves: removal.leaves,
     };
     let operation = node
         .propose_here(actor, command)
         .await
-        .map_err(|r| r.while_doing(ask.doing()))?;
+        .map_err(|r| r.while_doing(removal.doing()))?;
     node.cluster_changed.notify_one();
     Ok(operation)
 }
 
 /// The operator resets a removed host next, so its etcd data must not be the last good copy.
-async fn refuse_loss_of_good_data(node: &Node, host: &Host, ask: &Ask) -> Result<(), AgentError> {
+async fn refuse_loss_of_good_data(
+    node: &Node,
+    host: &Host,
+    removal: &Ask,
+) -> Result<(), AgentError> {
     let reports = node.reports().aged(time::boot_ms());
     let answers =
         |(report, age_ms): &(HostReport, u64)| *age_ms <= REPORT_FRESH_MS && report.etcd.is_some();
     if reports.get(&host.id).is_some_and(answers) {
         etcd_hashes::compare(node).await;
     }
-    let blocker = leader_loop::judge(node, ask.doing(), |cx| blocks_removal(cx, host, ask.force))?;
+    let blocker = leader_loop::judge(node, removal.doing(), |cx| {
+        blocks_removal(cx, host, removal.force)
+    })?;
     blocker.map_or(Ok(()), |(why, advice)| {
-        Err(AgentError::new("KHA2543", ask.doing(), why, advice))
+        Err(AgentError::new("KHA2543", removal.doing(), why, advice))
     })
 }
 
-/// Which host is to go, and how it was asked for.
+/// A request to remove a host.
 #[derive(Debug, Clone)]
 pub(crate) struct Ask {
-    /// The host.
     pub host_name: String,
-    /// Also if fewer faults are borne afterwards.
+    /// Proceed even if the removal reduces fault tolerance.
     pub force: bool,
-    /// The host itself asks.
+    /// The host requests its own removal.
     pub leaves: bool,
 }
 
@@ -172,11 +177,11 @@ impl Ask {
         }
     }
 
-    /// Has the leader judge and begin it.
+    /// Asks the leader to validate and start the removal.
     ///
     /// # Errors
-    /// The leader's refusal, or that there is none.
-    pub(crate) async fn leader(&self, node: &Node, actor: &str) -> Result<u64, AgentError> {
+    /// The leader rejects it, or there is no leader.
+    pub(crate) async fn submit(&self, node: &Node, actor: &str) -> Result<u64, AgentError> {
         let message = v1::RemoveRequest {
             host_name: self.host_name.clone(),
             force: self.force,
@@ -207,7 +212,7 @@ fn removed_earlier(state: &ClusterState, name: &str) -> Option<u64> {
         .max()
 }
 
-fn what_is(name: &str, left: usize) -> String {
+fn summary(name: &str, left: usize) -> String {
     format!(
         "{name} is removed, {left} hosts are left. The cluster now rejects that machine; to reuse it, run `khactl reset` \
          on it"

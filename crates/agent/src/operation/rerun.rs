@@ -1,4 +1,4 @@
-//! What an init takes its data from, as parameters of its operation. While it is unfinished, only the same request follows it.
+//! Records an init's data source as operation parameters, so that only an identical request can resume an unfinished init.
 
 use khactl_model::command::OperationKind;
 use khactl_model::state::OperationState;
@@ -22,17 +22,21 @@ pub(super) const CONTENT: &str = "content";
 
 const SAMPLE_BYTES: u64 = 1 << 16;
 
-/// Refuses a request that differs from this host's unfinished init in one of the `asked` parameters.
+/// Refuses a request that differs from this host's unfinished init in one of the `requested` parameters.
 ///
 /// # Errors
-/// Each difference.
-pub(super) fn refuse_different(node: &Node, doing: &str, asked: &Params) -> Result<(), AgentError> {
+/// The parameters differ; the error lists each difference.
+pub(super) fn refuse_different(
+    node: &Node,
+    doing: &str,
+    requested: &Params,
+) -> Result<(), AgentError> {
     let state = node.state();
     let init = state.operation_of(OperationKind::Init, &node.member.host_name);
     let Some((id, init)) = init.filter(|(_, init)| init.state == OperationState::Running) else {
         return Ok(());
     };
-    let lines = differences(&init.params, asked);
+    let lines = differences(&init.params, requested);
     if lines.is_empty() {
         return Ok(());
     }
@@ -49,17 +53,17 @@ pub(super) fn refuse_different(node: &Node, doing: &str, asked: &Params) -> Resu
     ))
 }
 
-fn differences(recorded: &Params, asked: &Params) -> Vec<String> {
+fn differences(recorded: &Params, requested: &Params) -> Vec<String> {
     let shown = |value: &str| if value.is_empty() { "none" } else { value }.to_owned();
-    let lines = asked.iter().filter_map(|(name, value)| {
+    let lines = requested.iter().filter_map(|(name, value)| {
         let before = recorded.get(name).map_or("", String::as_str);
         (before != value).then(|| format!("{name}: {}, not {}", shown(before), shown(value)))
     });
     lines.collect()
 }
 
-/// Tells two files at one path apart without reading all of them: an encrypted archive begins with a random key, and archives and
-/// snapshots end with a checksum. `None` unless it is a readable regular file.
+/// Distinguishes files at the same path by sampling both ends: an encrypted archive begins with a random key, and archives and
+/// snapshots end with a checksum. `None` unless `path` is a readable regular file.
 pub(super) async fn fingerprint(path: &Path) -> Option<String> {
     let path = path.to_owned();
     blocking(move || {

@@ -17,7 +17,7 @@ use crate::state::node::Node;
 
 pub(crate) const DOING: &str = "restart a component";
 
-/// Runs it, or follows the same one that is in progress.
+/// Runs a restart, or follows an identical one in progress.
 ///
 /// # Errors
 /// It is refused, has failed or was aborted.
@@ -30,7 +30,7 @@ pub(crate) async fn run(
     let progress = Progress::new(sender);
     let component = component_of(request)?;
     node.barrier().await.map_err(|r| r.while_doing(DOING))?;
-    // Here too, because an older leader does not know the call.
+    // Also checked here, because an older leader does not implement the call.
     features::require(
         node,
         DOING,
@@ -61,7 +61,7 @@ pub(crate) async fn run(
     })
     .await?;
     Follower::new(node, &progress, id, earlier == Some(id))
-        .turns()
+        .per_host_steps()
         .await?;
     let hosts = if request.host.is_empty() {
         "every host"
@@ -89,7 +89,7 @@ pub(crate) async fn begin(
     if !request.host.is_empty() && !state.hosts.contains_key(&request.host) {
         return Err(no_host(DOING, &request.host));
     }
-    // One that is running was validated when it began; the state refuses another beside it.
+    // A running restart was validated when it began, and the state machine rejects a second one.
     if state.running(OperationKind::Restart).is_none() {
         match leader_loop::judge(node, DOING, |cx| {
             judge_restart(cx, component, &request.host)

@@ -19,9 +19,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::progress::Progress;
-use super::{ProgressSender, caught_up, init, one_at_a_time};
-use crate::backup::source::{self, Source, Verified, Wanted};
-use crate::backup::{Note, io_refused, refused, targets};
+use super::{ProgressSender, caught_up, init, lock_membership};
+use crate::backup::source::{self, Selection, Source, Verified};
+use crate::backup::{ProgressText, io_refused, refused, targets};
 use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::state::agent::Agent;
@@ -31,7 +31,7 @@ use crate::time;
 const DOING: &str = "restore a backup";
 const VERIFY: &str = "verify";
 
-/// Runs it, or follows the one that is in progress. A `rehearsal` makes a copy; see [`khactl_model::rehearsal`].
+/// Runs a restore, or follows the one in progress. A `rehearsal` makes a copy; see [`khactl_model::rehearsal`].
 ///
 /// # Errors
 /// It is refused, not confirmed, has failed or was aborted.
@@ -43,13 +43,13 @@ pub(crate) async fn run(
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    let one = one_at_a_time(agent, &progress, DOING).await?;
+    let guard = lock_membership(agent, &progress, DOING).await?;
     post_removal::refuse(agent, DOING)?;
     let Some(node) = agent.node() else {
-        return clean::run(agent, actor, request, rehearsal, one, &progress).await;
+        return clean::run(agent, actor, request, rehearsal, guard, &progress).await;
     };
     init::resume_consensus(&node).await?;
-    // Also without a quorum, where the advice below would lead to a recovery.
+    // Check this before requiring a quorum, because the advice below would suggest a recovery.
     if rehearsal && node.state().cluster.is_some() && !is_being_created(&node) {
         return Err(not_clean(&node));
     }
@@ -59,7 +59,7 @@ pub(crate) async fn run(
         ..refused
     })?;
     if is_being_created(&node) {
-        return clean::run(agent, actor, request, rehearsal, one, &progress).await;
+        return clean::run(agent, actor, request, rehearsal, guard, &progress).await;
     }
     if rehearsal {
         return Err(not_clean(&node));
@@ -68,7 +68,7 @@ pub(crate) async fn run(
         let text = "this host is a rehearsal copy, and remains one after this restore";
         progress.warn(VERIFY, text).await;
     }
-    running::run(agent, &node, actor, request, one, &progress).await
+    running::run(agent, &node, actor, request, guard, &progress).await
 }
 
 fn not_clean(node: &Node) -> AgentError {
@@ -89,7 +89,7 @@ fn not_clean(node: &Node) -> AgentError {
     AgentError::new("KHA2581", DOING, wrong, advice)
 }
 
-/// Whether a restore on this host, then clean, was interrupted.
+/// Whether a clean-host restore was interrupted on this host.
 fn is_being_created(node: &Node) -> bool {
     let state = node.state();
     let init = state.operation_of(OperationKind::Init, &node.member.host_name);
@@ -112,7 +112,7 @@ async fn verify(
         (Some(text), _) => Keys::parse(&text).map_err(|error| refused(DOING, &error))?,
         (None, _) => Keys::default(),
     };
-    let mut wanted = Wanted {
+    let mut wanted = Selection {
         cluster_id: given(&request.cluster_id),
         history: given(&request.history),
         ancestors: Vec::new(),
@@ -135,7 +135,7 @@ async fn verify(
             return Err(source::other_cluster(&other, &node.member.cluster_id));
         }
     }
-    let (source, note) = (open(running, request)?, Note::default());
+    let (source, note) = (open(running, request)?, ProgressText::default());
     let verify = source::verify(&agent.config, &source, wanted, &note);
     let verified = progress.during(VERIFY, &note, verify).await?;
     for warning in &verified.warnings {
@@ -191,7 +191,7 @@ fn bucket(
         }
         _ => None,
     });
-    // The sealed credentials go to no other endpoint than the spec's.
+    // Send the sealed credentials only to the spec's endpoint.
     let known = known.filter(|(_, bucket)| {
         access.endpoint.is_empty() || bucket.endpoint.as_ref() == Some(&access.endpoint)
     });
@@ -271,7 +271,7 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Agent
     Ok(())
 }
 
-/// What is restored, for people.
+/// Describes the restored state to the operator.
 fn described(verified: &Verified) -> String {
     let cluster = &verified.manifest.description.cluster_name;
     format!(

@@ -50,7 +50,9 @@ pub(crate) async fn run(
     let outcome = async {
         let first = usize::from(resumed.is_some());
         if let Some((id, _)) = resumed {
-            Follower::new(node, &progress, id, true).turns().await?;
+            Follower::new(node, &progress, id, true)
+                .per_host_steps()
+                .await?;
         }
         if first < stages.len() {
             check(
@@ -96,11 +98,11 @@ pub(crate) async fn run(
             )
             .await;
     }
-    conclude(node, outcome, &stages.concat(), &progress).await
+    report_outcome(node, outcome, &stages.concat(), &progress).await
 }
 
-/// One operation each. The sealing key goes first, so that it protects the other new keys. The agents' CA follows alone: whoever
-/// has it can ask for any other credential, so it must not stay trusted through the pauses of the others.
+/// Groups the keys into one operation per stage. The sealing key is first, so that it protects the other new keys. The agents' CA
+/// follows alone: its holder can request any other credential, so it must not stay trusted while the other rotations are paused.
 fn stages(keys: &[Key]) -> Vec<Vec<Key>> {
     let together = |one: &Key, _: &Key| ![Key::Sealing, Key::Agents].contains(one);
     keys.chunk_by(together).map(<[Key]>::to_vec).collect()
@@ -177,10 +179,10 @@ pub(crate) async fn resume(
         propose_and_follow(node, DOING, actor, command, &progress).await
     } else {
         Follower::new(node, &progress, operation, true)
-            .turns()
+            .per_host_steps()
             .await
     };
-    conclude(node, outcome, &record.keys(), &progress).await
+    report_outcome(node, outcome, &record.keys(), &progress).await
 }
 
 /// Has every host renew its certificates.
@@ -199,7 +201,11 @@ pub(crate) async fn renew(
         .running(OperationKind::Rotate)
         .filter(|(_, record)| record.keys().is_empty())
     {
-        Some((id, _)) => Follower::new(node, &progress, id, true).turns().await?,
+        Some((id, _)) => {
+            Follower::new(node, &progress, id, true)
+                .per_host_steps()
+                .await?
+        }
         None => {
             propose_and_follow(
                 node,
@@ -215,8 +221,8 @@ pub(crate) async fn renew(
     Ok(())
 }
 
-/// A pause for the operator's confirmation is no failure.
-async fn conclude(
+/// Reports the result. A pause for the operator's confirmation counts as success.
+async fn report_outcome(
     node: &Node,
     outcome: Result<(), AgentError>,
     keys: &[Key],
@@ -253,7 +259,7 @@ fn names(keys: &[Key]) -> String {
         .join(", ")
 }
 
-/// In the order of [`Key::ALL`].
+/// Resolves key names, in the order of [`Key::ALL`].
 fn named(
     state: &ClusterState,
     spec: &ValidSpec,

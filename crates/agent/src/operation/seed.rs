@@ -23,8 +23,8 @@ const PREPARE: &str = "prepare";
 
 /// The identity and the keys.
 pub(super) struct Seed {
-    /// The parameters of the init operation, which say where it comes from; empty for a plain `init`. Only a command with the same
-    /// parameters continues an interrupted one.
+    /// The init operation's parameters, which identify the source; empty for a plain `init`. Only a command with the same parameters
+    /// resumes an interrupted one.
     pub params: Params,
     pub cluster_id: String,
     pub sealing: SealingKey,
@@ -52,7 +52,7 @@ impl Seed {
         })
     }
 
-    pub(super) fn add_authority(
+    pub(super) fn add_ca(
         &mut self,
         name: AuthorityName,
         certificate_pem: &str,
@@ -64,12 +64,12 @@ impl Seed {
             name.as_str(),
             key_pem.as_bytes(),
         )?;
-        let authority = SealedAuthority {
+        let ca = SealedAuthority {
             name: sealed.name,
             certificate_pem: certificate_pem.to_owned(),
             sealed_key: sealed.sealed,
         };
-        self.authorities.insert(authority.name.clone(), authority);
+        self.authorities.insert(ca.name.clone(), ca);
         Ok(())
     }
 
@@ -85,7 +85,7 @@ impl Seed {
         Ok(())
     }
 
-    /// Generates what is missing, and gives the agents' authority. The lease key is always new, which keeps former hosts out.
+    /// Generates the missing keys, and returns the agents' CA. The lease key is always new, to exclude former hosts.
     pub(super) fn complete(&mut self, spec: &ValidSpec) -> Result<Authority, AgentError> {
         let pki = |error: khactl_pki::PkiError| issue::pki_refused(DOING, &error);
         let managed = spec.control_plane.mode == Mode::Managed;
@@ -95,7 +95,7 @@ impl Seed {
             {
                 let made = Authority::generate(name, &spec.name, now_s(), issue::serial()?)
                     .map_err(pki)?;
-                self.add_authority(name, made.certificate_pem(), &made.key_pem())?;
+                self.add_ca(name, made.certificate_pem(), &made.key_pem())?;
             }
         }
         for (name, file) in &spec.files {
@@ -112,7 +112,7 @@ impl Seed {
         self.secrets
             .retain(|name, _| !name.starts_with(FILE_SECRET) || is_used(name));
         self.prepare_second_keys(spec)?;
-        // Data that is taken over is not encrypted yet: the leader turns that on as in a running cluster.
+        // Imported data is not encrypted yet, so the leader enables encryption as it would in a running cluster.
         let encrypts = spec.security.encrypt_secrets && self.params.is_empty();
         let keys = [
             (Key::Lease, true),
@@ -180,7 +180,7 @@ impl Prepared {
         data: &Data,
     ) -> Result<EtcdTools, AgentError> {
         let etcd = agent.config.data("etcd");
-        data.require_room(if etcd.is_dir() {
+        data.require_space(if etcd.is_dir() {
             &etcd
         } else {
             &agent.config.data_dir
@@ -208,7 +208,7 @@ impl Prepared {
             "https://{}",
             SocketAddr::new(address, super::recover::ETCD_PEER_PORT)
         );
-        let note = crate::backup::Note::default();
+        let note = crate::backup::ProgressText::default();
         let rebuilt = progress
             .during(
                 PREPARE,

@@ -16,8 +16,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use super::ProgressSender;
 use super::follow::propose_and_follow;
 use super::progress::Progress;
-use crate::backup::targets::places;
-use crate::backup::{Note, blocking, create, full, io_refused};
+use crate::backup::targets::open_targets;
+use crate::backup::{ProgressText, blocking, create, full, io_refused};
 use crate::error::{AgentError, host_refused};
 use crate::state::agent::Agent;
 use crate::state::local_store::SAFETY_BACKUP;
@@ -133,7 +133,7 @@ pub(crate) async fn roll_back(
     Ok(())
 }
 
-/// Gives a warning if the API does not answer. The new version may be why, which must not prevent going back.
+/// Returns only a warning if the API is unavailable: the new version may be the cause, and that must not block a rollback.
 ///
 /// # Errors
 /// A kubelet is newer than the version that a rollback leads to.
@@ -244,8 +244,8 @@ async fn follow(
 }
 
 async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Result<(), AgentError> {
-    let detail = Note::default();
-    let tell = |done: u64, total: u64| {
+    let detail = ProgressText::default();
+    let on_progress = |done: u64, total: u64| {
         drop(detail.send_replace(format!("{} of {} MiB", done >> 20, total >> 20)));
     };
     let take = async {
@@ -253,13 +253,13 @@ async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Resu
             Some(backup) => Ok(full::store(
                 node,
                 backup,
-                &places(node, backup),
+                &open_targets(node, backup),
                 FullKind::Milestone,
-                &tell,
+                &on_progress,
             )
             .await?
             .warnings),
-            None => safety_backup(node, &tell).await,
+            None => safety_backup(node, &on_progress).await,
         }
     };
     for warning in progress.during(BACKUP, &detail, take).await? {
@@ -269,12 +269,12 @@ async fn back_up(node: &Node, spec: &ValidSpec, progress: &Progress<'_>) -> Resu
     Ok(())
 }
 
-/// Replaces that of the previous upgrade. Gives warnings.
+/// Takes a local backup that replaces the previous upgrade's, and returns warnings.
 async fn safety_backup(
     node: &Node,
-    tell: &(dyn Fn(u64, u64) + Send + Sync),
+    on_progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<Vec<String>, AgentError> {
-    let _one = node.backup.full.lock().await;
+    let _guard = node.backup.full.lock().await;
     let directory = node.config.data(SAFETY_BACKUP);
     let (partial, path) = (directory.join("partial"), directory.join(SAFETY_FILE));
     let failed = |error| host_refused(create::DOING, &error);
@@ -289,8 +289,14 @@ async fn safety_backup(
             .truncate(true)
             .mode(0o600)
             .open(&partial);
-        let taken =
-            create::take(node, FullKind::Milestone, None, file.map_err(failed)?, tell).await?;
+        let taken = create::take(
+            node,
+            FullKind::Milestone,
+            None,
+            file.map_err(failed)?,
+            on_progress,
+        )
+        .await?;
         blocking(move || taken.out.sync_all())
             .await
             .map_err(failed)?;

@@ -33,7 +33,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(3);
 /// Creates a token, and returns once its join command works.
 ///
 /// # Errors
-/// The request has a limit that such a token cannot keep, or the API does not take the token or kubeadm's objects.
+/// The request has a limit that worker tokens cannot enforce, or the API rejects the token or kubeadm's objects.
 pub(crate) async fn create(
     node: &Node,
     actor: &str,
@@ -106,7 +106,7 @@ pub(crate) async fn create(
     })
 }
 
-/// Gives the advisory about objects that khactl left as it found them.
+/// Waits until kubeadm's objects are applied. Returns an advisory about existing objects that khactl left unchanged.
 async fn await_objects(node: &Node) -> Result<Option<Problem>, AgentError> {
     let deadline = time::boot_ms() + APPLY_MS;
     loop {

@@ -37,7 +37,7 @@ const STORAGE_FLAGS: [&str; 5] = [
     "storage-media-type",
 ];
 
-/// Ready to start.
+/// A drill's control plane, prepared but not started.
 pub(super) struct ControlPlane {
     work: WorkDir,
     tools: EtcdTools,
@@ -49,7 +49,7 @@ pub(super) struct ControlPlane {
 }
 
 impl ControlPlane {
-    /// For the rebuilt data in `work`.
+    /// Generates keys and arguments for the rebuilt data in `work`.
     pub(super) async fn prepare(
         work: WorkDir,
         tools: EtcdTools,
@@ -116,7 +116,7 @@ impl ControlPlane {
         })
     }
 
-    /// Starts both, and gives the numbers of namespaces and of Secrets that the API server can read. Dropping the future stops them.
+    /// Starts etcd and kube-apiserver, and counts the readable namespaces and Secrets. Dropping the future stops both.
     pub(super) async fn count(self) -> Result<(usize, usize), AgentError> {
         let (_waiting, abandoned) = oneshot::channel::<()>();
         let isolated = move || {
@@ -151,7 +151,7 @@ impl ControlPlane {
         let api = Api::from_kubeconfig(&self.kubeconfig)
             .await
             .map_err(|error| failed(&chain(&error)))?;
-        // Not /readyz: Secrets that cannot be decrypted keep it failing, and listing them says why.
+        // /readyz never passes while Secrets cannot be decrypted, whereas listing them reports the cause.
         let answers = || async {
             api.get("/api/v1/namespaces?limit=1")
                 .await

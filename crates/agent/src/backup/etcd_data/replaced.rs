@@ -85,7 +85,7 @@ pub(super) async fn note_keys(node: &Node) {
 /// Takes a snapshot of a copy of the data in `directory`, which stays as it is.
 ///
 /// # Errors
-/// It holds no data, etcd does not start with it, or there is no room for the copy.
+/// The directory holds no data, etcd does not start with it, or there is no disk space for the copy.
 pub(crate) async fn open(
     agent: &Agent,
     node: &Node,

@@ -35,7 +35,7 @@ use crate::time;
 
 const CLUSTER: &str = "cluster";
 const SIGNER: &str = "signer";
-/// The parameter that says which time and revision were restored.
+/// The parameter that records the restored time and revision.
 const RESTORED: &str = "restored";
 
 pub(super) async fn run(
@@ -43,20 +43,20 @@ pub(super) async fn run(
     actor: &str,
     request: &v1::RestoreRequest,
     rehearsal: bool,
-    one: MutexGuard<'_, ()>,
+    guard: MutexGuard<'_, ()>,
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
-    let asked = params(request, rehearsal).await;
+    let requested = params(request, rehearsal).await;
     if let Some(node) = agent.node() {
-        rerun::refuse_different(&node, DOING, &asked)?;
+        rerun::refuse_different(&node, DOING, &requested)?;
     }
     let recorded = agent.node().filter(|node| node.state().cluster.is_some());
     let resumed = recorded.is_some();
     let node = match recorded {
         Some(node) => node,
-        None => create(agent, actor, request, rehearsal, asked, progress).await?,
+        None => create(agent, actor, request, rehearsal, requested, progress).await?,
     };
-    init::follow(agent, &node, actor, one, progress, resumed).await?;
+    init::follow(agent, &node, actor, guard, progress, resumed).await?;
     let state = node.state();
     let init = state.operation_of(OperationKind::Init, &node.member.host_name);
     let restored = init.and_then(|(_, init)| init.params.get(RESTORED).cloned());
@@ -125,7 +125,7 @@ fn signer_digits(fingerprint: &str) -> String {
         .to_ascii_lowercase()
 }
 
-/// Up to a state in the log.
+/// Verifies the backup, prepares etcd's data, and creates the cluster in the Raft log.
 async fn create(
     agent: &Arc<Agent>,
     actor: &str,
@@ -154,7 +154,7 @@ async fn create(
         preflight::spec_files::refuse_in_restore(DOING, &agent.config, &files_in(backup), &spec)?;
     }
     let tools = Prepared::check(agent, &spec, &verified.data).await?;
-    refuse_living(&backup.state, own_address, rehearsal).await?;
+    refuse_if_reachable(&backup.state, own_address, rehearsal).await?;
     if agent.node().is_none() {
         init::check_host(agent, &spec, file, DOING).await?;
     }
@@ -188,7 +188,7 @@ async fn create(
     contents::write_missing_files(DOING, &agent.config, &files).await?;
     argument_files::check_first_host(DOING, &agent.config, &spec).await?;
     let (seed, running) = ((seed, Some(data)), agent.node());
-    init::found(agent, actor, &spec, seed, running, progress).await
+    init::create_cluster(agent, actor, &spec, seed, running, progress).await
 }
 
 /// What the operator is asked to confirm.
@@ -307,15 +307,15 @@ fn spec_of<'a>(
 }
 
 /// Refuses the restore if a former host still answers. A partitioned one cannot be detected.
-async fn refuse_living(
+async fn refuse_if_reachable(
     state: &ClusterState,
     own: IpAddr,
     rehearsal: bool,
 ) -> Result<(), AgentError> {
     let others = state.hosts.values().filter(|host| host.address != own);
-    let answers = join_all(others.map(|host| recover::answers(host, true))).await;
-    let living: Vec<String> = answers.into_iter().flatten().collect();
-    if living.is_empty() {
+    let answers = join_all(others.map(|host| recover::probe_host(host, true))).await;
+    let reachable: Vec<String> = answers.into_iter().flatten().collect();
+    if reachable.is_empty() {
         return Ok(());
     }
     // Those hosts may have the only copy of everything since the backup.
@@ -330,7 +330,7 @@ async fn refuse_living(
         DOING,
         format!(
             "some of the cluster's former hosts are still running: {}",
-            living.join(", ")
+            reachable.join(", ")
         ),
         advice,
     ))
@@ -374,7 +374,7 @@ fn seed(
         secrets: state.secrets.clone(),
         rotation: InterruptedRotation::of(state),
         origin: Some(Origin {
-            // Later than an earlier restore, whatever the clock says.
+            // Must be later than any earlier restore, even if the clock is behind.
             restored_at_ms: now_ms.max(earlier.map_or(1, |origin| origin.restored_at_ms + 1)),
             former_hosts,
         }),

@@ -33,9 +33,9 @@ use crate::state::node::Node;
 use crate::status::cluster_status;
 use crate::time;
 
-/// So many Nodes are named in a warning.
+/// The maximum number of Nodes listed in a warning.
 const NODES_NAMED: usize = 20;
-/// After the operation has ended, the command waits so long for hosts that are still starting.
+/// How long the command waits after the operation for hosts that are still starting.
 const SETTLE_MS: u64 = 30_000;
 const SETTLE_POLL: Duration = Duration::from_millis(250);
 
@@ -44,7 +44,7 @@ pub(super) async fn run(
     node: &Node,
     actor: &str,
     request: &v1::RestoreRequest,
-    one: MutexGuard<'_, ()>,
+    guard: MutexGuard<'_, ()>,
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
     if !request.spec_yaml.is_empty() {
@@ -56,7 +56,7 @@ pub(super) async fn run(
             advice,
         ));
     }
-    let params = asked_for(request).await;
+    let params = request_params(request).await;
     let (id, resumed) = match admit(node, &params)? {
         Admission::Follow(id) => (id, true),
         _ => (
@@ -64,7 +64,7 @@ pub(super) async fn run(
             false,
         ),
     };
-    drop(one);
+    drop(guard);
     let followed = Follower::new(node, progress, id, resumed)
         .steps_from(STOP)
         .await;
@@ -84,7 +84,7 @@ pub(super) async fn run(
 }
 
 /// The parameters by which a command that is run again finds its operation.
-async fn asked_for(request: &v1::RestoreRequest) -> Params {
+async fn request_params(request: &v1::RestoreRequest) -> Params {
     let point = match point(request) {
         Point::Latest => "latest".to_owned(),
         Point::Time(at_ms) => time::utc_text(at_ms),
@@ -112,7 +112,7 @@ fn admit(node: &Node, params: &Params) -> Result<Admission, AgentError> {
     }
 }
 
-/// Gives the operation's id.
+/// Stages the data, starts the operation, and returns its ID.
 async fn begin(
     agent: &Agent,
     node: &Node,
@@ -191,7 +191,7 @@ async fn begin(
     Ok(id)
 }
 
-/// Refuses if another host has no room for a database of that size. Gives the hosts that cannot be checked.
+/// Checks that the other hosts have disk space for a database of that size. Returns the hosts that cannot be checked.
 async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, AgentError> {
     let status = cluster_status::of_cluster(node).await;
     let check = restore::check_disks(&status, &node.member.host_name, bytes);
@@ -206,8 +206,8 @@ async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, Agen
     ))
 }
 
-/// Stores the restored data's encryption keys for the commit, or that the cluster has them all. They replace the read keys of an
-/// earlier restore, which stay with the data that is set aside.
+/// The command that stores the restored data's encryption keys until the commit, or an empty secret if the cluster has them all. They
+/// replace the read keys of an earlier restore, which stay with the data that is set aside.
 fn read_keys(node: &Node, spec: &ValidSpec, restored: &[u8]) -> Result<Command, AgentError> {
     let named = spec
         .control_plane
@@ -234,7 +234,7 @@ fn read_keys(node: &Node, spec: &ValidSpec, restored: &[u8]) -> Result<Command, 
     Ok(Command::SetSecret(secret))
 }
 
-/// The operation ends as soon as one API server serves.
+/// Needed because the operation completes as soon as one API server is ready.
 async fn warn_of_unready_hosts(node: &Node, progress: &Progress<'_>) {
     let deadline_ms = time::boot_ms() + SETTLE_MS;
     let lines = loop {

@@ -1,4 +1,4 @@
-//! Gathers what an upgrade is judged by. It changes nothing.
+//! Read-only checks that validate an upgrade.
 
 use futures::future::join_all;
 use khactl_host::bundle::{Bundle, Manifest};
@@ -69,7 +69,7 @@ pub(super) async fn prepare(
     ))
 }
 
-/// The steps to the requested bundle, and what speaks against them. There are no steps if the cluster runs it already.
+/// Plans the steps to the requested bundle, with any blockers. There are no steps if the cluster already runs it.
 ///
 /// # Errors
 /// A bundle cannot be read, or the cluster is one that khactl does not upgrade.
@@ -130,9 +130,10 @@ pub(crate) async fn plan(
         .iter()
         .flat_map(|member| &member.health)
         .map(|health| health.db_bytes);
-    let room = work::require_room(DOING, &node.config.data_dir, sizes.max().unwrap_or(0));
+    let space_check = work::require_space(DOING, &node.config.data_dir, sizes.max().unwrap_or(0));
     plan.blockers.extend(
-        room.err()
+        space_check
+            .err()
             .map(|refused| format!("for the backup, {}", refused.wrong)),
     );
     check_binaries(agent, &spec, &mut plan).await;
@@ -195,7 +196,7 @@ pub(super) async fn kubelets(node: &Node) -> Result<Vec<(String, String)>, Strin
         .collect())
 }
 
-/// Those of all API servers, because each counts only its own clients.
+/// The metrics of all API servers, because each counts only its own clients.
 async fn metrics(node: &Node, spec: &ValidSpec) -> Result<String, String> {
     let read = async |host: &Host| {
         let failed = |why: String| {
@@ -238,16 +239,16 @@ async fn other_hosts(
         kubernetes: to.kubernetes.clone(),
         etcd: to.etcd.clone(),
         arch: manifest.arch.clone(),
-        bytes: manifest.programs.values().map(|program| program.size).sum(),
+        bytes: manifest.programs.values().map(|binary| binary.size).sum(),
     };
-    let (state, mut questions) = (node.state(), Vec::new());
+    let (state, mut calls) = (node.state(), Vec::new());
     for host in state
         .hosts
         .values()
         .filter(|host| host.id != node.member.host_id)
     {
         let request = time::within(ANSWER_TIMEOUT, request.clone());
-        questions.push(async move {
+        calls.push(async move {
             let fault = match node.peer(host.agent_address()).check_bundle(request).await {
                 Ok(answer) if replaces && !answer.get_ref().follows_replacement => {
                     "its khad cannot replace the bundle of an upgrade; upgrade khactl there first"
@@ -259,5 +260,5 @@ async fn other_hosts(
             (!fault.is_empty()).then(|| format!("host {}: {fault}", host.name))
         });
     }
-    join_all(questions).await.into_iter().flatten().collect()
+    join_all(calls).await.into_iter().flatten().collect()
 }

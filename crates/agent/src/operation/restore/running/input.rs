@@ -6,7 +6,7 @@ use std::path::Path;
 use zeroize::Zeroizing;
 
 use super::super::{DOING, VERIFY, described, require_compatible, verify};
-use crate::backup::Note;
+use crate::backup::ProgressText;
 use crate::backup::etcd_data::replaced;
 use crate::backup::rebuild::Data;
 use crate::error::AgentError;
@@ -20,7 +20,7 @@ pub(super) struct Input {
     pub data: Data,
     /// The encryption configuration that reads it.
     pub encryption: Zeroizing<Vec<u8>>,
-    /// What it is, with its time.
+    /// A description for the operator, including the data's time.
     pub described: String,
 }
 
@@ -60,7 +60,9 @@ async fn load_replaced(
     progress: &Progress<'_>,
 ) -> Result<Input, AgentError> {
     let open = Box::pin(replaced::open(agent, node, spec, directory));
-    let found = progress.during(VERIFY, &Note::default(), open).await?;
+    let found = progress
+        .during(VERIFY, &ProgressText::default(), open)
+        .await?;
     if let Some((theirs, ours)) = found.kubernetes.zip(spec.control_plane.kubernetes_version)
         && !(theirs.minor..=theirs.minor + 1).contains(&ours.minor)
     {
