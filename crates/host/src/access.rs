@@ -27,14 +27,14 @@ while [ ! -e "$at" ]; do at=$(dirname -- "$at"); done
 [ -w "$at" ] && [ -x "$at" ] || { echo "the directory $at is not writable" >&2; exit 1; }
 "#;
 
-/// Reads the first `limit` bytes of a file as `user`. The error is for people.
+/// Reads the first `limit` bytes of a file as `user`. The error is a user-facing message.
 pub async fn read_as(user: &str, path: &str, limit: usize) -> Result<Vec<u8>, String> {
     let read = run(user, "head", &["-c", &limit.to_string(), "--", path]).await;
     read.map_err(|why| format!("user {user} cannot read it: {why}"))
 }
 
-/// Whether `user` can write a file, or create files in a directory; either may be missing where it can be created. Nothing is
-/// written. The error is for people.
+/// Checks, without writing, that `user` can write a file or create files in a directory. A missing path passes if the user can create
+/// it. The error is a user-facing message.
 pub async fn writable_as(user: &str, path: &str, directory: bool) -> Result<(), String> {
     let kind = if directory { "directory" } else { "file" };
     let tested = run(user, "sh", &["-c", WRITABLE, "sh", path, kind]).await;
@@ -43,10 +43,10 @@ pub async fn writable_as(user: &str, path: &str, directory: bool) -> Result<(), 
         .map_err(|why| format!("user {user} cannot write it: {why}"))
 }
 
-async fn run(user: &str, program: &str, arguments: &[&str]) -> Result<Vec<u8>, String> {
+async fn run(user: &str, binary: &str, arguments: &[&str]) -> Result<Vec<u8>, String> {
     let found = users::lookup(user).await.map_err(|e| e.to_string())?;
     let (uid, gid) = found.map_or(NOBODY, |user| (user.uid, user.gid));
-    let mut command = Command::new(program);
+    let mut command = Command::new(binary);
     khactl_sys::confine::run_as(command.as_std_mut(), uid, gid, users::groups_of(user));
     let child = command
         .args(arguments)
@@ -63,11 +63,11 @@ async fn run(user: &str, program: &str, arguments: &[&str]) -> Result<Vec<u8>, S
     } = tokio::time::timeout(TIMEOUT, child)
         .await
         .map_err(|_| format!("no answer within {} s", TIMEOUT.as_secs()))?
-        .map_err(|error| format!("running {program}: {error}"))?;
+        .map_err(|error| format!("running {binary}: {error}"))?;
     if status.success() {
         return Ok(stdout);
     }
-    // The reason follows the program's name and the path.
+    // The message has the form `command: path: reason`.
     let message = String::from_utf8_lossy(&stderr);
     Err(message
         .trim()

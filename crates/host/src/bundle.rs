@@ -1,7 +1,7 @@
-//! A bundle: a directory of programs with a manifest that says what each must be.
+//! A bundle: a directory of binaries with a manifest of their digests.
 //!
-//! Nothing runs that was not verified right before; a digest is computed again only when the file
-//! has changed, so that verifying is free otherwise. It never writes into a bundle.
+//! Every binary is verified right before it runs. Digests are cached until the file changes, which keeps that cheap. This module never
+//! writes to a bundle.
 
 use std::collections::HashMap;
 use std::fs::{self, File, Metadata};
@@ -17,20 +17,18 @@ use crate::error::HostError;
 use crate::files;
 use crate::offload::offload;
 
-pub use khactl_bundle::{MANIFEST, MANIFEST_BYTES_MAX, Manifest, ProgramEntry, host_arch};
+pub use khactl_bundle::{BinaryEntry, MANIFEST, MANIFEST_BYTES_MAX, Manifest, host_arch};
 
-/// A program whose file is the one of the manifest.
+/// A binary that matches its manifest entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct VerifiedProgram {
-    /// Where it is.
+pub struct VerifiedBinary {
     pub path: PathBuf,
     /// SHA-256, 64 hexadecimal digits.
     pub sha256: String,
-    /// Its version.
     pub version: String,
 }
 
-/// What shows that a file may have changed.
+/// File metadata that invalidates a cached digest when it changes.
 type Identity = (PathBuf, u64, u64, (i64, i64), (i64, i64));
 
 /// Digests of files by path, inode, size, modification and change time. Clones share it.
@@ -50,7 +48,7 @@ impl DigestCache {
             return Ok(known.clone());
         }
         let digest = digest::of_reader(&file)?;
-        // A file that was written to meanwhile has an identity that this digest is not of.
+        // Do not cache the digest of a file that was modified while it was hashed.
         if identity(path, &file.metadata()?) == key {
             let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             known.retain(|(other, ..), _| other != path);
@@ -70,7 +68,6 @@ fn identity(path: &Path, found: &Metadata) -> Identity {
     )
 }
 
-/// An opened bundle.
 #[derive(Debug, Clone)]
 pub struct Bundle {
     directory: PathBuf,
@@ -79,8 +76,7 @@ pub struct Bundle {
 }
 
 impl Bundle {
-    /// Reads the manifest in `directory` and checks that it makes sense on this host. The programs
-    /// are not looked at yet.
+    /// Reads the manifest in `directory` and validates it for this host. Does not verify the binaries.
     pub async fn open(
         directory: impl Into<PathBuf>,
         digests: &DigestCache,
@@ -112,42 +108,40 @@ impl Bundle {
         })
     }
 
-    /// What the bundle holds.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// Its directory.
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Compares a program's file with the manifest.
-    pub async fn verify(&self, program: &str) -> Result<VerifiedProgram, HostError> {
+    /// Verifies a binary against the manifest.
+    pub async fn verify(&self, binary: &str) -> Result<VerifiedBinary, HostError> {
         let entry =
             self.manifest
                 .programs
-                .get(program)
-                .ok_or_else(|| HostError::ProgramNotListed {
-                    program: program.to_owned(),
+                .get(binary)
+                .ok_or_else(|| HostError::BinaryNotListed {
+                    binary: binary.to_owned(),
                     bundle: self.directory.clone(),
                 })?;
         let path = self.directory.join(&entry.file);
-        let (cache, program, expected) = (self.digests.clone(), program.to_owned(), entry.clone());
+        let (cache, binary, expected) = (self.digests.clone(), binary.to_owned(), entry.clone());
         offload(move || {
             if !fs::metadata(&path).is_ok_and(|found| found.is_file()) {
-                return Err(HostError::ProgramMissing { program, path });
+                return Err(HostError::BinaryMissing { binary, path });
             }
             let found = cache.digest(&path).map_err(HostError::read(&path))?;
             if found != expected.sha256 {
                 return Err(HostError::ProgramAltered {
-                    program,
+                    binary,
                     path,
                     expected: expected.sha256,
                     found,
                 });
             }
-            Ok(VerifiedProgram {
+            Ok(VerifiedBinary {
                 path,
                 sha256: found,
                 version: expected.version,
@@ -156,8 +150,8 @@ impl Bundle {
         .await
     }
 
-    /// The first directory on the way to its programs that others than its owner may not enter, or the first program that they may not run:
-    /// components have users of their own.
+    /// Returns the first ancestor directory or binary that lacks execute permission for other users. Components need that permission
+    /// because they run as their own users.
     pub async fn closed_to_others(&self) -> Option<PathBuf> {
         let directory = self.directory.clone();
         let files: Vec<_> = self
@@ -168,22 +162,23 @@ impl Bundle {
             .collect();
         offload(move || {
             let directory = fs::canonicalize(&directory).unwrap_or(directory);
-            let mut way: Vec<_> = directory.ancestors().map(Path::to_owned).collect();
-            way.reverse();
-            way.extend(files.iter().map(|file| directory.join(file)));
-            way.into_iter()
+            let mut paths: Vec<_> = directory.ancestors().map(Path::to_owned).collect();
+            paths.reverse();
+            paths.extend(files.iter().map(|file| directory.join(file)));
+            paths
+                .into_iter()
                 .find(|path| fs::metadata(path).is_ok_and(|found| found.mode() & 0o001 == 0))
         })
         .await
     }
 
-    /// Verifies every program and gives all that is wrong, not the first alone.
+    /// Verifies every binary and returns all errors.
     pub async fn verify_all(&self) -> Vec<HostError> {
-        let mut wrong = Vec::new();
-        for program in self.manifest.programs.keys() {
-            wrong.extend(self.verify(program).await.err());
+        let mut errors = Vec::new();
+        for binary in self.manifest.programs.keys() {
+            errors.extend(self.verify(binary).await.err());
         }
-        wrong
+        errors
     }
 }
 
@@ -220,7 +215,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn altered_program_is_refused_with_both_digests() {
+    async fn altered_binary_is_refused_with_both_digests() {
         let directory = tempfile::tempdir().unwrap();
         let good = digest::of_bytes(b"abc");
         write_bundle(directory.path(), host_arch(), "etcd", &good);
@@ -236,7 +231,7 @@ mod tests {
             "from the cache"
         );
 
-        // Same size, so that only times and contents tell.
+        // Same size, so only the timestamps and contents differ.
         fs::write(directory.path().join("etcd"), "abd").unwrap();
         let text = bundle.verify("etcd").await.unwrap_err().to_string();
         assert!(
@@ -246,7 +241,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn missing_program_missing_manifest_and_unlisted_program_are_different_errors() {
+    async fn missing_binary_missing_manifest_and_unlisted_binary_are_different_errors() {
         let directory = tempfile::tempdir().unwrap();
         let cache = DigestCache::default();
         let error = Bundle::open(directory.path(), &cache).await.unwrap_err();
@@ -262,25 +257,25 @@ mod tests {
         );
         let bundle = Bundle::open(directory.path(), &cache).await.unwrap();
         let error = bundle.verify("etcd").await.unwrap_err();
-        assert!(matches!(error, HostError::ProgramMissing { .. }), "{error}");
+        assert!(matches!(error, HostError::BinaryMissing { .. }), "{error}");
         let error = bundle.verify("kube-apiserver").await.unwrap_err();
         assert!(
-            matches!(error, HostError::ProgramNotListed { .. }),
+            matches!(error, HostError::BinaryNotListed { .. }),
             "{error}"
         );
         assert_eq!(bundle.verify_all().await.len(), 1);
     }
 
     #[tokio::test]
-    async fn what_is_closed_to_the_components_users_is_named() {
+    async fn path_inaccessible_to_component_users_is_reported() {
         let directory = tempfile::tempdir().unwrap();
-        let (inside, program) = (
+        let (inside, binary) = (
             directory.path().join("v1"),
             directory.path().join("v1/etcd"),
         );
         fs::create_dir(&inside).unwrap();
         write_bundle(&inside, host_arch(), "etcd", &digest::of_bytes(b"abc"));
-        fs::write(&program, "abc").unwrap();
+        fs::write(&binary, "abc").unwrap();
         let bundle = Bundle::open(&inside, &DigestCache::default())
             .await
             .unwrap();
@@ -288,8 +283,8 @@ mod tests {
             |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
         allow(directory.path(), 0o700);
         allow(&inside, 0o755);
-        allow(&program, 0o644);
-        for path in [directory.path(), program.as_path()] {
+        allow(&binary, 0o644);
+        for path in [directory.path(), binary.as_path()] {
             assert_eq!(bundle.closed_to_others().await.as_deref(), Some(path));
             allow(path, 0o755);
         }

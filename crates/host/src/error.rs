@@ -10,43 +10,27 @@ use std::time::Duration;
 
 use khactl_model::component::ComponentName;
 
-use crate::etcd::EtcdFailure;
+use crate::etcd::failure::EtcdFailure;
 
 /// An effect that could not be carried out, or a fact that could not be read.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HostError {
-    /// The file system has no room; the file that was there is untouched.
+    /// The file system is full. The existing file is unchanged.
     #[error(
         "writing {} failed because the disk is full; nothing was changed; free up space on its file system",
         path.display()
     )]
-    DiskFull {
-        /// The file that was to be written.
-        path: PathBuf,
-        /// What the kernel said.
-        source: io::Error,
-    },
+    DiskFull { path: PathBuf, source: io::Error },
     /// A file or directory could not be written.
     #[error("writing {} failed; check that it is on a writable file system and that khad runs as root", path.display())]
-    Write {
-        /// The file or directory.
-        path: PathBuf,
-        /// What the kernel said.
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     /// A file could not be read.
     #[error("reading {} failed; check that it exists and that khad runs as root", path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// What the kernel said.
-        source: io::Error,
-    },
-    /// A file is larger than anything that belongs there.
+    Read { path: PathBuf, source: io::Error },
+    /// A file exceeds its size limit.
     #[error("{} is {size} bytes, over the limit of {limit}; check that it is the right file", path.display())]
     TooLarge {
-        /// The file.
         path: PathBuf,
         /// Its size in bytes.
         size: u64,
@@ -55,170 +39,121 @@ pub enum HostError {
     },
     /// Something other than a directory is where a directory should be.
     #[error("{} is not a directory; move or delete it", path.display())]
-    NotADirectory {
-        /// The path.
-        path: PathBuf,
-    },
-    /// A system user could not be made.
+    NotADirectory { path: PathBuf },
+    /// A system user could not be created.
     #[error(
         "creating the system user {name} failed: {output}; create it manually: useradd --system --no-create-home --shell /usr/sbin/nologin --user-group {name}"
     )]
     CreateUser {
-        /// The user.
         name: String,
-        /// What `useradd` said, or why it could not run.
+        /// The output of `useradd`, or why it could not run.
         output: String,
     },
     /// The bundle directory has no readable manifest.
     #[error("the bundle {} has no readable manifest.json; specify the directory of a complete bundle", bundle.display())]
     ManifestMissing {
-        /// The bundle's directory.
         bundle: PathBuf,
-        /// Why it could not be read.
         #[source]
         source: Box<HostError>,
     },
-    /// The manifest says something that cannot be.
+    /// The manifest failed validation.
     #[error("the manifest of the bundle {} is invalid: {reason}; recreate the bundle", bundle.display())]
     ManifestInvalid {
-        /// The bundle's directory.
         bundle: PathBuf,
         /// What is wrong, with the field.
         reason: String,
     },
-    /// A program is not listed in the manifest.
-    #[error("the bundle {} does not list the binary {program}; recreate the bundle with it", bundle.display())]
-    ProgramNotListed {
-        /// The program.
-        program: String,
-        /// The bundle's directory.
-        bundle: PathBuf,
-    },
-    /// A listed program's file is not there.
-    #[error("the binary {program} is missing from the bundle: {} does not exist; import or create the bundle again", path.display())]
-    ProgramMissing {
-        /// The program.
-        program: String,
-        /// Where its file should be.
-        path: PathBuf,
-    },
-    /// A program's file is not the one of the manifest.
+    /// A binary is not listed in the manifest.
+    #[error("the bundle {} does not list the binary {binary}; recreate the bundle with it", bundle.display())]
+    BinaryNotListed { binary: String, bundle: PathBuf },
+    /// A listed binary does not exist.
+    #[error("the binary {binary} is missing from the bundle: {} does not exist; import or create the bundle again", path.display())]
+    BinaryMissing { binary: String, path: PathBuf },
+    /// A binary's digest differs from the manifest.
     #[error(
-        "the binary {program} was altered: {} has SHA-256 {found}, the manifest says {expected}; import or create the bundle again, and find out who changed it",
+        "the binary {binary} was altered: {} has SHA-256 {found}, the manifest says {expected}; import or create the bundle again, and find out who changed it",
         path.display()
     )]
     ProgramAltered {
-        /// The program.
-        program: String,
-        /// Its file.
+        binary: String,
         path: PathBuf,
         /// The manifest's digest.
         expected: String,
         /// The file's digest.
         found: String,
     },
-    /// The bundle is for another processor.
+    /// The bundle is for another CPU architecture.
     #[error("the bundle {} is for {bundle_arch}, this host is {host_arch}; use a bundle for {host_arch}", bundle.display())]
     WrongArchitecture {
-        /// The bundle's directory.
         bundle: PathBuf,
-        /// What it was made for, for example `arm64`.
+        /// For example `arm64`.
         bundle_arch: String,
-        /// What this host is.
         host_arch: String,
     },
-    /// A program could not be started.
-    #[error("starting {component} ({}) failed; check the binary and the user that it runs as", program.display())]
+    /// A binary could not be started.
+    #[error("starting {component} ({}) failed; check the binary and the user that it runs as", binary.display())]
     Spawn {
-        /// The component.
         component: String,
-        /// The program.
-        program: PathBuf,
-        /// What the kernel said.
+        binary: PathBuf,
         source: io::Error,
     },
-    /// Nothing is started on a host that goes down.
+    /// No process is started during host shutdown.
     #[error("{component} was not started: this host is shutting down; if it is not, restart khad")]
-    GoingDown {
-        /// The component.
-        component: String,
-    },
+    GoingDown { component: String },
     /// A process could not be watched or signalled.
     #[error(
         "cannot monitor or signal {component}'s process {pid}; if it is still running, stop it manually"
     )]
     Process {
-        /// The component.
         component: String,
-        /// Its process id.
         pid: u32,
-        /// What the kernel said.
         source: io::Error,
     },
     /// A process survived SIGKILL.
     #[error("{component}'s process {pid} is still running {} s after SIGKILL; it is blocked in the kernel, so check its disk", waited.as_secs())]
     StillRunning {
-        /// The component.
         component: String,
-        /// Its process id.
         pid: u32,
         /// How long after SIGKILL.
         waited: Duration,
     },
-    /// A name that cannot be a component's.
     #[error("{name:?} is not a valid component name; use lower-case letters, digits and dashes")]
-    ComponentName {
-        /// The name.
-        name: String,
-    },
-    /// A list of the kernel's could not be read.
+    ComponentName { name: String },
+    /// Kernel state, such as the socket list, could not be read.
     #[error(
         "reading {what} from the kernel failed; check that /proc is mounted and that khad runs as root"
     )]
     Kernel {
-        /// What was being read.
         what: &'static str,
-        /// What the kernel said.
         source: io::Error,
     },
-    /// Certificates or keys that do not fit together.
+    /// Invalid or mismatched certificates or keys.
     #[error("the TLS material for {purpose} is unusable: {reason}")]
     Tls {
-        /// What it was for.
         purpose: &'static str,
-        /// What is wrong with it.
         reason: String,
     },
-    /// A probe without verification that would leave the host.
+    /// A probe without certificate verification targets a non-loopback address.
     #[error(
         "refusing to probe {address} without verifying its certificate: this is only allowed for loopback addresses"
     )]
-    UnverifiedProbe {
-        /// The address.
-        address: SocketAddr,
-    },
+    UnverifiedProbe { address: SocketAddr },
     /// The Lease of a component could not be read or cleared.
     #[error("{action} the Lease of {component} failed: {reason}; the Lease will expire on its own")]
     LeaderLease {
-        /// The call.
         action: &'static str,
-        /// Whose Lease.
         component: ComponentName,
-        /// What went wrong, or what the API server said.
+        /// The transport error or the API server's status.
         reason: String,
     },
-    /// An etcd endpoint that is no `https://host:port`.
+    /// An etcd endpoint is not of the form `https://host:port`.
     #[error("{endpoint:?} is not a valid etcd endpoint; use https://ADDRESS:PORT")]
-    EtcdEndpoint {
-        /// The endpoint.
-        endpoint: String,
-    },
+    EtcdEndpoint { endpoint: String },
     /// An etcd call failed.
     #[error("etcd: {action} at {endpoint} failed: {failure}")]
     Etcd {
-        /// The call.
         action: &'static str,
-        /// The endpoint that was asked last.
+        /// The last endpoint that was tried.
         endpoint: String,
         /// What kind of failure it is, and so whether to try again.
         failure: EtcdFailure,
@@ -229,13 +164,12 @@ pub enum HostError {
 }
 
 impl HostError {
-    /// Whether the same call may succeed later without anyone changing anything: a status to wait
-    /// on, not an error to report.
+    /// Whether the error is transient, so that the caller should wait and retry instead of reporting it.
     pub fn is_retryable(&self) -> bool {
         matches!(self, Self::Etcd { failure, .. } if failure.is_retryable())
     }
 
-    /// A failed write; a full disk is named as such.
+    /// Wraps a write error, distinguishing a full disk.
     pub(crate) fn write(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
         |source| match source.kind() {

@@ -1,10 +1,9 @@
 //! The few calls to etcd that membership and health need, over mutual TLS.
 //!
-//! It tells a cluster that is not ready yet from a request that is wrong; waiting and repeating
-//! are decided by the caller.
+//! Errors distinguish a cluster that is not ready from an invalid request. Retrying is up to the caller.
 
 mod data;
-mod failure;
+pub(crate) mod failure;
 mod maintenance;
 
 use std::fmt;
@@ -26,36 +25,30 @@ use crate::error::HostError;
 pub use data::{KeyChange, Position, Snapshot, Watch, Watched};
 pub use failure::EtcdFailure;
 
-/// A connection attempt to one endpoint takes this long at the most, so that a dead host leaves
-/// time to ask the next one within the call's deadline.
+/// Per endpoint. Short, so that a dead host leaves time to try the next endpoint within the call's deadline.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Keys per request of a scan.
 const SCAN_PAGE: i64 = 128;
-/// Room for a page of the largest values that etcd accepts by default (1.5 MiB).
+/// Fits a page of the largest values that etcd accepts by default (1.5 MiB).
 const SCAN_BYTES_MAX: usize = 256 << 20;
 
 /// A member as etcd lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdMember {
-    /// etcd's id of it.
     pub id: u64,
-    /// Its name; empty until it has started for the first time.
+    /// Empty until the member's first start.
     pub name: String,
-    /// Where peers reach it.
     pub peer_urls: Vec<String>,
-    /// Where clients reach it; empty until it has started.
+    /// Empty until the member's first start.
     pub client_urls: Vec<String>,
-    /// It has no vote.
     pub learner: bool,
 }
 
-/// What one member says of itself.
+/// The status that a member reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EtcdStatus {
-    /// Its id.
     pub member_id: u64,
-    /// Its cluster's id.
     pub cluster_id: u64,
     /// The revision of its own store.
     pub revision: i64,
@@ -63,7 +56,7 @@ pub struct EtcdStatus {
     pub version: String,
     /// Bytes of its database on disk.
     pub db_size: u64,
-    /// The part of them that is in use.
+    /// Bytes of the database that are in use.
     pub db_size_in_use: u64,
     /// The leader's id; 0 if it knows none.
     pub leader: u64,
@@ -73,14 +66,12 @@ pub struct EtcdStatus {
     pub index: u64,
     /// Last index it has applied.
     pub applied: u64,
-    /// It has no vote.
     pub learner: bool,
-    /// Alarms and other trouble in etcd's words.
+    /// Alarms and other errors reported by etcd.
     pub errors: Vec<String>,
 }
 
-/// A client of the members behind some endpoints. Cheap to clone; connects when first used and
-/// again after a break.
+/// An etcd client. Cheap to clone; connects lazily and reconnects after a failure.
 #[derive(Clone)]
 pub struct EtcdClient {
     channels: Vec<(String, Channel)>,
@@ -96,8 +87,8 @@ impl fmt::Debug for EtcdClient {
 }
 
 impl EtcdClient {
-    /// A client that asks `endpoints` (`https://ADDRESS:PORT`) in this order; a call takes `deadline`
-    /// at the most at each of them. Make `tls` with [`crate::tls::Alpn::H2`].
+    /// Creates a client that tries `endpoints` (`https://ADDRESS:PORT`) in order. `deadline` applies per endpoint. Build `tls` with
+    /// [`crate::tls::Alpn::H2`].
     pub fn new<E: AsRef<str>>(
         endpoints: &[E],
         tls: &Arc<ClientConfig>,
@@ -119,17 +110,17 @@ impl EtcdClient {
     /// The members. `linearizable` asks the quorum (etcd 3.5; 3.4 answers from its own view).
     pub async fn member_list(&self, linearizable: bool) -> Result<Vec<EtcdMember>, HostError> {
         let request = pb::MemberListRequest { linearizable };
-        let answer = self
+        let response = self
             .call("listing the members", |channel| async move {
                 pb::cluster_client::ClusterClient::new(channel)
                     .member_list(request)
                     .await
             })
             .await?;
-        Ok(answer.members.into_iter().map(EtcdMember::from).collect())
+        Ok(response.members.into_iter().map(EtcdMember::from).collect())
     }
 
-    /// Adds a member that will have these peer URLs, as a learner or with a vote at once.
+    /// Adds a member with these peer URLs, as a learner or a voter.
     pub async fn member_add(
         &self,
         peer_urls: &[String],
@@ -139,7 +130,7 @@ impl EtcdClient {
             peer_urls: peer_urls.to_vec(),
             is_learner: learner,
         };
-        let answer = self
+        let response = self
             .call("adding a member", |channel| {
                 let request = request.clone();
                 async move {
@@ -149,10 +140,9 @@ impl EtcdClient {
                 }
             })
             .await?;
-        Ok(answer.member.unwrap_or_default().into())
+        Ok(response.member.unwrap_or_default().into())
     }
 
-    /// Removes a member.
     pub async fn member_remove(&self, id: u64) -> Result<(), HostError> {
         self.call("removing a member", |channel| async move {
             pb::cluster_client::ClusterClient::new(channel)
@@ -163,7 +153,7 @@ impl EtcdClient {
         Ok(())
     }
 
-    /// Gives a learner its vote.
+    /// Promotes a learner to a voter.
     pub async fn member_promote(&self, id: u64) -> Result<(), HostError> {
         self.call("promoting a learner", |channel| async move {
             pb::cluster_client::ClusterClient::new(channel)
@@ -186,35 +176,33 @@ impl EtcdClient {
         Ok(())
     }
 
-    /// What the first member that answers says of itself; make a client per endpoint to ask a
-    /// certain one.
+    /// Returns the status of the first member that responds. Use a single-endpoint client to query a specific member.
     pub async fn status(&self) -> Result<EtcdStatus, HostError> {
-        let answer = self
+        let response = self
             .call("requesting the status", |channel| async move {
                 pb::maintenance_client::MaintenanceClient::new(channel)
                     .status(pb::StatusRequest {})
                     .await
             })
             .await?;
-        let header = answer.header.unwrap_or_default();
+        let header = response.header.unwrap_or_default();
         Ok(EtcdStatus {
             member_id: header.member_id,
             cluster_id: header.cluster_id,
             revision: header.revision,
-            version: answer.version,
-            db_size: u64::try_from(answer.db_size).unwrap_or(0),
-            db_size_in_use: u64::try_from(answer.db_size_in_use).unwrap_or(0),
-            leader: answer.leader,
-            term: answer.raft_term,
-            index: answer.raft_index,
-            applied: answer.raft_applied_index,
-            learner: answer.is_learner,
-            errors: answer.errors,
+            version: response.version,
+            db_size: u64::try_from(response.db_size).unwrap_or(0),
+            db_size_in_use: u64::try_from(response.db_size_in_use).unwrap_or(0),
+            leader: response.leader,
+            term: response.raft_term,
+            index: response.raft_index,
+            applied: response.raft_applied_index,
+            learner: response.is_learner,
+            errors: response.errors,
         })
     }
 
-    /// Reads through the quorum: that it returns shows that etcd serves. Gives the store's
-    /// revision.
+    /// Performs a quorum read, which proves that etcd is serving. Returns the store's revision.
     pub async fn linearizable_read(&self) -> Result<i64, HostError> {
         // The key that etcd's own health check reads; it need not exist.
         let request = pb::RangeRequest {
@@ -222,13 +210,13 @@ impl EtcdClient {
             count_only: true,
             ..Default::default()
         };
-        let answer = self
+        let response = self
             .call("a quorum read", |channel| {
                 let request = request.clone();
                 async move { pb::kv_client::KvClient::new(channel).range(request).await }
             })
             .await?;
-        Ok(answer.header.unwrap_or_default().revision)
+        Ok(response.header.unwrap_or_default().revision)
     }
 
     /// Calls `visit` with every key that begins with `prefix`, without the prefix, and its value. Each page is read through the
@@ -273,20 +261,19 @@ impl EtcdClient {
         }
     }
 
-    // Not `AsyncFn`: whether its futures may go to another thread is more than today's compiler
-    // can tell where they are awaited in a task.
+    // Not `AsyncFn`: the compiler cannot yet prove that its futures are `Send` when a spawned task awaits them.
     async fn call<T, F>(
         &self,
         action: &'static str,
-        ask: impl Fn(Channel) -> F,
+        send: impl Fn(Channel) -> F,
     ) -> Result<T, HostError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
         let mut last = None;
         for (endpoint, channel) in &self.channels {
-            let answer = tokio::time::timeout(self.deadline, ask(channel.clone())).await;
-            let status = match answer {
+            let response = tokio::time::timeout(self.deadline, send(channel.clone())).await;
+            let status = match response {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded(format!(
@@ -324,21 +311,21 @@ impl From<pb::Member> for EtcdMember {
 }
 
 fn channel(endpoint: &str, tls: &Arc<ClientConfig>) -> Result<Channel, HostError> {
-    let wrong = || HostError::EtcdEndpoint {
+    let invalid = || HostError::EtcdEndpoint {
         endpoint: endpoint.to_owned(),
     };
-    let origin: Uri = endpoint.parse().map_err(|_| wrong())?;
+    let origin: Uri = endpoint.parse().map_err(|_| invalid())?;
     let (Some("https"), Some(host), Some(port)) =
         (origin.scheme_str(), origin.host(), origin.port_u16())
     else {
-        return Err(wrong());
+        return Err(invalid());
     };
     // The URI writes an IPv6 address in brackets, the socket and the certificate do not.
     let host = host
         .trim_start_matches('[')
         .trim_end_matches(']')
         .to_owned();
-    let name = ServerName::try_from(host.clone()).map_err(|_| wrong())?;
+    let name = ServerName::try_from(host.clone()).map_err(|_| invalid())?;
     let connector = TlsConnector::from(tls.clone());
     let connect = tower::service_fn(move |_: Uri| {
         let (host, name, connector) = (host.clone(), name.clone(), connector.clone());
@@ -349,15 +336,14 @@ fn channel(endpoint: &str, tls: &Arc<ClientConfig>) -> Result<Channel, HostError
             Ok::<_, std::io::Error>(TokioIo::new(stream))
         }
     });
-    // The transport is built without TLS of its own and takes an `https` URI for a mistake; requests
-    // carry the true one as their origin.
+    // tonic is built without TLS and rejects an `https` URI. Requests carry the real URI as their origin.
     let plain = format!(
         "http://{}",
         origin
             .authority()
             .map_or("", |authority| authority.as_str())
     );
-    let endpoint = Endpoint::from_shared(plain).map_err(|_| wrong())?;
+    let endpoint = Endpoint::from_shared(plain).map_err(|_| invalid())?;
     Ok(endpoint
         .origin(origin)
         .connect_timeout(CONNECT_TIMEOUT)
@@ -402,7 +388,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_endpoint_that_nobody_serves_is_unreachable() {
+    async fn an_endpoint_without_a_server_is_unreachable() {
         let client = EtcdClient::new(
             &["https://127.0.0.1:1"],
             &some_tls(),

@@ -1,6 +1,6 @@
-//! Files that are there whole or not at all, with their mode and owner from the first moment.
+//! Atomic file operations. A file appears complete, with its final mode and owner.
 //!
-//! It never widens access on the way: a file exists as 0600 or less until it has its owner.
+//! A temporary file has mode 0600 or stricter until its owner is set.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Read as _, Write as _};
@@ -14,14 +14,11 @@ use crate::offload::offload;
 /// Numeric owner of a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Owner {
-    /// User id.
     pub uid: u32,
-    /// Group id.
     pub gid: u32,
 }
 
 impl Owner {
-    /// root:root.
     pub const ROOT: Self = Self { uid: 0, gid: 0 };
 }
 
@@ -30,17 +27,16 @@ impl Owner {
 pub struct Attributes {
     /// Permission bits, for example `0o600`.
     pub mode: u32,
-    /// Whose it is; `None` leaves it to whoever runs this.
+    /// `None` keeps the current process's user.
     pub owner: Option<Owner>,
 }
 
 impl Attributes {
-    /// Permission bits for a file of one's own.
+    /// Sets only the permission bits.
     pub const fn mode(mode: u32) -> Self {
         Self { mode, owner: None }
     }
 
-    /// Permission bits and owner.
     pub const fn owned(mode: u32, owner: Owner) -> Self {
         Self {
             mode,
@@ -49,7 +45,7 @@ impl Attributes {
     }
 }
 
-/// What is at a path.
+/// Metadata and digest of a file or directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileFacts {
     /// SHA-256 of the contents, 64 hexadecimal digits; empty for a directory.
@@ -58,9 +54,7 @@ pub struct FileFacts {
     pub size: u64,
     /// Permission bits.
     pub mode: u32,
-    /// Whose it is.
     pub owner: Owner,
-    /// A directory.
     pub directory: bool,
 }
 
@@ -75,8 +69,7 @@ pub async fn write(
     offload(move || write_now(&path, &contents, attributes)).await
 }
 
-/// Makes the directory `path` with its missing parents (0755) and gives it mode and owner, also if it
-/// was there with others.
+/// Creates the directory `path` and its missing parents (0755). Sets its mode and owner, even if it already exists.
 pub async fn ensure_dir(path: impl Into<PathBuf>, attributes: Attributes) -> Result<(), HostError> {
     let path = path.into();
     offload(move || ensure_dir_now(&path, attributes)).await
@@ -89,13 +82,13 @@ pub async fn facts(path: impl Into<PathBuf>) -> Result<Option<FileFacts>, HostEr
     offload(move || facts_now(&path)).await
 }
 
-/// Reads a file of `limit` bytes at the most; `None` if it does not exist.
+/// Reads a file of at most `limit` bytes; `None` if it does not exist.
 pub async fn read(path: impl Into<PathBuf>, limit: u64) -> Result<Option<Vec<u8>>, HostError> {
     let path = path.into();
     offload(move || read_now(&path, limit)).await
 }
 
-/// Gives a file another name in the same directory, durably; what had that name is gone.
+/// Durably renames a file within its directory, replacing any file at `to`.
 pub async fn rename(from: impl Into<PathBuf>, to: impl Into<PathBuf>) -> Result<(), HostError> {
     let (from, to) = (from.into(), to.into());
     offload(move || {
@@ -107,7 +100,7 @@ pub async fn rename(from: impl Into<PathBuf>, to: impl Into<PathBuf>) -> Result<
     .await
 }
 
-/// Removes a file durably. Nothing to remove is no error.
+/// Removes a file durably. A missing file is not an error.
 pub async fn remove(path: impl Into<PathBuf>) -> Result<(), HostError> {
     let path = path.into();
     offload(move || remove_now(&path)).await
@@ -140,12 +133,12 @@ fn is_empty(directory: &Path) -> bool {
     fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_none())
 }
 
-/// Whether a file is there after a power cut.
+/// Whether a write survives a power failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lasting {
-    /// Yes: it waits for the disk.
+enum Durability {
+    /// Synced to disk.
     Durable,
-    /// Perhaps, and perhaps empty. After the end of whoever writes it is.
+    /// Survives the writer's exit, but may be missing or empty after a power failure.
     UntilReboot,
 }
 
@@ -154,40 +147,40 @@ pub(crate) fn write_now(
     contents: &[u8],
     attributes: Attributes,
 ) -> Result<(), HostError> {
-    replace(path, contents, attributes, Lasting::Durable)
+    replace(path, contents, attributes, Durability::Durable)
 }
 
-/// The same for what means nothing after the host's next start. It does not wait for the disk.
+/// Writes atomically without syncing, for data that is irrelevant after a reboot.
 pub(crate) fn write_until_reboot(
     path: &Path,
     contents: &[u8],
     attributes: Attributes,
 ) -> Result<(), HostError> {
-    replace(path, contents, attributes, Lasting::UntilReboot)
+    replace(path, contents, attributes, Durability::UntilReboot)
 }
 
 fn replace(
     path: &Path,
     contents: &[u8],
     attributes: Attributes,
-    lasting: Lasting,
+    durability: Durability,
 ) -> Result<(), HostError> {
     let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(HostError::write(path)(io::ErrorKind::InvalidInput.into()));
     };
     let fail = |error| HostError::write(path)(error);
     let prefix = format!(".{}.", name.to_string_lossy());
-    sweep(directory, &prefix);
+    remove_stale_temporaries(directory, &prefix);
     let tag = khactl_sys::entropy::seed().map_err(fail)?;
     let temporary = directory.join(format!("{prefix}{}-{tag:016x}.tmp", std::process::id()));
-    let written = fill(&temporary, contents, attributes, lasting)
+    let written = fill(&temporary, contents, attributes, durability)
         .and_then(|()| fs::rename(&temporary, path))
-        .and_then(|()| match lasting {
-            Lasting::Durable => sync_directory(directory),
-            Lasting::UntilReboot => Ok(()),
+        .and_then(|()| match durability {
+            Durability::Durable => sync_directory(directory),
+            Durability::UntilReboot => Ok(()),
         });
     if written.is_err() {
-        // Already renamed or never made: either way there is nothing to remove then.
+        // Fails harmlessly if the file was already renamed or never created.
         let _ = fs::remove_file(&temporary);
     }
     written.map_err(fail)
@@ -197,7 +190,7 @@ fn fill(
     temporary: &Path,
     contents: &[u8],
     attributes: Attributes,
-    lasting: Lasting,
+    durability: Durability,
 ) -> io::Result<()> {
     let mut file = OpenOptions::new()
         .write(true)
@@ -209,14 +202,14 @@ fn fill(
     }
     file.set_permissions(Permissions::from_mode(attributes.mode))?;
     file.write_all(contents)?;
-    match lasting {
-        Lasting::Durable => file.sync_all(),
-        Lasting::UntilReboot => Ok(()),
+    match durability {
+        Durability::Durable => file.sync_all(),
+        Durability::UntilReboot => Ok(()),
     }
 }
 
-/// Removes what a writer that was killed left behind; its process id tells it from one at work.
-fn sweep(directory: &Path, prefix: &str) {
+/// Removes temporary files left by killed writers. Files with this process's PID may be in use and are kept.
+fn remove_stale_temporaries(directory: &Path, prefix: &str) {
     let own = format!("{prefix}{}-", std::process::id());
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name();
@@ -257,7 +250,7 @@ pub(crate) fn ensure_dir_now(path: &Path, attributes: Attributes) -> Result<(), 
                 .create(parent)
                 .map_err(fail)?;
             match DirBuilder::new().mode(attributes.mode & 0o700).create(path) {
-                // Another task made it meanwhile.
+                // Another task may have created it concurrently.
                 Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
                     return Err(fail(error));
                 }
@@ -383,7 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_tree_is_removed_with_all_in_it_and_nothing_twice() {
+    async fn remove_tree_is_recursive_and_idempotent() {
         let dir = tempfile::tempdir().unwrap();
         let tree = dir.path().join("tree");
         fs::create_dir_all(tree.join("below/deeper")).unwrap();
@@ -419,7 +412,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn missing_and_oversized_files_are_told_apart() {
+    async fn missing_and_oversized_files_are_distinguished() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("manifest.json");
         assert_eq!(read(&path, 4).await.unwrap(), None);

@@ -1,6 +1,6 @@
-//! Reads and clears the Lease of kube-controller-manager or kube-scheduler over the Kubernetes API, with the
-//! component's own certificate. Whether it may be cleared is not decided here; a Lease that was written to since it was
-//! read is never overwritten. It speaks protobuf, as the components do: there are API servers that take no JSON of a Lease.
+//! Reads and clears the Lease of kube-controller-manager or kube-scheduler through the Kubernetes API, with the component's own
+//! certificate. The caller decides whether clearing is safe. A Lease that changed since it was read is never overwritten. Uses
+//! protobuf, as the components do, because some API servers reject a Lease in JSON.
 
 mod wire;
 
@@ -22,48 +22,45 @@ use tokio::task::JoinSet;
 use crate::error::HostError;
 use crate::tls::{Alpn, TlsMaterial};
 
-/// How the components speak.
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 /// A Lease has a few hundred bytes.
 const BODY_BYTES_MAX: usize = 256 * 1024;
 
-/// A Lease as it was read, whole, so that clearing it changes nothing else.
+/// A Lease with its raw encoding, so that clearing it preserves all other fields.
 #[derive(Debug, Clone)]
 pub struct ReadLease {
-    /// What is of interest.
     pub lease: LeaderLease,
-    whole: Bytes,
+    raw: Bytes,
 }
 
-/// How an attempt to clear a Lease ended.
+/// The result of an attempt to clear a Lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cleared {
-    /// Nobody holds it.
+    /// The Lease now has no holder.
     Done,
-    /// Somebody wrote to it since it was read; it is as they left it.
+    /// The Lease was updated since it was read, and was left unchanged.
     Conflict,
 }
 
-/// A client of one Lease. Connects when it is first used, and anew after any failure.
+/// A client for one Lease. Connects lazily and reconnects after any failure.
 #[derive(Debug)]
 pub struct LeaseClient {
     component: ComponentName,
     address: SocketAddr,
     tls: Arc<ClientConfig>,
     timeout: Duration,
-    connection: Option<Open>,
+    connection: Option<OpenConnection>,
 }
 
-/// A connection, and the task that drives it and ends with it.
+/// A connection and its driver task, which is aborted on drop.
 #[derive(Debug)]
-struct Open {
+struct OpenConnection {
     sender: SendRequest<Full<Bytes>>,
     _driver: JoinSet<()>,
 }
 
 impl LeaseClient {
-    /// A client of the Lease of that component, at the API server at `address`. Each call, with connecting, takes
-    /// `timeout` at the most.
+    /// Creates a client for the component's Lease at the API server at `address`. `timeout` limits each call, including connecting.
     pub fn new(
         component: ComponentName,
         address: SocketAddr,
@@ -79,35 +76,34 @@ impl LeaseClient {
         })
     }
 
-    /// The Lease as it is; `None`: there is none.
+    /// Reads the current Lease; `None` if it does not exist.
     pub async fn read(&mut self) -> Result<Option<ReadLease>, HostError> {
         self.read_as("").await
     }
 
-    /// The same as the API server remembers it, which asks no etcd: it may have been written to since.
+    /// Reads the Lease from the API server's cache, without etcd. The result may be stale.
     pub async fn recall(&mut self) -> Result<Option<ReadLease>, HostError> {
         self.read_as("?resourceVersion=0").await
     }
 
     async fn read_as(&mut self, query: &'static str) -> Result<Option<ReadLease>, HostError> {
-        let asked = self.call("reading", Method::GET, query, Bytes::new());
-        let (status, body) = asked.await?;
+        let request = self.call("reading", Method::GET, query, Bytes::new());
+        let (status, body) = request.await?;
         match status {
             StatusCode::OK => {
                 let lease = wire::read(&body).ok_or_else(|| {
                     self.failed("reading", "the response is not a Lease".to_owned())
                 })?;
-                Ok(Some(ReadLease { lease, whole: body }))
+                Ok(Some(ReadLease { lease, raw: body }))
             }
             StatusCode::NOT_FOUND => Ok(None),
             status => Err(self.failed("reading", status.to_string())),
         }
     }
 
-    /// Takes the holder out of the Lease, as the component does itself when it ends in order; only if nobody has written
-    /// to it since it was read.
+    /// Clears the holder, as the component does on a graceful exit, unless the Lease changed since it was read.
     pub async fn clear(&mut self, read: &ReadLease) -> Result<Cleared, HostError> {
-        let body = wire::cleared(&read.whole).ok_or_else(|| {
+        let body = wire::cleared(&read.raw).ok_or_else(|| {
             self.failed(
                 "clearing",
                 "the object that was read is not a Lease".to_owned(),
@@ -128,14 +124,14 @@ impl LeaseClient {
         query: &'static str,
         body: Bytes,
     ) -> Result<(StatusCode, Bytes), HostError> {
-        // Whatever is in flight when the time is over is dropped with its connection.
+        // On timeout, the in-flight request is dropped together with its connection.
         let mut connection = self.connection.take();
         let exchange = async {
             let mut usable = match connection.take().filter(|known| known.sender.is_ready()) {
                 Some(known) => known,
                 None => self.connect().await?,
             };
-            let answer = self.ask(&mut usable.sender, method, query, body).await?;
+            let answer = self.send(&mut usable.sender, method, query, body).await?;
             Ok::<_, String>((answer, usable))
         };
         match tokio::time::timeout(self.timeout, exchange).await {
@@ -151,7 +147,7 @@ impl LeaseClient {
         }
     }
 
-    async fn connect(&self) -> Result<Open, String> {
+    async fn connect(&self) -> Result<OpenConnection, String> {
         let tls = Tls::for_address(Arc::clone(&self.tls), self.address);
         let (sender, driver) = Connection::open(self.address, Some(tls))
             .await
@@ -161,13 +157,13 @@ impl LeaseClient {
                 ConnectError::Http(error) => error.to_string(),
             })?
             .spawn();
-        Ok(Open {
+        Ok(OpenConnection {
             sender,
             _driver: driver,
         })
     }
 
-    async fn ask(
+    async fn send(
         &self,
         sender: &mut SendRequest<Full<Bytes>>,
         method: Method,

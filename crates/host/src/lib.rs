@@ -1,9 +1,8 @@
-//! Carries effects out on one host: files, users, verified programs, supervised processes, logs,
-//! probes, etcd calls; and reads the facts that planning needs.
+//! Applies effects on one host (files, users, verified binaries, supervised processes, logs, probes, etcd calls) and collects the facts
+//! that planning needs.
 //!
-//! It takes no decisions: what to run, when to start it again and what a failed probe means is
-//! said by `khactl_plan`. It never holds a component's life in its own: whatever it starts goes on
-//! when the agent ends, and is found again.
+//! This crate makes no decisions: `khactl_plan` decides what to run, when to restart it and what a failed probe means. Components keep
+//! running when the agent exits, and the next agent adopts them.
 
 pub mod access;
 pub mod bundle;

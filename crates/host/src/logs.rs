@@ -1,7 +1,7 @@
 //! Components' logs: rotated by copy and truncate, read from the end, followed.
 //!
 //! A component writes to its file itself, opened for append: a pipe would die with the agent.
-//! Nothing here ever holds a log back or renames the file that is being written to.
+//! This module never blocks a writer or renames the file that is being written.
 
 mod follow;
 mod stamp;
@@ -26,10 +26,10 @@ pub const ROTATE_BYTES: u64 = 50 << 20;
 /// Rotated files that are kept, `.1` the newest.
 pub const KEPT: u32 = 5;
 
-/// Lines that one call gives at the most.
+/// The maximum number of lines that one call returns.
 pub const LINES_MAX: usize = 100_000;
 
-/// The part of a line that is kept.
+/// Longer lines are truncated.
 const LINE_BYTES_MAX: u64 = 64 * 1024;
 
 /// The log of `component` in `dir`.
@@ -58,14 +58,13 @@ pub(crate) fn open(path: &Path, group: u32) -> Result<File, HostError> {
     Ok(file)
 }
 
-/// What a rotation leaves to others: etcd's next piece of its log is as long.
+/// Disk space that rotation must leave free: the size of etcd's next WAL segment.
 const SPARE_BYTES: u64 = 64 << 20;
 
-/// What is kept of a log that there is no room to rotate.
+/// The size of the tail that is kept when there is no disk space to rotate a log.
 const LAST_BYTES: u64 = 1 << 20;
 
-/// Rotates every `*.log` in `dir` that has outgrown [`ROTATE_BYTES`]; says which. To be called
-/// every few seconds.
+/// Rotates every `*.log` in `dir` that exceeds [`ROTATE_BYTES`] and returns their paths. Call it every few seconds.
 pub async fn rotate(dir: impl Into<PathBuf>) -> Result<Vec<PathBuf>, HostError> {
     let dir = dir.into();
     offload(move || rotate_now(&dir, ROTATE_BYTES)).await
@@ -87,7 +86,7 @@ fn rotate_now(dir: &Path, limit: u64) -> Result<Vec<PathBuf>, HostError> {
         if large && log.extension().is_some_and(|e| e == "log") {
             match rotate_one(&log) {
                 Ok(()) => rotated.push(log),
-                // The others are not to grow for it.
+                // Still rotate the remaining logs.
                 Err(error) => {
                     failed.get_or_insert(HostError::write(&log)(error));
                 }
@@ -103,31 +102,29 @@ fn numbered(log: &Path, number: u32) -> PathBuf {
     name.into()
 }
 
-/// Copies first and truncates last: a crash in between repeats lines and loses none. Lines written
-/// between the end of the copy and the truncation are lost; that is a few microseconds, because the
-/// copy goes on until it has met the end.
+/// Copies first and truncates last, so a crash in between duplicates lines but loses none. Lines written between the final copy and the
+/// truncation are lost. That window is a few microseconds, because the copy runs until EOF.
 fn rotate_one(log: &Path) -> io::Result<()> {
     let mut source = OpenOptions::new().read(true).write(true).open(log)?;
     let found = source.metadata()?;
     let mut temporary = log.as_os_str().to_owned();
     temporary.push(".rotating");
     let temporary = PathBuf::from(temporary);
-    // Of a rotation that was cut short.
+    // Left over from an interrupted rotation.
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    // Old lines go before the last free space does, and the newest ones too: the copy would take it from etcd and whoever else writes
-    // there.
-    let lacks_room = || disk_space(log).is_ok_and(|space| space.free <= found.len() + SPARE_BYTES);
+    // Discard logs, oldest first, so that the copy does not take the last free space from etcd and other writers.
+    let lacks_space = || disk_space(log).is_ok_and(|space| space.free <= found.len() + SPARE_BYTES);
     for number in (1..=KEPT).rev() {
-        if !lacks_room() {
+        if !lacks_space() {
             break;
         }
         let _ = fs::remove_file(numbered(log, number));
     }
-    if lacks_room() {
-        // Its last words stay, in the room that the rest leaves.
+    if lacks_space() {
+        // Keep only the tail, which fits in the space that truncation frees.
         let mut last = Vec::new();
         source.seek(SeekFrom::Start(found.len().saturating_sub(LAST_BYTES)))?;
         (&source).take(LAST_BYTES).read_to_end(&mut last)?;
@@ -145,7 +142,7 @@ fn rotate_one(log: &Path) -> io::Result<()> {
     copy.set_permissions(fs::Permissions::from_mode(found.mode() & 0o777))?;
     let copied = io::copy(&mut source, &mut copy).and_then(|_| copy.flush());
     if let Err(error) = copied {
-        // Of no use when cut short, and in the way of a full disk.
+        // A partial copy only wastes disk space.
         let _ = fs::remove_file(&temporary);
         return Err(error);
     }
@@ -232,7 +229,7 @@ fn tail_of_file(
     Ok((kept, reached))
 }
 
-/// Reads a line without its end; what is beyond [`LINE_BYTES_MAX`] is passed over.
+/// Reads a line without its newline, truncated to [`LINE_BYTES_MAX`].
 fn read_line(reader: &mut impl BufRead) -> io::Result<Option<String>> {
     let mut line = Vec::new();
     if reader
@@ -256,7 +253,7 @@ fn start_of_last_lines(file: &mut File, lines: usize) -> io::Result<u64> {
     let end = file.seek(SeekFrom::End(0))?;
     let mut block = vec![0; 64 * 1024];
     let mut at = end;
-    let mut ends = 0;
+    let mut newlines = 0;
     while at > 0 {
         let length = block.len().min(usize::try_from(at).unwrap_or(usize::MAX));
         at -= length as u64;
@@ -265,10 +262,10 @@ fn start_of_last_lines(file: &mut File, lines: usize) -> io::Result<u64> {
         file.read_exact(read)?;
         for (offset, byte) in read.iter().enumerate().rev() {
             let position = at + offset as u64;
-            // The end of the last line does not begin another one.
+            // A trailing newline does not start another line.
             if *byte == b'\n' && position + 1 < end {
-                ends += 1;
-                if ends == lines {
+                newlines += 1;
+                if newlines == lines {
                     return Ok(position + 1);
                 }
             }
@@ -283,7 +280,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn rotation_keeps_five_files_and_the_writer_goes_on_in_the_same_one() {
+    fn rotation_keeps_five_files_and_the_writers_file_open() {
         let dir = tempfile::tempdir().unwrap();
         let log = path(dir.path(), "etcd");
         let mut writer = open(&log, 0).unwrap();
@@ -339,7 +336,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn tail_since_a_time_takes_the_lines_without_one_along() {
+    async fn tail_since_includes_continuation_lines() {
         let dir = tempfile::tempdir().unwrap();
         let text = "{\"level\":\"info\",\"ts\":\"2026-11-23T05:00:00.000Z\",\"msg\":\"old\"}\n  of old\n\
                     {\"level\":\"info\",\"ts\":\"2026-11-23T06:00:00.000Z\",\"msg\":\"new\"}\n  of new\n";
@@ -353,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_cut_and_the_next_one_found() {
+    fn an_overlong_line_is_truncated() {
         let text = format!("{}\nnext\n", "x".repeat(100_000));
         let mut reader = text.as_bytes();
         let long = read_line(&mut reader).unwrap().unwrap();

@@ -1,5 +1,4 @@
-//! What a host knows of its network and disks before anything runs: interfaces, its own address,
-//! free space. Reads only.
+//! Read-only facts about the host's network and disks: interfaces, its own address and free space.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -19,8 +18,8 @@ pub fn interfaces() -> Result<Vec<Interface>, HostError> {
 
 /// The address that the default route uses, IPv4 before IPv6; `None` without a default route.
 pub fn default_address() -> Option<IpAddr> {
-    // Any address outside: connecting a datagram socket sends nothing, it only makes the kernel
-    // choose a route. Those of RFC 5737 and RFC 3849 belong to nobody.
+    // Any external address works: connecting a UDP socket only selects a route and sends nothing. These are documentation addresses
+    // (RFC 5737, RFC 3849).
     source_address(Ipv4Addr::new(192, 0, 2, 1).into())
         .or_else(|| source_address(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()))
 }
@@ -53,7 +52,6 @@ pub fn interface_of(interfaces: &[Interface], address: IpAddr) -> Option<(&Inter
 pub struct DiskSpace {
     /// Bytes that an unprivileged user may still write.
     pub free: u64,
-    /// Bytes in all.
     pub total: u64,
 }
 

@@ -1,6 +1,6 @@
-//! Runs blocking system calls beside the async threads.
+//! Runs blocking system calls off the async threads.
 
-/// Runs `work` on the blocking pool and gives its result. A panic in it goes on in the caller.
+/// Runs `work` on the blocking pool and returns its result. Panics propagate to the caller.
 pub(crate) async fn offload<T, F>(work: F) -> T
 where
     T: Send + 'static,
@@ -10,8 +10,7 @@ where
         Ok(value) => value,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
-            // Blocking work is cancelled only before it begins, when the runtime shuts down; then
-            // whoever waits here is being dropped as well.
+            // Blocking work is only cancelled before it starts, at runtime shutdown, which also drops the caller.
             Err(_) => std::future::pending().await,
         },
     }

@@ -1,4 +1,4 @@
-//! Who listens on a port, so that a taken one is reported with its owner before anything starts.
+//! Finds the process that listens on a port, so that a conflict is reported with its owner before anything starts.
 
 use std::fmt;
 use std::fs;
@@ -9,29 +9,27 @@ use khactl_sys::process_stat::ProcessStat;
 
 use crate::error::HostError;
 use crate::offload::offload;
-use crate::process::kin::CLUSTER;
+use crate::process::tree::CLUSTER;
 use crate::procfs;
 
-/// Ids of clusters have fewer.
+/// An upper bound on the length of a cluster ID.
 const CLUSTER_CHARS_MAX: usize = 64;
 
 /// A transport protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
-    /// TCP.
     Tcp,
-    /// UDP.
     Udp,
 }
 
-/// What holds a port.
+/// The owner of a bound port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PortHolder {
     /// The address it listens on.
     pub address: SocketAddr,
-    /// Its process id and short name; `None` if it is of another pid namespace.
+    /// The PID and short name; `None` if the process is in another PID namespace.
     pub process: Option<(u32, String)>,
-    /// The cluster that its process says it was started for, if it has khactl's mark.
+    /// The cluster ID from the process's environment marker, if khactl started it.
     pub cluster: Option<String>,
 }
 
@@ -49,8 +47,8 @@ impl fmt::Display for PortHolder {
     }
 }
 
-/// What listens on `wanted`, or on a wildcard that covers it; `None` if it is free. A wanted
-/// wildcard is taken by any listener on its port.
+/// Returns the listener on `wanted` or on a wildcard address that covers it; `None` if the port is free. A wildcard `wanted` conflicts
+/// with any listener on its port.
 pub async fn holder(
     protocol: Protocol,
     wanted: SocketAddr,
@@ -133,7 +131,7 @@ fn parse_address(hex: &str) -> Option<IpAddr> {
 
 fn collides(taken: SocketAddr, wanted: SocketAddr) -> bool {
     let (a, b) = (taken.ip().to_canonical(), wanted.ip().to_canonical());
-    // An IPv6 wildcard takes IPv4 too unless it is told not to, which /proc does not show.
+    // An IPv6 wildcard also covers IPv4 unless IPV6_V6ONLY is set, which /proc does not show.
     let covers =
         |wide: IpAddr, other: IpAddr| wide.is_unspecified() && (wide.is_ipv6() || other.is_ipv4());
     taken.port() == wanted.port() && (a == b || covers(a, b) || covers(b, a))
@@ -152,7 +150,7 @@ fn owner(inode: u64) -> Option<(u32, String)> {
     })
 }
 
-/// What a process says of its cluster. It may say anything: only what looks like an id is told on.
+/// Reads the cluster marker of a process. The value is untrusted, so only a well-formed ID is returned.
 fn cluster_of(pid: u32) -> Option<String> {
     let environment = procfs::environment(pid);
     let (_, cluster) = environment.into_iter().find(|(key, _)| key == CLUSTER)?;
@@ -172,24 +170,24 @@ mod tests {
 
     #[test]
     fn a_holder_that_khactl_started_is_named_with_its_cluster() {
-        let told = |cluster: &str| {
+        let reported = |cluster: &str| {
             let mut child = Command::new("cat")
                 .env(CLUSTER, cluster)
                 .stdin(Stdio::piped())
                 .stdout(Stdio::piped())
                 .spawn()
                 .unwrap();
-            // The kernel shows no environment before the program runs, which is later than `spawn`.
+            // /proc shows the environment only once the binary runs, which can be after `spawn` returns.
             child.stdin.as_mut().unwrap().write_all(b".").unwrap();
             child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
-            let told = cluster_of(child.id());
+            let reported = cluster_of(child.id());
             child.kill().unwrap();
             child.wait().unwrap();
-            told
+            reported
         };
-        assert_eq!(told("0123-abc").as_deref(), Some("0123-abc"));
+        assert_eq!(reported("0123-abc").as_deref(), Some("0123-abc"));
         for text in ["", "two words", "\u{1b}[2J", "a".repeat(65).as_str()] {
-            assert_eq!(told(text), None, "{text:?}");
+            assert_eq!(reported(text), None, "{text:?}");
         }
         let mut holder = PortHolder {
             address: SocketAddr::from(([127, 0, 0, 1], 2379)),

@@ -1,5 +1,5 @@
-//! Gathers what a host shows of itself before it runs a control plane, and how it reaches others. It changes nothing but
-//! a file of its own that is gone again, and judges nothing: `khactl_plan::preflight` does.
+//! Gathers facts about a host and its connectivity before it runs a control plane. Writes nothing but one temporary file.
+//! `khactl_plan::preflight` validates the facts.
 
 mod cgroups;
 mod clock;
@@ -24,28 +24,26 @@ pub use paths::{Tried, path};
 use crate::offload::offload;
 use crate::procfs;
 
-/// Of a file that somebody else wrote.
+/// The read limit for third-party files.
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 
-/// What the files of a machine and its processes tell.
+/// Facts gathered from a machine's files and processes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
     /// The kernel's release.
     pub kernel: String,
-    /// The cgroups that components could have.
+    /// The cgroup support available to components.
     pub cgroups: CgroupFacts,
-    /// Where memory is moved to.
     pub swap: Vec<SwapArea>,
-    /// Who keeps the clock right.
+    /// Time synchronization status.
     pub clock: ClockFacts,
-    /// What others have left.
+    /// Remains of other cluster software.
     pub leftovers: Leftovers,
     /// The components' accounts.
     pub users: UserFacts,
 }
 
-/// Looks at the machine whose root is that directory: `/`, or in a test another one. Processes and the kernel are those
-/// that there are.
+/// Inspects the file system rooted at `machine`, which is `/` except in tests. Process and kernel facts always come from the real host.
 pub async fn look(machine: PathBuf) -> Seen {
     offload(move || Seen {
         kernel: kernel_release(),
@@ -65,8 +63,8 @@ fn kernel_release() -> String {
         .into_owned()
 }
 
-/// A path as the machine itself calls it.
-fn shown(machine: &Path, path: &Path) -> String {
+/// Converts `path` to an absolute path within `machine`.
+fn display_path(machine: &Path, path: &Path) -> String {
     let below = path.strip_prefix(machine).unwrap_or(path);
     Path::new("/").join(below).display().to_string()
 }
@@ -79,11 +77,11 @@ fn files_of(directory: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// The beginning of a text file; empty if it is not there. No configuration is longer.
+/// Reads a text file up to a limit that no config file exceeds. Empty if the file is missing.
 fn text_of(file: &Path) -> String {
     let mut bytes = Vec::new();
     if let Ok(file) = fs::File::open(file) {
-        // What was read before an error is as good as nothing more.
+        // On error, use what was read so far.
         let _ = file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes);
     }
     String::from_utf8_lossy(&bytes).into_owned()
@@ -94,7 +92,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_empty_machine_has_nothing_and_a_kernel_all_the_same() {
+    async fn an_empty_machine_reports_only_the_kernel() {
         let machine = tempfile::tempdir().unwrap();
         let seen = look(machine.path().to_owned()).await;
         assert_eq!(seen.cgroups, CgroupFacts::default());

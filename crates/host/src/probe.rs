@@ -1,7 +1,7 @@
-//! Asks a component once whether it is ready. What a refusal means is not decided here.
+//! Readiness probes. The caller decides what a failure means.
 
 mod exec;
-mod line;
+mod http_connection;
 mod repeated;
 
 pub use repeated::RepeatedProbe;
@@ -16,43 +16,40 @@ use tokio::net::TcpStream;
 
 use crate::error::HostError;
 use crate::tls;
-use line::{Failure, Good, Line};
+use http_connection::{AcceptedStatuses, Failure, HttpConnection};
 
-/// Characters of an answer that are worth repeating.
+/// The maximum number of response characters in a failure reason.
 const REASON_CHARS_MAX: usize = 300;
 
-/// The answer to a probe.
+/// The result of a probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
-    /// It serves.
     Ready,
-    /// It does not.
     NotReady {
-        /// Why, for people.
+        /// A user-facing message.
         reason: String,
     },
 }
 
 impl Readiness {
-    /// Whether it serves.
     pub fn is_ready(&self) -> bool {
         matches!(self, Self::Ready)
     }
 }
 
-/// A question to a component.
+/// A TCP, HTTP, HTTPS or exec probe.
 #[derive(Debug, Clone)]
 pub struct Probe {
-    /// Where it is asked; of no meaning to a program that asks.
+    /// Unused by exec probes.
     address: SocketAddr,
     kind: Kind,
-    /// Of no meaning to what is not asked by HTTP.
-    good: Good,
+    /// Used only by HTTP and HTTPS probes.
+    accepted: AcceptedStatuses,
 }
 
 #[derive(Debug, Clone)]
 enum Kind {
-    Exec(exec::Program),
+    Exec(exec::ExecProbe),
     Tcp,
     Http { path: String },
     Https { path: String, tls: Tls },
@@ -70,13 +67,12 @@ impl Probe {
         Self::of(address, Kind::Http { path })
     }
 
-    /// As [`Probe::http`], over TLS as `tls` wants it; the certificate must be for the
-    /// address. Make `tls` with [`tls::Alpn::HTTP_1`].
+    /// Like [`Probe::http`], over TLS. The certificate must be valid for the address. Build `tls` with [`tls::Alpn::HTTP_1`].
     ///
     /// This probes API servers, so status 401 also passes: with `anonymous-auth=false` it is the only answer.
     pub fn https(address: SocketAddr, path: &str, tls: Arc<ClientConfig>) -> Self {
         Self {
-            good: Good::SuccessOrUnauthorized,
+            accepted: AcceptedStatuses::SuccessOrUnauthorized,
             ..Self::over_tls(address, path, tls)
         }
     }
@@ -87,8 +83,7 @@ impl Probe {
         Self::of(address, Kind::Https { path, tls })
     }
 
-    /// As [`Probe::https`], with whatever certificate the server shows: for components that make
-    /// their own. Refused for addresses other than loopback.
+    /// Like [`Probe::https`], but accepts any certificate, for components with self-signed ones. Only allowed for loopback addresses.
     pub fn https_loopback(address: SocketAddr, path: &str) -> Result<Self, HostError> {
         if !address.ip().is_loopback() {
             return Err(HostError::UnverifiedProbe { address });
@@ -96,24 +91,24 @@ impl Probe {
         Ok(Self::over_tls(address, path, tls::unverified()?))
     }
 
-    /// As [`Probe::https`], with whatever certificate the server shows: for servers that are somebody else's, to
-    /// tell whether one is there at all. Nothing that it says is to be believed.
+    /// Like [`Probe::https`], but accepts any certificate. Only for detecting whether an external server is present: the response is
+    /// untrusted.
     pub fn https_unjudged(address: SocketAddr, path: &str) -> Result<Self, HostError> {
         Ok(Self::over_tls(address, path, tls::unverified()?))
     }
 
-    /// Ready if this program exits with 0. It runs as `user` (`None`: as whoever asks), and what it started is killed
-    /// with it when its time is over.
+    /// Ready if the command exits with 0. It runs as `user` (`None`: the current user). On timeout, it is killed along with its
+    /// children.
     pub fn exec(command: Vec<String>, user: Option<String>) -> Self {
-        let nowhere = SocketAddr::from(([0, 0, 0, 0], 0));
-        Self::of(nowhere, Kind::Exec(exec::Program { command, user }))
+        let unspecified = SocketAddr::from(([0, 0, 0, 0], 0));
+        Self::of(unspecified, Kind::Exec(exec::ExecProbe { command, user }))
     }
 
-    /// The same question, to which a redirect is no good answer: it is none to a balancer's check.
+    /// Treats redirects as failures, as the balancer's health check does.
     #[must_use]
     pub fn without_redirects(self) -> Self {
         Self {
-            good: Good::Success,
+            accepted: AcceptedStatuses::Success,
             ..self
         }
     }
@@ -122,44 +117,51 @@ impl Probe {
         Self {
             address,
             kind,
-            good: Good::SuccessOrRedirect,
+            accepted: AcceptedStatuses::SuccessOrRedirect,
         }
     }
 
-    /// Asks, and waits `timeout` for the whole answer.
+    /// Runs the probe. `timeout` covers the complete response.
     pub async fn run(&self, timeout: Duration) -> Readiness {
-        self.run_by(None, timeout).await.0
+        self.run_on(None, timeout).await.0
     }
 
-    /// Asks by a connection that was kept, if there is one; gives back one to keep.
-    async fn run_by(&self, kept: Option<Line>, timeout: Duration) -> (Readiness, Option<Line>) {
-        match tokio::time::timeout(timeout, self.ask(kept)).await {
+    /// Runs the probe, reusing `kept` if given. Returns the connection if it is reusable.
+    async fn run_on(
+        &self,
+        kept: Option<HttpConnection>,
+        timeout: Duration,
+    ) -> (Readiness, Option<HttpConnection>) {
+        match tokio::time::timeout(timeout, self.execute(kept)).await {
             Ok(Ok(kept)) => (Readiness::Ready, kept),
             Ok(Err(reason)) => (Readiness::NotReady { reason }, None),
             Err(_) => {
-                let whom = self.whom();
-                let reason = format!("{whom} did not answer within {} ms", timeout.as_millis());
+                let target = self.target();
+                let reason = format!("{target} did not answer within {} ms", timeout.as_millis());
                 (Readiness::NotReady { reason }, None)
             }
         }
     }
 
-    fn whom(&self) -> String {
+    fn target(&self) -> String {
         match &self.kind {
-            Kind::Exec(program) => program.to_string(),
+            Kind::Exec(command) => command.to_string(),
             _ => self.address.to_string(),
         }
     }
 
-    async fn ask(&self, kept: Option<Line>) -> Result<Option<Line>, String> {
+    async fn execute(
+        &self,
+        kept: Option<HttpConnection>,
+    ) -> Result<Option<HttpConnection>, String> {
         let path = match &self.kind {
-            Kind::Exec(program) => return program.run().await.map(|()| None),
+            Kind::Exec(command) => return command.run().await.map(|()| None),
             Kind::Tcp => return self.connect().await.map(|_stream| None),
             Kind::Http { path } | Kind::Https { path, .. } => path,
         };
-        if let Some(line) = kept {
-            match line.get(self.address, path, self.good).await {
-                // Servers close what lies idle: that says nothing of them.
+        if let Some(http_connection) = kept {
+            match http_connection.get(self.address, path, self.accepted).await {
+                // Servers close idle connections, so retry on a new one.
                 Err(Failure::Broken(_)) => {}
                 answer => return answer.map_err(Failure::into_reason),
             }
@@ -169,14 +171,14 @@ impl Probe {
             Kind::Https { tls, .. } => Some(tls.clone()),
             _ => None,
         };
-        let line = match Connection::over(stream, tls).await {
-            Ok(connection) => Line::new(connection),
+        let http_connection = match Connection::over(stream, tls).await {
+            Ok(connection) => HttpConnection::new(connection),
             Err(ConnectError::Tls(error)) => {
                 return Err(format!("TLS with {}: {error}", self.address));
             }
             Err(error) => return Err(format!("GET {path} at {}: {error}", self.address)),
         };
-        let answer = line.get(self.address, path, self.good).await;
+        let answer = http_connection.get(self.address, path, self.accepted).await;
         answer.map_err(Failure::into_reason)
     }
 
@@ -187,9 +189,9 @@ impl Probe {
     }
 }
 
-/// What somebody said, fit to be repeated in one line.
-fn reason(said: &[u8]) -> String {
-    String::from_utf8_lossy(said)
+/// Sanitizes and truncates output for a one-line message.
+fn reason(output: &[u8]) -> String {
+    String::from_utf8_lossy(output)
         .trim()
         .chars()
         .map(|c| if c.is_control() { ' ' } else { c })
@@ -204,7 +206,7 @@ mod tests {
     use tokio::net::TcpListener;
     use tokio::task::JoinSet;
 
-    const PATIENCE: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     async fn server(answer: &'static str) -> (SocketAddr, JoinSet<()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -225,18 +227,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn answer_200_is_ready_and_500_is_not_with_its_words() {
+    async fn status_200_is_ready_and_500_reports_the_body() {
         let (address, _tasks) = server("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await;
         assert_eq!(
-            Probe::http(address, "/readyz").run(PATIENCE).await,
+            Probe::http(address, "/readyz").run(TIMEOUT).await,
             Readiness::Ready
         );
-        assert!(Probe::tcp(address).run(PATIENCE).await.is_ready());
+        assert!(Probe::tcp(address).run(TIMEOUT).await.is_ready());
 
         let (address, _tasks) =
             server("HTTP/1.1 500 Internal Server Error\r\nconnection: close\r\n\r\n[-]etcd failed")
                 .await;
-        let Readiness::NotReady { reason } = Probe::http(address, "/readyz").run(PATIENCE).await
+        let Readiness::NotReady { reason } = Probe::http(address, "/readyz").run(TIMEOUT).await
         else {
             panic!("500 is not ready");
         };
@@ -247,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_is_good_to_kubernetes_is_good_and_to_a_balancer_no_redirect_is() {
+    async fn redirects_pass_unless_disabled() {
         const FOUND: &str = "HTTP/1.1 302 Found\r\nlocation: /\r\ncontent-length: 0\r\n\r\n";
         for (answer, [to_kubernetes, to_a_balancer]) in [
             ("HTTP/1.1 204 No Content\r\n\r\n", [true, true]),
@@ -259,9 +261,9 @@ mod tests {
         ] {
             let (address, _tasks) = server(answer).await;
             let probe = Probe::http(address, "/healthz");
-            let ready = probe.run(PATIENCE).await.is_ready();
+            let ready = probe.run(TIMEOUT).await.is_ready();
             assert_eq!(ready, to_kubernetes, "{answer}");
-            let ready = probe.without_redirects().run(PATIENCE).await.is_ready();
+            let ready = probe.without_redirects().run(TIMEOUT).await.is_ready();
             assert_eq!(ready, to_a_balancer, "{answer}");
         }
     }
@@ -281,13 +283,13 @@ mod tests {
             .unwrap()
             .local_addr()
             .unwrap();
-        assert!(!Probe::tcp(free).run(PATIENCE).await.is_ready());
+        assert!(!Probe::tcp(free).run(TIMEOUT).await.is_ready());
     }
 
     #[tokio::test]
     async fn garbage_instead_of_http_is_not_ready() {
         let (address, _tasks) = server("SSH-2.0-x\r\n\r\n").await;
-        assert!(!Probe::http(address, "/").run(PATIENCE).await.is_ready());
+        assert!(!Probe::http(address, "/").run(TIMEOUT).await.is_ready());
     }
 
     #[test]

@@ -8,21 +8,20 @@
 //!                      found by its marker ───▶ adopted (pid, start time) ──┘
 //! ```
 //!
-//! The intent is on the disk before the child exists, the child carries a marker in its
-//! environment, and no start can be half-way when processes are adopted: whatever the moment at
-//! which the supervisor is killed, the next one finds the child. A process is signalled through a
-//! pidfd alone, so a number that was given to another process harms nobody.
+//! The next supervisor finds the child no matter when this one is killed: the intent is recorded before the child exists, the child
+//! carries a marker in its environment, and a lock keeps adoption from overlapping a start. Signals go only through pidfds, so PID
+//! reuse is harmless.
 //!
-//! A process of another cluster is named, and neither adopted nor signalled. One that runs another program than it was
-//! started from is adopted without a digest, so that it is replaced. When to start again is not decided here.
+//! A process of another cluster is logged, but neither adopted nor signalled. A process that runs a different binary than it was
+//! started from is adopted without a digest, so that it gets replaced. The caller decides when to restart.
 
+mod binary;
 mod capabilities;
 pub(crate) mod cgroup;
-pub(crate) mod kin;
-mod program;
 mod record;
 mod slot;
 mod spawn;
+pub(crate) mod tree;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,33 +45,32 @@ use crate::files::{self, Attributes};
 use crate::offload::offload;
 use crate::users;
 
-use record::Ending;
+use record::ExitReason;
 use slot::{Slot, Stop};
-use spawn::Workshop;
+use spawn::Launcher;
 
-/// How long a process that is replaced may take to end by itself.
+/// The grace period for a process that is being replaced.
 const REPLACE_GRACE: Duration = Duration::from_secs(15);
 
-/// How long whoever inherited an adopted process may take to note its end; the first process of a host does so at once.
-const NOTED_WITHIN: Duration = Duration::from_millis(100);
+/// How long to wait for an adopted process's new parent to reap it. A host's init does so immediately.
+const REAP_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// How long the kernel may take to end a process that got SIGKILL.
+/// How long to wait for a process to exit after SIGKILL.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A process as it is to run.
+/// The desired state of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProcessSpec {
-    /// Which component.
     pub name: ComponentName,
-    /// The program, verified right before.
+    /// The binary, which the caller has just verified.
     pub program: PathBuf,
-    /// Digest of everything that, if it changes, asks for another process.
+    /// A digest of all inputs whose change requires a restart.
     pub digest: String,
-    /// Arguments without the program's name.
+    /// The arguments, without `argv[0]`.
     pub args: Vec<String>,
     /// Environment; nothing else is passed on but `PATH` and the markers.
     pub env: Vec<(String, String)>,
-    /// System user, made if missing; `None`: whoever supervises, which is root.
+    /// The system user, created if missing. `None` keeps the supervisor's user, root.
     pub user: Option<String>,
 }
 
@@ -81,30 +79,29 @@ pub struct ProcessSpec {
 pub enum Ensured {
     /// It was not running and has been started.
     Started,
-    /// It runs as it should.
+    /// It was already running with this digest.
     AlreadyRunning,
-    /// It ran with another digest; that one was ended and this one started.
+    /// A process with another digest was stopped, and this one was started.
     Replaced,
 }
 
-/// The supervised processes of one host. Clones are the same. Dropping the last one stops watching
-/// and leaves every process running.
+/// The supervised processes of one host. Clones share state. Dropping the last clone stops monitoring and leaves every process running.
 #[derive(Clone)]
 pub struct Processes(Arc<Inner>);
 
 struct Inner {
-    workshop: Workshop,
+    launcher: Launcher,
     slots: BTreeMap<ComponentName, Slot>,
     changes: watch::Sender<u64>,
     watchers: Mutex<JoinSet<()>>,
-    /// Nothing is started any more.
+    /// Set at host shutdown to reject further starts.
     closed: AtomicBool,
 }
 
 impl fmt::Debug for Processes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Processes")
-            .field(&self.0.workshop.records)
+            .field(&self.0.launcher.records)
             .finish()
     }
 }
@@ -117,13 +114,13 @@ impl Processes {
         files::ensure_dir(&records, Attributes::mode(0o700)).await?;
         files::ensure_dir(log_dir, Attributes::mode(0o755)).await?;
         let log_dir = log_dir.to_owned();
-        let workshop = offload(move || Workshop::open(records, log_dir)).await?;
+        let launcher = offload(move || Launcher::open(records, log_dir)).await?;
         let slots = ComponentName::ALL
             .into_iter()
             .map(|name| (name, Slot::default()))
             .collect();
         Ok(Self(Arc::new(Inner {
-            workshop,
+            launcher,
             slots,
             changes: watch::Sender::new(0),
             watchers: Mutex::default(),
@@ -131,18 +128,18 @@ impl Processes {
         })))
     }
 
-    /// Takes hold of every process that an earlier supervisor with the same records started for `cluster` (empty: for any)
-    /// and that still runs; says which. Later starts are marked with that cluster.
+    /// Adopts the running processes that an earlier supervisor with the same records started for `cluster` (empty: any cluster), and
+    /// returns their names. Later starts are marked with that cluster.
     pub async fn adopt_all(&self, cluster: &str) -> Result<Vec<ComponentName>, HostError> {
-        self.0.workshop.set_cluster(cluster);
+        self.0.launcher.set_cluster(cluster);
         let mut adopted = Vec::new();
         for (&name, slot) in &self.0.slots {
-            let _turn = slot.turn.lock().await;
+            let _guard = slot.transition.lock().await;
             if slot.state().live.is_some() {
                 continue;
             }
-            let workshop = self.0.workshop.clone();
-            let (record, fd) = offload(move || workshop.adopt(name)).await?;
+            let launcher = self.0.launcher.clone();
+            let (record, fd) = offload(move || launcher.adopt(name)).await?;
             slot.state().record = record;
             if let Some(fd) = fd {
                 tracing::info!(component = %name, pid = fd.pid(), "adopted");
@@ -158,7 +155,7 @@ impl Processes {
     pub async fn ensure(&self, spec: ProcessSpec) -> Result<Ensured, HostError> {
         let name = spec.name;
         let slot = self.slot(name);
-        let _turn = slot.turn.lock().await;
+        let _guard = slot.transition.lock().await;
         if self.is_closed() {
             return Err(HostError::GoingDown {
                 component: name.to_string(),
@@ -175,9 +172,9 @@ impl Processes {
         if live && same {
             return Ok(Ensured::AlreadyRunning);
         }
-        // Also when none runs: what the last one left behind must not be in the way.
+        // Even if no process runs, kill any children that the previous one left behind.
         let grace = if live { REPLACE_GRACE } else { Duration::ZERO };
-        self.end(name, grace, Stop::Asked).await?;
+        self.terminate(name, grace, Stop::Requested).await?;
         let user = match &spec.user {
             Some(user) => Some(users::ensure(user).await?),
             None => None,
@@ -188,8 +185,8 @@ impl Processes {
             state.serving = None;
             state.record.clone()
         };
-        let workshop = self.0.workshop.clone();
-        let started = offload(move || workshop.start(&spec, user.as_ref(), before)).await;
+        let launcher = self.0.launcher.clone();
+        let started = offload(move || launcher.start(&spec, user.as_ref(), before)).await;
         let spawned = match started {
             Ok(spawned) => spawned,
             Err(failed) => {
@@ -205,12 +202,12 @@ impl Processes {
         tracing::info!(component = %name, pid = spawned.fd.pid(), "started");
         {
             let mut state = slot.state();
-            // khavip is asked by its khad, and has no probe that could pass.
+            // khad queries khavip directly, so khavip has no probe that could pass.
             state.unproven = (name != ComponentName::Khavip).then_some(spawned.record.pid);
             state.record = Some(spawned.record);
         }
         self.watch(name, spawned.fd, Some(spawned.child))?;
-        // Not before: one that is not watched is neither known to run nor to have ended.
+        // Cleared only now, because the state of an unwatched process is unknown.
         slot.state().starting_ms = None;
         self.0.changes.send_modify(|count| *count += 1);
         Ok(if live {
@@ -220,26 +217,25 @@ impl Processes {
         })
     }
 
-    /// From now on nothing is started: whatever plans it, this host goes down. What a start has begun before is known by
-    /// the end of the next [`Self::stop`].
+    /// Rejects all further starts, because the host is shutting down. A start that is in progress completes before the next
+    /// [`Self::stop`] returns.
     pub fn close(&self) {
         self.0.closed.store(true, Ordering::SeqCst);
     }
 
-    /// Whether nothing is started any more.
+    /// Whether starts are rejected.
     pub fn is_closed(&self) -> bool {
         self.0.closed.load(Ordering::SeqCst)
     }
 
-    /// Ends a process in order: SIGTERM, the grace, then SIGKILL to it and all that it started.
-    /// Nothing to end is no error.
+    /// Stops a process gracefully: SIGTERM, then after `grace` SIGKILL for it and its descendants. Succeeds if none is running.
     pub async fn stop(&self, name: ComponentName, grace: Duration) -> Result<(), HostError> {
-        let _turn = self.slot(name).turn.lock().await;
-        self.end(name, grace, Stop::Asked).await
+        let _guard = self.slot(name).transition.lock().await;
+        self.terminate(name, grace, Stop::Requested).await
     }
 
-    /// Ends the process `pid` of a component in the same way because it hangs, for the reason `why`. Its end counts
-    /// as if it had ended by itself. If another one runs by now, or none, there is nothing to do.
+    /// Like `stop`, for a hung process; `why` is recorded as the reason. Counts as an unexpected exit. Does nothing unless `pid` is the
+    /// component's current process.
     pub async fn end_hung(
         &self,
         name: ComponentName,
@@ -248,37 +244,38 @@ impl Processes {
         why: &str,
     ) -> Result<(), HostError> {
         let slot = self.slot(name);
-        let _turn = slot.turn.lock().await;
+        let _guard = slot.transition.lock().await;
         let hangs = slot.state().live.as_ref().is_some_and(|fd| fd.pid() == pid);
         if !hangs {
             return Ok(());
         }
-        self.end(name, grace, Stop::Hung(why.to_owned())).await
+        self.terminate(name, grace, Stop::Hung(why.to_owned()))
+            .await
     }
 
-    /// The component's process `pid` serves: until this is said for the first time, it has the share of one that starts.
+    /// Marks process `pid` as serving, which raises its CPU weight from the startup value.
     pub async fn serves(&self, name: ComponentName, pid: u32) {
-        // Whoever is about to end or to replace it will not be waited for.
-        let Ok(_turn) = self.slot(name).turn.try_lock() else {
+        // Do not wait for a stop or replacement that is in progress.
+        let Ok(_guard) = self.slot(name).transition.try_lock() else {
             return;
         };
         {
             let mut state = self.slot(name).state();
-            let lives = state.live.as_ref().is_some_and(|fd| fd.pid() == pid);
-            if !lives || state.serving.replace(pid) == Some(pid) {
+            let alive = state.live.as_ref().is_some_and(|fd| fd.pid() == pid);
+            if !alive || state.serving.replace(pid) == Some(pid) {
                 return;
             }
             state.unproven = None;
         }
-        let workshop = self.0.workshop.clone();
-        offload(move || workshop.serves(name, pid)).await;
+        let launcher = self.0.launcher.clone();
+        offload(move || launcher.serves(name, pid)).await;
     }
 
-    /// khavip killed the process of a component at that time, in milliseconds of CLOCK_BOOTTIME, because this host was cut off: such an
-    /// end says nothing of the program, and is not counted. To be repeated for a while, since it may not be on record yet.
+    /// Records that khavip fenced the component at `killed_at_ms` (CLOCK_BOOTTIME) because this host was partitioned, so that the exit
+    /// does not count as a crash. Call it repeatedly for a while, since the exit may not be recorded yet.
     pub async fn excuse(&self, name: ComponentName, killed_at_ms: u64) {
-        // While the next one is being started the record is on its way to that one.
-        let Ok(_turn) = self.slot(name).turn.try_lock() else {
+        // A start that is in progress is about to replace the record.
+        let Ok(_guard) = self.slot(name).transition.try_lock() else {
             return;
         };
         let excused = {
@@ -287,20 +284,20 @@ impl Processes {
             record.and_then(|record| record.excuse(killed_at_ms).then(|| record.clone()))
         };
         let Some(record) = excused else { return };
-        let workshop = self.0.workshop.clone();
-        if let Err(error) = offload(move || record.store(&workshop.records)).await {
+        let launcher = self.0.launcher.clone();
+        if let Err(error) = offload(move || record.store(&launcher.records)).await {
             tracing::warn!(component = %name, %error, "cannot record that the process did not fail");
         }
         self.0.changes.send_modify(|count| *count += 1);
     }
 
-    /// Removes the components' cgroups, where no process is in them any more.
+    /// Removes the components' cgroups if they are empty.
     pub async fn forget_cgroups(&self) {
-        let workshop = self.0.workshop.clone();
-        offload(move || workshop.forget_cgroups()).await;
+        let launcher = self.0.launcher.clone();
+        offload(move || launcher.forget_cgroups()).await;
     }
 
-    /// What is known of every component that was ever started.
+    /// Returns the state of every component that was ever started.
     pub fn facts(&self) -> BTreeMap<ComponentName, ProcessFact> {
         let now = khactl_sys::clock::boottime();
         self.0
@@ -315,48 +312,53 @@ impl Processes {
             .collect()
     }
 
-    /// Since when a component's next process is being started, if it is: from before it can exist until [`Self::facts`] tell
-    /// of it. To be asked before them, so that none is missed.
+    /// Returns when the start that is in progress began. Set from before the process exists until [`Self::facts`] reports it. Call this
+    /// before `facts`, so that no process is missed.
     pub fn starting(&self, name: ComponentName) -> Option<u64> {
         self.slot(name).state().starting_ms
     }
 
-    /// The id of a component's process and a descriptor that is readable from the moment of its end: sooner than
-    /// [`Self::facts`] tell of it, which write it down first. `None` while none runs.
+    /// Returns the running process's PID and a descriptor that becomes readable when it exits. [`Self::facts`] reports the exit later,
+    /// after persisting it.
     pub fn descriptor(&self, name: ComponentName) -> Option<(u32, OwnedFd)> {
         let live = self.slot(name).state().live.clone()?;
         Some((live.pid(), live.descriptor().ok()?))
     }
 
-    /// Changes whenever a process has started, ended or been adopted.
+    /// Notifies whenever a process starts, exits or is adopted.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.0.changes.subscribe()
     }
 
     fn slot(&self, name: ComponentName) -> &Slot {
-        // Every name has its slot from the beginning.
+        // `open` creates a slot for every component.
         &self.0.slots[&name]
     }
 
-    /// To be called in the slot's turn.
-    async fn end(&self, name: ComponentName, grace: Duration, stop: Stop) -> Result<(), HostError> {
+    /// The caller must hold the slot's `transition` lock.
+    async fn terminate(
+        &self,
+        name: ComponentName,
+        grace: Duration,
+        stop: Stop,
+    ) -> Result<(), HostError> {
         let live = {
             let mut state = self.slot(name).state();
             state.stop = Some(stop);
             state.live.clone()
         };
-        let outcome = self.end_marked(name, live, grace).await;
+        let outcome = self.terminate_tree(name, live, grace).await;
         self.slot(name).state().stop = None;
         outcome
     }
 
-    async fn end_marked(
+    async fn terminate_tree(
         &self,
         name: ComponentName,
         live: Option<Arc<PidFd>>,
         grace: Duration,
     ) -> Result<(), HostError> {
-        let kin = self.0.workshop.kin(name);
+        let tree = self.0.launcher.tree(name);
         let pid = live.as_ref().map_or(0, |fd| fd.pid());
         let failed = move |source| HostError::Process {
             component: name.to_string(),
@@ -366,19 +368,19 @@ impl Processes {
         let mut known = Vec::new();
         if let Some(leader) = live.clone() {
             tracing::info!(component = %name, pid, grace_ms = grace.as_millis(), "stopping");
-            let kin = kin.clone();
-            known = offload(move || kin.signal(Some(&leader), Signal::TERM))
+            let tree = tree.clone();
+            known = offload(move || tree.signal(Some(&leader), Signal::TERM))
                 .await
                 .map_err(failed)?;
-            self.ended_within(name, grace).await;
+            self.exited_within(name, grace).await;
         }
-        let workshop = self.0.workshop.clone();
+        let launcher = self.0.launcher.clone();
         let survivor = offload(move || {
-            // Another cluster's would be in the same cgroup.
-            if kin.foreign()?.is_empty() {
-                workshop.kill_cgroup(name);
+            // Another cluster's processes would be in the same cgroup.
+            if tree.foreign()?.is_empty() {
+                launcher.kill_cgroup(name);
             }
-            kin.kill(live.as_deref(), known, KILL_DEADLINE)
+            tree.kill(live.as_deref(), known, KILL_DEADLINE)
         })
         .await
         .map_err(failed)?;
@@ -389,7 +391,7 @@ impl Processes {
                 pid,
                 waited: KILL_DEADLINE,
             }),
-            None if self.ended_within(name, KILL_DEADLINE).await => Ok(()),
+            None if self.exited_within(name, KILL_DEADLINE).await => Ok(()),
             None => Err(HostError::StillRunning {
                 component,
                 pid,
@@ -398,17 +400,17 @@ impl Processes {
         }
     }
 
-    /// Waits until the end of a component's process is recorded, `timeout` at the most.
-    async fn ended_within(&self, name: ComponentName, timeout: Duration) -> bool {
+    /// Waits up to `timeout` for the exit of the component's process to be recorded.
+    async fn exited_within(&self, name: ComponentName, timeout: Duration) -> bool {
         let mut changes = self.changes();
-        let ended = async {
+        let exited = async {
             while self.slot(name).state().live.is_some() {
                 if changes.changed().await.is_err() {
                     break;
                 }
             }
         };
-        tokio::time::timeout(timeout, ended).await.is_ok()
+        tokio::time::timeout(timeout, exited).await.is_ok()
     }
 
     fn watch(&self, name: ComponentName, fd: PidFd, child: Option<Child>) -> Result<(), HostError> {
@@ -426,7 +428,7 @@ impl Processes {
             .watchers
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        // Those that have ended are let go of.
+        // Reap finished watchers.
         while watchers.try_join_next().is_some() {}
         let inner = Arc::downgrade(&self.0);
         watchers.spawn(Inner::watch(inner, name, readable, fd, child));
@@ -435,8 +437,7 @@ impl Processes {
 }
 
 impl Inner {
-    /// Waits for the end of a process and records it. It holds the supervisor weakly, so that it
-    /// does not keep alive what owns it.
+    /// Waits for a process to exit and records the exit. Holds the supervisor weakly, because the supervisor owns this task.
     async fn watch(
         inner: Weak<Self>,
         name: ComponentName,
@@ -444,21 +445,21 @@ impl Inner {
         fd: Arc<PidFd>,
         child: Option<Child>,
     ) {
-        // An error would be the runtime's end, in which this task ends as well.
+        // Fails only at runtime shutdown, which also cancels this task.
         let _ = readable.readable().await;
-        let ending = offload(move || match child {
-            // The pidfd is readable once the child can be waited for: this takes no time.
+        let reason = offload(move || match child {
+            // The pidfd is readable once the child can be reaped, so this does not block.
             Some(mut child) => child.wait().ok(),
-            None => fd.exit_status(NOTED_WITHIN),
+            None => fd.exit_status(REAP_TIMEOUT),
         })
         .await
-        .map_or(Ending::Unknown, Ending::from);
+        .map_or(ExitReason::Unknown, ExitReason::from);
         if let Some(inner) = inner.upgrade() {
-            inner.ended(name, ending).await;
+            inner.exited(name, reason).await;
         }
     }
 
-    async fn ended(&self, name: ComponentName, ending: Ending) {
+    async fn exited(&self, name: ComponentName, reason: ExitReason) {
         let now = khactl_sys::clock::boottime();
         let Some(slot) = self.slots.get(&name) else {
             return;
@@ -467,18 +468,17 @@ impl Inner {
             let state = slot.state();
             (state.record.clone(), state.stop.clone(), state.unproven)
         };
-        let asked_for = matches!(stop, Some(Stop::Asked));
-        let ending = match stop {
-            Some(Stop::Hung(why)) => Ending::Hung(why, Box::new(ending)),
-            _ => ending,
+        let asked_for = matches!(stop, Some(Stop::Requested));
+        let reason = match stop {
+            Some(Stop::Hung(why)) => ExitReason::Hung(why, Box::new(reason)),
+            _ => reason,
         };
         if let Some(mut record) = record {
-            record.end(&ending, asked_for, unproven == Some(record.pid), now);
-            tracing::info!(component = %name, pid = record.pid, reason = %ending, asked_for, "ended");
-            // On the disk first: until the end is visible nobody starts the next one, whose record
-            // this one would overwrite.
-            let (workshop, stored) = (self.workshop.clone(), record.clone());
-            if let Err(error) = offload(move || stored.store(&workshop.records)).await {
+            record.record_exit(&reason, asked_for, unproven == Some(record.pid), now);
+            tracing::info!(component = %name, pid = record.pid, reason = %reason, asked_for, "ended");
+            // Persist the exit before publishing it. Otherwise this write could overwrite the record of the next process.
+            let (launcher, stored) = (self.launcher.clone(), record.clone());
+            if let Err(error) = offload(move || stored.store(&launcher.records)).await {
                 tracing::warn!(component = %name, %error, "cannot record the process exit");
             }
             slot.state().record = Some(record);

@@ -1,7 +1,6 @@
-//! Reads /proc: who runs, with which environment, in which network.
+//! Reads processes, their environments and their namespaces from /proc.
 //!
-//! Only reading: what is found here is a number, and a number may mean another process a moment
-//! later. Whoever signals holds a pidfd and compares the start time after opening it.
+//! A PID found here may be reused at any time. To send a signal, open a pidfd first and then compare the start time.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,7 +9,6 @@ use std::path::PathBuf;
 
 use khactl_sys::process_stat::ProcessStat;
 
-/// Every process id that there is now.
 pub(crate) fn pids() -> io::Result<Vec<u32>> {
     Ok(fs::read_dir("/proc")?
         .flatten()
@@ -18,8 +16,7 @@ pub(crate) fn pids() -> io::Result<Vec<u32>> {
         .collect())
 }
 
-/// The environment that the process was started with; empty for zombies and for those that are
-/// none of ours to read.
+/// Returns the initial environment of a process; empty for zombies and inaccessible processes.
 pub(crate) fn environment(pid: u32) -> Vec<(String, String)> {
     let bytes = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     bytes
@@ -31,18 +28,18 @@ pub(crate) fn environment(pid: u32) -> Vec<(String, String)> {
         .collect()
 }
 
-/// The namespace in which the process has its number; none for those that are none of ours to ask. Unlike the environment it is told by
-/// the kernel alone.
+/// Returns the PID namespace of a process; `None` if it is inaccessible. Unlike the environment, this does not read the process's
+/// memory.
 pub(crate) fn pid_namespace(of: &str) -> Option<PathBuf> {
     fs::read_link(format!("/proc/{of}/ns/pid")).ok()
 }
 
-/// The short names of the processes that live.
+/// The short names of all live processes.
 pub(crate) fn names() -> BTreeSet<String> {
     living().map(|(_, name)| name).collect()
 }
 
-/// The same of those that have this process's network; others hold none of its addresses and ports.
+/// Like `names`, limited to this network namespace. Other processes cannot hold its addresses or ports.
 pub(crate) fn names_in_own_network() -> BTreeSet<String> {
     let own = fs::read_link("/proc/self/ns/net").ok();
     living()
@@ -72,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn those_of_our_own_network_are_some_of_all_and_we_are_among_them() {
+    fn own_process_is_listed_in_its_network_namespace() {
         let own = ProcessStat::of(std::process::id()).unwrap().name;
         assert!(names().contains(&own));
         assert!(names_in_own_network().contains(&own));

@@ -1,4 +1,4 @@
-//! Client-side TLS from PEM files: whom to trust and who one is.
+//! Client TLS configuration from PEM files: trusted CAs and the client identity.
 //!
 //! Keys are not printed, not even in debug output.
 
@@ -29,9 +29,9 @@ impl Alpn {
 /// PEM texts of a client.
 #[derive(Clone, Default)]
 pub struct TlsMaterial {
-    /// Authorities that the server's chain must lead to.
+    /// The CAs that the server's certificate must chain to.
     pub ca_pem: Vec<u8>,
-    /// Certificate chain and private key that the client shows, if it shows one.
+    /// The client's certificate chain and private key.
     pub identity: Option<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -44,7 +44,7 @@ impl fmt::Debug for TlsMaterial {
 }
 
 impl TlsMaterial {
-    /// Makes the client side of a connection. `purpose` stands in the error.
+    /// Builds the client configuration. `purpose` appears in errors.
     pub fn client_config(
         &self,
         purpose: &'static str,
@@ -81,10 +81,9 @@ impl TlsMaterial {
     }
 }
 
-/// A configuration that takes any server certificate: kube-controller-manager and kube-scheduler
-/// make one for themselves at every start, and the authority of foreign API servers is not known here.
-/// Reachable through [`crate::probe::Probe::https_loopback`], where no one but this host can answer, and
-/// through [`crate::probe::Probe::https_unjudged`], whose callers believe nothing.
+/// A configuration that accepts any server certificate. kube-controller-manager and kube-scheduler self-sign one at every start, and
+/// the CA of external API servers is unknown. Used by [`crate::probe::Probe::https_loopback`], where only this host can respond, and by
+/// [`crate::probe::Probe::https_unjudged`], whose callers do not trust the response.
 pub(crate) fn unverified() -> Result<Arc<ClientConfig>, HostError> {
     let mut config = khactl_tls::unjudged().map_err(|error| HostError::Tls {
         purpose: "a loopback probe",
@@ -95,7 +94,7 @@ pub(crate) fn unverified() -> Result<Arc<ClientConfig>, HostError> {
 }
 
 fn builder() -> Result<rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier>, rustls::Error> {
-    // Named rather than taken from the process: a library must not depend on who set it first.
+    // An explicit provider, because a library must not depend on the process-wide default.
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()
 }
@@ -109,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn material_without_an_authority_is_refused() {
+    fn material_without_a_ca_is_refused() {
         let error = TlsMaterial::default()
             .client_config("etcd", Alpn::H2)
             .unwrap_err();

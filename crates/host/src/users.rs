@@ -27,10 +27,10 @@ const PASSWD: &str = "/etc/passwd";
 /// The local groups.
 const GROUP: &str = "/etc/group";
 
-/// Kept by the system for those who change accounts (lckpwdf(3)).
+/// The system's lock file for account changes (lckpwdf(3)).
 const LOCK: &str = "/etc/.pwd.lock";
 
-/// Local accounts in a file far larger than this are not something to parse.
+/// The size limit for the account files.
 const PASSWD_BYTES_MAX: u64 = 16 << 20;
 
 /// How long another `useradd` may hold the lock of `/etc/passwd`.
@@ -41,14 +41,12 @@ const LOCK_DEADLINE: Duration = Duration::from_secs(20);
 pub struct SystemUser {
     /// Login name.
     pub name: String,
-    /// User id.
     pub uid: u32,
     /// Primary group id.
     pub gid: u32,
 }
 
 impl SystemUser {
-    /// As the owner of files.
     pub fn owner(&self) -> Owner {
         Owner {
             uid: self.uid,
@@ -83,23 +81,23 @@ fn memberships(groups: &str, name: &str) -> Vec<u32> {
     groups.lines().filter_map(of_line).collect()
 }
 
-/// The system user `name`, made if it is missing: no login shell, no home, a group of its own.
+/// Returns the system user `name`, creating it if needed with its own group and no login shell or home.
 pub async fn ensure(name: &str) -> Result<SystemUser, HostError> {
     if let Some(user) = lookup(name).await? {
         return Ok(user);
     }
     let name = name.to_owned();
-    offload(move || make(&name)).await
+    offload(move || create(&name)).await
 }
 
-/// `useradd` looks whether the user exists before it takes its lock, and then gives one that was made
-/// meanwhile another id. So all agents of a machine take turns.
-fn make(name: &str) -> Result<SystemUser, HostError> {
+/// `useradd` checks whether the user exists before it locks, and would assign a new ID to a user created in between. All agents on a
+/// machine therefore serialize their calls.
+fn create(name: &str) -> Result<SystemUser, HostError> {
     let fail = |output: String| HostError::CreateUser {
         name: name.to_owned(),
         output,
     };
-    let _turn = take_turn().map_err(|error| fail(format!("locking {LOCK}: {error}")))?;
+    let _lock = lock_accounts().map_err(|error| fail(format!("locking {LOCK}: {error}")))?;
     let deadline = khactl_sys::clock::monotonic() + LOCK_DEADLINE;
     loop {
         let passwd = files::read_now(Path::new(PASSWD), PASSWD_BYTES_MAX)?.unwrap_or_default();
@@ -115,14 +113,14 @@ fn make(name: &str) -> Result<SystemUser, HostError> {
         let text = String::from_utf8_lossy(&output.stderr)
             .trim()
             .replace('\n', "; ");
-        let made = output.status.success();
+        let created = output.status.success();
         if khactl_sys::clock::monotonic() > deadline {
             return Err(fail(format!("{text} (it does not appear in {PASSWD})")));
         }
-        if made {
+        if created {
             continue;
         }
-        // Somebody else's useradd has the lock, which cannot be waited on, only tried again.
+        // If another `useradd` holds its lock, polling is the only way to wait.
         if !text.contains("lock") {
             return Err(fail(text));
         }
@@ -130,8 +128,8 @@ fn make(name: &str) -> Result<SystemUser, HostError> {
     }
 }
 
-/// The lock is the whole file's (flock), which is another one than `useradd` takes on it (fcntl).
-fn take_turn() -> io::Result<File> {
+/// Uses flock, which is independent of the fcntl lock that `useradd` takes on the same file.
+fn lock_accounts() -> io::Result<File> {
     let file = OpenOptions::new()
         .write(true)
         .create(true)

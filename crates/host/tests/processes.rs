@@ -1,4 +1,4 @@
-//! Supervised processes with real programs: started, ended, replaced, adopted, never lost.
+//! Tests starting, stopping, replacing and adopting real processes.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 const ETCD: ComponentName = ComponentName::Etcd;
 
 /// Far longer than anything here takes on an idle machine.
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn shell(script: &str, digest: &str) -> ProcessSpec {
     ProcessSpec {
@@ -32,7 +32,7 @@ fn shell(script: &str, digest: &str) -> ProcessSpec {
     }
 }
 
-/// A program that starts no other in its own place: in the middle of an exec a process has no environment, and so no marks.
+/// A process that never execs again. During an exec, the environment and thus the markers are not visible.
 fn sleeper(digest: &str) -> ProcessSpec {
     ProcessSpec {
         program: "/bin/sleep".into(),
@@ -62,12 +62,12 @@ async fn until(processes: &Processes, wanted: impl Fn(&ProcessFact) -> bool) -> 
             changes.changed().await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, found)
+    tokio::time::timeout(TIMEOUT, found)
         .await
         .expect("the awaited fact")
 }
 
-/// Living processes that carry the mark of the records in `directory`, session leaders alone.
+/// Returns the live session leaders that carry the supervisor ID stored in `directory`.
 fn leaders(directory: &Path) -> Vec<u32> {
     let id = fs::read_to_string(directory.join("state/processes/id")).unwrap();
     let mark = format!("KHACTL_SUPERVISOR={id}");
@@ -92,9 +92,9 @@ fn leaders(directory: &Path) -> Vec<u32> {
     found
 }
 
-/// Waits until the process that runs, if one does, shows its marks: they come with the end of its exec.
+/// Waits until the markers of the running process, if any, are visible, which is when its exec completes.
 async fn until_marked(processes: &Processes, directory: &Path) {
-    let deadline = clock::monotonic() + PATIENCE;
+    let deadline = clock::monotonic() + TIMEOUT;
     let unmarked = |fact: &ProcessFact| fact.running && !leaders(directory).contains(&fact.pid);
     while processes.facts().get(&ETCD).is_some_and(unmarked) {
         assert!(clock::monotonic() < deadline, "it shows no marks");
@@ -114,13 +114,13 @@ async fn until_logged(directory: &Path, text: &str) {
             follow.next().await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, found)
+    tokio::time::timeout(TIMEOUT, found)
         .await
         .unwrap_or_else(|_| panic!("{text} in {}", log(directory)));
 }
 
 #[tokio::test]
-async fn a_start_is_known_from_before_its_process_exists_until_the_facts_tell_of_it() {
+async fn a_start_is_reported_until_the_facts_include_its_process() {
     let directory = tempfile::tempdir().unwrap();
     let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
@@ -128,7 +128,7 @@ async fn a_start_is_known_from_before_its_process_exists_until_the_facts_tell_of
     let ended = until(&processes, |fact| fact.exit.is_some()).await;
     assert_eq!(processes.starting(ETCD), None);
 
-    // A start that takes long, wherever in it.
+    // Stall the start by holding its lock.
     let lock = fs::File::open(directory.path().join("state/processes/start.lock")).unwrap();
     flock(&lock, FlockOperation::LockExclusive).unwrap();
     let starting = {
@@ -142,7 +142,7 @@ async fn a_start_is_known_from_before_its_process_exists_until_the_facts_tell_of
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, known).await.unwrap();
+    tokio::time::timeout(TIMEOUT, known).await.unwrap();
     assert_eq!(fact(&processes).pid, ended.pid, "the facts tell of the end");
     drop(lock);
     tasks.join_next().await.unwrap().unwrap().unwrap();
@@ -176,11 +176,11 @@ async fn process_is_started_once_and_replaced_when_its_digest_changes() {
     assert_eq!((second.digest.as_str(), second.quick_exits), ("b", 0));
     until_marked(&processes, directory.path()).await;
     assert_eq!(leaders(directory.path()), [second.pid]);
-    processes.stop(ETCD, PATIENCE).await.unwrap();
+    processes.stop(ETCD, TIMEOUT).await.unwrap();
     let stopped = fact(&processes);
     assert!(!stopped.running);
     assert_eq!(stopped.exit.unwrap().how, "signal 15");
-    processes.stop(ETCD, PATIENCE).await.unwrap();
+    processes.stop(ETCD, TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
@@ -210,7 +210,7 @@ async fn process_has_its_own_session_environment_directory_and_log() {
         "the supervisor's environment is not passed on: {log}"
     );
     assert_eq!(leaders(directory.path()), [fact(&processes).pid]);
-    processes.stop(ETCD, PATIENCE).await.unwrap();
+    processes.stop(ETCD, TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
@@ -218,7 +218,7 @@ async fn stop_kills_grandchildren_that_ignore_sigterm() {
     let directory = tempfile::tempdir().unwrap();
     let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
-    // The grandchild has no mark in its environment: its session alone shows whose it is.
+    // The grandchild has no markers, so only its session identifies it.
     let script = "trap '' TERM; env -i /bin/sh -c 'trap \"\" TERM; echo pid $$; while :; do sleep 1; done' & wait; wait";
     processes.ensure(shell(script, "a")).await.unwrap();
     until_logged(directory.path(), "pid ").await;
@@ -237,15 +237,15 @@ async fn stop_kills_grandchildren_that_ignore_sigterm() {
 }
 
 #[tokio::test]
-async fn quick_ends_are_counted_with_their_codes() {
+async fn quick_exits_are_counted_with_their_codes() {
     let directory = tempfile::tempdir().unwrap();
     let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
-    for ends in 1..=3 {
+    for exits in 1..=3 {
         processes.ensure(shell("exit 7", "a")).await.unwrap();
         let ended = until(&processes, |fact| !fact.running).await;
         assert_eq!(ended.exit.unwrap().how, "exit code 7");
-        assert_eq!(ended.quick_exits, ends);
+        assert_eq!(ended.quick_exits, exits);
     }
     processes.ensure(sleeper("a")).await.unwrap();
     let next = fact(&processes);
@@ -254,7 +254,7 @@ async fn quick_ends_are_counted_with_their_codes() {
         (None, "exit code 7"),
         "the next one knows how the one before it ended"
     );
-    processes.stop(ETCD, PATIENCE).await.unwrap();
+    processes.stop(ETCD, TIMEOUT).await.unwrap();
     processes.ensure(shell("exit 7", "a")).await.unwrap();
     until(&processes, |fact| !fact.running).await;
     let again = open(directory.path()).await;
@@ -267,32 +267,32 @@ async fn quick_ends_are_counted_with_their_codes() {
 }
 
 #[tokio::test]
-async fn ends_with_other_arguments_are_counted_anew() {
+async fn a_new_digest_resets_the_exit_count() {
     let directory = tempfile::tempdir().unwrap();
     let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
-    for (digest, ends) in [("a", 1), ("a", 2), ("b", 1), ("a", 1)] {
+    for (digest, exits) in [("a", 1), ("a", 2), ("b", 1), ("a", 1)] {
         let before = processes.facts().remove(&ETCD).map_or(0, |fact| fact.pid);
         processes.ensure(shell("exit 7", digest)).await.unwrap();
         let ended = until(&processes, |fact| !fact.running && fact.pid != before).await;
         assert_eq!(
             (ended.digest.as_str(), ended.quick_exits),
-            (digest, ends),
+            (digest, exits),
             "{ended:?}"
         );
     }
 }
 
 #[tokio::test]
-async fn hung_process_is_ended_although_it_hears_nothing_and_its_end_counts() {
+async fn hung_process_is_killed_and_counts_as_a_failure() {
     let directory = tempfile::tempdir().unwrap();
     let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
     processes.ensure(sleeper("a")).await.unwrap();
     let pid = fact(&processes).pid;
     PidFd::open(pid).unwrap().send(Signal::STOP).unwrap();
-    // Of two signals that wait for a process it would get the lower number first.
-    let deadline = clock::monotonic() + PATIENCE;
+    // Wait for the stop: of two pending signals, the lower number is delivered first.
+    let deadline = clock::monotonic() + TIMEOUT;
     while !ProcessStat::of(pid).is_some_and(|stat| stat.is_stopped()) {
         assert!(clock::monotonic() < deadline, "it does not stop");
         tokio::task::yield_now().await;
@@ -317,7 +317,7 @@ async fn hung_process_is_ended_although_it_hears_nothing_and_its_end_counts() {
 }
 
 #[tokio::test]
-async fn program_that_cannot_be_started_is_an_error_and_a_fact() {
+async fn binary_that_cannot_be_started_is_an_error_and_a_fact() {
     let directory = tempfile::tempdir().unwrap();
     let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
@@ -331,7 +331,7 @@ async fn program_that_cannot_be_started_is_an_error_and_a_fact() {
 }
 
 #[tokio::test]
-async fn adopted_process_is_watched_and_its_end_known_as_far_as_the_kernel_tells() {
+async fn exit_of_an_adopted_process_is_recorded() {
     let directory = tempfile::tempdir().unwrap();
     let before = open(directory.path()).await;
     before.adopt_all("c").await.unwrap();
@@ -357,7 +357,7 @@ async fn adopted_process_is_watched_and_its_end_known_as_far_as_the_kernel_tells
     let pid = Pid::from_raw(known.pid.try_into().unwrap());
     waitpid(pid, WaitOptions::empty()).unwrap();
     let ended = until(&after, |fact| !fact.running).await;
-    let known = process.exit_status(PATIENCE).is_some();
+    let known = process.exit_status(TIMEOUT).is_some();
     let how = if known {
         "signal 9"
     } else {
@@ -367,7 +367,7 @@ async fn adopted_process_is_watched_and_its_end_known_as_far_as_the_kernel_tells
 }
 
 #[tokio::test]
-async fn a_process_of_another_cluster_is_neither_adopted_nor_ended() {
+async fn a_process_of_another_cluster_is_neither_adopted_nor_stopped() {
     let directory = tempfile::tempdir().unwrap();
     let theirs = open(directory.path()).await;
     theirs.adopt_all("theirs").await.unwrap();
@@ -378,7 +378,7 @@ async fn a_process_of_another_cluster_is_neither_adopted_nor_ended() {
     let ours = open(directory.path()).await;
     assert_eq!(ours.adopt_all("ours").await.unwrap(), []);
     assert!(ours.facts().is_empty(), "its record is not ours either");
-    // The first time it is known by its record, later by its marks alone.
+    // The process is identified by its record the first time, and only by its markers the second.
     for supervisor in [ours, open(directory.path()).await] {
         assert_eq!(supervisor.adopt_all("ours").await.unwrap(), []);
         assert_eq!(
@@ -386,19 +386,19 @@ async fn a_process_of_another_cluster_is_neither_adopted_nor_ended() {
             Ensured::Started
         );
         assert_ne!(fact(&supervisor).pid, foreign.pid());
-        supervisor.stop(ETCD, PATIENCE).await.unwrap();
+        supervisor.stop(ETCD, TIMEOUT).await.unwrap();
         assert!(!foreign.has_ended().unwrap(), "it goes on");
     }
 
-    // Who cleans the host ends whatever was started with these records.
+    // Host cleanup stops the processes of every cluster.
     let cleaner = open(directory.path()).await;
     assert_eq!(cleaner.adopt_all("").await.unwrap(), [ETCD]);
-    cleaner.stop(ETCD, PATIENCE).await.unwrap();
+    cleaner.stop(ETCD, TIMEOUT).await.unwrap();
     assert!(foreign.has_ended().unwrap());
 }
 
 #[tokio::test]
-async fn a_process_that_runs_another_program_than_it_was_started_from_is_replaced() {
+async fn a_process_that_execs_another_binary_is_replaced() {
     let directory = tempfile::tempdir().unwrap();
     let before = open(directory.path()).await;
     before.adopt_all("c").await.unwrap();
@@ -415,7 +415,7 @@ async fn a_process_that_runs_another_program_than_it_was_started_from_is_replace
 
     PidFd::open(known.pid).unwrap().send(Signal::USR1).unwrap();
     let runs = format!("/proc/{}/exe", known.pid);
-    let deadline = clock::monotonic() + PATIENCE;
+    let deadline = clock::monotonic() + TIMEOUT;
     while !fs::read_link(&runs).unwrap().ends_with("sleep") {
         assert!(clock::monotonic() < deadline, "it goes on as it was");
         tokio::task::yield_now().await;
@@ -431,7 +431,7 @@ async fn a_process_that_runs_another_program_than_it_was_started_from_is_replace
     assert_eq!((next.digest.as_str(), next.quick_exits), ("a", 0));
     until_marked(&after, directory.path()).await;
     assert_eq!(leaders(directory.path()), [next.pid]);
-    after.stop(ETCD, PATIENCE).await.unwrap();
+    after.stop(ETCD, TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
@@ -455,7 +455,7 @@ async fn process_whose_record_is_lost_is_found_by_its_mark() {
     }
     let after = open(directory.path()).await;
     after.adopt_all("c").await.unwrap();
-    after.stop(ETCD, PATIENCE).await.unwrap();
+    after.stop(ETCD, TIMEOUT).await.unwrap();
     assert!(leaders(directory.path()).is_empty());
 }
 
@@ -467,7 +467,7 @@ async fn record_of_an_earlier_boot_names_no_process_of_this_one() {
     before.ensure(shell("exit 1", "a")).await.unwrap();
     until(&before, |fact| !fact.running).await;
     drop(before);
-    // Its number now belongs to this test, which must not be taken for it.
+    // Simulate PID reuse: this test must not be mistaken for the recorded process.
     let path = directory.path().join("state/processes/etcd.json");
     let mut record: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     record["boot"] = "another".into();
@@ -490,7 +490,7 @@ async fn supervise_until_killed(directory: &Path) -> ! {
     for round in 0_u64.. {
         processes.ensure(sleeper(&round.to_string())).await.unwrap();
         if round % 3 == 0 {
-            processes.stop(ETCD, PATIENCE).await.unwrap();
+            processes.stop(ETCD, TIMEOUT).await.unwrap();
         }
     }
     unreachable!("the numbers do not end")
@@ -523,7 +523,7 @@ async fn killed_supervisor_leaves_no_unknown_process() {
             lines.any(|line| line.unwrap().contains("supervising")),
             "it started"
         );
-        // A random moment of its work, which takes some milliseconds a round.
+        // Kill it at a random point. One round takes a few milliseconds.
         let nanos = khactl_sys::entropy::seed().unwrap() % window_ns;
         let moment = clock::monotonic() + Duration::from_nanos(nanos);
         while clock::monotonic() < moment {
@@ -546,7 +546,7 @@ async fn killed_supervisor_leaves_no_unknown_process() {
             assert_eq!(fact(&processes).pid, *pid);
             assert!(fact(&processes).running);
         } else if processes.facts().contains_key(&ETCD) {
-            // One that its supervisor was just ending may have been adopted on its way out.
+            // A process that was being stopped may have been adopted just before it exited.
             until(&processes, |fact| !fact.running).await;
         }
     }
@@ -556,6 +556,6 @@ async fn killed_supervisor_leaves_no_unknown_process() {
     );
     let processes = open(directory.path()).await;
     processes.adopt_all("c").await.unwrap();
-    processes.stop(ETCD, PATIENCE).await.unwrap();
+    processes.stop(ETCD, TIMEOUT).await.unwrap();
     assert!(leaders(directory.path()).is_empty());
 }

@@ -22,7 +22,7 @@ const STALL: Duration = Duration::from_mins(1);
 const HASH_BYTES: u64 = 32;
 const DELETE: i32 = 1;
 
-/// Where an etcd cluster's history stands.
+/// A point in an etcd cluster's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Position {
     /// etcd's ID of the cluster. Every restore gives it a new one.
@@ -36,7 +36,6 @@ pub struct Position {
 pub struct KeyChange {
     /// The revision that it belongs to.
     pub revision: i64,
-    /// The key.
     pub key: Vec<u8>,
     /// `None`: it was deleted.
     pub value: Option<Vec<u8>>,
@@ -44,7 +43,7 @@ pub struct KeyChange {
     pub lease: i64,
 }
 
-/// A snapshot that is being received. The stream does not tell its revision, which lies between two reads.
+/// A snapshot being received. The stream does not report its revision, so two reads bracket it.
 #[derive(Debug)]
 pub struct Snapshot {
     /// Read through the quorum before it began.
@@ -159,8 +158,8 @@ impl EtcdClient {
             .collect())
     }
 
-    /// A client of the first member that is in touch with the quorum, and the position. A member without a quorum would serve
-    /// stale snapshots and silent watches.
+    /// Returns a client for the first member that passes a quorum read, and the position. A member without quorum would serve stale
+    /// snapshots and watches without events.
     pub async fn current_member(&self) -> Result<(Self, Position), HostError> {
         let mut last = HostError::EtcdEndpoint {
             endpoint: String::new(),
@@ -255,7 +254,7 @@ impl EtcdClient {
         .map(drop)
     }
 
-    /// Deletes every key that begins with `prefix`. Gives the revision afterwards.
+    /// Deletes every key that begins with `prefix`. Returns the resulting revision.
     pub async fn delete_prefix(&self, prefix: &str) -> Result<i64, HostError> {
         let answer = self
             .call("deleting", |channel| async move {
@@ -291,7 +290,7 @@ impl EtcdClient {
         }
     }
 
-    /// A new lease of so many seconds.
+    /// Grants a lease of `ttl` seconds and returns its ID.
     pub async fn grant_lease(&self, ttl: i64) -> Result<i64, HostError> {
         let answer = self
             .call("granting a lease", |channel| async move {

@@ -1,4 +1,4 @@
-//! What etcd's refusals mean: whether to wait, or that the request is wrong.
+//! Classifies etcd errors as transient or permanent.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ pub enum EtcdFailure {
     NoLeader,
     /// Not every voter has been connected for long enough (5 s) for a change of members.
     Unhealthy,
-    /// A change of members would endanger the quorum that there is.
+    /// The membership change would risk the loss of quorum.
     NotEnoughStarted,
     /// The learner has not caught up yet.
     LearnerBehind,
@@ -26,16 +26,16 @@ pub enum EtcdFailure {
     PeerUrlExists,
     /// There is no such member.
     MemberNotFound,
-    /// The member to promote has its vote already.
+    /// The member to promote is already a voter.
     NotALearner,
-    /// The member that was asked is a learner, which does not answer this.
+    /// The request went to a learner, which cannot serve it.
     AskedALearner,
     /// Anything else.
     Refused,
 }
 
 impl EtcdFailure {
-    /// Whether the same call may succeed later with nobody's help.
+    /// Whether the same call may succeed later without intervention.
     pub fn is_retryable(self) -> bool {
         match self {
             Self::Unreachable
@@ -50,8 +50,8 @@ impl EtcdFailure {
         }
     }
 
-    /// Reads etcd's answer. Its texts are those of `api/v3rpc/rpctypes/error.go`, the same in 3.4
-    /// and 3.5; codes alone do not tell these cases apart.
+    /// Classifies by message, because status codes do not distinguish these cases. The messages are from `api/v3rpc/rpctypes/error.go`
+    /// and are the same in 3.4 and 3.5.
     pub(super) fn of(status: &Status) -> Self {
         let text = status.message();
         let has = |part: &str| text.contains(part);
@@ -78,16 +78,16 @@ impl EtcdFailure {
         } else if matches!(status.code(), Code::Unavailable | Code::Cancelled)
             || is_transport(status)
         {
-            // Cancelled is what is left of a call whose connection went away under it: with TLS 1.3 a
-            // client learns only then that its certificate was refused.
+            // `Cancelled` means that the connection closed during the call. With TLS 1.3, that is how a client learns that its
+            // certificate was rejected.
             Self::Unreachable
         } else {
             Self::Refused
         }
     }
 
-    /// Another endpoint may do better. Asking it again is harmless even if the first one got the
-    /// request: etcd refuses a second addition, removal or promotion of the same member.
+    /// Whether to retry at another endpoint. That is safe even if the first one received the request: etcd rejects a second addition,
+    /// removal or promotion of the same member.
     pub(super) fn try_next_endpoint(self) -> bool {
         matches!(
             self,
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_for_a_learner_is_told_from_promoting_a_voter() {
+    fn a_lagging_learner_is_distinguished_from_a_voter() {
         let behind = failure(
             Code::FailedPrecondition,
             "etcdserver: can only promote a learner member which is in sync with leader",

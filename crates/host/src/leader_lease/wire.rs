@@ -1,12 +1,12 @@
-//! A Lease as Kubernetes' components write it: protobuf in an envelope. Reads the few fields that count and replaces two
-//! of them; every other byte stays as it came, also of fields that are not known here.
+//! The Kubernetes protobuf encoding of a Lease. Decodes the few fields that are needed and replaces two of them. All other bytes,
+//! including unknown fields, are preserved.
 
 use khactl_model::leader_lease::LeaderLease;
 
-/// Before every object.
+/// The prefix of every encoded object.
 const MAGIC: &[u8] = b"k8s\0";
 
-/// Numbers of fields: of the envelope, of a Lease, of its metadata and of its spec.
+/// Protobuf field numbers of the envelope, the Lease, its metadata and its spec.
 const ENVELOPE_RAW: u64 = 2;
 const METADATA: u64 = 1;
 const SPEC: u64 = 2;
@@ -16,7 +16,7 @@ const DURATION: u64 = 2;
 const RENEWED: u64 = 4;
 const STRATEGY: u64 = 6;
 
-/// One field: its number, all its bytes, and what it holds.
+/// A field's number, complete encoding and payload.
 #[derive(Debug, Clone, Copy)]
 struct Field<'a> {
     number: u64,
@@ -24,7 +24,7 @@ struct Field<'a> {
     value: &'a [u8],
 }
 
-/// What a Lease says; `None`: the bytes are none.
+/// Decodes a Lease; `None` if it is malformed.
 pub(super) fn read(body: &[u8]) -> Option<LeaderLease> {
     let object = find(fields(body.strip_prefix(MAGIC)?)?, ENVELOPE_RAW)?;
     let parts = fields(object)?;
@@ -43,7 +43,7 @@ pub(super) fn read(body: &[u8]) -> Option<LeaderLease> {
     })
 }
 
-/// The same Lease with nobody in it. Its duration is the shortest that the API takes, and of no meaning without a holder.
+/// Re-encodes the Lease without a holder. The duration, now irrelevant, is set to the minimum that the API accepts.
 pub(super) fn cleared(body: &[u8]) -> Option<Vec<u8>> {
     let envelope = body.strip_prefix(MAGIC)?;
     let object = find(fields(envelope)?, ENVELOPE_RAW)?;
@@ -55,14 +55,14 @@ pub(super) fn cleared(body: &[u8]) -> Option<Vec<u8>> {
             empty.extend(field.whole);
         }
     }
-    let object = with(object, SPEC, &empty)?;
+    let object = with_field(object, SPEC, &empty)?;
     let mut all = MAGIC.to_vec();
-    all.extend(with(envelope, ENVELOPE_RAW, &object)?);
+    all.extend(with_field(envelope, ENVELOPE_RAW, &object)?);
     Some(all)
 }
 
-/// The same message with another value of one field.
-fn with(message: &[u8], number: u64, value: &[u8]) -> Option<Vec<u8>> {
+/// Returns the message with one field's value replaced.
+fn with_field(message: &[u8], number: u64, value: &[u8]) -> Option<Vec<u8>> {
     let mut all = Vec::with_capacity(message.len() + 16);
     for field in fields(message)? {
         if field.number == number {
@@ -79,7 +79,7 @@ fn find(fields: Vec<Field<'_>>, number: u64) -> Option<&[u8]> {
     Some(field.value)
 }
 
-/// The fields of a message; `None`: it is none.
+/// Splits a message into fields; `None` if it is malformed.
 fn fields(message: &[u8]) -> Option<Vec<Field<'_>>> {
     let mut found = Vec::new();
     let mut rest = message;
@@ -110,10 +110,10 @@ fn fields(message: &[u8]) -> Option<Vec<Field<'_>>> {
 
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
     let mut value = 0;
-    for (place, byte) in bytes.iter().enumerate().take(10) {
-        value |= u64::from(byte & 0x7f) << (7 * place);
+    for (index, byte) in bytes.iter().enumerate().take(10) {
+        value |= u64::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
-            return Some((value, &bytes[place + 1..]));
+            return Some((value, &bytes[index + 1..]));
         }
     }
     None

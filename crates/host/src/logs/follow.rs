@@ -1,4 +1,4 @@
-//! Gives what is appended to a log as it comes, also across its rotation.
+//! Streams the data appended to a log, across rotations.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
@@ -11,10 +11,10 @@ use tokio::io::unix::AsyncFd;
 
 use crate::error::HostError;
 
-/// What one call gives at the most.
+/// The maximum that one call returns.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// A log being followed from where it ended at the beginning.
+/// A reader of the data appended to a log since the reader was created.
 pub struct Follow {
     path: PathBuf,
     changes: AsyncFd<OwnedFd>,
@@ -41,7 +41,7 @@ pub fn follow(dir: &Path, component: &str) -> Result<Follow, HostError> {
 }
 
 impl Follow {
-    /// The next bytes, as soon as there are some; never empty. Dropping the future loses nothing.
+    /// Waits for new data and returns a non-empty chunk. Cancel-safe.
     pub async fn next(&mut self) -> Result<Vec<u8>, HostError> {
         loop {
             let chunk = self.read().map_err(HostError::read(&self.path))?;
@@ -69,8 +69,7 @@ impl Follow {
         Ok(chunk)
     }
 
-    /// Waits until something in the directory has changed, and forgets what it was: reading the file
-    /// tells.
+    /// Waits for any change in the directory. The events are discarded, since the caller rereads the file.
     async fn changed(&self) -> io::Result<()> {
         let mut ready = self.changes.readable().await?;
         let mut buffer = [MaybeUninit::uninit(); 4096];
@@ -102,7 +101,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn followed_log_gives_what_comes_also_after_its_rotation() {
+    async fn following_continues_after_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let mut follow = follow(dir.path(), "etcd").unwrap();
         let log = super::super::path(dir.path(), "etcd");
@@ -115,7 +114,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_there_before_is_not_given() {
+    async fn existing_content_is_skipped() {
         let dir = tempfile::tempdir().unwrap();
         let log = super::super::path(dir.path(), "etcd");
         std::fs::write(&log, "old\n").unwrap();

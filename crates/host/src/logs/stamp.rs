@@ -7,7 +7,7 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, ToSpan};
 
-/// A clock that goes a little ahead of ours is no reason to take a line for a year old.
+/// Tolerated clock skew. A klog timestamp further in the future is assumed to be from the previous year.
 const AHEAD_MAX: Duration = Duration::from_hours(24);
 
 /// The time of `line`; `None` if it has none. `now` gives the year, which klog leaves out.

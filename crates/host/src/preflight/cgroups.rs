@@ -1,4 +1,4 @@
-//! The unified hierarchy that a machine has, if it has one.
+//! Detects the unified cgroup (v2) hierarchy.
 
 use khactl_model::preflight::CgroupFacts;
 use rustix::fs::{Access, access};
@@ -13,10 +13,10 @@ pub(super) fn facts(machine: &Path) -> CgroupFacts {
     };
     let controllers = fs::read_to_string(unified.join("cgroup.controllers")).unwrap_or_default();
     CgroupFacts {
-        // Root passes every mode, and no read-only mount.
+        // For root, this fails only on a read-only mount.
         writable: access(unified.as_path(), Access::WRITE_OK).is_ok(),
         controllers: controllers.split_whitespace().map(str::to_owned).collect(),
-        unified: Some(super::shown(machine, &unified)),
+        unified: Some(super::display_path(machine, &unified)),
     }
 }
 
@@ -25,16 +25,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_hierarchy_is_found_alone_and_beside_the_old_ones() {
-        for place in ["sys/fs/cgroup", "sys/fs/cgroup/unified"] {
+    fn the_hierarchy_is_found_in_unified_and_hybrid_mode() {
+        for mount in ["sys/fs/cgroup", "sys/fs/cgroup/unified"] {
             let machine = tempfile::tempdir().unwrap();
-            let directory = machine.path().join(place);
+            let directory = machine.path().join(mount);
             fs::create_dir_all(&directory).unwrap();
-            // The old hierarchies' root has no such file.
+            // A cgroup v1 root has no `cgroup.controllers`.
             assert_eq!(facts(machine.path()), CgroupFacts::default());
             fs::write(directory.join("cgroup.controllers"), "cpu io\n").unwrap();
             let expected = CgroupFacts {
-                unified: Some(format!("/{place}")),
+                unified: Some(format!("/{mount}")),
                 writable: true,
                 controllers: ["cpu", "io"].map(str::to_owned).into(),
             };

@@ -1,11 +1,11 @@
-//! Who keeps the clock right: by the programs that run, the kernel's own view, and chrony's configuration.
+//! Detects time synchronization from running processes, the kernel's clock state and chrony's configuration.
 
 use khactl_model::preflight::{ClockFacts, KernelClock};
 use khactl_sys::clock_discipline;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Short names of processes, and what people call them. The kernel keeps 15 bytes of a name.
+/// Process names, which the kernel truncates to 15 bytes, and their service names.
 const SERVICES: [(&str, &str); 6] = [
     ("chronyd", "chronyd"),
     ("systemd-timesyn", "systemd-timesyncd"),
@@ -15,7 +15,7 @@ const SERVICES: [(&str, &str); 6] = [
     ("phc2sys", "phc2sys"),
 ];
 
-/// Where chrony is configured: Debian's places and others'.
+/// chrony's config paths on Debian and on other distributions.
 const CHRONY_FILES: [&str; 2] = ["etc/chrony/chrony.conf", "etc/chrony.conf"];
 const CHRONY_DIRECTORIES: [&str; 2] = ["etc/chrony/conf.d", "etc/chrony.d"];
 
@@ -25,11 +25,11 @@ pub(super) fn facts(machine: &Path, running: &BTreeSet<String>) -> ClockFacts {
         .filter(|(process, _)| running.contains(*process))
         .map(|(_, service)| (*service).to_owned())
         .collect();
-    // Refused in some containers, whose clock is not theirs to keep.
-    let kernel = clock_discipline::read().ok().map(|told| KernelClock {
-        synchronized: told.synchronized,
-        error_us: told.error_us,
-        rate_ppm: told.rate_ppm,
+    // Denied in some containers, which do not control the clock.
+    let kernel = clock_discipline::read().ok().map(|state| KernelClock {
+        synchronized: state.synchronized,
+        error_us: state.error_us,
+        rate_ppm: state.rate_ppm,
     });
     ClockFacts {
         services,
@@ -38,7 +38,7 @@ pub(super) fn facts(machine: &Path, running: &BTreeSet<String>) -> ClockFacts {
     }
 }
 
-/// The last that is said counts.
+/// The last directive wins.
 fn chrony_slew_ppm(machine: &Path) -> Option<u32> {
     let files = CHRONY_FILES.iter().map(|file| machine.join(file));
     let more = CHRONY_DIRECTORIES
@@ -74,7 +74,7 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn services_are_called_as_people_know_them() {
+    fn truncated_process_names_map_to_service_names() {
         let machine = tempfile::tempdir().unwrap();
         let running = BTreeSet::from(["systemd-timesyn", "sshd"].map(str::to_owned));
         let facts = facts(machine.path(), &running);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_limit_of_chrony_counts_wherever_it_stands() {
+    fn the_last_chrony_limit_wins_across_files() {
         let machine = tempfile::tempdir().unwrap();
         let write = |file: &str, text: &str| {
             let file = machine.path().join(file);

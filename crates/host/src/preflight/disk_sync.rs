@@ -1,4 +1,4 @@
-//! How long small writes take until the disk has them: what etcd's log and the agents' do before every answer.
+//! Measures the sync latency of small writes, which etcd's WAL and the agent's log incur before every response.
 
 use khactl_model::preflight::SyncFacts;
 use khactl_sys::clock;
@@ -11,19 +11,19 @@ use std::time::Duration;
 use crate::error::HostError;
 use crate::offload::offload;
 
-/// What etcd's log writes at once on the average, by its own guide.
+/// The average size of an etcd WAL write, according to etcd's guide.
 const BLOCK_BYTES: usize = 2_300;
-/// Enough for a figure that holds for 99 of 100.
+/// Enough samples for a 99th percentile.
 const WRITES: usize = 200;
-/// A disk that is slower has told enough by then; people wait.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// Fewer say nothing.
+/// Stops the measurement early on a slow disk, because the operator is waiting.
+const TIME_LIMIT: Duration = Duration::from_secs(2);
+/// The minimum for a meaningful result.
 const WRITES_MIN: usize = 20;
 /// statfs(2), TMPFS_MAGIC.
 const TMPFS: i64 = 0x0102_1994;
 
-/// Writes into a file of its own in that directory, or the nearest one above that there is, some 200 times; it takes two
-/// seconds at the most on a disk that takes a write within 100 ms. The file has no name while it is written, so that a crash leaves none.
+/// Times up to 200 writes in `directory` or its nearest existing ancestor. Takes at most two seconds if each write takes under 100 ms.
+/// The file is unlinked first, so a crash leaves nothing behind.
 pub async fn disk_sync(directory: &Path) -> Result<SyncFacts, HostError> {
     let directory = directory.to_owned();
     offload(move || measure(&directory)).await
@@ -35,7 +35,7 @@ fn measure(directory: &Path) -> Result<SyncFacts, HostError> {
         .find(|directory| directory.is_dir())
         .unwrap_or(Path::new("/"));
     let path = directory.join(format!(".khactl-sync-{}", std::process::id()));
-    // Of a khad of the same number that was killed between the next two calls.
+    // May be left by a khad with the same PID that was killed between the next two calls.
     let _ = fs::remove_file(&path);
     let mut file = fs::OpenOptions::new()
         .write(true)
@@ -43,7 +43,7 @@ fn measure(directory: &Path) -> Result<SyncFacts, HostError> {
         .mode(0o600)
         .open(&path)
         .map_err(HostError::write(&path))?;
-    // Without its name it ends with its last descriptor.
+    // The kernel frees an unlinked file when its last descriptor closes.
     fs::remove_file(&path).map_err(HostError::write(&path))?;
     let volatile = rustix::fs::fstatfs(&file).is_ok_and(|found| found.f_type == TMPFS);
     let block = [0x5a; BLOCK_BYTES];
@@ -51,7 +51,7 @@ fn measure(directory: &Path) -> Result<SyncFacts, HostError> {
     let start = clock::monotonic();
     while times.len() < WRITES {
         let before = clock::monotonic();
-        if times.len() >= WRITES_MIN && before.saturating_sub(start) > PATIENCE {
+        if times.len() >= WRITES_MIN && before.saturating_sub(start) > TIME_LIMIT {
             break;
         }
         file.write_all(&block).map_err(HostError::write(&path))?;
@@ -63,7 +63,7 @@ fn measure(directory: &Path) -> Result<SyncFacts, HostError> {
 
 fn facts(directory: &Path, volatile: bool, mut times: Vec<Duration>) -> SyncFacts {
     times.sort_unstable();
-    let of_hundred = |part: usize| {
+    let percentile = |part: usize| {
         let rank = (times.len() * part).div_ceil(100);
         let time = times.get(rank.saturating_sub(1)).copied();
         u64::try_from(time.unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
@@ -72,9 +72,9 @@ fn facts(directory: &Path, volatile: bool, mut times: Vec<Duration>) -> SyncFact
         directory: directory.display().to_string(),
         volatile,
         writes: u32::try_from(times.len()).unwrap_or(u32::MAX),
-        p50_us: of_hundred(50),
-        p99_us: of_hundred(99),
-        max_us: of_hundred(100),
+        p50_us: percentile(50),
+        p99_us: percentile(99),
+        max_us: percentile(100),
     }
 }
 
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_for_99_of_100_leaves_out_one_of_100() {
+    fn p99_excludes_the_slowest_percent() {
         let times = |slow: u64| {
             let quick = (1..=200 - slow).map(Duration::from_micros);
             let slow = (0..slow).map(|_| Duration::from_secs(1));

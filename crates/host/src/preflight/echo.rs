@@ -1,5 +1,5 @@
-//! How long packets take to a host and back, and whether those as large as the interface takes them come through: ICMP
-//! echoes that nobody on the way may cut. It blocks for a second or two at the most, and needs CAP_NET_RAW.
+//! Measures the round-trip time to a host and checks the path MTU, using ICMP echoes that may not be fragmented. Blocks for up to about
+//! two seconds and needs CAP_NET_RAW.
 
 use khactl_model::preflight::FullSize;
 use khactl_sys::{clock, entropy};
@@ -17,57 +17,57 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-/// A host of the same site answers within a millisecond, one of another continent within 300.
-const ANSWER: Duration = Duration::from_millis(400);
+/// A round trip takes under 1 ms within a site and under 300 ms between continents.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(400);
 /// One packet may be lost for another reason than its size.
 const TRIES: u8 = 3;
-/// So many round trips show what a path does now and then; on a long one they end earlier.
+/// Enough samples to catch occasional spikes. On a slow path, the time limit is reached first.
 const ROUND_TRIPS: u8 = 50;
-/// The longest that round trips are measured for.
-const MEASURED: Duration = Duration::from_secs(1);
+/// The time limit for measuring round trips.
+const TIME_LIMIT: Duration = Duration::from_secs(1);
 /// What ping(8) sends, with its headers.
 const SMALL_BYTES: u32 = 84;
-/// The largest that an IPv4 header can tell; loopback takes one byte more.
+/// The maximum IPv4 packet length. The loopback MTU is one byte larger.
 const PACKET_BYTES_MAX: u32 = 65_535;
-/// Of an echo: type, code, checksum, identifier, number.
+/// Type, code, checksum, identifier and sequence number.
 const ICMP_HEADER_BYTES: usize = 8;
-/// Enough of an answer to know it by.
+/// Enough of a reply to identify it.
 const HEAD_BYTES: usize = 128;
 
-/// What a host's echoes tell.
+/// The results of pinging a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Echoes {
-    /// Of the largest packets.
+    /// The result for MTU-sized packets.
     pub(super) full_size: FullSize,
-    /// The slowest of the small ones, in microseconds; `None`: none came.
+    /// The slowest round trip of a small packet; `None` if there was no reply.
     pub(super) round_trip_us: Option<u32>,
 }
 
-/// Asks a host with small packets, and then with the largest.
-pub(super) fn ask(to: IpAddr) -> Echoes {
-    tried(to).unwrap_or_else(|error| Echoes {
+/// Pings a host with small packets, then with MTU-sized ones.
+pub(super) fn ping(to: IpAddr) -> Echoes {
+    try_ping(to).unwrap_or_else(|error| Echoes {
         full_size: FullSize::Untried(error.to_string()),
         round_trip_us: None,
     })
 }
 
-fn tried(to: IpAddr) -> io::Result<Echoes> {
+fn try_ping(to: IpAddr) -> io::Result<Echoes> {
     let mut echo = Echo::open(to)?;
     let mtu = echo.mtu()?;
-    if echo.ask_often(SMALL_BYTES)? != Answer::Came {
+    if echo.ping_with_retries(SMALL_BYTES)? != Reply::Received {
         return Ok(Echoes {
             full_size: FullSize::Silent,
             round_trip_us: None,
         });
     }
     let round_trip_us = echo.round_trip_us()?;
-    let full_size = match echo.ask_often(mtu)? {
-        Answer::Came => FullSize::Passes { mtu },
-        Answer::TooLarge => FullSize::Smaller {
+    let full_size = match echo.ping_with_retries(mtu)? {
+        Reply::Received => FullSize::Passes { mtu },
+        Reply::TooLarge => FullSize::Smaller {
             mtu,
             passes: echo.mtu()?,
         },
-        Answer::Nothing => FullSize::Lost { mtu },
+        Reply::Nothing => FullSize::Lost { mtu },
     };
     Ok(Echoes {
         full_size,
@@ -76,14 +76,14 @@ fn tried(to: IpAddr) -> io::Result<Echoes> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Answer {
-    Came,
-    /// Somebody on the way said so.
+enum Reply {
+    Received,
+    /// A hop reported that the packet exceeds its MTU.
     TooLarge,
     Nothing,
 }
 
-/// A socket of echoes to one host.
+/// An ICMP socket connected to one host.
 struct Echo {
     socket: OwnedFd,
     protocol: Protocol,
@@ -104,12 +104,12 @@ impl Echo {
             IpAddr::V6(_) => (AddressFamily::INET6, ipproto::ICMPV6, Protocol::V6),
         };
         let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, Some(icmp))?;
-        // Whatever the kernel has learned of the path before is not believed: that is what is tried.
+        // Ignore the kernel's cached path MTU, since that is what is being measured.
         match protocol {
             Protocol::V4 => set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::PROBE)?,
             Protocol::V6 => set_ipv6_mtu_discover(&socket, Ipv6PathMtuDiscovery::PROBE)?,
         }
-        // From then on only this host's packets arrive, and errors about packets to it.
+        // A connected socket receives only that host's packets, and errors for packets sent to it.
         connect(&socket, &SocketAddr::new(to, 0))?;
         Ok(Self {
             socket,
@@ -119,7 +119,7 @@ impl Echo {
         })
     }
 
-    /// The largest packet that the kernel believes to come through, in bytes.
+    /// The kernel's current path MTU estimate, in bytes.
     fn mtu(&self) -> io::Result<u32> {
         let mtu = match self.protocol {
             Protocol::V4 => ip_mtu(&self.socket)?,
@@ -128,49 +128,50 @@ impl Echo {
         Ok(mtu.min(PACKET_BYTES_MAX))
     }
 
-    fn ask_often(&mut self, packet_bytes: u32) -> io::Result<Answer> {
+    fn ping_with_retries(&mut self, packet_bytes: u32) -> io::Result<Reply> {
         for _ in 0..TRIES {
-            match self.ask(packet_bytes)? {
-                Answer::Nothing => {}
+            match self.ping(packet_bytes)? {
+                Reply::Nothing => {}
                 answer => return Ok(answer),
             }
         }
-        Ok(Answer::Nothing)
+        Ok(Reply::Nothing)
     }
 
-    /// The slowest of those that came back, of a host that has answered: no question for its hardware address is in it.
+    /// Returns the slowest round trip. Call it after a first reply, so that neighbor resolution is not included.
     fn round_trip_us(&mut self) -> io::Result<Option<u32>> {
         let began = clock::monotonic();
         let mut slowest = None;
         for _ in 0..ROUND_TRIPS {
-            let asked = clock::monotonic();
-            if asked.saturating_sub(began) >= MEASURED {
+            let sent_at = clock::monotonic();
+            if sent_at.saturating_sub(began) >= TIME_LIMIT {
                 break;
             }
-            if self.ask(SMALL_BYTES)? == Answer::Came {
-                let took = clock::monotonic().saturating_sub(asked);
+            if self.ping(SMALL_BYTES)? == Reply::Received {
+                let took = clock::monotonic().saturating_sub(sent_at);
                 slowest = slowest.max(Some(u32::try_from(took.as_micros()).unwrap_or(u32::MAX)));
             }
         }
         Ok(slowest)
     }
 
-    fn ask(&mut self, packet_bytes: u32) -> io::Result<Answer> {
+    fn ping(&mut self, packet_bytes: u32) -> io::Result<Reply> {
         self.number = self.number.wrapping_add(1);
-        let question = question(self.protocol, self.identifier, self.number, packet_bytes);
-        if let Err(error) = send(&self.socket, &question, SendFlags::empty()) {
+        let build_request =
+            build_request(self.protocol, self.identifier, self.number, packet_bytes);
+        if let Err(error) = send(&self.socket, &build_request, SendFlags::empty()) {
             return answer_of(error);
         }
-        let deadline = clock::monotonic() + ANSWER;
+        let deadline = clock::monotonic() + REPLY_TIMEOUT;
         loop {
             let left = deadline.saturating_sub(clock::monotonic());
             if left.is_zero() {
-                return Ok(Answer::Nothing);
+                return Ok(Reply::Nothing);
             }
             set_socket_timeout(&self.socket, Timeout::Recv, Some(left))?;
             let mut head = [0; HEAD_BYTES];
             match recv(&self.socket, &mut head[..], RecvFlags::empty()) {
-                Ok((read, _)) if self.is_answer(&head[..read]) => return Ok(Answer::Came),
+                Ok((read, _)) if self.is_answer(&head[..read]) => return Ok(Reply::Received),
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(error) => return answer_of(error),
             }
@@ -179,7 +180,7 @@ impl Echo {
 
     fn is_answer(&self, packet: &[u8]) -> bool {
         let (message, echo_reply) = match self.protocol {
-            // The header's length stands in its first byte, in words of four.
+            // The first byte holds the header length in 32-bit words.
             Protocol::V4 => {
                 let header = packet
                     .first()
@@ -195,10 +196,10 @@ impl Echo {
     }
 }
 
-/// What the kernel's error says of the path; one that says nothing of it is passed on.
-fn answer_of(error: Errno) -> io::Result<Answer> {
+/// Maps errors that describe the path to a result, and propagates the others.
+fn answer_of(error: Errno) -> io::Result<Reply> {
     match error {
-        Errno::MSGSIZE => Ok(Answer::TooLarge),
+        Errno::MSGSIZE => Ok(Reply::TooLarge),
         Errno::AGAIN
         | Errno::TIMEDOUT
         | Errno::HOSTUNREACH
@@ -207,13 +208,18 @@ fn answer_of(error: Errno) -> io::Result<Answer> {
         | Errno::CONNREFUSED
         | Errno::ACCESS
         // The host's own packet filter.
-        | Errno::PERM => Ok(Answer::Nothing),
+        | Errno::PERM => Ok(Reply::Nothing),
         other => Err(other.into()),
     }
 }
 
-/// An echo request that makes a packet of so many bytes (RFC 792, RFC 4443).
-fn question(protocol: Protocol, identifier: [u8; 2], number: u16, packet_bytes: u32) -> Vec<u8> {
+/// Builds an echo request for an IP packet of `packet_bytes` (RFC 792, RFC 4443).
+fn build_request(
+    protocol: Protocol,
+    identifier: [u8; 2],
+    number: u16,
+    packet_bytes: u32,
+) -> Vec<u8> {
     let (ip_header_bytes, echo_request) = match protocol {
         Protocol::V4 => (20, 8),
         Protocol::V6 => (40, 128),
@@ -224,7 +230,7 @@ fn question(protocol: Protocol, identifier: [u8; 2], number: u16, packet_bytes: 
     message[0] = echo_request;
     message[4..6].copy_from_slice(&identifier);
     message[6..8].copy_from_slice(&number.to_be_bytes());
-    // The kernel itself sums up those of IPv6, whose sum has the addresses in it.
+    // The kernel computes the ICMPv6 checksum, which covers the addresses.
     if protocol == Protocol::V4 {
         let sum = checksum(&message).to_be_bytes();
         message[2..4].copy_from_slice(&sum);
@@ -251,19 +257,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_question_fills_its_packet_and_its_sum_is_right() {
+    fn a_request_has_the_right_size_and_checksum() {
         for (protocol, bytes, length) in [
             (Protocol::V4, 1_500, 1_480),
             (Protocol::V4, 1_501, 1_481),
             (Protocol::V6, 1_500, 1_460),
             (Protocol::V4, 0, ICMP_HEADER_BYTES),
         ] {
-            let question = question(protocol, [0xab, 0xcd], 7, bytes);
-            assert_eq!(question.len(), length);
-            assert_eq!(question[4..8], [0xab, 0xcd, 0, 7]);
+            let build_request = build_request(protocol, [0xab, 0xcd], 7, bytes);
+            assert_eq!(build_request.len(), length);
+            assert_eq!(build_request[4..8], [0xab, 0xcd, 0, 7]);
             if protocol == Protocol::V4 {
-                // Over a message that holds its own sum it comes to nothing.
-                assert_eq!(checksum(&question), 0);
+                // A message that includes its checksum sums to zero.
+                assert_eq!(checksum(&build_request), 0);
             }
         }
     }

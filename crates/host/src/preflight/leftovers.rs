@@ -1,5 +1,5 @@
-//! What kubeadm, k3s, rke2, keepalived and haproxy have left on a machine: by files where they put them, by processes, and
-//! by what systemd starts. It asks no systemd: what it would start is in directories.
+//! Detects remains of kubeadm, k3s, rke2, keepalived and haproxy from their files, processes and enabled systemd units. Reads the unit
+//! directories instead of querying systemd.
 
 use khactl_model::preflight::{Leftovers, OtherProgram, Presence};
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,19 +23,19 @@ pub(super) fn facts(machine: &Path, running: &BTreeSet<String>) -> Leftovers {
         etcd_data: etcd
             .join("member")
             .is_dir()
-            .then(|| super::shown(machine, &etcd)),
+            .then(|| super::display_path(machine, &etcd)),
         programs: programs(machine, running),
         kubelet_chooses_address: running.contains("kubelet") && kubelet_chooses_address(machine),
     }
 }
 
-/// The arguments of no other process are read: that waits for one that is stuck.
+/// Reads only the kubelet's `cmdline`, because reading that of a stuck process blocks.
 fn kubelet_chooses_address(machine: &Path) -> bool {
     super::files_of(&machine.join("proc"))
         .iter()
         .filter(|process| super::text_of(&process.join("comm")).trim() == "kubelet")
         .map(|process| super::text_of(&process.join("cmdline")))
-        // One that has ended has none.
+        // An exited process has an empty `cmdline`.
         .any(|arguments| !arguments.is_empty() && !arguments.contains("\0--node-ip"))
 }
 
@@ -50,13 +50,13 @@ fn static_pods(machine: &Path) -> Vec<StaticPod> {
     super::files_of(&machine.join(MANIFESTS))
         .iter()
         .filter_map(|file| {
-            let ending = file.extension()?.to_str()?;
+            let extension = file.extension()?.to_str()?;
             let name = file.file_stem()?.to_str()?;
-            // The kubelet passes over hidden files too.
-            let read = matches!(ending, "yaml" | "yml" | "json") && !name.starts_with('.');
+            // The kubelet also ignores hidden files.
+            let read = matches!(extension, "yaml" | "yml" | "json") && !name.starts_with('.');
             read.then(|| StaticPod {
                 name: name.to_owned(),
-                file: super::shown(machine, file),
+                file: super::display_path(machine, file),
                 text: super::text_of(file),
             })
         })
@@ -75,7 +75,7 @@ fn addresses(machine: &Path, pods: &[StaticPod]) -> BTreeMap<String, BTreeSet<Ip
         .collect()
 }
 
-/// Every word of a configuration that is an address, with or without a prefix; comments are none.
+/// Extracts all IP addresses, with or without a prefix length, from a config file. Ignores comments.
 fn addresses_in(text: &str) -> BTreeSet<IpAddr> {
     text.lines()
         .filter_map(|line| line.split(['#', '!']).next())
@@ -101,7 +101,7 @@ fn programs(machine: &Path, running: &BTreeSet<String>) -> BTreeMap<OtherProgram
         .collect()
 }
 
-/// The short names of its processes as a server; agents of k3s are workers.
+/// The names of the server processes. k3s agents are workers and do not count.
 fn processes(program: OtherProgram) -> &'static [&'static str] {
     match program {
         OtherProgram::Kubelet => &["kubelet"],
@@ -122,8 +122,10 @@ fn enabled_units(machine: &Path) -> BTreeSet<String> {
     super::files_of(&machine.join(UNITS))
         .iter()
         .filter(|directory| {
-            let ending = directory.extension().and_then(|ending| ending.to_str());
-            matches!(ending, Some("wants" | "requires"))
+            let extension = directory
+                .extension()
+                .and_then(|extension| extension.to_str());
+            matches!(extension, Some("wants" | "requires"))
         })
         .flat_map(|directory| super::files_of(directory))
         .filter_map(|unit| Some(unit.file_name()?.to_str()?.to_owned()))
@@ -145,7 +147,7 @@ mod tests {
     fn enable(machine: &Path, unit: &str) {
         let directory = machine.join(UNITS).join("multi-user.target.wants");
         fs::create_dir_all(&directory).unwrap();
-        // As on a machine whose unit's file lies elsewhere: the link alone counts.
+        // The link is dangling; only its presence matters.
         symlink(format!("/lib/systemd/system/{unit}"), directory.join(unit)).unwrap();
     }
 
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_that_run_are_found_by_their_processes() {
+    fn running_services_are_found_by_process_name() {
         let machine = tempfile::tempdir().unwrap();
         let running = set(&["k3s-server", "k3s-agent", "haproxy", "khad"]);
         let found = facts(machine.path(), &running);
@@ -195,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kubelet_is_seen_to_have_been_told_its_address_or_not() {
+    fn a_kubelet_without_node_ip_is_detected() {
         let machine = tempfile::tempdir().unwrap();
         write(machine.path(), "proc/7/comm", "kubelet\n");
         for (arguments, chooses) in [

@@ -1,4 +1,4 @@
-//! What the resolver says of names, all asked at once and none waited for long.
+//! Resolves host names concurrently, with a short timeout.
 
 use khactl_model::preflight::{NameAnswer, NameFacts};
 use std::net::ToSocketAddrs as _;
@@ -7,46 +7,44 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-/// A resolver that takes longer is one that nobody wants to wait for.
-const PATIENCE_MS: u64 = 2_000;
+const TIMEOUT_MS: u64 = 2_000;
 
-/// Asks for this host's own name and for others, in that order.
+/// Resolves this host's name and `others`, and returns the results in that order.
 pub async fn names(own: &str, others: &[String]) -> Vec<NameFacts> {
-    let mut asked = JoinSet::new();
+    let mut lookups = JoinSet::new();
     let all = std::iter::once(own).chain(others.iter().map(String::as_str));
     for (at, name) in all.enumerate() {
         let name = name.to_owned();
-        asked.spawn(async move {
+        lookups.spawn(async move {
             let facts = NameFacts {
-                answer: ask(name.clone()).await,
+                answer: lookup(name.clone()).await,
                 own: at == 0,
                 name,
             };
             (at, facts)
         });
     }
-    let mut facts = asked.join_all().await;
+    let mut facts = lookups.join_all().await;
     facts.sort_by_key(|(at, _)| *at);
     facts.into_iter().map(|(_, facts)| facts).collect()
 }
 
-async fn ask(name: String) -> NameAnswer {
-    let (tell, told) = oneshot::channel();
-    // On a thread of its own: the resolver may take a minute, and the runtime would wait for its own threads when khad
-    // ends.
+async fn lookup(name: String) -> NameAnswer {
+    let (sender, receiver) = oneshot::channel();
+    // Use a dedicated thread: the resolver may block for a minute, and the runtime would wait for its own threads when khad exits.
     let started = thread::Builder::new()
         .name("resolve a name".to_owned())
         .spawn(move || {
-            // Nobody waits for it any more if it was late.
-            let _ = tell.send(resolve(&name));
+            // The receiver is gone after a timeout.
+            let _ = sender.send(resolve(&name));
         });
     if let Err(error) = started {
         return NameAnswer::Nothing(error.to_string());
     }
-    match tokio::time::timeout(Duration::from_millis(PATIENCE_MS), told).await {
+    match tokio::time::timeout(Duration::from_millis(TIMEOUT_MS), receiver).await {
         Ok(Ok(answer)) => answer,
         Ok(Err(_)) => NameAnswer::Nothing("the resolver stopped unexpectedly".to_owned()),
-        Err(_) => NameAnswer::Late(PATIENCE_MS),
+        Err(_) => NameAnswer::Late(TIMEOUT_MS),
     }
 }
 
@@ -65,8 +63,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn names_are_told_in_their_order_and_the_first_is_the_hosts_own() {
-        // Nobody has names below "invalid" (RFC 6761).
+    async fn results_are_ordered_with_the_own_name_first() {
+        // Names under "invalid" never resolve (RFC 6761).
         let facts = names("localhost", &["nobody.invalid".to_owned()]).await;
         assert_eq!(
             facts

@@ -1,4 +1,4 @@
-//! How this host reaches another one: TCP ports, each tried on its own, datagrams, and the size of packets.
+//! Tests connectivity to another host: each TCP port, UDP, and the path MTU.
 
 use khactl_model::preflight::{PathFacts, PortAnswer};
 use std::io;
@@ -10,38 +10,37 @@ use tokio::task::JoinSet;
 use super::echo;
 use crate::offload::offload;
 
-/// A first packet that was lost is sent again after a second.
-const PATIENCE: Duration = Duration::from_millis(2_500);
-/// One may be lost, and a kernel does not complain of every one.
+/// Allows for a lost SYN, which is retransmitted after one second.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2_500);
+/// A datagram may be lost, and kernels rate-limit ICMP errors.
 const DATAGRAMS: usize = 3;
-const DATAGRAM_PATIENCE: Duration = Duration::from_millis(500);
+const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Whom to try.
+/// The host and ports to test.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tried {
     /// This host's name.
     pub from: String,
-    /// The other one's.
+    /// The target host's name.
     pub to: String,
-    /// Its address.
     pub address: IpAddr,
     /// TCP ports.
     pub ports: Vec<u16>,
-    /// Where an empty datagram is sent, if at all. Only where nobody listens does something come back: the kernel's complaint.
+    /// The UDP port to send an empty datagram to. Only a closed port responds, with an ICMP error.
     pub datagrams: Option<u16>,
 }
 
-/// Tries a path; takes four seconds at the most. Whoever listens sees a connection that says nothing.
+/// Tests a path in at most four seconds. Listeners see a connection without data.
 pub async fn path(tried: Tried) -> PathFacts {
     let address = tried.address;
-    let mut asked = JoinSet::new();
+    let mut probes = JoinSet::new();
     for port in tried.ports {
-        asked.spawn(async move { (port, answer(SocketAddr::new(address, port)).await) });
+        probes.spawn(async move { (port, answer(SocketAddr::new(address, port)).await) });
     }
     let datagrams = tried.datagrams;
-    let (echoes, datagram) = tokio::join!(offload(move || echo::ask(address)), async move {
+    let (echoes, datagram) = tokio::join!(offload(move || echo::ping(address)), async move {
         match datagrams {
-            Some(port) => Some(told(datagram(SocketAddr::new(address, port)).await)),
+            Some(port) => Some(classify(datagram(SocketAddr::new(address, port)).await)),
             None => None,
         }
     });
@@ -49,7 +48,7 @@ pub async fn path(tried: Tried) -> PathFacts {
         from: tried.from,
         to: tried.to,
         address,
-        ports: asked.join_all().await.into_iter().collect(),
+        ports: probes.join_all().await.into_iter().collect(),
         full_size: echoes.full_size,
         round_trip_us: echoes.round_trip_us,
         datagram,
@@ -58,13 +57,13 @@ pub async fn path(tried: Tried) -> PathFacts {
 }
 
 async fn answer(to: SocketAddr) -> PortAnswer {
-    match tokio::time::timeout(PATIENCE, TcpStream::connect(to)).await {
+    match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(to)).await {
         Err(_) => PortAnswer::Silent,
-        Ok(connected) => told(connected.map(drop)),
+        Ok(connected) => classify(connected.map(drop)),
     }
 }
 
-/// Sends until something comes back.
+/// Sends datagrams until a reply or an ICMP error arrives.
 async fn datagram(to: SocketAddr) -> io::Result<()> {
     let own: IpAddr = match to {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -75,15 +74,15 @@ async fn datagram(to: SocketAddr) -> io::Result<()> {
     let mut answer = [0];
     for _ in 0..DATAGRAMS {
         socket.send(&[]).await?;
-        let came = tokio::time::timeout(DATAGRAM_PATIENCE, socket.recv(&mut answer)).await;
-        if let Ok(came) = came {
-            return came.map(drop);
+        let received = tokio::time::timeout(DATAGRAM_TIMEOUT, socket.recv(&mut answer)).await;
+        if let Ok(received) = received {
+            return received.map(drop);
         }
     }
     Err(io::ErrorKind::TimedOut.into())
 }
 
-fn told(tried: io::Result<()>) -> PortAnswer {
+fn classify(tried: io::Result<()>) -> PortAnswer {
     match tried {
         Ok(()) => PortAnswer::Open,
         Err(error) => match error.kind() {
@@ -102,15 +101,15 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     #[tokio::test]
-    async fn a_listener_is_told_from_a_port_that_nobody_has() {
+    async fn open_and_closed_ports_are_distinguished() {
         let here = IpAddr::from(Ipv4Addr::LOCALHOST);
         let listener = TcpListener::bind((here, 0)).await.unwrap();
         let open = listener.local_addr().unwrap().port();
-        // Bound and not listening: nobody else gets it meanwhile.
+        // Bound but not listening, which reserves the port.
         let silent = TcpSocket::new_v4().unwrap();
         silent.bind(SocketAddr::new(here, 0)).unwrap();
         let closed = silent.local_addr().unwrap().port();
-        // It takes datagrams from itself alone.
+        // Connected to itself, so it rejects datagrams from other sockets.
         let taken = UdpSocket::bind((here, 0)).await.unwrap();
         taken.connect(taken.local_addr().unwrap()).await.unwrap();
         let facts = path(Tried {

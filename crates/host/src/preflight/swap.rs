@@ -1,12 +1,12 @@
-//! Where memory is moved to, as the kernel lists it.
+//! Lists swap areas from /proc/swaps.
 
 use khactl_model::preflight::SwapArea;
 use std::path::Path;
 
-/// The areas in use; none where the kernel knows no swap.
+/// Returns the active areas; empty if the kernel has no swap support.
 pub(super) fn areas(machine: &Path) -> Vec<SwapArea> {
     let text = super::text_of(&machine.join("proc/swaps"));
-    // One line of headings.
+    // Skip the header line.
     text.lines().skip(1).filter_map(parse).collect()
 }
 

@@ -8,10 +8,9 @@ use std::path::Path;
 
 use crate::users::{COMPONENT_USERS, find};
 
-/// What makes accounts.
 const USERADD: &str = "useradd";
 
-/// `directories` are those in which khad finds programs, as the variable `PATH` has them.
+/// `directories` is the value of khad's `PATH`.
 pub(super) fn facts(machine: &Path, directories: &OsStr) -> UserFacts {
     let accounts = super::text_of(&machine.join("etc/passwd"));
     let id = |name: &str| find(&accounts, name).map(|user| user.uid);
@@ -20,11 +19,11 @@ pub(super) fn facts(machine: &Path, directories: &OsStr) -> UserFacts {
             .into_iter()
             .map(|name| (name.to_owned(), id(name)))
             .collect(),
-        hindrance: hindrance(machine, directories),
+        hindrance: blocker(machine, directories),
     }
 }
 
-fn hindrance(machine: &Path, directories: &OsStr) -> Option<String> {
+fn blocker(machine: &Path, directories: &OsStr) -> Option<String> {
     let found = env::split_paths(directories).any(|directory| {
         let below = directory.strip_prefix("/").unwrap_or(&directory);
         machine.join(below).join(USERADD).is_file()
@@ -32,7 +31,7 @@ fn hindrance(machine: &Path, directories: &OsStr) -> Option<String> {
     if !found {
         return Some(format!("`{USERADD}` is not in khad's PATH"));
     }
-    // Root passes every mode, and no read-only mount.
+    // For root, this fails only on a read-only mount.
     let written = access(machine.join("etc"), Access::WRITE_OK).is_ok();
     (!written).then(|| "/etc is not writable".to_owned())
 }
@@ -43,11 +42,11 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn accounts_are_found_by_name_and_useradd_where_programs_are() {
+    fn accounts_are_found_by_name_and_useradd_in_path() {
         let machine = tempfile::tempdir().unwrap();
-        let look = || facts(machine.path(), OsStr::new("/usr/bin:/usr/sbin"));
-        assert!(look().hindrance.unwrap().contains("`useradd`"));
-        assert!(look().ids.values().all(Option::is_none));
+        let gather = || facts(machine.path(), OsStr::new("/usr/bin:/usr/sbin"));
+        assert!(gather().hindrance.unwrap().contains("`useradd`"));
+        assert!(gather().ids.values().all(Option::is_none));
 
         for directory in ["etc", "usr/sbin"] {
             fs::create_dir_all(machine.path().join(directory)).unwrap();
@@ -55,7 +54,7 @@ mod tests {
         fs::write(machine.path().join("usr/sbin/useradd"), "").unwrap();
         let accounts = "root:x:0:0:root:/root:/bin/bash\nkhactl-etcd:x:998:997::/nonexistent:/x\n";
         fs::write(machine.path().join("etc/passwd"), accounts).unwrap();
-        let found = look();
+        let found = gather();
         assert_eq!(found.hindrance, None);
         assert_eq!(found.ids.len(), COMPONENT_USERS.len());
         assert_eq!(found.ids["khactl-etcd"], Some(998));

@@ -1,4 +1,4 @@
-//! A probe that is a program: it runs once, in a group of its own that ends with it.
+//! Exec probes. The command runs in its own process group, which is killed if the probe is cancelled.
 
 use std::fmt;
 use std::process::Stdio;
@@ -9,19 +9,17 @@ use tokio::process::Command;
 
 use crate::users;
 
-/// So much is kept of what a program says. kube-controller-manager 1.34 explains its arguments for 52 KB before it says what is wrong.
-const SAID_BYTES_MAX: u64 = 256 * 1024;
+/// The limit on captured stderr. kube-controller-manager 1.34 prints 52 KB of usage before the error.
+const STDERR_BYTES_MAX: u64 = 256 * 1024;
 
-/// A program to ask with.
 #[derive(Debug, Clone)]
-pub(super) struct Program {
-    /// Its path and its arguments.
+pub(super) struct ExecProbe {
+    /// The binary's path and its arguments.
     pub(super) command: Vec<String>,
-    /// As whom it runs.
     pub(super) user: Option<String>,
 }
 
-impl fmt::Display for Program {
+impl fmt::Display for ExecProbe {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
             self.command
@@ -31,7 +29,7 @@ impl fmt::Display for Program {
     }
 }
 
-/// Kills a process group when it is let go of.
+/// Kills a process group on drop.
 struct Group(Option<Pid>);
 
 impl Drop for Group {
@@ -43,14 +41,14 @@ impl Drop for Group {
     }
 }
 
-impl Program {
-    /// Runs it to its end. Dropping the future kills it.
+impl ExecProbe {
+    /// Runs the command to completion. Dropping the future kills it.
     pub(super) async fn run(&self) -> Result<(), String> {
-        let [program, args @ ..] = &self.command[..] else {
+        let [binary, args @ ..] = &self.command[..] else {
             return Err("the probe has no command".to_owned());
         };
-        let failed = |error: &dyn fmt::Display| format!("running {program}: {error}");
-        let mut command = Command::new(program);
+        let failed = |error: &dyn fmt::Display| format!("running {binary}: {error}");
+        let mut command = Command::new(binary);
         command
             .args(args)
             .env_clear()
@@ -68,14 +66,14 @@ impl Program {
             khactl_sys::confine::run_as(command.as_std_mut(), user.uid, user.gid, groups);
         }
         let mut child = command.spawn().map_err(|error| failed(&error))?;
-        // Nobody has waited for the child, so its number is its group's for as long as this guard is armed.
+        // The child is not reaped while this guard is armed, so its process group ID cannot be reused.
         let mut group = Group(child.id().and_then(|id| Pid::from_raw(id.cast_signed())));
-        let mut said = Vec::new();
+        let mut output = Vec::new();
         if let Some(mut stderr) = child.stderr.take() {
-            // What else it says is read too: a full pipe would hold it up. An error is the end of what it says.
+            // Drain the rest, because a full pipe would block the child. A read error counts as EOF.
             let _ = (&mut stderr)
-                .take(SAID_BYTES_MAX)
-                .read_to_end(&mut said)
+                .take(STDERR_BYTES_MAX)
+                .read_to_end(&mut output)
                 .await;
             let _ = tokio::io::copy(&mut stderr, &mut sink()).await;
         }
@@ -84,15 +82,15 @@ impl Program {
         if status.success() {
             return Ok(());
         }
-        Err(format!("{program}: {status}: {}", complaint(&said)))
+        Err(format!("{binary}: {status}: {}", error_message(&output)))
     }
 }
 
-/// What went wrong, in one line: without the usage that programs print before it or after it.
-fn complaint(said: &[u8]) -> String {
-    let said = String::from_utf8_lossy(said);
-    let text = match said.split_once("Usage:") {
-        None => &*said,
+/// Extracts a one-line error message, omitting any usage text before or after it.
+fn error_message(output: &[u8]) -> String {
+    let output = String::from_utf8_lossy(output);
+    let text = match output.split_once("Usage:") {
+        None => &*output,
         Some((before, _)) if !before.trim().is_empty() => before,
         Some((_, after)) => after.trim_end().lines().last().unwrap_or_default(),
     };
@@ -105,7 +103,7 @@ mod tests {
     use khactl_sys::process_stat::ProcessStat;
     use std::time::Duration;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
 
     fn shell(script: &str) -> Probe {
         let command = ["/bin/sh", "-c", script].map(str::to_owned).to_vec();
@@ -113,10 +111,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_exits_with_0_is_ready_and_another_says_why_not() {
-        assert!(shell("exit 0").run(PATIENCE).await.is_ready());
-        let Readiness::NotReady { reason } =
-            shell("echo no quorum >&2; exit 3").run(PATIENCE).await
+    async fn exit_code_0_is_ready_and_a_failure_reports_stderr() {
+        assert!(shell("exit 0").run(TIMEOUT).await.is_ready());
+        let Readiness::NotReady { reason } = shell("echo no quorum >&2; exit 3").run(TIMEOUT).await
         else {
             panic!("exit code 3 is not ready");
         };
@@ -125,15 +122,15 @@ mod tests {
             "{reason}"
         );
         let missing = Probe::exec(vec!["/no/such/program".to_owned()], None);
-        assert!(!missing.run(PATIENCE).await.is_ready());
+        assert!(!missing.run(TIMEOUT).await.is_ready());
     }
 
     #[tokio::test]
-    async fn what_is_wrong_is_found_before_and_after_a_long_usage() {
+    async fn the_error_is_found_before_and_after_a_long_usage() {
         let (usage, wrong) = ("echo Usage:; seq 20000", "echo unknown flag");
         for script in [format!("{usage}; {wrong}"), format!("{wrong}; {usage}")] {
             let answer = shell(&format!("exec >&2; {script}; exit 1"))
-                .run(PATIENCE)
+                .run(TIMEOUT)
                 .await;
             let Readiness::NotReady { reason } = answer else {
                 panic!("exit code 1 is not ready");
@@ -143,7 +140,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_program_that_hangs_is_killed_with_what_it_started() {
+    async fn a_hung_command_is_killed_with_its_children() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("pid");
         let probe = shell(&format!("sleep 600 & echo $! > {}; wait", path.display()));
@@ -157,7 +154,7 @@ mod tests {
             .trim()
             .parse()
             .unwrap();
-        let deadline = khactl_sys::clock::monotonic() + PATIENCE;
+        let deadline = khactl_sys::clock::monotonic() + TIMEOUT;
         while ProcessStat::of(pid).is_some_and(|stat| stat.is_alive()) {
             assert!(khactl_sys::clock::monotonic() < deadline, "it lives on");
             tokio::task::yield_now().await;

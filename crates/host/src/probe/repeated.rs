@@ -1,32 +1,34 @@
-//! A probe that is asked again and again by one connection: a TLS handshake for every question would cost more than all
-//! else that an idle agent does.
+//! A periodic probe that reuses its connection. A TLS handshake per probe would cost more than everything else that an idle agent does.
 //!
-//! A connection judges the process at its other end alone: make a new one of these for every process.
+//! A connection only tests the process at its other end, so create a new probe for each process.
 
 use std::time::Duration;
 
-use super::line::Line;
+use super::http_connection::HttpConnection;
 use super::{Probe, Readiness};
 
-/// A question to one process, with the connection that it was asked by the last time.
+/// A probe of one process, with the connection from its last run.
 #[derive(Debug)]
 pub struct RepeatedProbe {
     probe: Probe,
-    kept: Option<Line>,
+    kept: Option<HttpConnection>,
 }
 
 impl RepeatedProbe {
-    /// Nobody is connected to yet.
+    /// Does not connect until the first run.
     pub fn new(probe: Probe) -> Self {
         Self { probe, kept: None }
     }
 
-    /// As [`Probe::run`]. After any failure the next question is asked by a new connection. A connection that broke is no
-    /// failure yet: servers close what lies idle, so the question is asked once more by a new one, within the same time.
+    /// Like [`Probe::run`]. After a failure, the next run uses a new connection. Servers close idle connections, so a broken one is
+    /// retried once on a new connection, within the same timeout.
     pub async fn run(&mut self, timeout: Duration) -> Readiness {
-        // Taken out, so that nothing is kept of a question whose time ended or that nobody waited for.
-        let kept = self.kept.take().filter(|line| !line.is_worn());
-        let (readiness, kept) = self.probe.run_by(kept, timeout).await;
+        // Take the connection, so that it is dropped if the probe times out or is cancelled.
+        let kept = self
+            .kept
+            .take()
+            .filter(|http_connection| !http_connection.is_expired());
+        let (readiness, kept) = self.probe.run_on(kept, timeout).await;
         self.kept = kept;
         readiness
     }
@@ -42,11 +44,11 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tokio::task::JoinSet;
 
-    const PATIENCE: Duration = Duration::from_secs(20);
+    const TIMEOUT: Duration = Duration::from_secs(20);
     const GOOD: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
     const BAD: &str = "HTTP/1.1 500 Oh\r\ncontent-length: 2\r\n\r\nno";
 
-    /// Gives these answers on each connection and closes it after the last; an empty one is silence. Counts connections.
+    /// Sends these responses on each connection, then closes it. An empty response hangs. Counts connections.
     async fn server(
         answers: &'static [&'static str],
     ) -> (SocketAddr, Arc<AtomicUsize>, JoinSet<()>) {
@@ -81,11 +83,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_questions_are_asked_by_one_connection() {
+    async fn probes_reuse_one_connection() {
         let (address, connections, _tasks) = server(&[GOOD; 8]).await;
         let mut probe = RepeatedProbe::new(Probe::http(address, "/readyz"));
         for _ in 0..8 {
-            assert_eq!(probe.run(PATIENCE).await, Readiness::Ready);
+            assert_eq!(probe.run(TIMEOUT).await, Readiness::Ready);
         }
         assert_eq!(connections.load(Ordering::SeqCst), 1);
     }
@@ -95,33 +97,33 @@ mod tests {
         let (address, connections, _tasks) = server(&[GOOD; 2]).await;
         let mut probe = RepeatedProbe::new(Probe::http(address, "/readyz"));
         for _ in 0..5 {
-            assert_eq!(probe.run(PATIENCE).await, Readiness::Ready);
+            assert_eq!(probe.run(TIMEOUT).await, Readiness::Ready);
         }
         assert_eq!(connections.load(Ordering::SeqCst), 3);
     }
 
     #[tokio::test]
-    async fn a_bad_answer_counts_at_once_and_the_next_question_is_asked_by_a_new_connection() {
+    async fn an_error_status_fails_at_once_and_forces_a_reconnect() {
         let (address, connections, _tasks) = server(&[GOOD, BAD, GOOD]).await;
         let mut probe = RepeatedProbe::new(Probe::http(address, "/readyz"));
-        assert!(probe.run(PATIENCE).await.is_ready());
-        assert!(!probe.run(PATIENCE).await.is_ready());
+        assert!(probe.run(TIMEOUT).await.is_ready());
+        assert!(!probe.run(TIMEOUT).await.is_ready());
         assert_eq!(connections.load(Ordering::SeqCst), 1);
-        assert!(probe.run(PATIENCE).await.is_ready());
+        assert!(probe.run(TIMEOUT).await.is_ready());
         assert_eq!(connections.load(Ordering::SeqCst), 2);
     }
 
     #[tokio::test]
-    async fn a_process_that_hangs_fails_by_the_kept_connection_and_is_asked_by_a_new_one_then() {
+    async fn a_hung_process_fails_and_forces_a_reconnect() {
         let (address, connections, _tasks) = server(&[GOOD, ""]).await;
         let mut probe = RepeatedProbe::new(Probe::http(address, "/readyz"));
-        assert!(probe.run(PATIENCE).await.is_ready());
+        assert!(probe.run(TIMEOUT).await.is_ready());
         let answer = probe.run(Duration::from_millis(50)).await;
         let Readiness::NotReady { reason } = answer else {
             panic!("silence is not readiness");
         };
         assert!(reason.contains("within 50 ms"), "{reason}");
-        assert!(probe.run(PATIENCE).await.is_ready());
+        assert!(probe.run(TIMEOUT).await.is_ready());
         assert_eq!(connections.load(Ordering::SeqCst), 2);
     }
 
@@ -129,9 +131,9 @@ mod tests {
     async fn a_server_that_went_away_is_a_failure() {
         let (address, _connections, mut tasks) = server(&[GOOD; 8]).await;
         let mut probe = RepeatedProbe::new(Probe::http(address, "/readyz"));
-        assert!(probe.run(PATIENCE).await.is_ready());
+        assert!(probe.run(TIMEOUT).await.is_ready());
         tasks.shutdown().await;
-        let Readiness::NotReady { reason } = probe.run(PATIENCE).await else {
+        let Readiness::NotReady { reason } = probe.run(TIMEOUT).await else {
             panic!("nobody is there");
         };
         assert!(reason.contains("connecting to"), "{reason}");

@@ -1,35 +1,34 @@
-//! What khavip keeps of root's capabilities. Whoever has a user of his own keeps none.
+//! The capabilities that khavip retains. Components with their own user retain none.
 
 use rustix::thread::CapabilitySet;
 
-/// khavip's, and those of the `nft` that it starts where BPF is not to be had. It has no others: not those by which root
-/// reads and writes other users' files, becomes another user, or gives files away. What is root's own it may write without,
-/// as the kernel's settings are.
+/// The capabilities of khavip, and of the `nft` that it runs when BPF is unavailable. They exclude accessing other users' files,
+/// switching users and changing file owners. Root-owned files, such as sysctls, remain writable.
 const KHAVIP: [CapabilitySet; 10] = [
-    // The VIP, the peers' neighbour entries and the gate by netlink, nftables, programs at interfaces.
+    // Netlink (the VIP, peers' neighbor entries, the gate), nftables, and attaching BPF programs to interfaces.
     CapabilitySet::NET_ADMIN,
-    // Announcements, and hearing who else claims the VIP.
+    // VIP announcements and address conflict detection.
     CapabilitySet::NET_RAW,
-    // Any port may be the balancer's.
+    // The balancer may use a privileged port.
     CapabilitySet::NET_BIND_SERVICE,
-    // The gate's programs and their deadline.
+    // The gate's BPF programs and their deadline.
     CapabilitySet::BPF,
-    // The same before Linux 5.8; and on any kernel the gate of an earlier khavip, which is found by its programs' ids.
+    // BPF before Linux 5.8. On any kernel, finding a previous khavip's gate by BPF program ID.
     CapabilitySet::SYS_ADMIN,
     // Real-time priority of the lease thread.
     CapabilitySet::SYS_NICE,
-    // The lease thread waits for no page.
+    // Locks memory, so that page faults cannot stall the lease thread.
     CapabilitySet::IPC_LOCK,
-    // The gate counts as locked memory before Linux 5.11, and the limit of that is lifted for it.
+    // Raises the locked memory limit, which the gate counts against before Linux 5.11.
     CapabilitySet::SYS_RESOURCE,
-    // The fence ends processes of other users.
+    // Fencing kills processes of other users.
     CapabilitySet::KILL,
-    // Where /proc is mounted with `hidepid` it sees these by this alone; one that it does not see passes for ended, and
-    // would be left out of the fence without a word.
+    // Makes those processes visible if /proc is mounted with `hidepid`. A hidden process would appear to have exited, and would
+    // silently escape fencing.
     CapabilitySet::SYS_PTRACE,
 ];
 
-/// Of a component with a user of its own, or of the one that stays root.
+/// The capabilities to retain. Only khavip has no user of its own.
 pub(super) fn kept(has_user: bool) -> CapabilitySet {
     if has_user {
         CapabilitySet::empty()

@@ -1,7 +1,8 @@
-//! A cgroup for each component, where the kernel lets us make one: outside of the supervisor's own, with a share of
-//! processor and disk by what hangs on it. Without one components run in their process groups all the same. What
-//! the host has not handed to the unified hierarchy is not taken for it: then the kernel shares the processors out by
-//! session, if it does (autogroup), and each component's session has a niceness that comes to the same share.
+//! Gives each component a cgroup outside the supervisor's, with CPU and I/O weights that reflect how critical it is. Without cgroup
+//! support, components still run in their own process groups.
+//!
+//! Controllers that the host has not delegated to the unified hierarchy are left alone. As a fallback, each component's session gets an
+//! autogroup niceness that yields the same CPU share.
 
 use std::fs::{self, OpenOptions};
 use std::os::fd::OwnedFd;
@@ -9,29 +10,29 @@ use std::path::{Path, PathBuf};
 
 use khactl_model::component::ComponentName;
 
-/// Where the unified hierarchy is mounted, below the machine's root: alone, or beside the old ones.
+/// Mount points of cgroup v2 in unified and in hybrid mode, relative to the machine's root.
 const ROOTS: [&str; 2] = ["sys/fs/cgroup", "sys/fs/cgroup/unified"];
 
-/// The directory of all of them.
+/// The parent of all component cgroups.
 const PARENT: &str = "khactl";
 
-/// Of all components together, beside the slices at the host's root: each of those has 100, and `kubepods` at least 39 for each
-/// processor. What a whole cluster waits for goes before one host's own work.
-const TOGETHER: Weights = Weights {
+/// The weights of the parent cgroup. Its sibling slices have 100 each, and `kubepods` at least 39 per CPU. The whole cluster depends on
+/// the control plane, so it takes priority over local workloads.
+const PARENT_WEIGHTS: Weights = Weights {
     cpu: 1_000,
     io: 1_000,
 };
 
-/// What a process has come to.
+/// The lifecycle stage of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// It comes up, and nobody is served by it.
+    /// Not serving yet.
     Starting,
-    /// It serves, or has served.
+    /// Has served at least once.
     Serving,
 }
 
-/// Shares of processor and disk, of which 100 is the kernel's own default.
+/// CPU and I/O weights. The kernel's default is 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Weights {
     cpu: u16,
@@ -39,9 +40,9 @@ struct Weights {
 }
 
 impl Weights {
-    /// The heartbeats of the lease and of etcd must not wait behind a busy apiserver: a late one costs the cluster
-    /// a leader. Controllers can wait. An apiserver that starts computes for seconds on end: those that serve come first.
-    /// An etcd is waited for by its group.
+    /// VIP lease and etcd heartbeats must not queue behind a busy API server, because a late one costs the cluster its leader.
+    /// Controllers can wait. A starting API server is CPU-bound for seconds, so serving components come first. A starting etcd keeps
+    /// its full weight because its peers wait for it.
     fn of(component: ComponentName, stage: Stage) -> Self {
         let (cpu, io) = match (component, stage) {
             (ComponentName::Khavip, _) => (1_000, 100),
@@ -57,29 +58,28 @@ impl Weights {
     }
 }
 
-/// Gives the session that this process leads the component's share of the processors. Where a cgroup or nothing at all
-/// shares them out, it changes nothing.
-pub(crate) fn prefer_session(pid: u32, component: ComponentName, stage: Stage) {
+/// Sets the autogroup niceness of the session that `pid` leads. Has no effect if a cgroup controls the CPU or autogroups are off.
+pub(crate) fn set_autogroup_niceness(pid: u32, component: ComponentName, stage: Stage) {
     let niceness = niceness(Weights::of(component, stage).cpu);
     if let Err(error) = fs::write(format!("/proc/{pid}/autogroup"), niceness.to_string()) {
         tracing::debug!(%component, %error, "cannot set the autogroup CPU priority");
     }
 }
 
-/// Gives the component's cgroup, if it has one, what it has the right to at that stage.
-pub(crate) fn prefer(name: &str, component: ComponentName, stage: Stage) {
+/// Sets the weights of the component's cgroup, if it exists, for `stage`.
+pub(crate) fn set_weights(name: &str, component: ComponentName, stage: Stage) {
     if let Some(parent) = root().map(|root| root.join(PARENT)) {
         let directory = parent.join(name);
         if directory.exists() {
-            weigh(&parent, &directory, Weights::of(component, stage));
+            write_weights(&parent, &directory, Weights::of(component, stage));
         }
     }
 }
 
-/// A step of niceness is a quarter of the share (sched(7)); 0 is the share that 100 stands for.
+/// Each niceness step changes the share by a factor of 1.25 (sched(7)). Niceness 0 equals weight 100.
 fn niceness(weight: u16) -> i8 {
     let steps = (f64::from(weight) / 100.0).ln() / 1.25_f64.ln();
-    // Within the kernel's own range before it is cut off.
+    // Clamped to the kernel's range before the cast.
     #[expect(clippy::cast_possible_truncation, reason = "between -20 and 19")]
     let niceness = (-steps).round().clamp(-20.0, 19.0) as i8;
     niceness
@@ -95,7 +95,7 @@ fn prepare_below(root: &Path, name: &str, weights: Weights) -> Option<OwnedFd> {
     let parent = root.join(PARENT);
     let directory = parent.join(name);
     fs::create_dir_all(&directory).ok()?;
-    weigh(&parent, &directory, weights);
+    write_weights(&parent, &directory, weights);
     let procs = OpenOptions::new()
         .write(true)
         .open(directory.join("cgroup.procs"))
@@ -103,31 +103,31 @@ fn prepare_below(root: &Path, name: &str, weights: Weights) -> Option<OwnedFd> {
     Some(procs.into())
 }
 
-/// Best effort: a controller that the host keeps for the old hierarchies, or for itself, weighs nothing here.
-fn weigh(parent: &Path, directory: &Path, weights: Weights) {
+/// Best effort: skips controllers that are bound to cgroup v1 or not delegated.
+fn write_weights(parent: &Path, directory: &Path, weights: Weights) {
     let given = fs::read_to_string(parent.join("cgroup.controllers")).unwrap_or_default();
     for (controller, together, own) in [
-        ("cpu", TOGETHER.cpu, weights.cpu),
-        ("io", TOGETHER.io, weights.io),
+        ("cpu", PARENT_WEIGHTS.cpu, weights.cpu),
+        ("io", PARENT_WEIGHTS.io, weights.io),
     ] {
         if !given.split_whitespace().any(|found| found == controller) {
             continue;
         }
         let file = format!("{controller}.weight");
         let on = format!("+{controller}");
-        let weighed = fs::write(parent.join(&file), together.to_string())
+        let written = fs::write(parent.join(&file), together.to_string())
             .and_then(|()| fs::write(parent.join("cgroup.subtree_control"), on))
             .and_then(|()| fs::write(directory.join(&file), own.to_string()));
-        if let Err(error) = weighed {
+        if let Err(error) = written {
             tracing::debug!(directory = %directory.display(), controller, %error, "cannot set the cgroup weight");
         }
     }
 }
 
-/// Kills whatever is in the cgroup, where there is one and the kernel can (5.14).
+/// Kills all processes in the cgroup, if it exists. Needs Linux 5.14.
 pub(crate) fn kill(name: &str) {
     if let Some(root) = root() {
-        // Without it the processes are found by their marks and their session.
+        // If this fails, the processes are still found by their markers and session.
         let _ = OpenOptions::new()
             .write(true)
             .open(root.join(PARENT).join(name).join("cgroup.kill"))
@@ -136,17 +136,17 @@ pub(crate) fn kill(name: &str) {
 }
 
 /// Removes the cgroup if nothing is in it.
-pub(crate) fn forget(name: &str) {
+pub(crate) fn remove(name: &str) {
     if let Some(root) = root() {
-        // Refused while a process is in it, and no harm if it stays.
+        // Fails harmlessly while the cgroup has processes.
         let _ = fs::remove_dir(root.join(PARENT).join(name));
     }
 }
 
-/// Removes the directory of all of them, unless another supervisor on this machine has one there.
-pub(crate) fn forget_parent() {
+/// Removes the parent cgroup, unless another supervisor on this machine uses it.
+pub(crate) fn remove_parent() {
     if let Some(root) = root() {
-        // Refused while there is one.
+        // Fails while it has children.
         let _ = fs::remove_dir(root.join(PARENT));
     }
 }
@@ -157,7 +157,7 @@ fn root() -> Option<PathBuf> {
 
 /// The unified hierarchy of the machine whose root is that directory.
 pub(crate) fn unified(machine: &Path) -> Option<PathBuf> {
-    // `cgroup.procs` alone is in the old hierarchies too.
+    // `cgroup.procs` would also match cgroup v1.
     ROOTS
         .into_iter()
         .map(|root| machine.join(root))
@@ -168,8 +168,8 @@ pub(crate) fn unified(machine: &Path) -> Option<PathBuf> {
 mod tests {
     use super::*;
 
-    /// What the kernel would have made, with these controllers for the children of `khactl`.
-    fn pretended(controllers: &str) -> tempfile::TempDir {
+    /// Creates a mock hierarchy in which `khactl` has these controllers.
+    fn mock_hierarchy(controllers: &str) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("khactl/etcd-1");
         fs::create_dir_all(&directory).unwrap();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_niceness_comes_to_the_share_of_a_weight() {
+    fn niceness_matches_weight() {
         assert_eq!(niceness(100), 0);
         assert_eq!(niceness(125), -1);
         let of = |component| niceness(Weights::of(component, Stage::Serving).cpu);
@@ -194,8 +194,8 @@ mod tests {
     }
 
     #[test]
-    fn controllers_that_the_host_hands_down_get_their_weights() {
-        let root = pretended("cpuset cpu io memory pids\n");
+    fn delegated_controllers_get_weights() {
+        let root = mock_hierarchy("cpuset cpu io memory pids\n");
         let weights = Weights::of(ComponentName::Etcd, Stage::Starting);
         assert!(prepare_below(root.path(), "etcd-1", weights).is_some());
         let read = |file| read(root.path(), file);
@@ -206,9 +206,8 @@ mod tests {
     }
 
     #[test]
-    fn controllers_of_the_old_hierarchies_are_left_there_and_the_component_has_its_cgroup_all_the_same()
-     {
-        let root = pretended("memory pids\n");
+    fn the_cgroup_is_created_without_cpu_and_io_controllers() {
+        let root = mock_hierarchy("memory pids\n");
         let weights = Weights::of(ComponentName::Etcd, Stage::Starting);
         assert!(prepare_below(root.path(), "etcd-1", weights).is_some());
         assert_eq!(read(root.path(), "cgroup.subtree_control"), None);
@@ -217,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_behind_those_who_wait_for_him() {
+    fn dependencies_outweigh_their_dependents() {
         let cpu = |component| Weights::of(component, Stage::Serving).cpu;
         let order = [
             ComponentName::Khavip,
@@ -229,12 +228,12 @@ mod tests {
     }
 
     #[test]
-    fn who_starts_yields_to_all_who_serve() {
+    fn a_starting_apiserver_yields_to_serving_components() {
         let cpu = |component, stage| Weights::of(component, stage).cpu;
         let starting = cpu(ComponentName::KubeApiserver, Stage::Starting);
         let serving = ComponentName::ALL.map(|component| cpu(component, Stage::Serving));
         assert!(serving.into_iter().all(|share| share > starting));
-        // Whose group waits for it is no burden to it.
+        // A starting etcd is the exception, because its peers wait for it.
         assert!(
             cpu(ComponentName::Etcd, Stage::Starting)
                 > cpu(ComponentName::KubeApiserver, Stage::Serving)

@@ -1,4 +1,4 @@
-//! What is on the disk of one process: enough to find it again and to go on counting its ends.
+//! The on-disk record of a process, used to adopt it and to keep counting its exits.
 
 use std::fmt;
 use std::os::unix::process::ExitStatusExt;
@@ -13,32 +13,31 @@ use serde::{Deserialize, Serialize};
 use crate::error::HostError;
 use crate::files::{self, Attributes};
 
-use super::program::ProgramFile;
+use super::binary::BinaryFile;
 
-/// A record holds one program's name and a few numbers.
+/// A record holds only a path and a few numbers.
 const RECORD_BYTES_MAX: u64 = 64 * 1024;
 
-/// So late the end of a process may be on record, while the supervisor stands still or is being replaced.
-const RECORDED_MS: u64 = 2_000;
+/// The maximum delay before an exit is recorded, if the supervisor is paused or restarting.
+const RECORD_DELAY_MS_MAX: u64 = 2_000;
 
-/// How a process ended.
+/// Why a process exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum ExitReason {
     /// It called exit.
     Code(i32),
     /// A signal killed it.
     Signal(i32),
-    /// It was no child of whoever saw it end, and the kernel tells nobody else.
+    /// The process was adopted, and the kernel reported the status only to its parent.
     Unknown,
     /// It never ran.
     NotStarted(String),
-    /// It ended with its host.
     HostRestarted,
-    /// It was ended because it did not answer: why, and how it ended then.
-    Hung(String, Box<Ending>),
+    /// It was stopped for being unresponsive: the reason, and the resulting exit.
+    Hung(String, Box<ExitReason>),
 }
 
-impl From<ExitStatus> for Ending {
+impl From<ExitStatus> for ExitReason {
     fn from(status: ExitStatus) -> Self {
         match (status.code(), status.signal()) {
             (Some(code), _) => Self::Code(code),
@@ -48,7 +47,7 @@ impl From<ExitStatus> for Ending {
     }
 }
 
-impl fmt::Display for Ending {
+impl fmt::Display for ExitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Code(code) => write!(f, "exit code {code}"),
@@ -56,7 +55,7 @@ impl fmt::Display for Ending {
             Self::Unknown => f.write_str("unknown (adopted)"),
             Self::NotStarted(why) => write!(f, "could not be started: {why}"),
             Self::HostRestarted => f.write_str("unknown (the host restarted)"),
-            Self::Hung(why, ending) => write!(f, "stopped because {why} ({ending})"),
+            Self::Hung(why, reason) => write!(f, "stopped because {why} ({reason})"),
         }
     }
 }
@@ -64,37 +63,34 @@ impl fmt::Display for Ending {
 /// A process that was started or is about to be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The component.
     pub(crate) name: ComponentName,
     /// The cluster it was started for.
     pub(crate) cluster: String,
     /// The boot that all times and ids here belong to.
     pub(crate) boot: String,
-    /// This very start; the child carries it in its environment.
+    /// A unique ID for this start, which is also in the child's environment.
     pub(crate) start: String,
-    /// The program.
     pub(crate) program: PathBuf,
-    /// The file that this was at the start; `None` if its process ran another one already, or that is not known.
+    /// The binary's identity at the start; `None` if unknown, or if the process had already exec'd another.
     #[serde(default)]
-    pub(crate) file: Option<ProgramFile>,
+    pub(crate) file: Option<BinaryFile>,
     /// Digest of everything it was started with.
     pub(crate) digest: String,
     /// CLOCK_BOOTTIME in milliseconds.
     pub(crate) started_at_ms: u64,
     /// 0 until it is spawned.
     pub(crate) pid: u32,
-    /// Clock ticks since boot; with the id it names the process. 0 until it is spawned.
+    /// The start time in clock ticks since boot, which disambiguates the PID. 0 until it is spawned.
     pub(crate) start_ticks: u64,
-    /// How it ended.
     pub(crate) exit: Option<ExitFact>,
-    /// How the one before it ended.
+    /// The exit of the previous process.
     #[serde(default)]
     pub(crate) exit_before: Option<ExitFact>,
-    /// Consecutive ends soon after the start.
+    /// Consecutive exits soon after the start.
     pub(crate) quick_exits: u32,
-    /// Ends since the boot that nobody had asked for.
-    #[serde(default)]
-    pub(crate) mishaps: MishapsFact,
+    /// Unexpected exits since boot.
+    #[serde(default, rename = "mishaps")]
+    pub(crate) unexpected_exits: MishapsFact,
 }
 
 impl Record {
@@ -102,8 +98,7 @@ impl Record {
         records.join(format!("{name}.json"))
     }
 
-    /// The record of a component; `None` if there is none. One that cannot be understood is
-    /// reported and taken for none: its process is found by its marker all the same.
+    /// Loads a component's record. A corrupt record is logged and treated as missing; the process is still found by its markers.
     pub(crate) fn load(records: &Path, name: ComponentName) -> Result<Option<Self>, HostError> {
         let path = Self::path(records, name);
         let Some(text) = files::read_now(&path, RECORD_BYTES_MAX)? else {
@@ -118,7 +113,7 @@ impl Record {
         }
     }
 
-    /// Writes it down. No process waits for its disk over this: khavip's start least of all.
+    /// Writes the record without syncing, so that a slow disk delays no start, especially khavip's.
     pub(crate) fn store(&self, records: &Path) -> Result<(), HostError> {
         let path = Self::path(records, self.name);
         let text = serde_json::to_vec_pretty(self)
@@ -126,49 +121,55 @@ impl Record {
         files::write_until_reboot(&path, &text, Attributes::mode(0o600))
     }
 
-    /// Notes its end. An end that was asked for does not count among the quick ones; that of a process which never served,
-    /// `unproven`, always does.
-    pub(crate) fn end(&mut self, ending: &Ending, asked_for: bool, unproven: bool, now: Duration) {
+    /// Records an exit. A requested exit never counts as a quick exit. Any other exit of a process that never served (`unproven`) does.
+    pub(crate) fn record_exit(
+        &mut self,
+        reason: &ExitReason,
+        requested: bool,
+        unproven: bool,
+        now: Duration,
+    ) {
         let at_ms = millis(now);
         let stable = !unproven && at_ms.saturating_sub(self.started_at_ms) >= STABLE_MS;
-        self.quick_exits = if asked_for || stable {
+        self.quick_exits = if requested || stable {
             0
         } else {
             self.quick_exits.saturating_add(1)
         };
-        if !asked_for {
-            self.mishaps = MishapsFact {
-                ends: self.mishaps.ends.saturating_add(1),
-                last: ending.to_string(),
+        if !requested {
+            self.unexpected_exits = MishapsFact {
+                ends: self.unexpected_exits.ends.saturating_add(1),
+                last: reason.to_string(),
             };
         }
         self.exit = Some(ExitFact {
             at_ms,
-            how: ending.to_string(),
+            how: reason.to_string(),
         });
     }
 
-    /// khavip killed the fenced process of this component at that time, in milliseconds of CLOCK_BOOTTIME, as its host was cut off:
-    /// if an end on record is that one, it counts for no quick end any more. True if something changed.
+    /// If a recorded exit matches khavip's fencing kill at `killed_at_ms` (CLOCK_BOOTTIME), stops counting it as a quick exit. Returns
+    /// whether the record changed.
     pub(crate) fn excuse(&mut self, killed_at_ms: u64) -> bool {
         let killed = |exit: &&mut ExitFact| {
-            let told = exit.how == Ending::Signal(9).to_string()
-                || exit.how == Ending::Unknown.to_string();
-            told && (killed_at_ms..=killed_at_ms + RECORDED_MS).contains(&exit.at_ms)
+            let maybe_killed = exit.how == ExitReason::Signal(9).to_string()
+                || exit.how == ExitReason::Unknown.to_string();
+            maybe_killed
+                && (killed_at_ms..=killed_at_ms + RECORD_DELAY_MS_MAX).contains(&exit.at_ms)
         };
         let ends = [self.exit.as_mut(), self.exit_before.as_mut()];
         let Some(exit) = ends.into_iter().flatten().find(killed) else {
             return false;
         };
-        if self.mishaps.last == exit.how {
-            FENCED.clone_into(&mut self.mishaps.last);
+        if self.unexpected_exits.last == exit.how {
+            FENCED.clone_into(&mut self.unexpected_exits.last);
         }
         FENCED.clone_into(&mut exit.how);
         self.quick_exits = self.quick_exits.saturating_sub(1);
         true
     }
 
-    /// As planning sees it.
+    /// Converts the record into the planner's input.
     pub(crate) fn fact(&self, running: bool, unproven: bool, now: Duration) -> ProcessFact {
         let stable =
             running && !unproven && millis(now).saturating_sub(self.started_at_ms) >= STABLE_MS;
@@ -181,7 +182,7 @@ impl Record {
             exit: self.exit.clone(),
             last_exit: self.exit.clone().or_else(|| self.exit_before.clone()),
             quick_exits: if stable { 0 } else { self.quick_exits },
-            mishaps: self.mishaps.clone(),
+            mishaps: self.unexpected_exits.clone(),
         }
     }
 }
@@ -210,14 +211,14 @@ mod tests {
             exit: None,
             exit_before: None,
             quick_exits: 2,
-            mishaps: MishapsFact::default(),
+            unexpected_exits: MishapsFact::default(),
         }
     }
 
     #[test]
-    fn quick_ends_are_counted_and_a_stable_run_or_a_stop_forgets_them() {
+    fn quick_exits_are_counted_and_reset_by_a_stable_run_or_a_stop() {
         let mut quick = record();
-        quick.end(&Ending::Code(1), false, false, Duration::from_secs(2));
+        quick.record_exit(&ExitReason::Code(1), false, false, Duration::from_secs(2));
         assert_eq!(quick.quick_exits, 3);
         assert_eq!(
             quick.exit,
@@ -228,8 +229,8 @@ mod tests {
         );
 
         let mut stable = record();
-        stable.end(
-            &Ending::Signal(9),
+        stable.record_exit(
+            &ExitReason::Signal(9),
             false,
             false,
             Duration::from_millis(1_000 + STABLE_MS),
@@ -238,38 +239,38 @@ mod tests {
             (stable.quick_exits, stable.exit.unwrap().how.as_str()),
             (0, "signal 9")
         );
-        // It shows all the same that it ended.
+        // The exit still counts as unexpected.
         let once = MishapsFact {
             ends: 1,
             last: "signal 9".to_owned(),
         };
-        assert_eq!(stable.mishaps, once);
+        assert_eq!(stable.unexpected_exits, once);
 
         let mut asked = record();
-        asked.end(&Ending::Unknown, true, true, Duration::from_secs(2));
-        assert_eq!((asked.quick_exits, asked.mishaps.ends), (0, 0));
+        asked.record_exit(&ExitReason::Unknown, true, true, Duration::from_secs(2));
+        assert_eq!((asked.quick_exits, asked.unexpected_exits.ends), (0, 0));
 
-        // It was ended because it never came up, after its five minutes.
+        // Stopped after five minutes because it never became ready.
         let mut never_up = record();
-        never_up.end(&Ending::Signal(15), false, true, Duration::from_mins(5));
+        never_up.record_exit(&ExitReason::Signal(15), false, true, Duration::from_mins(5));
         assert_eq!(never_up.quick_exits, 3);
     }
 
     #[test]
-    fn what_khavip_killed_has_not_failed() {
+    fn fencing_is_not_a_failure() {
         let mut ended = record();
-        ended.end(&Ending::Signal(9), false, false, Duration::from_secs(5));
+        ended.record_exit(&ExitReason::Signal(9), false, false, Duration::from_secs(5));
         assert!(!ended.excuse(5_001) && !ended.excuse(2_999));
         assert!(ended.excuse(4_990));
         assert_eq!(ended.quick_exits, 2);
         let exit = ended.exit.clone().unwrap();
         assert_eq!(
-            (exit.how.as_str(), ended.mishaps.last.as_str()),
+            (exit.how.as_str(), ended.unexpected_exits.last.as_str()),
             (FENCED, FENCED)
         );
         assert!(!ended.excuse(4_990), "once");
 
-        // Also when the next one runs already; what ended otherwise did fail.
+        // This also works once the next process runs. Other exit reasons remain failures.
         let mut next = record();
         next.exit_before = Some(ExitFact {
             how: "signal 9".to_owned(),
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_run_shows_no_quick_ends() {
+    fn a_long_run_reports_no_quick_exits() {
         let at = |ms, unproven| {
             let now = Duration::from_millis(ms);
             record().fact(true, unproven, now).quick_exits
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn record_survives_the_disk_and_garbage_is_taken_for_none() {
+    fn record_round_trips_and_a_corrupt_one_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(
             Record::load(directory.path(), ComponentName::Etcd).unwrap(),

@@ -1,4 +1,4 @@
-//! One component's place among the supervised processes: what is on record, what runs, what is being done about it.
+//! The supervisor's state for one component: its record, its running process and any start or stop in progress.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -6,36 +6,34 @@ use khactl_sys::pidfd::PidFd;
 
 use super::record::Record;
 
-/// One component's place.
 #[derive(Default)]
 pub(super) struct Slot {
-    /// Held through a start, a stop or an adoption, so that they come one after the other.
-    pub(super) turn: tokio::sync::Mutex<()>,
+    /// Serializes starts, stops and adoptions.
+    pub(super) transition: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 pub(super) struct State {
     pub(super) record: Option<Record>,
-    /// Held while it runs.
+    /// Set while the process runs.
     pub(super) live: Option<Arc<PidFd>>,
-    /// The process that is known to serve, and has its full share for that.
+    /// The PID that is known to be serving and has its full CPU weight.
     pub(super) serving: Option<u32>,
-    /// The process that was started here and was never seen to serve: however long it runs, its end is one of those soon
-    /// after the start.
+    /// The PID that this supervisor started and has never seen serving. Its exit counts as a quick exit regardless of uptime.
     pub(super) unproven: Option<u32>,
-    /// Why it is being ended, while it is.
+    /// Set while the process is being stopped.
     pub(super) stop: Option<Stop>,
-    /// Since when the next one is being started, while it is: it may run before the record tells of it.
+    /// When the start that is in progress began. The process may run before the record shows it.
     pub(super) starting_ms: Option<u64>,
 }
 
-/// Why a process is ended.
+/// Why a process is being stopped.
 #[derive(Debug, Clone)]
 pub(super) enum Stop {
-    /// It is wanted so: no end that counts.
-    Asked,
-    /// It does not answer, for this reason: counted as if it had ended by itself.
+    /// Not counted as a failure.
+    Requested,
+    /// The process is unresponsive, for this reason. Counts as an unexpected exit.
     Hung(String),
 }
 

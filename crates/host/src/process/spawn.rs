@@ -1,4 +1,4 @@
-//! Starting a process so that it is known whatever happens, and finding it again.
+//! Crash-safe process startup and adoption.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -22,35 +22,33 @@ use crate::logs;
 use crate::users::{self, SystemUser};
 
 use super::ProcessSpec;
+use super::binary::BinaryFile;
 use super::capabilities;
 use super::cgroup::{self, Stage};
-use super::kin::{self, Kin, Marked, hold_recorded};
-use super::program::ProgramFile;
-use super::record::{Ending, Record, millis};
+use super::record::{ExitReason, Record, millis};
+use super::tree::{self, Marked, ProcessTree, open_recorded};
 
-/// What programs are looked for in by components that start any.
+/// The `PATH` of components.
 const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Among the last that the kernel kills when memory runs out (-1000 would be never): without them
-/// the host serves nothing.
+/// Makes components the OOM killer's last choice (-1000 would exempt them), because the host serves nothing without them.
 const OOM_SCORE_ADJ: &str = "-900";
 
-/// A connection each of a client, a watch or a peer: far more than a control plane has.
+/// The open file limit. Each client, watch or peer needs one; a control plane has far fewer.
 const FILES_MAX: u64 = 524_288;
 
-/// By when a program that has let go of the lock of starts shows its marks: the kernel lays its environment out some
-/// microseconds later.
-const LAID_OUT: Duration = Duration::from_millis(50);
+/// How long to wait for a child's markers after exec has released the start lock. The kernel sets up the environment some microseconds
+/// later.
+const MARKER_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// Between two looks for it.
-const LOOK_AGAIN: Duration = Duration::from_millis(1);
+const MARKER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// An id of 16 bytes in hexadecimal.
 const ID_BYTES_MAX: u64 = 64;
 
-/// Where records and logs are, and whose children are whose.
+/// Starts and adopts the processes of one supervisor.
 #[derive(Debug, Clone)]
-pub(crate) struct Workshop {
+pub(crate) struct Launcher {
     /// Directory of the records.
     pub(crate) records: PathBuf,
     /// Id of this set of records.
@@ -74,8 +72,8 @@ pub(crate) struct Failed {
     pub(crate) record: Option<Record>,
 }
 
-impl Workshop {
-    /// Reads the id of the records, or gives them one.
+impl Launcher {
+    /// Reads the supervisor ID, or generates one.
     pub(crate) fn open(records: PathBuf, log_dir: PathBuf) -> Result<Self, HostError> {
         let boot = khactl_sys::boot::id().map_err(|source| HostError::Kernel {
             what: "the boot id",
@@ -111,8 +109,8 @@ impl Workshop {
             .clone()
     }
 
-    /// Held between the intent and the child's exec. The child inherits the lock and loses it by
-    /// exec: who gets it knows that no start is half-way, also of a supervisor that was killed.
+    /// Held from recording the intent until the child's exec. The child inherits the lock and exec releases it, so acquiring it proves
+    /// that no start is in progress, even by a killed supervisor.
     fn lock_starts(&self) -> Result<File, HostError> {
         let path = self.records.join("start.lock");
         let fail = |error| HostError::write(&path)(error);
@@ -127,15 +125,14 @@ impl Workshop {
         Ok(file)
     }
 
-    /// Starts a process. On failure it also gives the record of the failed attempt, if the intent
-    /// had been written.
+    /// Starts a process. On failure, also returns the record of the attempt if the intent was written.
     pub(crate) fn start(
         &self,
         spec: &ProcessSpec,
         user: Option<&SystemUser>,
         before: Option<Record>,
     ) -> Result<Spawned, Box<Failed>> {
-        let (lock, mut record) = match self.intend(spec, before.as_ref()) {
+        let (lock, mut record) = match self.record_intent(spec, before.as_ref()) {
             Ok(intent) => intent,
             Err(error) => {
                 return Err(Box::new(Failed {
@@ -149,13 +146,13 @@ impl Workshop {
                 drop(lock);
                 record.pid = fd.pid();
                 record.start_ticks = start_ticks;
-                record.file = ProgramFile::started(record.pid, &record.program);
-                self.note(&record);
+                record.file = BinaryFile::started(record.pid, &record.program);
+                self.store_or_warn(&record);
                 Ok(Spawned { child, fd, record })
             }
             Err((error, why)) => {
                 let now = khactl_sys::clock::boottime();
-                record.end(&Ending::NotStarted(why), false, true, now);
+                record.record_exit(&ExitReason::NotStarted(why), false, true, now);
                 // The error that is reported is the first one.
                 let _ = record.store(&self.records);
                 Err(Box::new(Failed {
@@ -166,8 +163,8 @@ impl Workshop {
         }
     }
 
-    /// Takes the lock of starts and writes down what is about to be started.
-    fn intend(
+    /// Takes the start lock and records what is about to be started.
+    fn record_intent(
         &self,
         spec: &ProcessSpec,
         before: Option<&Record>,
@@ -189,19 +186,21 @@ impl Workshop {
             start_ticks: 0,
             exit: None,
             exit_before: before.and_then(|before| before.exit.clone()),
-            // What ended with other arguments says nothing of these.
+            // Exits under a different spec do not count.
             quick_exits: before
                 .filter(|before| before.digest == spec.digest)
                 .map_or(0, |before| before.quick_exits),
-            mishaps: before.map_or_else(MishapsFact::default, |before| before.mishaps.clone()),
+            unexpected_exits: before.map_or_else(MishapsFact::default, |before| {
+                before.unexpected_exits.clone()
+            }),
         };
-        self.note(&record);
+        self.store_or_warn(&record);
         Ok((lock, record))
     }
 
-    /// Writes a record down. What runs is found by its marker too: a full disk is no reason to leave a host without its
-    /// components, nor to end them.
-    fn note(&self, record: &Record) {
+    /// Stores a record and only logs a failure. Processes are also found by their markers, so a full disk need not block or stop
+    /// components.
+    fn store_or_warn(&self, record: &Record) {
         if let Err(error) = record.store(&self.records) {
             tracing::warn!(component = %record.name, %error, "cannot record the process");
         }
@@ -219,7 +218,7 @@ impl Workshop {
             (
                 HostError::Spawn {
                     component: component.clone(),
-                    program: spec.program.clone(),
+                    binary: spec.program.clone(),
                     source,
                 },
                 why,
@@ -246,11 +245,11 @@ impl Workshop {
             .env_clear()
             .env("PATH", SEARCH_PATH)
             .envs(spec.env.iter().map(|(key, value)| (key, value)))
-            .env(kin::COMPONENT, &component)
-            .env(kin::CLUSTER, &record.cluster)
-            .env(kin::SUPERVISOR, &self.supervisor)
-            .env(kin::START, &record.start)
-            .env(kin::DIGEST, &record.digest)
+            .env(tree::COMPONENT, &component)
+            .env(tree::CLUSTER, &record.cluster)
+            .env(tree::SUPERVISOR, &self.supervisor)
+            .env(tree::START, &record.start)
+            .env(tree::DIGEST, &record.digest)
             .current_dir("/")
             .stdin(Stdio::null())
             .stdout(Stdio::from(log.try_clone().map_err(fail)?))
@@ -266,10 +265,10 @@ impl Workshop {
         };
         confine(&mut command, confinement);
         let mut child = command.spawn().map_err(|error| {
-            cgroup::forget(&cgroup);
+            cgroup::remove(&cgroup);
             fail(error)
         })?;
-        // Nobody has waited for the child yet, so the number is still its own.
+        // The child has not been reaped, so its PID cannot have been reused.
         let held = PidFd::open(child.id()).and_then(|fd| {
             let stat = ProcessStat::of(child.id()).ok_or(io::ErrorKind::NotFound)?;
             Ok((fd, stat.start_ticks))
@@ -278,11 +277,11 @@ impl Workshop {
             Ok((fd, start_ticks)) => {
                 // Best effort: it needs CAP_SYS_RESOURCE.
                 let _ = fs::write(format!("/proc/{}/oom_score_adj", child.id()), OOM_SCORE_ADJ);
-                cgroup::prefer_session(child.id(), spec.name, Stage::Starting);
+                cgroup::set_autogroup_niceness(child.id(), spec.name, Stage::Starting);
                 Ok((child, fd, start_ticks))
             }
             Err(error) => {
-                // What cannot be watched must not run.
+                // A process that cannot be monitored must not run.
                 let _ = child.kill();
                 let _ = child.wait();
                 Err(fail(error))
@@ -290,27 +289,27 @@ impl Workshop {
         }
     }
 
-    /// What belongs to a component of the cluster that was set last.
-    pub(crate) fn kin(&self, name: ComponentName) -> Kin {
-        Kin::new(name, self.supervisor.clone(), self.cluster())
+    /// Returns the component's process tree for the current cluster.
+    pub(crate) fn tree(&self, name: ComponentName) -> ProcessTree {
+        ProcessTree::new(name, self.supervisor.clone(), self.cluster())
     }
 
-    /// Kills whatever is in a component's cgroup, also what has left its session and its environment.
+    /// Kills everything in a component's cgroup, including processes that left its session and cleared their environment.
     pub(crate) fn kill_cgroup(&self, name: ComponentName) {
         cgroup::kill(&self.cgroup(name));
     }
 
-    /// The component's process `pid` serves: from now on it has its full share of the processors.
+    /// Gives the serving process `pid` its full CPU weight.
     pub(crate) fn serves(&self, name: ComponentName, pid: u32) {
-        cgroup::prefer(&self.cgroup(name), name, Stage::Serving);
-        cgroup::prefer_session(pid, name, Stage::Serving);
+        cgroup::set_weights(&self.cgroup(name), name, Stage::Serving);
+        cgroup::set_autogroup_niceness(pid, name, Stage::Serving);
     }
 
     pub(crate) fn forget_cgroups(&self) {
         for name in ComponentName::ALL {
-            cgroup::forget(&self.cgroup(name));
+            cgroup::remove(&self.cgroup(name));
         }
-        cgroup::forget_parent();
+        cgroup::remove_parent();
     }
 
     fn cgroup(&self, name: ComponentName) -> String {
@@ -321,7 +320,7 @@ impl Workshop {
         )
     }
 
-    /// Reads a component's record and takes hold of its process if that still runs and is of this cluster.
+    /// Loads a component's record, and opens its process if that still runs and belongs to this cluster.
     pub(crate) fn adopt(
         &self,
         name: ComponentName,
@@ -331,33 +330,33 @@ impl Workshop {
             what: "the list of processes",
             source,
         };
-        let kin = self.kin(name);
+        let tree = self.tree(name);
         let mut record = Record::load(&self.records, name)?;
         if let Some(known) = &mut record
             && known.exit.is_none()
             && known.boot == self.boot
             && known.pid != 0
-            && let Some(fd) = hold_recorded(known.pid, known.start_ticks).map_err(listed)?
+            && let Some(fd) = open_recorded(known.pid, known.start_ticks).map_err(listed)?
         {
-            if kin.is_of(&known.cluster) {
-                judge_program(known, &fd);
+            if tree.matches_cluster(&known.cluster) {
+                verify_binary(known, &fd);
                 return Ok((record, Some(fd)));
             }
-            refuse(name, fd.pid(), &known.cluster);
-            // It is the other cluster's, and stays on the disk until a start of ours.
+            warn_foreign(name, fd.pid(), &known.cluster);
+            // The other cluster's record stays on disk until the next start overwrites it.
             record = None;
         }
-        // What it started itself has its marks too, but leads no session.
+        // Descendants inherit the markers, but are not session leaders.
         let leads = |found: &Marked| found.stat.session == found.fd.pid();
-        let mut marked = kin.marked().map_err(listed)?;
-        // Its supervisor died in the middle of a start, and the program that came of it may show no marks yet.
+        let mut marked = tree.marked().map_err(listed)?;
+        // If the previous supervisor died during a start, the child's markers may not be visible yet.
         let is_open =
             |known: &Record| known.pid == 0 && known.exit.is_none() && known.boot == self.boot;
         if record.as_ref().is_some_and(is_open) {
-            let until = khactl_sys::clock::monotonic() + LAID_OUT;
+            let until = khactl_sys::clock::monotonic() + MARKER_TIMEOUT;
             while !marked.iter().any(leads) && khactl_sys::clock::monotonic() < until {
-                std::thread::sleep(LOOK_AGAIN);
-                marked = kin.marked().map_err(listed)?;
+                std::thread::sleep(MARKER_POLL_INTERVAL);
+                marked = tree.marked().map_err(listed)?;
             }
         }
         if let Some(found) = marked.into_iter().find(leads) {
@@ -368,29 +367,29 @@ impl Workshop {
             known.pid = found.fd.pid();
             known.start_ticks = found.stat.start_ticks;
             known.exit = None;
-            judge_program(&mut known, &found.fd);
-            self.note(&known);
+            verify_binary(&mut known, &found.fd);
+            self.store_or_warn(&known);
             return Ok((Some(known), Some(found.fd)));
         }
-        for found in kin.foreign().map_err(listed)? {
+        for found in tree.foreign().map_err(listed)? {
             if leads(&found) {
-                refuse(name, found.fd.pid(), &found.cluster);
+                warn_foreign(name, found.fd.pid(), &found.cluster);
             }
         }
         if let Some(record) = &mut record {
-            self.note_end(record);
+            self.record_missing(record);
         }
         Ok((record, None))
     }
 
-    /// A record for a process whose own is lost, or was never written.
+    /// Builds a record for a process whose record was lost or never written.
     fn unrecorded(&self, name: ComponentName, found: &Marked) -> Record {
         Record {
             name,
             cluster: found.cluster.clone(),
             boot: self.boot.clone(),
             start: found.start.clone(),
-            program: ProgramFile::name(found.fd.pid()),
+            program: BinaryFile::name(found.fd.pid()),
             file: None,
             digest: found.digest.clone(),
             started_at_ms: millis(khactl_sys::clock::boottime()),
@@ -399,30 +398,30 @@ impl Workshop {
             exit: None,
             exit_before: None,
             quick_exits: 0,
-            mishaps: MishapsFact::default(),
+            unexpected_exits: MishapsFact::default(),
         }
     }
 
-    /// Notes that a recorded process was not found.
-    fn note_end(&self, record: &mut Record) {
+    /// Records the exit of a process that was not found.
+    fn record_missing(&self, record: &mut Record) {
         let now = khactl_sys::clock::boottime();
         if record.boot != self.boot {
-            // Times of another boot mean nothing now, and a restart of the host is no fault of its.
+            // Timestamps from another boot are meaningless, and a reboot is not a component failure.
             record.boot.clone_from(&self.boot);
             record.started_at_ms = 0;
-            record.end(&Ending::HostRestarted, true, false, now);
+            record.record_exit(&ExitReason::HostRestarted, true, false, now);
         } else if record.exit.is_none() {
-            record.end(&Ending::Unknown, false, false, now);
+            record.record_exit(&ExitReason::Unknown, false, false, now);
         } else {
             return;
         }
-        self.note(record);
+        self.store_or_warn(record);
     }
 }
 
-/// Names a process that another cluster started with these records. It goes on: whose it is may be wrong in the records
-/// as well as in the process.
-fn refuse(name: ComponentName, pid: u32, cluster: &str) {
+/// Warns about a process that was started for another cluster. It keeps running, because either the records or its marker could be
+/// wrong.
+fn warn_foreign(name: ComponentName, pid: u32, cluster: &str) {
     tracing::warn!(
         component = %name,
         pid,
@@ -431,22 +430,21 @@ fn refuse(name: ComponentName, pid: u32, cluster: &str) {
     );
 }
 
-/// What runs another program than it was started from is nobody's wish: without its digest the next `ensure` ends it
-/// in order and starts what is wanted.
-fn judge_program(record: &mut Record, fd: &PidFd) {
+/// Clears the digest if the process runs a different binary than it was started from, so that the next `ensure` replaces it gracefully.
+fn verify_binary(record: &mut Record, fd: &PidFd) {
     let pid = fd.pid();
     let Some(started) = record.file else {
-        record.file = ProgramFile::started(pid, &record.program);
+        record.file = BinaryFile::started(pid, &record.program);
         return;
     };
-    let differs = ProgramFile::of(pid).is_some_and(|runs| runs != started);
-    // Of one that has ended the number may be another's by now.
+    let differs = BinaryFile::of(pid).is_some_and(|runs| runs != started);
+    // If the process has exited, its PID may have been reused.
     if differs && fd.has_ended().is_ok_and(|ended| !ended) {
         tracing::warn!(
             component = %record.name,
             pid,
             started_from = %record.program.display(),
-            runs = %ProgramFile::name(pid).display(),
+            runs = %BinaryFile::name(pid).display(),
             "the process is running a different binary than it was started from; replacing it"
         );
         record.digest.clear();

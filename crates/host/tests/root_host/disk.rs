@@ -8,7 +8,7 @@ use khactl_host::HostError;
 use khactl_host::files::{self, Attributes};
 use khactl_host::{logs, network};
 
-/// A small file system, gone when dropped.
+/// A small file system that is unmounted on drop.
 struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
@@ -36,7 +36,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
-async fn write_to_a_full_disk_says_so_and_leaves_the_old_file_alone() {
+async fn write_to_a_full_disk_is_reported_and_keeps_the_old_file() {
     let disk = SmallDisk::mount("64k");
     let path = disk.path().join("spec.json");
     files::write(&path, b"old".to_vec(), Attributes::mode(0o600))
@@ -63,11 +63,11 @@ async fn write_to_a_full_disk_says_so_and_leaves_the_old_file_alone() {
 }
 
 #[tokio::test]
-async fn a_log_that_there_is_no_room_to_rotate_keeps_its_last_words() {
+async fn rotation_without_disk_space_keeps_the_tail() {
     let disk = SmallDisk::mount("70m");
     let log = disk.path().join("etcd.log");
     let mut file = std::fs::File::create(&log).unwrap();
-    // It takes no room, and is too long all the same.
+    // A sparse file exceeds the limit without using space.
     file.seek(SeekFrom::Start(logs::ROTATE_BYTES)).unwrap();
     file.write_all(b"last words\n").unwrap();
     let rotated = logs::rotate(disk.path()).await.unwrap();

@@ -1,4 +1,4 @@
-//! The etcd client against three real members with mutual TLS. The program comes from the test
+//! The etcd client against three real members with mutual TLS. The binary comes from the test
 //! set (`make kube`): `$KHACTL_BUNDLE`, or where that is built, below `$KHACTL_CACHE` or `~/.cache/khactl`.
 
 use std::fs;
@@ -19,8 +19,8 @@ use rcgen::{
     Issuer, KeyPair,
 };
 
-const CALL: Duration = Duration::from_secs(10);
-const PATIENCE: Duration = Duration::from_mins(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_mins(2);
 
 fn bundle_directory() -> PathBuf {
     if let Some(bundle) = std::env::var_os("KHACTL_BUNDLE") {
@@ -33,12 +33,12 @@ fn bundle_directory() -> PathBuf {
     cache.join("kube/bundles/v1.34.3")
 }
 
-struct Authority {
+struct Ca {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl Ca {
     fn new() -> Self {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::default();
@@ -51,8 +51,8 @@ impl Authority {
         }
     }
 
-    /// Certificate and key, for 127.0.0.1 and both directions.
-    fn leaf(&self) -> (String, String) {
+    /// Issues a server and client certificate for 127.0.0.1, with its key.
+    fn issue(&self) -> (String, String) {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
         params.distinguished_name = name("member");
@@ -108,10 +108,10 @@ impl Member {
         format!("https://127.0.0.1:{}", self.client)
     }
 
-    fn start(&mut self, program: &Path, directory: &Path, initial: &str, state: &str) {
+    fn start(&mut self, binary: &Path, directory: &Path, initial: &str, state: &str) {
         let log = fs::File::create(directory.join(format!("{}.log", self.name))).unwrap();
         let pki = |file: &str| directory.join(file).display().to_string();
-        let child = Command::new(program)
+        let child = Command::new(binary)
             .args([
                 "--name",
                 &self.name,
@@ -174,10 +174,9 @@ impl Drop for Member {
     }
 }
 
-/// Repeats a call while its failure says that it may succeed later; gives what it was refused with
-/// on the way.
+/// Retries a call while its failure is transient. Also returns the failures seen.
 async fn retry<T>(call: impl AsyncFn() -> Result<T, HostError>) -> (T, Vec<EtcdFailure>) {
-    let deadline = clock::monotonic() + PATIENCE;
+    let deadline = clock::monotonic() + TIMEOUT;
     let mut refused = Vec::new();
     loop {
         match call().await {
@@ -198,7 +197,7 @@ async fn retry<T>(call: impl AsyncFn() -> Result<T, HostError>) -> (T, Vec<EtcdF
 
 fn client(members: &[&Member], tls: &Arc<rustls::ClientConfig>) -> EtcdClient {
     let endpoints: Vec<String> = members.iter().map(|member| member.client_url()).collect();
-    EtcdClient::new(&endpoints, tls, CALL).unwrap()
+    EtcdClient::new(&endpoints, tls, CALL_TIMEOUT).unwrap()
 }
 
 #[tokio::test]
@@ -206,33 +205,33 @@ async fn members_join_as_learners_are_promoted_and_removed() {
     let bundle = Bundle::open(bundle_directory(), &DigestCache::default())
         .await
         .expect("the test set: run `make kube`");
-    let program = bundle.verify("etcd").await.unwrap().path;
+    let binary = bundle.verify("etcd").await.unwrap().path;
     let directory = tempfile::tempdir().unwrap();
-    let authority = Authority::new();
-    let (certificate, key) = authority.leaf();
+    let ca = Ca::new();
+    let (certificate, key) = ca.issue();
     for (file, text) in [
-        ("ca.pem", &authority.pem),
+        ("ca.pem", &ca.pem),
         ("leaf.pem", &certificate),
         ("leaf.key", &key),
     ] {
         fs::write(directory.path().join(file), text).unwrap();
     }
     let material = TlsMaterial {
-        ca_pem: authority.pem.clone().into_bytes(),
+        ca_pem: ca.pem.clone().into_bytes(),
         identity: Some((certificate.into_bytes(), key.into_bytes())),
     };
     let tls = material.client_config("etcd", Alpn::H2).unwrap();
 
     let mut a = Member::new("a");
     let mut initial = format!("a={}", a.peer_url());
-    a.start(&program, directory.path(), &initial, "new");
+    a.start(&binary, directory.path(), &initial, "new");
     let (revision, _) = retry(async || client(&[&a], &tls).linearizable_read().await).await;
     assert!(revision >= 1);
     let health = Probe::http(
         format!("127.0.0.1:{}", a.metrics).parse().unwrap(),
         "/health",
     );
-    assert!(health.run(CALL).await.is_ready());
+    assert!(health.run(CALL_TIMEOUT).await.is_ready());
 
     let mut members = vec![a];
     for joining in ["b", "c"] {
@@ -261,9 +260,9 @@ async fn members_join_as_learners_are_promoted_and_removed() {
         let early = leader.member_promote(added.id).await.unwrap_err();
         assert!(early.is_retryable(), "not started yet: {early}");
         initial = format!("{initial},{joining}={url}");
-        member.start(&program, directory.path(), &initial, "existing");
+        member.start(&binary, directory.path(), &initial, "existing");
         retry(async || leader.member_promote(added.id).await).await;
-        // The answer to a second promotion may say for a moment that the first is still to come.
+        // A second promotion may briefly fail as if the first had not been applied.
         let (twice, _) = retry(async || match leader.member_promote(added.id).await {
             Err(error) if error.is_retryable() => Err(error),
             outcome => Ok(outcome),
@@ -305,7 +304,7 @@ async fn members_join_as_learners_are_promoted_and_removed() {
         );
     }
 
-    // The first one dies for good: the others answer in its place, and it is removed.
+    // The first member fails permanently. The others keep serving and remove it.
     let gone = listed.iter().find(|listed| listed.name == "a").unwrap().id;
     drop(members.remove(0));
     retry(async || anyone.linearizable_read().await).await;
@@ -323,17 +322,17 @@ async fn members_join_as_learners_are_promoted_and_removed() {
     );
     assert_eq!(anyone.member_list(true).await.unwrap().len(), 2);
 
-    // Without the members' authority, or without a certificate of it, nobody gets in.
-    let stranger = Authority::new();
-    let outsider = TlsMaterial {
-        ca_pem: authority.pem.into_bytes(),
+    // A client without a certificate, or one that trusts another CA, cannot connect.
+    let other_ca = Ca::new();
+    let anonymous = TlsMaterial {
+        ca_pem: ca.pem.into_bytes(),
         identity: None,
     };
-    let deceived = TlsMaterial {
-        ca_pem: stranger.pem.clone().into_bytes(),
+    let wrong_ca = TlsMaterial {
+        ca_pem: other_ca.pem.clone().into_bytes(),
         identity: None,
     };
-    for material in [outsider, deceived] {
+    for material in [anonymous, wrong_ca] {
         let tls = material.client_config("etcd", Alpn::H2).unwrap();
         let error = client(&[&members[0]], &tls)
             .member_list(false)

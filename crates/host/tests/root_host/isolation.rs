@@ -1,4 +1,4 @@
-//! What a component may do: as little as it needs; needs root.
+//! Tests that components run with least privilege; needs root.
 
 use std::fs;
 use std::path::Path;
@@ -12,7 +12,7 @@ use khactl_sys::pidfd::PidFd;
 const ETCD: ComponentName = ComponentName::Etcd;
 const APISERVER: ComponentName = ComponentName::KubeApiserver;
 const KHAVIP: ComponentName = ComponentName::Khavip;
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn field<'a>(status: &'a str, name: &str) -> &'a str {
     status
@@ -68,20 +68,20 @@ async fn component_yields_until_it_serves() {
         niceness.parse::<i32>().unwrap()
     };
     assert_eq!(niceness(), 3);
-    // Of another process nobody says that it serves.
+    // A different PID is ignored.
     processes.serves(APISERVER, pid + 1).await;
     assert_eq!(niceness(), 3);
     processes.serves(APISERVER, pid).await;
     assert_eq!(niceness(), -3);
-    processes.stop(APISERVER, PATIENCE).await.unwrap();
+    processes.stop(APISERVER, TIMEOUT).await.unwrap();
     processes.ensure(sleeping(APISERVER)).await.unwrap();
     let again = processes.facts()[&APISERVER].pid;
     let session = fs::read_to_string(format!("/proc/{again}/autogroup")).unwrap();
     assert!(session.trim().ends_with(" 3"), "{session}");
-    processes.stop(APISERVER, PATIENCE).await.unwrap();
+    processes.stop(APISERVER, TIMEOUT).await.unwrap();
 }
 
-/// Containers have no unified hierarchy that shares out the processors; a host of today has no other one.
+/// Containers lack the cgroup v2 CPU controller, but current hosts rely on it.
 #[tokio::test]
 async fn component_has_a_share_of_the_processors_by_its_cgroup() {
     let root = Path::new("/sys/fs/cgroup");
@@ -105,7 +105,7 @@ async fn component_has_a_share_of_the_processors_by_its_cgroup() {
     assert_eq!(weight(&group), "50\n");
     processes.serves(APISERVER, pid).await;
     assert_eq!(weight(&group), "200\n");
-    processes.stop(APISERVER, PATIENCE).await.unwrap();
+    processes.stop(APISERVER, TIMEOUT).await.unwrap();
     processes.forget_cgroups().await;
     assert!(!group.exists());
 }
@@ -117,7 +117,7 @@ async fn component_has_no_capability_left_and_gets_none_back() {
     let processes = processes_in(directory.path()).await;
     processes.ensure(sleeping(ETCD)).await.unwrap();
     let pid = processes.facts()[&ETCD].pid;
-    // Its end is waited for below: until then the number is its own.
+    // The process is only reaped below, so its PID cannot be reused until then.
     let held = PidFd::open(pid).unwrap();
     let read = |file: &str| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();
     let status = read("status");
@@ -132,7 +132,7 @@ async fn component_has_no_capability_left_and_gets_none_back() {
     // A host may have set a lower limit, which cannot be raised again.
     let most = files_max(&fs::read_to_string("/proc/self/limits").unwrap())[1].min(524_288);
     assert_eq!(files_max(&read("limits")), [most, most]);
-    processes.stop(ETCD, PATIENCE).await.unwrap();
+    processes.stop(ETCD, TIMEOUT).await.unwrap();
     assert!(held.has_ended().unwrap());
 }
 
@@ -148,7 +148,7 @@ async fn khavip_stays_root_and_keeps_no_capability_that_it_does_not_need() {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let own = fs::read_to_string("/proc/self/status").unwrap();
     let bits = |status: &str, set: &str| u64::from_str_radix(field(status, set), 16).unwrap();
-    // Whoever runs this may lack some himself.
+    // The test process itself may lack some of them.
     let needed = NEEDED.iter().fold(0, |all, number| all | (1_u64 << number));
     for set in ["CapPrm", "CapEff", "CapBnd"] {
         assert_eq!(bits(&status, set), bits(&own, set) & needed, "{set}");
@@ -157,5 +157,5 @@ async fn khavip_stays_root_and_keeps_no_capability_that_it_does_not_need() {
     assert_eq!(field(&status, "NoNewPrivs"), "1");
     let ids: Vec<&str> = field(&status, "Uid").split_whitespace().collect();
     assert_eq!(ids, ["0"; 4]);
-    processes.stop(KHAVIP, PATIENCE).await.unwrap();
+    processes.stop(KHAVIP, TIMEOUT).await.unwrap();
 }

@@ -1,4 +1,4 @@
-//! Packets that nobody may cut; needs root to send them.
+//! Path MTU probes; needs root for raw sockets.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -25,7 +25,7 @@ async fn the_largest_packet_of_loopback_comes_back_in_both_families() {
 
 #[tokio::test]
 async fn a_host_that_is_not_there_is_silent_or_out_of_reach() {
-    // Nobody has an address of this network (RFC 3849); there are gateways that answer for anybody of IPv4.
+    // An IPv6 documentation address (RFC 3849), because some gateways reply for any IPv4 address.
     let found = size_to(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1).into()).await;
     assert!(
         matches!(found, FullSize::Silent | FullSize::Untried(_)),

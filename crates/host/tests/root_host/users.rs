@@ -9,7 +9,7 @@ use khactl_host::process::{ProcessSpec, Processes};
 use khactl_host::users;
 use khactl_model::component::ComponentName;
 
-const PATIENCE: Duration = Duration::from_mins(1);
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Removes an account that a test made.
 struct Account(String);
@@ -87,20 +87,20 @@ async fn component_runs_as_its_user_alone_and_its_log_is_its_groups_to_read() {
             follow.next().await.unwrap();
         }
     };
-    tokio::time::timeout(PATIENCE, written).await.unwrap();
+    tokio::time::timeout(TIMEOUT, written).await.unwrap();
     let text = fs::read_to_string(&path).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(lines[0], user.uid.to_string());
     assert_eq!(lines[1], user.gid.to_string(), "its own group and no other");
-    let last_to_go = fs::read_to_string(format!("/proc/{}/oom_score_adj", lines[2])).unwrap();
-    // Some containers' root may not have anybody go later than others.
+    let oom_score_adj = fs::read_to_string(format!("/proc/{}/oom_score_adj", lines[2])).unwrap();
+    // In some containers, root may not lower the OOM score.
     let own = fs::read_to_string("/proc/self/oom_score_adj").unwrap();
     let expected = if may_exceed_limits() {
         "-900"
     } else {
         own.trim()
     };
-    assert_eq!(last_to_go.trim(), expected);
+    assert_eq!(oom_score_adj.trim(), expected);
     let found = fs::metadata(&path).unwrap();
     assert_eq!(
         (found.uid(), found.gid(), found.permissions().mode() & 0o777),
@@ -115,11 +115,11 @@ async fn component_runs_as_its_user_alone_and_its_log_is_its_groups_to_read() {
             "in its own cgroup from its first act: {text}"
         );
     }
-    processes.stop(ComponentName::Etcd, PATIENCE).await.unwrap();
+    processes.stop(ComponentName::Etcd, TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
-async fn file_belongs_to_its_user_and_a_wrong_owner_of_a_directory_is_mended() {
+async fn file_gets_its_owner_and_a_wrong_directory_owner_is_fixed() {
     let user = users::ensure("khactl-apiserver").await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     let pki = directory.path().join("pki");

@@ -1,5 +1,5 @@
-//! The file that a process runs, by its identity: its name may mean another file by now, as after an upgrade. It is
-//! compared with the start's alone: what stands on the disk now is the next start's business.
+//! Identifies a process's binary by device and inode, since its path may refer to another file after an upgrade. It is only compared
+//! with the binary recorded at the start; the file now on disk matters only for the next start.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,27 +7,27 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// A file of this boot.
+/// A file identity, valid until reboot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ProgramFile {
+pub(crate) struct BinaryFile {
     device: u64,
     inode: u64,
 }
 
-impl ProgramFile {
-    /// What the process with that number runs; `None` if it has ended, or is none of ours to read.
+impl BinaryFile {
+    /// Returns the binary that `pid` runs; `None` if the process has exited or is not accessible.
     pub(crate) fn of(pid: u32) -> Option<Self> {
         Self::at(&link(pid))
     }
 
-    /// The same, if it is `program` itself; `None` where a program starts another one in its place, as a script does: what
-    /// that one is to be nobody has said.
-    pub(crate) fn started(pid: u32, program: &Path) -> Option<Self> {
+    /// Like `of`, but `None` unless the process runs `binary` itself. For a script or a wrapper that execs, the expected file is
+    /// unknown.
+    pub(crate) fn started(pid: u32, binary: &Path) -> Option<Self> {
         let runs = Self::of(pid)?;
-        (Self::at(program)? == runs).then_some(runs)
+        (Self::at(binary)? == runs).then_some(runs)
     }
 
-    /// Its name as the kernel tells it, for people.
+    /// The binary's path according to the kernel, for display.
     pub(crate) fn name(pid: u32) -> PathBuf {
         fs::read_link(link(pid)).unwrap_or_default()
     }
@@ -50,22 +50,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_known_by_its_file_and_not_by_its_name() {
+    fn a_binary_is_identified_by_inode_and_not_by_path() {
         let directory = tempfile::tempdir().unwrap();
         let own = std::env::current_exe().unwrap();
         let pid = std::process::id();
-        let runs = ProgramFile::started(pid, &own).unwrap();
-        assert_eq!(ProgramFile::of(pid), Some(runs));
-        assert_eq!(ProgramFile::name(pid), own.canonicalize().unwrap());
+        let runs = BinaryFile::started(pid, &own).unwrap();
+        assert_eq!(BinaryFile::of(pid), Some(runs));
+        assert_eq!(BinaryFile::name(pid), own.canonicalize().unwrap());
 
         // Another name of the same file, and another file.
         let (same, copy) = (directory.path().join("same"), directory.path().join("copy"));
         std::os::unix::fs::symlink(&own, &same).unwrap();
         fs::copy("/bin/sh", &copy).unwrap();
-        assert_eq!(ProgramFile::started(pid, &same), Some(runs));
-        assert_eq!(ProgramFile::started(pid, &copy), None);
+        assert_eq!(BinaryFile::started(pid, &same), Some(runs));
+        assert_eq!(BinaryFile::started(pid, &copy), None);
         assert_eq!(
-            ProgramFile::started(pid, Path::new("/no/such/program")),
+            BinaryFile::started(pid, Path::new("/no/such/program")),
             None
         );
     }

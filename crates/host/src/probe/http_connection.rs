@@ -1,5 +1,5 @@
-//! One HTTP/1.1 connection to a component, by which one request after another can be made. Nothing drives it between
-//! two requests: that it was closed shows in the next one. Judges nothing but the status.
+//! A reusable HTTP/1.1 connection for probes. It is not polled between requests, so a close is only noticed by the next request. Only
+//! the response status is evaluated.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -16,21 +16,20 @@ use khactl_tls::http::{Connection, Driver};
 /// Health endpoints answer with a few lines; of a longer answer the beginning is enough.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// A process that takes no connections any more is found out by a new one alone, and so is a certificate that has
-/// expired. Once in so long a TLS handshake costs nothing that one could measure.
+/// Only a new connection detects an expired certificate or a process that no longer accepts connections. One TLS handshake per interval
+/// has no measurable cost.
 const AGE_MAX: Duration = Duration::from_secs(30);
 
-/// The connection.
-pub(super) struct Line {
+pub(super) struct HttpConnection {
     requests: SendRequest<Empty<Bytes>>,
-    /// None once it has ended: a request that came too late for it is given up when it is dropped.
+    /// `None` once the connection has closed. Dropping the driver fails any request that is still queued.
     driver: Option<Driver>,
     opened_at: Duration,
 }
 
-/// Which answers are good ones.
+/// The HTTP statuses that count as success.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Good {
+pub(super) enum AcceptedStatuses {
     /// Statuses from 200 to 299: the balancers' checks.
     Success,
     /// Statuses from 200 to 399: Kubernetes' probes.
@@ -39,24 +38,23 @@ pub(super) enum Good {
     SuccessOrUnauthorized,
 }
 
-impl Good {
-    fn holds(self, status: StatusCode) -> bool {
+impl AcceptedStatuses {
+    fn accepts(self, status: StatusCode) -> bool {
         status.is_success()
             || (self != Self::Success && status.is_redirection())
             || (self == Self::SuccessOrUnauthorized && status == StatusCode::UNAUTHORIZED)
     }
 }
 
-/// Why a request was not answered as it should be.
+/// Why a request failed.
 pub(super) enum Failure {
-    /// There was no whole answer: the connection broke.
+    /// The connection broke before a complete response.
     Broken(String),
-    /// It answered that it is not ready.
+    /// The server responded with a failure status.
     Refused(String),
 }
 
 impl Failure {
-    /// In words.
     pub(super) fn into_reason(self) -> String {
         match self {
             Self::Broken(reason) | Self::Refused(reason) => reason,
@@ -64,14 +62,13 @@ impl Failure {
     }
 }
 
-impl fmt::Debug for Line {
+impl fmt::Debug for HttpConnection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Line").finish_non_exhaustive()
     }
 }
 
-impl Line {
-    /// Takes over a new connection.
+impl HttpConnection {
     pub(super) fn new(connection: Connection<Empty<Bytes>>) -> Self {
         Self {
             requests: connection.sender,
@@ -81,31 +78,31 @@ impl Line {
     }
 
     /// Whether it is too old for one more request.
-    pub(super) fn is_worn(&self) -> bool {
+    pub(super) fn is_expired(&self) -> bool {
         monotonic().saturating_sub(self.opened_at) >= AGE_MAX
     }
 
-    /// Asks `GET path`. The line comes back if it can be asked again.
+    /// Sends `GET path`. Returns the connection if it is reusable.
     pub(super) async fn get(
         mut self,
         address: SocketAddr,
         path: &str,
-        good: Good,
+        accepted: AcceptedStatuses,
     ) -> Result<Option<Self>, Failure> {
-        let told =
+        let broken =
             |error: &dyn fmt::Display| Failure::Broken(format!("GET {path} at {address}: {error}"));
         let request = Request::get(path)
             .header("host", address.to_string())
             .header("user-agent", "khactl")
             .body(Empty::<Bytes>::new())
-            .map_err(|error| told(&error))?;
+            .map_err(|error| broken(&error))?;
         let requests = &mut self.requests;
         let exchange = async {
-            // Of one that was asked before: its last answer is behind it.
+            // On a reused connection, wait until the previous response has completed.
             requests.ready().await?;
             let response = requests.send_request(request).await?;
             let status = response.status();
-            // What is left of a longer body is of no use; the status decides.
+            // An oversized body is discarded; the status decides.
             let body = Limited::new(response.into_body(), BODY_BYTES_MAX)
                 .collect()
                 .await
@@ -120,14 +117,14 @@ impl Line {
                 self.driver = None;
                 match end {
                     Err(error) => Err(error),
-                    // Closed by the server after its answer: that is there to be read.
+                    // The server closed the connection after its response, which is still readable.
                     Ok(()) => exchange.as_mut().await,
                 }
             }
         };
         drop(exchange);
-        let (status, body) = answer.map_err(|error: hyper::Error| told(&error))?;
-        if !good.holds(status) {
+        let (status, body) = answer.map_err(|error: hyper::Error| broken(&error))?;
+        if !accepted.accepts(status) {
             let text = explanation(status, &body.unwrap_or_default());
             return Err(Failure::Refused(format!(
                 "GET {path} at {address}: {status}: {text}"

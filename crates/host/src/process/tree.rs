@@ -1,4 +1,4 @@
-//! A component's process and everything that it started, found in /proc and held by pidfds.
+//! A component's process and its descendants, found in /proc and referenced by pidfds.
 
 use std::io;
 use std::time::Duration;
@@ -12,41 +12,38 @@ use crate::procfs;
 
 /// Marks a child with its component.
 pub(crate) const COMPONENT: &str = "KHACTL_COMPONENT";
-/// Marks a child with its cluster: those of another are left alone.
+/// Marks a child with its cluster. Other clusters' processes are left alone.
 pub(crate) const CLUSTER: &str = "KHACTL_CLUSTER";
-/// Marks a child with the id of the records that it stands in: several hosts' processes are
-/// seen in one /proc when hosts are network namespaces.
+/// Marks a child with its supervisor's ID, because hosts that are network namespaces share one /proc.
 pub(crate) const SUPERVISOR: &str = "KHACTL_SUPERVISOR";
-/// Marks a child with this very start.
+/// Marks a child with a unique ID for this start.
 pub(crate) const START: &str = "KHACTL_START";
-/// Marks a child with what it was started from: on a full disk no record says so.
+/// Marks a child with its spec digest, because a full disk may prevent writing the record.
 pub(crate) const DIGEST: &str = "KHACTL_DIGEST";
 
-/// A process with the marks that we put on it.
+/// A process with khactl's environment markers.
 #[derive(Debug)]
 pub(crate) struct Marked {
-    /// Holds it.
     pub(crate) fd: PidFd,
-    /// What the kernel says of it.
     pub(crate) stat: ProcessStat,
-    /// The start that it came from.
+    /// The ID of the start that created it.
     pub(crate) start: String,
     /// The cluster it was started for.
     pub(crate) cluster: String,
-    /// Of its program and arguments; empty if an older khad started it.
+    /// The digest of its binary and arguments; empty if an older khad started it.
     pub(crate) digest: String,
 }
 
 /// The processes that belong to one component of one supervisor and one cluster.
 #[derive(Debug, Clone)]
-pub(crate) struct Kin {
+pub(crate) struct ProcessTree {
     component: String,
     supervisor: String,
     /// Empty: any.
     cluster: String,
 }
 
-impl Kin {
+impl ProcessTree {
     pub(crate) fn new(name: ComponentName, supervisor: String, cluster: String) -> Self {
         Self {
             component: name.to_string(),
@@ -55,23 +52,22 @@ impl Kin {
         }
     }
 
-    /// Whether what was started for that cluster belongs here.
-    pub(crate) fn is_of(&self, cluster: &str) -> bool {
+    /// Whether processes started for `cluster` belong to this tree.
+    pub(crate) fn matches_cluster(&self, cluster: &str) -> bool {
         self.cluster.is_empty() || self.cluster == cluster
     }
 
-    /// Every living process with our marks: the one that we started and what inherited its
-    /// environment.
+    /// Returns all live processes with matching markers: the component and the descendants that inherited its environment.
     pub(crate) fn marked(&self) -> io::Result<Vec<Marked>> {
         let mut found = self.of_every_cluster()?;
-        found.retain(|marked| self.is_of(&marked.cluster));
+        found.retain(|marked| self.matches_cluster(&marked.cluster));
         Ok(found)
     }
 
-    /// Those that the same supervisor started for another cluster.
+    /// Returns the processes that the same supervisor started for another cluster.
     pub(crate) fn foreign(&self) -> io::Result<Vec<Marked>> {
         let mut found = self.of_every_cluster()?;
-        found.retain(|marked| !self.is_of(&marked.cluster));
+        found.retain(|marked| !self.matches_cluster(&marked.cluster));
         Ok(found)
     }
 
@@ -79,8 +75,8 @@ impl Kin {
         let mut found = Vec::new();
         let own = procfs::pid_namespace("self");
         for pid in procfs::pids()? {
-            // Containers start nothing of ours. Reading the environment of a process waits for its memory, for ever where that waits for a
-            // file system that is gone.
+            // Skip containers, which never run components. Reading a process's environment needs its memory lock, and can block forever
+            // on a dead file system.
             if procfs::pid_namespace(&pid.to_string()) != own {
                 continue;
             }
@@ -94,10 +90,10 @@ impl Kin {
             if value(COMPONENT) != self.component || value(SUPERVISOR) != self.supervisor {
                 continue;
             }
-            let Some((fd, stat)) = hold(pid)? else {
+            let Some((fd, stat)) = open_live(pid)? else {
                 continue;
             };
-            // Read again now that it is held: the first reading may have been of another process.
+            // Reread after opening the pidfd, in case the PID was reused.
             if procfs::environment(pid) != environment {
                 continue;
             }
@@ -112,7 +108,7 @@ impl Kin {
         Ok(found)
     }
 
-    /// All that belongs to the component: `leader`, the rest of its session, whatever is marked.
+    /// Returns `leader`, the rest of its session, and all marked processes.
     fn all(&self, leader: Option<&PidFd>) -> io::Result<Vec<PidFd>> {
         let mut found: Vec<PidFd> = self.marked()?.into_iter().map(|marked| marked.fd).collect();
         let Some(leader) = leader else {
@@ -121,20 +117,20 @@ impl Kin {
         let mut session = Vec::new();
         for pid in procfs::pids()? {
             if ProcessStat::of(pid).is_some_and(|stat| stat.session == leader.pid())
-                && let Some((fd, stat)) = hold(pid)?
+                && let Some((fd, stat)) = open_live(pid)?
                 && stat.session == leader.pid()
             {
                 session.push(fd);
             }
         }
-        // While the leader lives, its number and so its session's are nobody else's.
+        // The session ID is only safe from reuse while the leader is alive.
         if !leader.has_ended()? {
             found.extend(session);
         }
         Ok(found)
     }
 
-    /// Sends a signal to all, and gives those that got it.
+    /// Signals all processes and returns them.
     pub(crate) fn signal(&self, leader: Option<&PidFd>, signal: Signal) -> io::Result<Vec<PidFd>> {
         let all = self.all(leader)?;
         for fd in &all {
@@ -143,8 +139,8 @@ impl Kin {
         Ok(all)
     }
 
-    /// Kills all, those of `known` too, and waits until none is left; gives one that still is after
-    /// `deadline`. What they start meanwhile is found in the next round.
+    /// Kills all processes, including `known`, and waits for them to exit. Repeats to catch new children. Returns the PID of a process
+    /// that is still alive after `deadline`.
     pub(crate) fn kill(
         &self,
         leader: Option<&PidFd>,
@@ -172,26 +168,23 @@ impl Kin {
     }
 }
 
-/// Takes hold of the process that has this number, if it lives. An error tells nothing of that: a lack of descriptors must not pass for
-/// its end.
-fn hold(pid: u32) -> io::Result<Option<(PidFd, ProcessStat)>> {
+/// Opens a pidfd if the process is alive. Errors are propagated, so that running out of descriptors is not mistaken for an exit.
+fn open_live(pid: u32) -> io::Result<Option<(PidFd, ProcessStat)>> {
     let fd = match PidFd::open(pid) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
-    // Read after opening, and believed only if the process had not ended by then: so both are of the
-    // same one.
+    // Read the stat after opening the pidfd, then check that the process is alive. That proves that both refer to the same process.
     let Some(stat) = ProcessStat::of(pid) else {
         return Ok(None);
     };
-    let lives = stat.is_alive() && !fd.has_ended()?;
-    Ok(lives.then_some((fd, stat)))
+    let alive = stat.is_alive() && !fd.has_ended()?;
+    Ok(alive.then_some((fd, stat)))
 }
 
-/// Takes hold of a recorded process: the number alone is not enough, the start time must be the
-/// same.
-pub(crate) fn hold_recorded(pid: u32, start_ticks: u64) -> io::Result<Option<PidFd>> {
-    let held = hold(pid)?.filter(|(_, stat)| stat.start_ticks == start_ticks);
+/// Opens a pidfd for a recorded process. The start time must match, to rule out PID reuse.
+pub(crate) fn open_recorded(pid: u32, start_ticks: u64) -> io::Result<Option<PidFd>> {
+    let held = open_live(pid)?.filter(|(_, stat)| stat.start_ticks == start_ticks);
     Ok(held.map(|(fd, _)| fd))
 }
 
@@ -202,11 +195,11 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[test]
-    fn a_reused_number_is_not_taken_for_the_recorded_process() {
+    fn a_reused_pid_is_not_mistaken_for_the_recorded_process() {
         let pid = std::process::id();
         let ticks = ProcessStat::of(pid).unwrap().start_ticks;
-        assert!(hold_recorded(pid, ticks).unwrap().is_some());
-        assert!(hold_recorded(pid, ticks + 1).unwrap().is_none());
+        assert!(open_recorded(pid, ticks).unwrap().is_some());
+        assert!(open_recorded(pid, ticks + 1).unwrap().is_none());
     }
 
     #[test]
@@ -224,10 +217,10 @@ mod tests {
         };
         let mut ours = start(&tag);
         let mut other = start("someone-else");
-        let kin = Kin::new(ComponentName::Etcd, tag, String::new());
-        // The shell needs a moment to start its own.
+        let tree = ProcessTree::new(ComponentName::Etcd, tag, String::new());
+        // The shell needs a moment to start its children.
         let deadline = khactl_sys::clock::monotonic() + Duration::from_secs(20);
-        while kin.marked().unwrap().len() < 3 {
+        while tree.marked().unwrap().len() < 3 {
             assert!(
                 khactl_sys::clock::monotonic() < deadline,
                 "the shell started nothing"
@@ -235,13 +228,14 @@ mod tests {
             std::thread::yield_now();
         }
         assert_eq!(
-            kin.kill(None, Vec::new(), Duration::from_secs(20)).unwrap(),
+            tree.kill(None, Vec::new(), Duration::from_secs(20))
+                .unwrap(),
             None
         );
-        assert!(kin.marked().unwrap().is_empty());
+        assert!(tree.marked().unwrap().is_empty());
         ours.wait().unwrap();
         assert!(other.try_wait().unwrap().is_none(), "the other one goes on");
-        let others = Kin::new(
+        let others = ProcessTree::new(
             ComponentName::Etcd,
             "someone-else".to_owned(),
             String::new(),
