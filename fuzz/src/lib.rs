@@ -1,8 +1,8 @@
 //! Fuzz targets for the parsers of this project. No input may cause a panic, and what is accepted must survive a round trip.
 
 // The module is private to the balancer, and depends on nothing.
-#[path = "../../crates/balancer/src/said.rs"]
-mod said;
+#[path = "../../crates/balancer/src/replay.rs"]
+mod replay;
 mod samples;
 
 use khactl_backup::{FullName, Keys, Recipients, Segment, SegmentName, Signer, read_archive};
@@ -147,18 +147,18 @@ fn token(input: &[u8]) -> Option<()> {
 }
 
 fn client_hello(input: &[u8]) -> Option<()> {
-    let sent = said::Said {
+    let sent = replay::ReplayBuffer {
         bytes: input.to_vec(),
-        passed: input.len(),
+        forwarded: input.len(),
     };
     assert!(sent.rest().is_empty());
     assert_eq!(
-        sent.may_be_repeated(false),
+        sent.may_replay(false),
         input.is_empty(),
         "plaintext is never replayed"
     );
-    let may_replay = sent.may_be_repeated(true);
-    (sent.asks() && may_replay).then_some(())
+    let may_replay = sent.may_replay(true);
+    (sent.expects_response() && may_replay).then_some(())
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! One backend as it is now: its verdict, what speaks against it, its counters, and the means to end its
-//! connections.
+//! The runtime state of one backend: health, suspicion, counters, and the signal that resets its connections.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,45 +8,67 @@ use std::time::Duration;
 use khactl_sys::clock::monotonic;
 use tokio::sync::{Notify, watch};
 
-use crate::blame::Record;
-use crate::check::Unready;
+use crate::check_history::CheckHistory;
 use crate::config::{BackendConfig, HealthConfig};
 use crate::health::Health;
+use crate::latency::LatencyEwma;
 use crate::pick::Candidate;
-use crate::scout::may_go;
 use crate::suspicion::{Evidence, Suspicion};
-use crate::usual::Usual;
+
+/// The minimum interval between a backend's speculative retries. Bounds the load that a busy backend adds to the others.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Whether a speculative retry is allowed, given the time of the last one.
+fn may_retry(last: Duration, now: Duration) -> bool {
+    now.saturating_sub(last) >= RETRY_INTERVAL
+}
 
 /// Kept for as long as its address is configured, so that counters and connections survive
 /// a change of anything else.
 #[derive(Debug)]
 pub(crate) struct Backend {
     address: SocketAddr,
-    standing: Mutex<Standing>,
-    /// Counts the times that all connections were ended; a connection watches it.
+    state: Mutex<State>,
+    /// Incremented to reset all connections, each of which watches it.
     cuts: watch::Sender<u64>,
-    /// Rung when a check should not wait for its time.
-    doubt: Notify,
-    /// The same because another backend is out.
-    witness: Notify,
-    /// How long a connect takes.
-    pub(crate) connects: Usual,
-    /// How long it takes from a client's first words to the first byte of an answer.
-    pub(crate) answers: Usual,
-    /// When a client last left it as a scout, in microseconds of CLOCK_MONOTONIC.
-    scouted_us: AtomicU64,
+    /// Requests an immediate health check.
+    recheck: Notify,
+    /// Requests an immediate health check because another backend became unhealthy.
+    cross_check: Notify,
+    pub(crate) connect_latency: LatencyEwma,
+    /// The time from a client's first bytes to the first response byte.
+    pub(crate) response_latency: LatencyEwma,
+    /// The time of the last speculative retry away from this backend, in microseconds of CLOCK_MONOTONIC.
+    last_retry_us: AtomicU64,
     pub(crate) counters: Counters,
 }
 
 #[derive(Debug)]
-struct Standing {
+struct State {
     config: BackendConfig,
     health: Health,
-    record: Record,
-    /// It is out by its own fault, and its connections were ended for it.
+    record: CheckHistory,
+    /// Its connections were reset because it fails while another backend is healthy.
     cut_off: bool,
     suspicion: Suspicion,
     reason: String,
+}
+
+/// Why a backend is not ready.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Unready {
+    pub(crate) why: String,
+    /// The backend is shutting down: it finishes in-flight requests and accepts no new ones.
+    pub(crate) shutting_down: bool,
+}
+
+impl From<String> for Unready {
+    fn from(why: String) -> Self {
+        Self {
+            why,
+            shutting_down: false,
+        }
+    }
 }
 
 /// Monotonic, except `open`.
@@ -61,24 +82,23 @@ pub(crate) struct Counters {
     pub(crate) bytes_to_client: AtomicU64,
 }
 
-/// What `status` tells of a backend.
+/// The reported status of a backend.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackendStatus {
-    /// Name, address and what else was configured.
     pub backend: BackendConfig,
-    /// Its checks say so.
+    /// According to its health checks.
     pub healthy: bool,
-    /// Something has spoken against it since its last good check: it is tried last.
+    /// A connection or check failed since its last successful check, so it is tried last.
     pub suspect: bool,
-    /// Why it is not healthy, in words; empty if it is.
+    /// Why it is unhealthy; empty if it is healthy.
     pub reason: String,
-    /// Connections open now, with those being made.
+    /// Includes connections that are being established.
     pub connections_open: u64,
     /// Connections ever made.
     pub connections_total: u64,
     /// Connects that were refused, timed out, or were overtaken by another backend's.
     pub connects_failed: u64,
-    /// Connections that it ended, or that went on to another backend, before it had answered anything.
+    /// Connections that it closed, or that moved to another backend, before its first response byte.
     pub connections_unanswered: u64,
     /// Bytes passed on to it.
     pub bytes_to_backend: u64,
@@ -90,55 +110,56 @@ impl Backend {
     pub(crate) fn new(config: BackendConfig, health: &HealthConfig) -> Self {
         Self {
             address: config.address,
-            standing: Mutex::new(Standing {
+            state: Mutex::new(State {
                 config,
                 health: Health::new(health.rise, health.fall),
-                record: Record::default(),
+                record: CheckHistory::default(),
                 cut_off: false,
                 suspicion: Suspicion::default(),
                 reason: "not checked yet".to_owned(),
             }),
             cuts: watch::Sender::new(0),
-            doubt: Notify::new(),
-            witness: Notify::new(),
-            connects: Usual::default(),
-            answers: Usual::default(),
-            scouted_us: AtomicU64::new(0),
+            recheck: Notify::new(),
+            cross_check: Notify::new(),
+            connect_latency: LatencyEwma::default(),
+            response_latency: LatencyEwma::default(),
+            last_retry_us: AtomicU64::new(0),
             counters: Counters::default(),
         }
     }
 
     pub(crate) fn host(&self) -> String {
-        self.standing().config.host.clone()
+        self.state().config.host.clone()
     }
 
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Whether it can become this without being another one; its host may have another name.
+    /// Whether `config` describes this backend. Only the address counts; the host name may change.
     pub(crate) fn is(&self, config: &BackendConfig) -> bool {
         self.address == config.address
     }
 
     pub(crate) fn is_healthy(&self) -> bool {
-        self.standing().health.is_healthy()
+        self.state().health.is_healthy()
     }
 
-    /// What its checks have come to, if it is healthy.
-    pub(crate) fn record_if_healthy(&self) -> Option<Record> {
-        let standing = self.standing();
-        standing.health.is_healthy().then_some(standing.record)
+    /// Returns the check history if the backend is healthy.
+    pub(crate) fn history_if_healthy(&self) -> Option<CheckHistory> {
+        let state = self.state();
+        state.health.is_healthy().then_some(state.record)
     }
 
-    /// Ends its connections once it is out by its own fault, as any of the healthy ones shows, and has finished what it could.
-    pub(crate) fn cut_if_to_blame(&self, healthy: &[Record]) {
+    /// Resets an unhealthy backend's connections once a healthy one proves that the failure is isolated and any shutdown grace has
+    /// passed.
+    pub(crate) fn cut_if_failing_alone(&self, healthy: &[CheckHistory]) {
         let begins = {
-            let mut standing = self.standing();
+            let mut state = self.state();
             let at = monotonic();
-            let to_blame = |other| standing.record.is_to_blame_beside(other, at);
-            let now = standing.health.is_condemned() && healthy.iter().any(to_blame);
-            let before = std::mem::replace(&mut standing.cut_off, now);
+            let fails_alone = |other| state.record.fails_alone(other, at);
+            let now = state.health.is_unhealthy() && healthy.iter().any(fails_alone);
+            let before = std::mem::replace(&mut state.cut_off, now);
             now && !before
         };
         if begins {
@@ -146,65 +167,65 @@ impl Backend {
         }
     }
 
-    /// Nobody checks it any more: what checks have said of it would stand for ever.
+    /// Discards the check results when checks stop, since they would never be updated.
     pub(crate) fn leave_unchecked(&self, why: &str) {
-        let mut standing = self.standing();
-        standing.health.forget();
-        standing.record = Record::default();
-        standing.suspicion = Suspicion::default();
-        standing.reason = format!("not checked: {why}");
+        let mut state = self.state();
+        state.health.forget();
+        state.record = CheckHistory::default();
+        state.suspicion = Suspicion::default();
+        state.reason = format!("not checked: {why}");
     }
 
     pub(crate) fn configure(&self, config: &BackendConfig, health: &HealthConfig) {
-        let mut standing = self.standing();
-        standing.config = config.clone();
-        standing.health.set_thresholds(health.rise, health.fall);
+        let mut state = self.state();
+        state.config = config.clone();
+        state.health.set_thresholds(health.rise, health.fall);
     }
 
-    /// As it is now, for a client that came by loopback or not.
+    /// A snapshot for backend selection. Loopback clients prefer the local backend.
     pub(crate) fn candidate(&self, by_loopback: bool) -> Candidate {
-        let standing = self.standing();
+        let state = self.state();
         Candidate {
             address: self.address,
-            weight: standing.config.weight,
-            healthy: standing.health.is_healthy(),
-            suspect: standing.suspicion.stands(),
-            draining: standing.config.draining,
-            preferred: by_loopback && standing.config.local,
+            weight: state.config.weight,
+            healthy: state.health.is_healthy(),
+            suspect: state.suspicion.is_suspect(),
+            draining: state.config.draining,
+            preferred: by_loopback && state.config.local,
             open: self.counters.open.load(Ordering::Relaxed),
         }
     }
 
-    /// Takes the result of a check in that was asked at that time; true if it turned the verdict.
-    pub(crate) fn observe(&self, asked: Duration, result: Result<(), Unready>) -> bool {
-        let mut standing = self.standing();
-        let turned = standing.health.observe(result.is_ok());
+    /// Records the result of a check sent at `sent_at`. Returns whether the health state changed.
+    pub(crate) fn observe(&self, sent_at: Duration, result: Result<(), Unready>) -> bool {
+        let mut state = self.state();
+        let changed = state.health.observe(result.is_ok());
         let now = monotonic();
-        standing.record.note(asked, result.is_ok(), turned, now);
-        standing.suspicion.observe(if result.is_ok() {
+        state.record.note(sent_at, result.is_ok(), changed, now);
+        state.suspicion.observe(if result.is_ok() {
             Evidence::CheckPassed
         } else {
             Evidence::CheckFailed
         });
-        if result.as_ref().is_err_and(|unready| unready.stops) {
-            standing.record.note_stop(now);
+        if result.as_ref().is_err_and(|unready| unready.shutting_down) {
+            state.record.note_shutdown(now);
         }
-        standing.reason = match result {
+        state.reason = match result {
             Err(unready) => unready.why,
-            Ok(()) if standing.health.is_healthy() => String::new(),
+            Ok(()) if state.health.is_healthy() => String::new(),
             Ok(()) => "recovering: needs more successful checks".to_owned(),
         };
-        turned
+        changed
     }
 
-    /// A connection got its first byte.
+    /// Records that a connection received its first byte.
     pub(crate) fn answered(&self) {
-        self.standing().suspicion.observe(Evidence::Answered);
+        self.state().suspicion.observe(Evidence::Answered);
     }
 
-    /// A connection to it came to nothing: it is tried last from now on, and checked at once.
+    /// Deprioritizes the backend after a failed connection, and requests an immediate check.
     pub(crate) fn suspect(&self, why: &str) {
-        if self.standing().suspicion.observe(Evidence::ConnectFailed) {
+        if self.state().suspicion.observe(Evidence::ConnectFailed) {
             tracing::info!(
                 host = self.host(),
                 backend = %self.address,
@@ -212,67 +233,66 @@ impl Backend {
                 "backend deprioritized until it responds"
             );
         }
-        self.doubt.notify_one();
+        self.recheck.notify_one();
     }
 
-    /// Another backend is out: what this one says now tells whose fault it is.
-    pub(crate) fn call_as_witness(&self) {
-        self.witness.notify_one();
+    /// Requests a check that shows whether another backend's failure is isolated.
+    pub(crate) fn request_cross_check(&self) {
+        self.cross_check.notify_one();
     }
 
-    /// Resolves when it was called since the last time.
-    pub(crate) async fn called_as_witness(&self) {
-        self.witness.notified().await;
+    /// Resolves once a cross-check has been requested.
+    pub(crate) async fn cross_check_requested(&self) {
+        self.cross_check.notified().await;
     }
 
-    /// Resolves when a check was asked for since the last time.
-    pub(crate) async fn doubted(&self) {
-        self.doubt.notified().await;
+    /// Resolves once an immediate check has been requested.
+    pub(crate) async fn recheck_requested(&self) {
+        self.recheck.notified().await;
     }
 
-    /// Healthy, and nothing speaks against it: worth going to.
-    pub(crate) fn is_well(&self) -> bool {
-        let standing = self.standing();
-        standing.health.is_healthy() && !standing.suspicion.stands() && !standing.config.draining
+    /// Whether the backend is healthy, not suspect and not draining.
+    pub(crate) fn is_available(&self) -> bool {
+        let state = self.state();
+        state.health.is_healthy() && !state.suspicion.is_suspect() && !state.config.draining
     }
 
-    /// Something speaks against it at present.
     pub(crate) fn is_suspect(&self) -> bool {
-        self.standing().suspicion.stands()
+        self.state().suspicion.is_suspect()
     }
 
-    /// Grows whenever it has said something to any client.
-    pub(crate) fn heard(&self) -> u64 {
+    /// The bytes sent to all clients, used as a sign of life.
+    pub(crate) fn bytes_sent(&self) -> u64 {
         self.counters.bytes_to_client.load(Ordering::Relaxed)
     }
 
-    /// Whether one of its clients may leave it as a scout now. Says so to one of those who ask at the same time.
-    pub(crate) fn takes_scout(&self, now: Duration) -> bool {
-        let last_us = self.scouted_us.load(Ordering::Relaxed);
+    /// Claims the rate-limited right to a speculative retry. Only one of several concurrent callers succeeds.
+    pub(crate) fn claim_retry(&self, now: Duration) -> bool {
+        let last_us = self.last_retry_us.load(Ordering::Relaxed);
         let now_us = u64::try_from(now.as_micros()).unwrap_or(u64::MAX);
-        may_go(Duration::from_micros(last_us), now)
+        may_retry(Duration::from_micros(last_us), now)
             && self
-                .scouted_us
+                .last_retry_us
                 .compare_exchange(last_us, now_us, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
     }
 
-    /// Ends every connection that goes there.
+    /// Resets all connections to this backend.
     pub(crate) fn cut(&self) {
         self.cuts.send_modify(|count| *count += 1);
     }
 
     pub(crate) fn status(&self) -> BackendStatus {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let standing = self.standing();
+        let state = self.state();
         BackendStatus {
-            backend: standing.config.clone(),
-            healthy: standing.health.is_healthy(),
-            suspect: standing.suspicion.stands(),
-            reason: if standing.health.is_healthy() {
+            backend: state.config.clone(),
+            healthy: state.health.is_healthy(),
+            suspect: state.suspicion.is_suspect(),
+            reason: if state.health.is_healthy() {
                 String::new()
             } else {
-                standing.reason.clone()
+                state.reason.clone()
             },
             connections_open: read(&self.counters.open),
             connections_total: read(&self.counters.total),
@@ -283,8 +303,8 @@ impl Backend {
         }
     }
 
-    fn standing(&self) -> MutexGuard<'_, Standing> {
-        self.standing.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -292,13 +312,12 @@ impl Backend {
 #[derive(Debug, Clone)]
 pub(crate) struct Choice {
     pub(crate) backend: Arc<Backend>,
-    /// Changes when the connections that it gets by this choice are to end.
+    /// Changes when connections made from this choice must be reset.
     pub(crate) cut: watch::Receiver<u64>,
 }
 
 impl Choice {
-    /// To be made before anything else of the backend is looked at: whatever turns after the look is then told here,
-    /// also while another thread judges.
+    /// Call this before reading the backend's state, so that any later reset is seen, even one from another thread.
     pub(crate) fn of(backend: &Arc<Backend>) -> Self {
         Self {
             backend: backend.clone(),
@@ -307,7 +326,7 @@ impl Choice {
     }
 }
 
-/// Counts a connection as open for as long as it lives, however it ends.
+/// Counts a connection as open until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Open(Arc<Backend>);
 
@@ -325,5 +344,20 @@ impl Open {
 impl Drop for Open {
     fn drop(&mut self) {
         self.0.counters.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retries_are_rate_limited() {
+        let ms = Duration::from_millis;
+        assert!(may_retry(Duration::ZERO, ms(100)));
+        assert!(!may_retry(ms(1_000), ms(1_099)));
+        assert!(may_retry(ms(1_000), ms(1_100)));
+        // Another thread's clock reading came first.
+        assert!(!may_retry(ms(1_001), ms(1_000)));
     }
 }

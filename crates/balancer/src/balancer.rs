@@ -1,5 +1,4 @@
-//! The handle of the balancer: what others tell it and ask it, from any thread. It does no work
-//! itself; that is [`BalancerTask`]'s.
+//! The balancer's thread-safe handle and shared state. [`BalancerTask`] does the work.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -10,17 +9,16 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use crate::backend::{Backend, BackendStatus, Choice};
-use crate::blame::Record;
-use crate::clients::Clients;
+use crate::check_history::CheckHistory;
+use crate::clients::{Client, Clients};
 use crate::config::{BalancerConfig, Limits, Method};
-use crate::connection::Client;
-use crate::parting::{Gone, Parting, Partings};
-use crate::past::Past;
+use crate::half_open::{HalfOpen, HalfOpenClients};
+use crate::limit::{ConnectionLimit, descriptor_capacity, limit};
+use crate::permits::Permits;
 use crate::pick::{Candidate, Picker};
-use crate::places::Places;
 use crate::proxy;
-use crate::room::{Room, bearable, room};
-use crate::silence::{Silence, SilentClients};
+use crate::retry_history::RetryHistory;
+use crate::suspension::{OnClosed, Suspensions};
 use crate::task::BalancerTask;
 
 /// The handle; cheap to clone.
@@ -29,40 +27,39 @@ pub struct Balancer {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// What the balancer does at present.
+/// A snapshot of the balancer's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BalancerStatus {
     /// In the configuration's order.
     pub backends: Vec<BackendStatus>,
-    /// Connections open now, with those still looking for a backend.
+    /// Open connections, including those that have no backend yet.
     pub connections: u64,
-    /// Connections that there may be: as configured, or fewer where this process may not have descriptors for so many.
+    /// The configured connection limit, or less if the open file limit requires it.
     pub connections_max: u64,
-    /// Of those open, the ones whose client has said nothing yet.
+    /// Open connections whose client has sent nothing yet.
     pub half_open: u64,
-    /// Connections that were reset because their clients said nothing.
+    /// Connections that were reset because their client sent nothing.
     pub half_open_ended: u64,
-    /// What hinders it, in words for the operator.
+    /// Current problems, as messages for the operator.
     pub problems: Vec<String>,
 }
 
-/// What handle, task and connections share. Locks are held for a look or a change, never across
-/// a wait.
+/// State shared by the handle, the task and the connections. No lock is held across an await.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: watch::Sender<BalancerConfig>,
     pub(crate) stop: watch::Sender<Option<Duration>>,
-    pub(crate) places: Places,
-    /// As many as this process has descriptors for.
-    bearable: usize,
-    silent: Arc<SilentClients>,
+    pub(crate) permits: Permits,
+    /// The number of connections that the open file limit allows.
+    descriptor_capacity: usize,
+    half_open: Arc<HalfOpenClients>,
     /// True while any backend is healthy.
     any_healthy: watch::Sender<bool>,
     current: Mutex<Current>,
     problems: Mutex<BTreeMap<String, String>>,
-    pub(crate) partings: Partings,
+    pub(crate) suspensions: Suspensions,
     pub(crate) clients: Clients,
-    /// Per listening address, the count of times that its connections were ended.
+    /// A counter per listening address, incremented to reset its connections.
     listener_cuts: Mutex<BTreeMap<IpAddr, watch::Sender<u64>>>,
 }
 
@@ -73,25 +70,25 @@ struct Current {
     no_replay: bool,
     proxy_protocol: bool,
     limits: Limits,
-    room: Option<Room>,
+    limit: Option<ConnectionLimit>,
     backends: Vec<Arc<Backend>>,
     picker: Picker,
 }
 
 impl Balancer {
-    /// A balancer that listens nowhere until something is applied; the task must be run. `descriptors` are as many as this
-    /// process may have open: it takes no more clients than those bear, whatever is applied.
+    /// Creates a balancer without listeners; the caller must run the task. `descriptors` is the process's open file limit, which caps
+    /// the number of connections regardless of the configuration.
     pub fn new(descriptors: u64) -> (Self, BalancerTask) {
         let shared = Arc::new(Shared {
             config: watch::Sender::new(BalancerConfig::default()),
             stop: watch::Sender::new(None),
-            places: Places::default(),
-            bearable: bearable(descriptors),
-            silent: Arc::default(),
+            permits: Permits::default(),
+            descriptor_capacity: descriptor_capacity(descriptors),
+            half_open: Arc::default(),
             any_healthy: watch::Sender::new(false),
             current: Mutex::default(),
             problems: Mutex::default(),
-            partings: Partings::default(),
+            suspensions: Suspensions::default(),
             clients: Clients::default(),
             listener_cuts: Mutex::default(),
         });
@@ -99,8 +96,7 @@ impl Balancer {
         (Self { shared }, task)
     }
 
-    /// Replaces the desired state. What stays the same is not disturbed: connections of backends
-    /// that remain go on, also when their listener goes.
+    /// Replaces the desired state. Connections to the remaining backends stay open, even if their listener is removed.
     pub fn apply(&self, config: BalancerConfig) {
         self.shared.config.send_if_modified(|present| {
             let changed = *present != config;
@@ -125,20 +121,19 @@ impl Balancer {
         self.shared.cut_clients_of(local);
     }
 
-    /// For when addresses are about to leave the host: serves nobody at them while what is given back lives. Their
-    /// listeners close, so that a client that comes is refused, and the clients they have are reset. `gone` is called by
-    /// a thread of the balancer when the last of these is closed, and dropped uncalled if the balancer ends before.
+    /// Stops serving addresses that are about to leave the host, until the returned guard is dropped. Closes their listeners and resets
+    /// their clients. A balancer thread calls `gone` after the last connection has closed; it is never called if the balancer exits
+    /// first.
     pub fn part(&self, addresses: Vec<IpAddr>, gone: impl FnOnce() + Send + 'static) -> Parting {
-        Parting::begin(self.shared.clone(), addresses, Gone::new(gone))
+        Parting::begin(self.shared.clone(), addresses, OnClosed::new(gone))
     }
 
-    /// Stops listening, but for clients on this host, lets open connections end for as long as `grace`, then resets the
-    /// rest and listens no more. The task ends after that.
+    /// Closes all but the loopback listeners and waits up to `grace` for open connections to finish. The task then closes the remaining
+    /// listeners, resets the remaining connections and exits.
     pub fn drain(&self, grace: Duration) {
         self.shared.stop.send_replace(Some(grace));
     }
 
-    /// What it does at present.
     pub fn status(&self) -> BalancerStatus {
         BalancerStatus {
             backends: self
@@ -147,12 +142,33 @@ impl Balancer {
                 .iter()
                 .map(|backend| backend.status())
                 .collect(),
-            connections: self.shared.places.taken() as u64,
-            connections_max: self.shared.room().connections as u64,
-            half_open: self.shared.silent.count() as u64,
-            half_open_ended: self.shared.silent.ended(),
+            connections: self.shared.permits.taken() as u64,
+            connections_max: self.shared.limit().connections as u64,
+            half_open: self.shared.half_open.count() as u64,
+            half_open_ended: self.shared.half_open.ended(),
             problems: self.shared.problems().values().cloned().collect(),
         }
+    }
+}
+
+/// Keeps addresses suspended until it is dropped.
+#[must_use = "the addresses are served again as soon as it is dropped"]
+#[derive(Debug)]
+pub struct Parting {
+    shared: Arc<Shared>,
+    addresses: Vec<IpAddr>,
+}
+
+impl Parting {
+    fn begin(shared: Arc<Shared>, addresses: Vec<IpAddr>, gone: OnClosed) -> Self {
+        shared.suspensions.begin(&addresses, gone);
+        Self { shared, addresses }
+    }
+}
+
+impl Drop for Parting {
+    fn drop(&mut self) {
+        self.shared.suspensions.end(&self.addresses);
     }
 }
 
@@ -161,7 +177,7 @@ impl Shared {
         self.current().backends.clone()
     }
 
-    /// Takes new backends over and gives those back that are gone.
+    /// Installs the new backends and returns the removed ones.
     pub(crate) fn replace_backends(
         &self,
         config: &BalancerConfig,
@@ -173,15 +189,15 @@ impl Shared {
         current.proxy_protocol = config.proxy_protocol;
         current.no_replay = config.no_replay;
         current.limits = config.limits.clone();
-        let room = room(current.limits.connections, self.bearable);
-        if room.by_descriptors && current.room != Some(room) {
+        let limit = limit(current.limits.connections, self.descriptor_capacity);
+        if limit.by_descriptors && current.limit != Some(limit) {
             tracing::warn!(
                 wanted = current.limits.connections,
-                served = room.connections,
+                served = limit.connections,
                 "the open file limit allows fewer connections than `balancer.limits.connections`"
             );
         }
-        current.room = Some(room);
+        current.limit = Some(limit);
         let addresses: Vec<SocketAddr> = backends.iter().map(|new| new.address()).collect();
         current.picker.retain(&addresses);
         let before = std::mem::replace(&mut current.backends, backends);
@@ -191,9 +207,8 @@ impl Shared {
             .collect()
     }
 
-    /// The backends that a client is to be connected to, in the order in which to try them: without those that failed it, and
-    /// last those that it has passed by.
-    pub(crate) fn order(&self, client: &Client, past: &Past) -> Vec<Choice> {
+    /// Returns the backends in the order to try them. Omits those that failed this client, and puts those that it abandoned last.
+    pub(crate) fn order(&self, client: &Client, history: &RetryHistory) -> Vec<Choice> {
         let by_loopback = client.listener.ip().is_loopback();
         let mut current = self.current();
         let Current {
@@ -214,42 +229,42 @@ impl Shared {
             .order(*method, &candidates, client.address.ip())
             .into_iter()
             .filter_map(|index| choices[index].take())
-            .filter(|choice| !past.has_failed(&choice.backend))
+            .filter(|choice| !history.has_failed(&choice.backend))
             .collect();
-        order.sort_by_key(|choice| past.has_passed_by(&choice.backend));
+        order.sort_by_key(|choice| history.has_abandoned(&choice.backend));
         order
     }
 
-    /// Whether a client with this past, that waits for this backend, may hope for another one.
-    pub(crate) fn another_is_well(&self, backend: &Arc<Backend>, past: &Past) -> bool {
+    /// Whether a client waiting for `backend` has an available alternative that it has not tried.
+    pub(crate) fn has_alternative(&self, backend: &Arc<Backend>, history: &RetryHistory) -> bool {
         self.current().backends.iter().any(|other| {
             !Arc::ptr_eq(other, backend)
-                && !past.has_failed(other)
-                && !past.has_passed_by(other)
-                && other.is_well()
+                && !history.has_failed(other)
+                && !history.has_abandoned(other)
+                && other.is_available()
         })
     }
 
-    /// Connections at one time.
-    pub(crate) fn room(&self) -> Room {
+    /// The effective connection limit.
+    pub(crate) fn limit(&self) -> ConnectionLimit {
         let current = self.current();
         current
-            .room
-            .unwrap_or_else(|| room(current.limits.connections, self.bearable))
+            .limit
+            .unwrap_or_else(|| limit(current.limits.connections, self.descriptor_capacity))
     }
 
-    /// A client's silence begins.
-    pub(crate) fn await_first_word(&self) -> Silence {
+    /// Tracks a new client as half-open.
+    pub(crate) fn track_half_open(&self) -> HalfOpen {
         let Limits {
             half_open,
             half_open_time,
             ..
         } = self.current().limits;
-        self.silent.enter(half_open, half_open_time)
+        self.half_open.enter(half_open, half_open_time)
     }
 
-    /// Tells a backend who the client is, if it is to know; false if it did not take that.
-    pub(crate) fn tell_of(&self, client: &Client, backend: &TcpStream) -> bool {
+    /// Sends the PROXY protocol header, if enabled. Returns false if that fails.
+    pub(crate) fn send_proxy_header(&self, client: &Client, backend: &TcpStream) -> bool {
         if !self.current().proxy_protocol {
             return true;
         }
@@ -257,7 +272,7 @@ impl Shared {
             return false;
         };
         let header = proxy::header_of(client.address, called);
-        // Nothing lies in the socket's buffer yet: it takes some dozens of bytes whole.
+        // The send buffer is still empty, so a few dozen bytes fit in one write.
         matches!(backend.try_write(&header), Ok(written) if written == header.len())
     }
 
@@ -272,22 +287,20 @@ impl Shared {
         self.current().backends_speak_tls
     }
 
-    /// To be called whenever a check came to something or the backends changed.
+    /// Re-evaluates all backends. Call it after each check result and each change of backends.
     ///
-    /// The connections of a backend that is out end as soon as a healthy one shows that it fails alone; while all of them
-    /// fail their clients have nowhere better to go, and a check that is wrong everywhere (an overload, a bad path) cuts
-    /// nobody off. Nor does one that has not come to anything yet.
-    pub(crate) fn judge(&self) {
-        // One at a time, and each by what it finds when it is its turn: of two threads that judge, the later one
-        // has the last word, and it has seen both verdicts.
+    /// An unhealthy backend's connections are reset once a healthy one shows that it fails alone. If all fail (an overload, a wrong
+    /// path), clients have no better backend, so nothing is reset. Neither are the connections of a backend without a check result.
+    pub(crate) fn evaluate_health(&self) {
+        // The channel's lock serializes evaluations, so the later of two threads sees both results.
         self.any_healthy.send_if_modified(|present| {
             let backends = self.backends();
-            let healthy: Vec<Record> = backends
+            let healthy: Vec<CheckHistory> = backends
                 .iter()
-                .filter_map(|backend| backend.record_if_healthy())
+                .filter_map(|backend| backend.history_if_healthy())
                 .collect();
             for backend in &backends {
-                backend.cut_if_to_blame(&healthy);
+                backend.cut_if_failing_alone(&healthy);
             }
             let changed = *present == healthy.is_empty();
             *present = !healthy.is_empty();
@@ -295,22 +308,22 @@ impl Shared {
         });
     }
 
-    /// Has the healthy ones asked at once, because another one is out.
-    pub(crate) fn call_witnesses(&self) {
+    /// Checks the healthy backends immediately, because another one became unhealthy.
+    pub(crate) fn request_cross_checks(&self) {
         for backend in self.backends().iter().filter(|other| other.is_healthy()) {
-            backend.call_as_witness();
+            backend.request_cross_check();
         }
     }
 
-    /// What tells the clients of that listener that they are to go.
+    /// Returns the channel that resets the clients of `listener`.
     pub(crate) fn cuts_of(&self, listener: SocketAddr) -> watch::Sender<u64> {
         let mut cuts = self.listener_cuts();
         let of_address = cuts.entry(listener.ip());
         of_address.or_insert_with(|| watch::Sender::new(0)).clone()
     }
 
-    /// Resets the connections that clients made to this local address. What is given back is watched until the last
-    /// of them is closed; nothing: nobody ever came by it.
+    /// Resets the connections to this local address. The returned channel closes when the last of them has closed. `None` if the
+    /// address never had a listener.
     pub(crate) fn cut_clients_of(&self, local: IpAddr) -> Option<watch::Sender<u64>> {
         let cuts = self.listener_cuts().get(&local).cloned()?;
         cuts.send_modify(|count| *count += 1);
@@ -324,7 +337,7 @@ impl Shared {
         }
     }
 
-    /// Notes what hinders `subject`, or that nothing does any more; logs a change.
+    /// Sets or clears the problem of `subject`, and logs any change.
     pub(crate) fn set_problem(&self, subject: &str, problem: Option<String>) {
         let mut problems = self.problems();
         if problems.get(subject) == problem.as_ref() {

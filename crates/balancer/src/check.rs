@@ -1,6 +1,5 @@
-//! Asks one backend whether it is ready, over a connection kept from one request to the next: a
-//! TLS handshake every period would cost more than all else that an idle balancer does. Judges
-//! nothing: thresholds are `health`'s, and when to ask is `pace`'s.
+//! Sends health checks to one backend. The connection is reused, because a TLS handshake per period would cost more than everything
+//! else that an idle balancer does. Thresholds are in `health`, and timing is in `schedule`.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -18,15 +17,15 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::backend::Backend;
+use crate::backend::{Backend, Unready};
 use crate::config::{BalancerConfig, HealthConfig};
 use crate::proxy;
 
-/// Longest answer that is read; a healthy apiserver says `ok`.
+/// The response size limit; a healthy API server returns `ok`.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// What kube-apiserver's `/readyz` says from its SIGTERM on.
-const STOPS: &str = "[-]shutdown failed";
+/// Appears in kube-apiserver's `/readyz` response after SIGTERM.
+const SHUTDOWN_MARKER: &str = "[-]shutdown failed";
 
 /// The checks of one backend.
 pub(crate) struct Check {
@@ -37,24 +36,9 @@ pub(crate) struct Check {
 }
 
 /// A connection that waits for the next request, and the one task that drives it.
-pub(crate) struct Kept {
+pub(crate) struct IdleConnection {
     requests: SendRequest<Empty<Bytes>>,
     driver: JoinSet<()>,
-}
-
-/// Why a backend is not ready.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Unready {
-    /// In words.
-    pub(crate) why: String,
-    /// It says that it is about to end: it finishes what it was asked, and takes nothing new.
-    pub(crate) stops: bool,
-}
-
-impl From<String> for Unready {
-    fn from(why: String) -> Self {
-        Self { why, stops: false }
-    }
 }
 
 impl Check {
@@ -71,17 +55,20 @@ impl Check {
         }
     }
 
-    /// One request, over that connection if it still lives. Gives back the one that was answered.
-    pub(crate) async fn ask(&self, kept: Option<Kept>) -> Result<Kept, Unready> {
+    /// Sends one request, reusing `kept` if it is still open. Returns the connection on success.
+    pub(crate) async fn send(
+        &self,
+        kept: Option<IdleConnection>,
+    ) -> Result<IdleConnection, Unready> {
         let kept = kept.filter(|kept| !kept.requests.is_closed() && kept.requests.is_ready());
-        let patience = self.health.timeout;
-        match timeout(patience, self.exchange(kept)).await {
+        let deadline = self.health.timeout;
+        match timeout(deadline, self.exchange(kept)).await {
             Ok(answer) => answer,
-            Err(_elapsed) => Err(format!("no answer within {} ms", patience.as_millis()).into()),
+            Err(_elapsed) => Err(format!("no answer within {} ms", deadline.as_millis()).into()),
         }
     }
 
-    async fn exchange(&self, kept: Option<Kept>) -> Result<Kept, Unready> {
+    async fn exchange(&self, kept: Option<IdleConnection>) -> Result<IdleConnection, Unready> {
         let mut kept = match kept {
             Some(kept) => kept,
             None => self.connect().await?,
@@ -97,32 +84,32 @@ impl Check {
             .await
             .map_err(|cause| format!("the request failed: {cause}"))?;
         let status = answer.status();
-        let said = Limited::new(answer.into_body(), BODY_BYTES_MAX)
+        let body = Limited::new(answer.into_body(), BODY_BYTES_MAX)
             .collect()
             .await
             .map_err(|cause| format!("reading the response failed: {cause}"))?
             .to_bytes();
         if status.is_success() {
             Ok(kept)
-        } else if String::from_utf8_lossy(&said).contains(STOPS) {
+        } else if String::from_utf8_lossy(&body).contains(SHUTDOWN_MARKER) {
             Err(Unready {
                 why: "it is shutting down".to_owned(),
-                stops: true,
+                shutting_down: true,
             })
         } else {
             Err(format!("answered {status}").into())
         }
     }
 
-    async fn connect(&self) -> Result<Kept, String> {
+    async fn connect(&self) -> Result<IdleConnection, String> {
         let address = self.backend.address();
         let began = monotonic();
         let mut stream = TcpStream::connect(address)
             .await
             .map_err(|cause| format!("connecting failed: {cause}"))?;
         self.backend
-            .connects
-            .took(monotonic().saturating_sub(began));
+            .connect_latency
+            .record(monotonic().saturating_sub(began));
         stream
             .set_nodelay(true)
             .map_err(|cause| format!("connecting failed: {cause}"))?;
@@ -141,12 +128,12 @@ impl Check {
                 ConnectError::Http(cause) => format!("HTTP failed: {cause}"),
             })?
             .spawn();
-        Ok(Kept { requests, driver })
+        Ok(IdleConnection { requests, driver })
     }
 }
 
-impl Kept {
-    /// Resolves when the connection ends, which is the first sign of a backend's death; never, if none is kept.
+impl IdleConnection {
+    /// Resolves when the connection closes, which is the first sign of a dead backend. Never resolves for `None`.
     pub(crate) async fn ended(kept: Option<&mut Self>) {
         match kept {
             Some(kept) => {

@@ -1,9 +1,23 @@
-//! The addresses of the clients that are connected to a VIP.
+//! Client connections, and the addresses of those that are connected to a VIP.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use tokio::net::TcpStream;
 use tokio::sync::watch;
+
+/// A client connection that is being served.
+#[derive(Debug)]
+pub(crate) struct Client {
+    pub(crate) stream: TcpStream,
+    /// The remote address.
+    pub(crate) address: SocketAddr,
+    /// The configured address of the listener that accepted it.
+    pub(crate) listener: SocketAddr,
+    /// Changes when this listener's clients must be reset. Must be the last field, so that it is dropped after the stream: a channel
+    /// without receivers then means that every stream is closed.
+    pub(crate) cut: watch::Receiver<u64>,
+}
 
 /// There is one VIP per IP family, so a client's address identifies its connection.
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! What the balancer shall do: the whole desired state, replaced as one.
+//! The balancer's desired state, which is always replaced as a whole.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -7,32 +7,29 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BalancerConfig {
     /// Where to listen. Addresses that are not on this host are allowed (`IP_FREEBIND`): such a
-    /// listener hears nothing until the address comes.
+    /// listener receives nothing until the address is assigned.
     pub listeners: Vec<SocketAddr>,
     /// How the next backend is chosen.
     pub method: Method,
-    /// How backends are judged.
     pub health: HealthConfig,
     /// The backends; each address once.
     pub backends: Vec<BackendConfig>,
-    /// What clients may take.
     pub limits: Limits,
-    /// Whether backends are told who their clients are, before anything else (PROXY protocol, version 2). They must
-    /// understand it then, on every connection.
+    /// Sends a PROXY protocol v2 header first on every backend connection. The backends must support it.
     pub proxy_protocol: bool,
     /// Never send a client's TLS handshake to a second backend.
     pub no_replay: bool,
 }
 
-/// What clients may take of this program.
+/// Resource limits for clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
-    /// Connections at one time; more wait in the kernel's queue.
+    /// Concurrent connections. Further clients wait in the kernel's accept queue.
     pub connections: usize,
-    /// Of those, the ones that have said nothing yet; half a greeting is nothing where the backends speak TLS. One more,
-    /// and the oldest is reset.
+    /// Connections whose client has sent nothing yet or, with TLS backends, only part of a ClientHello. Above this limit, the oldest is
+    /// reset.
     pub half_open: usize,
-    /// How long a client may say nothing after it has connected.
+    /// How long a connection may stay half-open.
     pub half_open_time: Duration,
 }
 
@@ -52,11 +49,11 @@ pub enum Method {
     /// Each in turn.
     #[default]
     RoundRobin,
-    /// Each in turn, as often as its weight says, evenly mixed.
+    /// In proportion to the weights, evenly interleaved.
     WeightedRoundRobin,
     /// The one with the fewest open connections for its weight.
     LeastConnections,
-    /// The same one for the same client, as long as it is there; more clients for a higher weight.
+    /// The same backend for the same client while it is available. A higher weight gets more clients.
     SourceHash,
 }
 
@@ -65,30 +62,28 @@ pub enum Method {
 pub struct BackendConfig {
     /// The name of its host, for status and logs.
     pub host: String,
-    /// Where it listens.
     pub address: SocketAddr,
-    /// Its share beside the others'; none counts as 1. Round robin does not look at it.
+    /// The relative weight; 0 counts as 1. Ignored by plain round robin.
     pub weight: u8,
     /// It runs on this host: preferred for clients that come by loopback.
     pub local: bool,
-    /// It is about to be stopped: its connections go on, new ones go elsewhere while that is possible.
+    /// It is about to be stopped. Its connections stay open, and new ones go elsewhere if possible.
     pub draining: bool,
 }
 
-/// How backends are judged: by a GET answered with 2xx within the timeout.
+/// Health check settings. A check passes if a GET returns 2xx within the timeout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HealthConfig {
-    /// How the request travels.
     pub scheme: Scheme,
     /// The path asked for, such as `/readyz`.
     pub path: String,
-    /// Time from one request to the next, as long as each is answered.
+    /// The interval between checks while the backend responds.
     pub period: Duration,
     /// Time that connecting and answering may take together.
     pub timeout: Duration,
-    /// Good answers in a row that make a backend healthy.
+    /// Consecutive successes that make a backend healthy.
     pub rise: u32,
-    /// Bad answers in a row that make it unhealthy.
+    /// Consecutive failures that make a backend unhealthy.
     pub fall: u32,
     /// The client certificate of checks over TLS; `None`: they are anonymous.
     pub identity: Option<Identity>,
@@ -118,21 +113,19 @@ impl Default for HealthConfig {
     }
 }
 
-/// How a health request travels, and with it what the backends speak.
+/// The protocol of health checks, and thus of the backends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Scheme {
-    /// In the clear.
     Http,
-    /// By TLS.
     Https {
-        /// Authorities in PEM. Empty: the certificate is not judged. The balancer passes bytes
-        /// through, so that clients judge the certificate themselves in any case.
+        /// The trusted CAs in PEM. If empty, the certificate is not verified. The balancer passes TLS through, so clients still verify
+        /// it.
         ca_pem: Vec<u8>,
     },
 }
 
 impl Scheme {
-    /// Whether the backends understand TLS alone.
+    /// Whether the backends are TLS servers.
     pub(crate) fn is_tls(&self) -> bool {
         matches!(self, Self::Https { .. })
     }

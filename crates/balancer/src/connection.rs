@@ -1,11 +1,10 @@
-//! One client's connection, from the choice of its backend to its end. Passes bytes through and keeps none that
-//! were answered.
+//! The lifecycle of one client connection. Client bytes are buffered only until the backend responds.
 //!
 //! ```text
 //! accepted ─▶ dial ─▶ opening ──first byte of the backend──▶ relay ─▶ closed
-//!              │ ▲       │ ended or silent, and what the client        │ backend or listener cut
-//!              │ └───────┘ said may be repeated: the next backend      │
-//!              └─nobody answers──▶ reset ◀─────────────────────────────┘
+//!              │ ▲       │ closed or silent, and what the client       │ backend or listener cut
+//!              │ └───────┘ sent may be replayed: the next backend      │
+//!              └─all dials fail──▶ reset ◀─────────────────────────────┘
 //! ```
 
 use std::future::poll_fn;
@@ -26,57 +25,44 @@ use tokio::time::sleep;
 
 use crate::backend::Backend;
 use crate::balancer::Shared;
+use crate::clients::Client;
 use crate::dial::{Link, dial};
-use crate::past::Past;
-use crate::places::Place;
+use crate::half_open::HalfOpen;
+use crate::permits::Permit;
 use crate::relay::relay;
-use crate::said::Said;
-use crate::scout::{Scout, look_after};
-use crate::silence::Silence;
-use crate::worker::Served;
+use crate::replay::ReplayBuffer;
+use crate::retry_history::RetryHistory;
+use crate::speculative_retry::{SpeculativeRetry, retry_delay};
+use crate::worker::LoadGuard;
 
-/// How long a client may take to end after its backend has: so long a kernel keeps a socket whose owner is gone.
-const LAST_WORD: Duration = Duration::from_mins(1);
+/// How long a client may stay connected after its backend has closed. Matches the kernel's timeout for orphaned sockets.
+const HALF_CLOSE_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// A client that has said something and hears nothing for so long makes its backend a suspect; a handshake takes
-/// milliseconds. If all are slow, all are suspects, and that is as if none were.
+/// A backend becomes suspect if a client gets no response for this long; a handshake takes milliseconds. If all backends are slow, all
+/// become suspect, which has no effect.
 const SLOW: Duration = Duration::from_millis(250);
 
-/// How long after the connection was made its loss is its backend's end rather than an answer to its silence:
-/// a server ends clients that say nothing, but not so soon.
+/// A close within this time of connecting counts as a backend failure. A later one may be the server's idle timeout.
 const UNANSWERED_MAX: Duration = Duration::from_secs(3);
 
-/// Bytes asked for at a time while the connection opens: a greeting takes less.
-const GREETING_BYTES: usize = 2048;
+/// The read size for a client's first bytes, enough for a ClientHello.
+const CLIENT_HELLO_BYTES: usize = 2048;
 
-/// The same of the backend's answer, which holds its certificates.
-const ANSWER_BYTES: usize = 4096;
+/// The read size for the backend's first response, which includes its certificates.
+const RESPONSE_BYTES: usize = 4096;
 
-/// A client that was accepted, and belongs to no runtime yet.
+/// An accepted connection that is not registered with a runtime yet.
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct Accepted {
     pub(crate) stream: std::net::TcpStream,
     pub(crate) address: SocketAddr,
     pub(crate) listener: SocketAddr,
     pub(crate) cut: watch::Receiver<u64>,
 }
 
-/// One that is served.
-#[derive(Debug)]
-pub(crate) struct Client {
-    pub(crate) stream: TcpStream,
-    /// Its own address.
-    pub(crate) address: SocketAddr,
-    /// The listener that it came by, as configured.
-    pub(crate) listener: SocketAddr,
-    /// Changes when those who came by that address are to go. The last field, dropped after the stream: when nobody
-    /// watches any more, every stream is closed.
-    pub(crate) cut: watch::Receiver<u64>,
-}
-
-impl Arrival {
-    /// Makes it a client of the calling runtime.
-    fn settle(self) -> io::Result<Client> {
+impl Accepted {
+    /// Registers the socket with the current runtime.
+    fn register(self) -> io::Result<Client> {
         Ok(Client {
             stream: TcpStream::from_std(self.stream)?,
             address: self.address,
@@ -86,37 +72,43 @@ impl Arrival {
     }
 }
 
-/// How the opening of a connection ended.
+/// The outcome of a connection's opening phase.
 #[derive(Debug)]
 enum Opened {
-    /// The backend has answered with these bytes, so long after it was asked if that is known: from now on bytes only pass.
+    /// The backend's first response, and its latency if known. Relaying starts.
     Answered(Vec<u8>, Option<Duration>),
-    /// The same before it has.
-    Passing,
-    /// The backend ended it in order before it said anything.
-    Ended,
-    /// It broke, or its backend was to be left, before the backend said anything.
+    /// Relaying starts without a response.
+    Relaying,
+    /// The backend closed the connection gracefully without responding.
+    Closed,
+    /// The connection broke or was reset by the balancer before the backend responded.
     Lost,
-    /// The backend says nothing to anybody, and another one may: this client is the first to look, or follows one that was.
-    Left(Option<Scout>),
-    /// The client broke it off, or its address leaves this host.
+    /// The backend responds to no client, so this one tries another: as the speculative retry, or because the backend is already
+    /// suspect.
+    Abandoned(Option<SpeculativeRetry>),
+    /// The client aborted, or the listener's address is leaving this host.
     Cut,
-    /// The client has been silent for too long, or too many are.
+    /// The client exceeded the half-open timeout or limit.
     Silent,
 }
 
 /// Serves one client until either side is done.
-pub(crate) async fn serve(shared: Arc<Shared>, arrival: Arrival, _place: Place, _served: Served) {
-    let Ok(mut client) = arrival.settle() else {
+pub(crate) async fn serve(
+    shared: Arc<Shared>,
+    accepted: Accepted,
+    _permit: Permit,
+    _served: LoadGuard,
+) {
+    let Ok(mut client) = accepted.register() else {
         return;
     };
     let _listed = shared.clients.add(client.address, client.listener);
-    let mut silence = Some(shared.await_first_word());
-    let mut said = Said::default();
-    let mut past = Past::default();
+    let mut half_open = Some(shared.track_half_open());
+    let mut buffer = ReplayBuffer::default();
+    let mut history = RetryHistory::default();
     loop {
-        let order = shared.order(&client, &past);
-        // In boxes of their own: a connection that lies idle for hours keeps no room for how it began.
+        let order = shared.order(&client, &history);
+        // Box the setup futures, so that a connection that idles for hours does not retain their memory.
         let link = tokio::select! {
             biased;
             _ = client.cut.changed() => None,
@@ -128,39 +120,39 @@ pub(crate) async fn serve(shared: Arc<Shared>, arrival: Arrival, _place: Place, 
         };
         drop(order);
         let began = monotonic();
-        let told = shared.tell_of(&client, &link.stream);
+        let header_sent = shared.send_proxy_header(&client, &link.stream);
         let opening = Opening {
             client: &mut client.stream,
             link: &mut link,
-            said: &mut said,
-            silence: &mut silence,
-            past: &past,
+            buffer: &mut buffer,
+            half_open: &mut half_open,
+            history: &history,
             shared: &shared,
         };
-        let opened = if told {
+        let opened = if header_sent {
             Box::pin(opening.run(&mut client.cut)).await
         } else {
             Opened::Lost
         };
         match opened {
             Opened::Answered(answer, took) => {
-                drop(silence);
+                drop(half_open);
                 if let Some(took) = took {
-                    past.end(link.open.backend(), took);
+                    history.end(link.open.backend(), took);
                 } else {
-                    drop(past);
+                    drop(history);
                 }
-                break pass(&mut client, &mut link, said, answer).await;
+                break relay_to_close(&mut client, &mut link, buffer, answer).await;
             }
-            Opened::Passing => {
-                drop((silence, past));
-                break pass(&mut client, &mut link, said, Vec::new()).await;
+            Opened::Relaying => {
+                drop((half_open, history));
+                break relay_to_close(&mut client, &mut link, buffer, Vec::new()).await;
             }
-            Opened::Left(scout) => {
+            Opened::Abandoned(retry) => {
                 let backend = link.open.backend();
                 backend.counters.unanswered.fetch_add(1, Ordering::Relaxed);
-                past.pass_by(backend, scout);
-                said.passed = 0;
+                history.abandon(backend, retry);
+                buffer.forwarded = 0;
                 reset(&link.stream);
             }
             Opened::Cut | Opened::Silent => {
@@ -168,8 +160,8 @@ pub(crate) async fn serve(shared: Arc<Shared>, arrival: Arrival, _place: Place, 
                 reset(&link.stream);
                 return;
             }
-            Opened::Ended | Opened::Lost => {
-                // A client that is left with this learns of it as if it were connected itself.
+            Opened::Closed | Opened::Lost => {
+                // Pass a reset on, as the client would see it on a direct connection.
                 let give_up = || {
                     if matches!(opened, Opened::Lost) {
                         reset(&client.stream);
@@ -182,24 +174,24 @@ pub(crate) async fn serve(shared: Arc<Shared>, arrival: Arrival, _place: Place, 
                     return;
                 }
                 backend.suspect("a connection closed without a response");
-                if !said.may_be_repeated(shared.replays_handshakes()) {
+                if !buffer.may_replay(shared.replays_handshakes()) {
                     give_up();
                     return;
                 }
-                past.fail(backend);
-                said.passed = 0;
+                history.fail(backend);
+                buffer.forwarded = 0;
             }
         }
     }
 }
 
-/// A connection until the backend has said something, or the client so much that it is not kept.
+/// A connection until the backend responds or the replay buffer is full.
 struct Opening<'a> {
     client: &'a mut TcpStream,
     link: &'a mut Link,
-    said: &'a mut Said,
-    silence: &'a mut Option<Silence>,
-    past: &'a Past,
+    buffer: &'a mut ReplayBuffer,
+    half_open: &'a mut Option<HalfOpen>,
+    history: &'a RetryHistory,
     shared: &'a Shared,
 }
 
@@ -208,105 +200,108 @@ impl Opening<'_> {
         let Self {
             client,
             link,
-            said,
-            silence,
-            past,
+            buffer,
+            half_open,
+            history,
             shared,
         } = self;
         let (mut client, _) = client.split();
-        let (mut answers, words) = link.stream.split();
+        let (mut reader, writer) = link.stream.split();
         let (cut, backend) = (&mut link.cut, link.open.backend());
         let mut waiting: Option<Waiting> = None;
-        let mut look = pin!(sleep(SLOW));
-        let mut doubted = false;
+        let mut timer = pin!(sleep(SLOW));
+        let mut suspected = false;
         let mut answer = Vec::new();
         loop {
             tokio::select! {
                 biased;
-                heard = hear(&mut answers, &mut answer, ANSWER_BYTES) => match heard {
-                    Ok(0) => return Opened::Ended,
+                received = read_more(&mut reader, &mut answer, RESPONSE_BYTES) => match received {
+                    Ok(0) => return Opened::Closed,
                     Err(_) => return Opened::Lost,
                     Ok(_) => {
                         backend.answered();
                         let took = waiting.map(|waiting| waiting.time(monotonic()));
                         if let Some(took) = took {
-                            backend.answers.took(took);
+                            backend.response_latency.record(took);
                         }
                         return Opened::Answered(answer, took);
                     }
                 },
                 _ = cut.changed() => {
-                    reset(words.as_ref());
+                    reset(writer.as_ref());
                     return Opened::Lost;
                 }
                 _ = listener_cut.changed() => return Opened::Cut,
-                step = advance(&mut client, &words, said) => {
-                    // Half a greeting is as good as none: a single byte must not buy a place for ever.
-                    if silence.is_some() && (said.asks() || !shared.backends_speak_tls()) {
-                        *silence = None;
+                step = advance(&mut client, &writer, buffer) => {
+                    // A partial ClientHello still counts as half-open, or a single byte could hold a permit forever.
+                    if half_open.is_some() && (buffer.expects_response() || !shared.backends_speak_tls()) {
+                        *half_open = None;
                     }
                     match step {
-                        Step::Heard if said.room() == 0 => return Opened::Passing,
-                        Step::Heard => {}
-                        Step::Passed => {
+                        Step::Read if buffer.remaining() == 0 => return Opened::Relaying,
+                        Step::Read => {}
+                        Step::Forwarded => {
                             let begins = Waiting::begin(backend, monotonic());
-                            look.set(sleep(begins.look_after));
+                            timer.set(sleep(begins.retry_delay));
                             waiting = Some(begins);
                         }
-                        Step::ClientDone => return Opened::Passing,
+                        Step::ClientDone => return Opened::Relaying,
                         Step::ClientGone => return Opened::Cut,
                         Step::BackendGone => return Opened::Lost,
                     }
                 }
-                () = Silence::over(silence.as_mut()) => return Opened::Silent,
-                () = &mut look, if waiting.is_some() => {
+                () = HalfOpen::expired(half_open.as_mut()) => return Opened::Silent,
+                () = &mut timer, if waiting.is_some() => {
                     let Some(waits) = &mut waiting else { continue };
                     let now = monotonic();
                     let speak_tls = shared.backends_speak_tls();
-                    let may_leave = said.asks()
-                        && said.may_be_repeated(shared.replays_handshakes())
-                        && !past.has_passed_by(backend);
-                    if may_leave
-                        && shared.another_is_well(backend, past)
-                        && let Some(leaving) = waits.leave(backend, now)
+                    let may_abandon = buffer.expects_response()
+                        && buffer.may_replay(shared.replays_handshakes())
+                        && !history.has_abandoned(backend);
+                    if may_abandon
+                        && shared.has_alternative(backend, history)
+                        && let Some(leaving) = waits.try_abandon(backend, now)
                     {
                         return leaving;
                     }
                     let rest = SLOW.saturating_sub(waits.time(now));
                     if rest.is_zero() {
-                        // Half a greeting is waited for by the best of them.
-                        if !doubted && (said.asks() || !speak_tls) {
-                            doubted = true;
+                        // Even a healthy backend does not respond to a partial ClientHello.
+                        if !suspected && (buffer.expects_response() || !speak_tls) {
+                            suspected = true;
                             backend.suspect("no response to a client's first bytes");
                         }
-                        if may_leave {
-                            look.set(sleep(SLOW));
+                        if may_abandon {
+                            timer.set(sleep(SLOW));
                         } else {
                             waiting = None;
                         }
                         continue;
                     }
-                    look.set(sleep(if may_leave { waits.look_after.min(rest) } else { rest }));
+                    timer.set(sleep(if may_abandon { waits.retry_delay.min(rest) } else { rest }));
                 }
             }
         }
     }
 }
 
-/// A client whose words have been passed on, until they are answered.
+/// A client whose bytes were forwarded and that awaits the response.
 struct Waiting {
     since: Duration,
-    /// What its backend had said to anybody when it was last looked at.
-    heard: u64,
-    look_after: Duration,
+    /// The bytes that the backend had sent to all clients at the last poll.
+    received: u64,
+    retry_delay: Duration,
 }
 
 impl Waiting {
     fn begin(backend: &Backend, now: Duration) -> Self {
         Self {
             since: now,
-            heard: backend.heard(),
-            look_after: look_after(backend.connects.time(), backend.answers.time()),
+            received: backend.bytes_sent(),
+            retry_delay: retry_delay(
+                backend.connect_latency.time(),
+                backend.response_latency.time(),
+            ),
         }
     }
 
@@ -314,57 +309,63 @@ impl Waiting {
         now.saturating_sub(self.since)
     }
 
-    /// Whether the client leaves a backend that has said nothing to anybody since the last look.
-    fn leave(&mut self, backend: &Arc<Backend>, now: Duration) -> Option<Opened> {
-        let heard = backend.heard();
-        if heard != self.heard {
-            self.heard = heard;
+    /// Decides whether to abandon the backend, which requires that it has sent nothing to any client since the last poll.
+    fn try_abandon(&mut self, backend: &Arc<Backend>, now: Duration) -> Option<Opened> {
+        let received = backend.bytes_sent();
+        if received != self.received {
+            self.received = received;
             return None;
         }
         if backend.is_suspect() {
-            return Some(Opened::Left(None));
+            return Some(Opened::Abandoned(None));
         }
-        if !backend.takes_scout(now) {
+        if !backend.claim_retry(now) {
             return None;
         }
-        // It takes at least so long: who always does is looked after later.
+        // The wait is a lower bound on the latency. Recording it raises the retry delay of a consistently slow backend.
         let waited = self.time(now);
-        backend.answers.took(waited);
-        Some(Opened::Left(Some(Scout::new(backend, heard, waited))))
+        backend.response_latency.record(waited);
+        Some(Opened::Abandoned(Some(SpeculativeRetry::new(
+            backend, received, waited,
+        ))))
     }
 }
 
-/// What came of one step of the client's first words on their way.
+/// The result of one step of forwarding the client's first bytes.
 enum Step {
-    Heard,
-    Passed,
-    /// It will say no more, but hear.
+    Read,
+    Forwarded,
+    /// The client half-closed the connection.
     ClientDone,
     ClientGone,
     BackendGone,
 }
 
-/// Passes on what the client said, or else hears more of it; cancelled, it has done nothing.
-async fn advance(client: &mut ReadHalf<'_>, backend: &WriteHalf<'_>, said: &mut Said) -> Step {
-    if said.rest().is_empty() {
-        let most = said.room().min(GREETING_BYTES);
-        return match hear(client, &mut said.bytes, most).await {
+/// Forwards buffered client bytes, or else reads more. Cancel-safe.
+async fn advance(
+    client: &mut ReadHalf<'_>,
+    backend: &WriteHalf<'_>,
+    buffer: &mut ReplayBuffer,
+) -> Step {
+    if buffer.rest().is_empty() {
+        let limit = buffer.remaining().min(CLIENT_HELLO_BYTES);
+        return match read_more(client, &mut buffer.bytes, limit).await {
             Ok(0) => Step::ClientDone,
             Err(_) => Step::ClientGone,
-            Ok(_) => Step::Heard,
+            Ok(_) => Step::Read,
         };
     }
-    match pass_rest(backend, said).await {
-        Ok(()) => Step::Passed,
+    match forward_pending(backend, buffer).await {
+        Ok(()) => Step::Forwarded,
         Err(_) => Step::BackendGone,
     }
 }
 
-async fn pass_rest(backend: &WriteHalf<'_>, said: &mut Said) -> io::Result<()> {
+async fn forward_pending(backend: &WriteHalf<'_>, buffer: &mut ReplayBuffer) -> io::Result<()> {
     loop {
-        match backend.try_write(said.rest()) {
+        match backend.try_write(buffer.rest()) {
             Ok(written) => {
-                said.passed += written;
+                buffer.forwarded += written;
                 return Ok(());
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => backend.writable().await?,
@@ -373,31 +374,40 @@ async fn pass_rest(backend: &WriteHalf<'_>, said: &mut Said) -> io::Result<()> {
     }
 }
 
-/// Hears more, as it comes; cancelled, it has heard nothing.
-async fn hear(from: &mut ReadHalf<'_>, heard: &mut Vec<u8>, most: usize) -> io::Result<usize> {
-    // No memory waits for who says nothing.
+/// Appends the next available bytes to the buffer. Cancel-safe.
+async fn read_more(
+    from: &mut ReadHalf<'_>,
+    received: &mut Vec<u8>,
+    limit: usize,
+) -> io::Result<usize> {
+    // Allocate only once data has arrived.
     from.readable().await?;
-    heard.reserve_exact(most);
-    // Unlike `try_read_buf` it takes a short read for the last one, and does not ask the kernel again.
-    from.read_buf(heard).await
+    received.reserve_exact(limit);
+    // Unlike `try_read_buf`, this treats a short read as draining the socket, which saves a system call.
+    from.read_buf(received).await
 }
 
-/// From the backend's answer to the end. Client and link are borrowed: moved, they would take room twice for hours.
-async fn pass(client: &mut Client, link: &mut Link, mut said: Said, answer: Vec<u8>) {
+/// Relays until the connection closes. Borrows `client` and `link`, because moving them would store them twice in a long-lived future.
+async fn relay_to_close(
+    client: &mut Client,
+    link: &mut Link,
+    mut buffer: ReplayBuffer,
+    answer: Vec<u8>,
+) {
     let counters = &link.open.backend().counters;
     counters
         .bytes_to_backend
-        .fetch_add(said.passed as u64, Ordering::Relaxed);
-    let heard = [said.bytes.split_off(said.passed), answer];
-    drop(said);
+        .fetch_add(buffer.forwarded as u64, Ordering::Relaxed);
+    let received = [buffer.bytes.split_off(buffer.forwarded), answer];
+    drop(buffer);
     let watched = [link.cut.clone(), client.cut.clone()];
-    let in_order = {
+    let graceful = {
         let relay = pin!(relay(
             &mut client.stream,
             &mut link.stream,
-            heard,
+            received,
             counters,
-            LAST_WORD
+            HALF_CLOSE_TIMEOUT
         ));
         let cut = pin!(async {
             tokio::select! {
@@ -407,26 +417,26 @@ async fn pass(client: &mut Client, link: &mut Link, mut said: Said, answer: Vec<
         });
         unless_cut(relay, cut, &watched).await
     };
-    // What breaks on one side breaks on the other: half an answer must not pass for a whole one. And a connection
-    // to a backend that this side ends in order keeps its port for a minute, of which there are 28,000.
-    if !in_order {
+    // Propagate an abort as a reset, so that a truncated response does not look complete. A graceful close would also keep one of the
+    // 28,000 ephemeral ports in TIME_WAIT for a minute.
+    if !graceful {
         reset(&client.stream);
         reset(&link.stream);
     }
 }
 
-/// Whether `relay` ended in order, and not by `cut`, which ends when one of `watched` has changed. That is asked once, to say whom
-/// to wake, and looked at from then on: bytes pass a hundred thousand times for each cut, and asking takes locks.
+/// Returns whether `relay` finished gracefully before `cut`, which completes when one of `watched` changes. Polling `cut` takes locks
+/// and this is the hot path, so it is polled once to register the waker, and `watched` is inspected afterwards.
 async fn unless_cut(
     mut relay: Pin<&mut impl Future<Output = io::Result<()>>>,
     mut cut: Pin<&mut impl Future<Output = ()>>,
     watched: &[watch::Receiver<u64>],
 ) -> bool {
-    let mut asked = false;
+    let mut registered = false;
     poll_fn(|cx| {
-        // First, for what passes may use up the turn: then it would not be heard.
-        if !asked {
-            asked = true;
+        // Poll it first: `relay` may exhaust the task's cooperative budget, and the waker would not be registered.
+        if !registered {
+            registered = true;
             if cut.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(false);
             }
@@ -470,7 +480,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backend_that_speaks_to_anybody_keeps_its_clients() {
+    fn a_backend_that_responds_to_any_client_keeps_its_clients() {
         let backend = backend();
         let mut waiting = Waiting::begin(&backend, NOW);
         for _ in 0..3 {
@@ -478,52 +488,52 @@ mod tests {
                 .counters
                 .bytes_to_client
                 .fetch_add(1, Ordering::Relaxed);
-            assert!(waiting.leave(&backend, LATER).is_none());
+            assert!(waiting.try_abandon(&backend, LATER).is_none());
         }
-        assert!(waiting.leave(&backend, LATER).is_some());
+        assert!(waiting.try_abandon(&backend, LATER).is_some());
     }
 
     #[test]
-    fn of_those_who_wait_one_goes_first_and_the_others_follow_if_he_is_answered() {
+    fn one_client_retries_first_and_the_others_follow_if_it_succeeds() {
         let backend = backend();
         let mut first = Waiting::begin(&backend, NOW);
         let mut second = Waiting::begin(&backend, NOW);
-        let Some(Opened::Left(Some(scout))) = first.leave(&backend, LATER) else {
+        let Some(Opened::Abandoned(Some(retry))) = first.try_abandon(&backend, LATER) else {
             panic!("nobody goes");
         };
-        assert!(second.leave(&backend, LATER).is_none());
-        scout.was_answered(&self::backend(), Duration::ZERO);
-        let Some(Opened::Left(None)) = second.leave(&backend, LATER) else {
+        assert!(second.try_abandon(&backend, LATER).is_none());
+        retry.was_answered(&self::backend(), Duration::ZERO);
+        let Some(Opened::Abandoned(None)) = second.try_abandon(&backend, LATER) else {
             panic!("the second one does not follow");
         };
     }
 
-    fn scout_of(backend: &Arc<Backend>) -> Scout {
-        match Waiting::begin(backend, NOW).leave(backend, LATER) {
-            Some(Opened::Left(Some(scout))) => scout,
+    fn retry_from(backend: &Arc<Backend>) -> SpeculativeRetry {
+        match Waiting::begin(backend, NOW).try_abandon(backend, LATER) {
+            Some(Opened::Abandoned(Some(retry))) => retry,
             other => panic!("nobody goes: {other:?}"),
         }
     }
 
     #[test]
-    fn a_backend_that_spoke_while_its_scout_was_away_is_no_suspect() {
+    fn a_backend_that_responded_during_the_retry_is_not_suspect() {
         let backend = backend();
-        let scout = scout_of(&backend);
+        let retry = retry_from(&backend);
         backend
             .counters
             .bytes_to_client
             .fetch_add(1, Ordering::Relaxed);
-        scout.was_answered(&self::backend(), Duration::ZERO);
+        retry.was_answered(&self::backend(), Duration::ZERO);
         assert!(!backend.is_suspect());
     }
 
     #[test]
-    fn a_backend_is_no_suspect_for_its_own_answer_nor_for_one_that_took_as_long() {
+    fn a_retry_that_is_slow_or_returns_to_the_same_backend_raises_no_suspicion() {
         let backend = backend();
-        scout_of(&backend).was_answered(&backend, Duration::ZERO);
+        retry_from(&backend).was_answered(&backend, Duration::ZERO);
         assert!(!backend.is_suspect());
         let other = self::backend();
-        scout_of(&other).was_answered(&self::backend(), Duration::from_secs(1));
+        retry_from(&other).was_answered(&self::backend(), Duration::from_secs(1));
         assert!(!other.is_suspect());
     }
 }

@@ -1,9 +1,8 @@
-//! Connecting to the first backend that answers. The backends are asked one after another, but nobody waits long
-//! for one: the next is asked when the first has refused, or has been silent for longer than usual (RFC 8305 does
-//! so with addresses), and whoever answers first is taken. Sends no byte.
+//! Staggered connection attempts, as in RFC 8305. The next backend is tried when the previous one refuses or takes longer than usual,
+//! and the first to connect wins. Sends no data.
 //!
 //! ```text
-//! first ──SYN──▶ · · · · · · · · · · · · · (a lost host says nothing)
+//! first ──SYN──▶ · · · · · · · · · · · · · (a dead host never replies)
 //!            stagger │ second ──SYN──▶ answers ─▶ taken; the first is closed and suspected
 //! ```
 
@@ -19,68 +18,71 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::backend::{Backend, Choice, Open};
-use crate::listener::towards;
+use crate::listener::backend_socket;
 
-/// Many times what a connect takes within one network, and a small part of the patience of any client; a busy
-/// host answers later now and then, which costs one connect too many.
+/// Far above the connect time on a LAN, and far below any client's timeout. A busy host sometimes exceeds it, which costs one extra
+/// connection.
 const STAGGER_MIN: Duration = Duration::from_millis(25);
 
-/// RFC 8305's recommended delay: nobody is worth waiting for longer while another one is there.
+/// The delay that RFC 8305 recommends.
 const STAGGER_MAX: Duration = Duration::from_millis(250);
 
-/// By when the last one asked must have answered. The kernel repeats a lost SYN after one second and after three.
-const PATIENCE: Duration = Duration::from_millis(3500);
+/// The timeout of the last attempt. The kernel retransmits a lost SYN after one and three seconds.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(3500);
 
 /// A connection to a backend.
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) stream: TcpStream,
-    /// Changes when the connection is to end; watched from before the choice, so that a verdict
-    /// that turned meanwhile is not missed.
+    /// Changes when the connection must be reset. Subscribed before backend selection, so that no health change is missed.
     pub(crate) cut: watch::Receiver<u64>,
-    /// Counts it, and knows its backend.
+    /// Counts the connection as open, and refers to its backend.
     pub(crate) open: Open,
 }
 
-/// One backend that was asked, and what came of it.
+/// A backend's index and the result of connecting to it.
 type Attempt = (usize, std::io::Result<Link>);
 
-/// A connection to the first backend that answers; none if nobody does.
+/// Connects to the first backend that accepts; `None` if all fail.
 pub(crate) async fn dial(order: &[Choice]) -> Option<Link> {
     let mut attempts = FuturesUnordered::new();
-    let mut silent: Vec<usize> = Vec::new();
-    let mut not_asked = order.iter().enumerate();
+    let mut pending: Vec<usize> = Vec::new();
+    let mut untried = order.iter().enumerate();
     loop {
-        let wait = match not_asked.next() {
+        let wait = match untried.next() {
             Some((index, choice)) => {
                 attempts.push(attempt(index, choice));
-                silent.push(index);
-                stagger(choice.backend.connects.time())
+                pending.push(index);
+                stagger(choice.backend.connect_latency.time())
             }
             None if attempts.is_empty() => return None,
-            None => PATIENCE,
+            None => CONNECT_TIMEOUT,
         };
-        let wait = if not_asked.len() == 0 { PATIENCE } else { wait };
+        let wait = if untried.len() == 0 {
+            CONNECT_TIMEOUT
+        } else {
+            wait
+        };
         tokio::select! {
-            // An answer that came while this program was held up counts, however late it is read.
+            // Prefer a connection that completed while this process was stalled.
             biased;
             Some((index, result)) = attempts.next() => match result {
                 Ok(link) => {
-                    // Those asked later had less time: they have not lost.
-                    for &earlier in silent.iter().filter(|&&asked| asked < index) {
+                    // Later attempts had less time, so they do not count as failed.
+                    for &earlier in pending.iter().filter(|&&tried| tried < index) {
                         let slower = &order[earlier].backend;
                         failed(slower, "another backend accepted a connection first");
                     }
                     return Some(link);
                 }
                 Err(error) => {
-                    silent.retain(|&asked| asked != index);
+                    pending.retain(|&tried| tried != index);
                     failed(&order[index].backend, &error.to_string());
                 }
             },
-            () = sleep(wait) => if not_asked.len() == 0 {
-                for &asked in &silent {
-                    failed(&order[asked].backend, "a connection attempt timed out");
+            () = sleep(wait) => if untried.len() == 0 {
+                for &tried in &pending {
+                    failed(&order[tried].backend, "a connection attempt timed out");
                 }
                 return None;
             },
@@ -88,9 +90,9 @@ pub(crate) async fn dial(order: &[Choice]) -> Option<Link> {
     }
 }
 
-/// How long a backend may be silent before the next one is asked too: a distant one longer than a near one.
-fn stagger(usual: Duration) -> Duration {
-    (usual * 3).clamp(STAGGER_MIN, STAGGER_MAX)
+/// The delay before the next backend is also tried. Grows with this backend's typical connect time.
+fn stagger(latency: Duration) -> Duration {
+    (latency * 3).clamp(STAGGER_MIN, STAGGER_MAX)
 }
 
 async fn attempt(index: usize, choice: &Choice) -> Attempt {
@@ -98,7 +100,7 @@ async fn attempt(index: usize, choice: &Choice) -> Attempt {
     let open = Open::count(backend);
     let stream = connect(backend.address()).await;
     let link = stream.map(|(stream, took)| {
-        backend.connects.took(took);
+        backend.connect_latency.record(took);
         backend.counters.total.fetch_add(1, Ordering::Relaxed);
         Link {
             stream,
@@ -111,7 +113,7 @@ async fn attempt(index: usize, choice: &Choice) -> Attempt {
 
 async fn connect(address: SocketAddr) -> std::io::Result<(TcpStream, Duration)> {
     let began = monotonic();
-    let stream = towards(address)?.connect(address).await?;
+    let stream = backend_socket(address)?.connect(address).await?;
     Ok((stream, monotonic().saturating_sub(began)))
 }
 
@@ -133,7 +135,7 @@ mod tests {
     use crate::config::{BackendConfig, HealthConfig};
 
     #[tokio::test]
-    async fn a_verdict_that_turns_between_the_choice_and_the_connect_is_not_missed() {
+    async fn a_reset_between_selection_and_connect_is_not_missed() {
         let server = TcpListener::bind("127.0.0.1:0").await.expect("binds");
         let config = BackendConfig {
             host: "a".to_owned(),
@@ -150,7 +152,7 @@ mod tests {
         assert!(!is_cut(late).await);
     }
 
-    /// Whether the connection that comes of a choice is to end at once.
+    /// Whether a connection made from `choice` would be reset immediately.
     async fn is_cut(choice: Choice) -> bool {
         let link = dial(&[choice]).await.expect("it listens");
         link.cut.has_changed().expect("the backend lives")

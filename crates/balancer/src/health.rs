@@ -1,5 +1,4 @@
-//! Whether a backend counts as healthy: thresholds over the results of its checks. Pure: it
-//! neither asks nor waits.
+//! Applies the rise and fall thresholds to a backend's check results. Pure.
 //!
 //! ```text
 //!              rise good in a row
@@ -7,8 +6,8 @@
 //!             ◀───────────────────
 //!              fall bad in a row
 //! ```
-//! The first result of all decides at once, so that a start does not wait for `rise` periods. Before it a backend is not
-//! healthy, but not condemned either: nothing is known of it.
+//! The first result decides immediately, so that startup does not wait for `rise` periods. Until then, a backend is neither healthy nor
+//! unhealthy.
 
 /// The state of one backend's checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -16,62 +15,62 @@ pub struct Health {
     rise: u32,
     fall: u32,
     healthy: bool,
-    judged: bool,
-    /// Results in a row that speak against the present state.
-    against: u32,
+    checked: bool,
+    /// Consecutive results that contradict the current state.
+    streak: u32,
 }
 
 impl Health {
-    /// Unhealthy until the first result. Thresholds below one count as one.
+    /// Not healthy until the first result. Thresholds below one count as one.
     pub fn new(rise: u32, fall: u32) -> Self {
         Self {
             rise: rise.max(1),
             fall: fall.max(1),
             healthy: false,
-            judged: false,
-            against: 0,
+            checked: false,
+            streak: 0,
         }
     }
 
-    /// Takes new thresholds over and keeps the verdict.
+    /// Changes the thresholds and keeps the current state.
     pub fn set_thresholds(&mut self, rise: u32, fall: u32) {
         self.rise = rise.max(1);
         self.fall = fall.max(1);
     }
 
-    /// Whether new connections go there.
+    /// Whether the backend is eligible for new connections.
     pub fn is_healthy(&self) -> bool {
         self.healthy
     }
 
-    /// Whether its results speak against it.
-    pub fn is_condemned(&self) -> bool {
-        self.judged && !self.healthy
+    /// Whether checks have marked the backend unhealthy. False before the first result.
+    pub fn is_unhealthy(&self) -> bool {
+        self.checked && !self.healthy
     }
 
-    /// Begins anew with the same thresholds.
+    /// Discards all results and keeps the thresholds.
     pub fn forget(&mut self) {
         *self = Self::new(self.rise, self.fall);
     }
 
-    /// Takes one result in; true if it turned the verdict, as the first one does.
+    /// Records a result. Returns whether the state changed, which is always true for the first result.
     pub fn observe(&mut self, good: bool) -> bool {
-        if !self.judged {
-            self.judged = true;
+        if !self.checked {
+            self.checked = true;
             self.healthy = good;
             return true;
         }
         if good == self.healthy {
-            self.against = 0;
+            self.streak = 0;
             return false;
         }
-        self.against += 1;
+        self.streak += 1;
         let needed = if good { self.rise } else { self.fall };
-        if self.against < needed {
+        if self.streak < needed {
             return false;
         }
         self.healthy = good;
-        self.against = 0;
+        self.streak = 0;
         true
     }
 }
@@ -113,13 +112,13 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_condemned_before_a_result_speaks_against_it() {
+    fn a_backend_is_not_unhealthy_before_its_first_result() {
         let mut health = Health::new(2, 2);
-        assert!(!health.is_condemned());
+        assert!(!health.is_unhealthy());
         assert!(health.observe(false));
-        assert!(health.is_condemned());
+        assert!(health.is_unhealthy());
         health.forget();
-        assert!(!health.is_condemned() && !health.is_healthy());
+        assert!(!health.is_unhealthy() && !health.is_healthy());
         assert!(health.observe(true));
         assert!(health.is_healthy());
     }

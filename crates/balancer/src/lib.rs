@@ -1,45 +1,44 @@
-//! A TCP balancer over apiservers: listens on the VIP and on loopback, passes each connection to
-//! a healthy backend, and lets go of a backend that fails at once.
+//! A TCP load balancer for API servers. It listens on the VIP and on loopback, forwards each connection to a healthy backend, and stops
+//! using a failed backend immediately.
 //!
-//! [`Balancer`] is the handle, [`BalancerTask`] the work; the owner of a runtime runs the latter.
-//! It never terminates TLS and knows neither lease nor VIP.
+//! [`Balancer`] is the handle; the caller runs [`BalancerTask`] on its runtime. The balancer never terminates TLS and manages neither
+//! the lease nor the VIP.
 
-mod asking;
 mod backend;
 mod balancer;
-mod blame;
 mod check;
+mod check_history;
+mod check_loop;
 mod clients;
 mod config;
 mod connection;
 mod dial;
 mod error;
+mod half_open;
 mod health;
+mod latency;
+mod limit;
 mod listener;
-mod pace;
-mod parting;
-mod past;
+mod permits;
 mod pick;
-mod places;
 mod proxy;
 mod relay;
 mod rendezvous;
-mod room;
-mod said;
-mod scout;
-mod silence;
+mod replay;
+mod retry_history;
+mod schedule;
+mod speculative_retry;
+mod suspension;
 mod suspicion;
 mod task;
 mod tls;
-mod usual;
 mod worker;
 
 pub use backend::BackendStatus;
-pub use balancer::{Balancer, BalancerStatus};
+pub use balancer::{Balancer, BalancerStatus, Parting};
 pub use config::{BackendConfig, BalancerConfig, HealthConfig, Identity, Limits, Method, Scheme};
 pub use error::BalancerError;
 pub use health::Health;
-pub use parting::Parting;
 pub use pick::{Candidate, Picker};
 pub use suspicion::{Evidence, Suspicion};
 pub use task::BalancerTask;

@@ -31,8 +31,8 @@ fn open(address: SocketAddr) -> std::io::Result<TcpListener> {
     } else {
         socket.set_freebind_v4(true)?;
     }
-    // Every accepted connection inherits it: five calls less for each.
-    settle(&socket)?;
+    // Accepted connections inherit these options, which saves five system calls each.
+    set_options(&socket)?;
     socket.bind(&address.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
@@ -46,29 +46,28 @@ pub(crate) fn accept_one(listener: &TcpListener) -> std::io::Result<(TcpStream, 
     Ok((stream.into(), SocketAddr::try_from(peer)?))
 }
 
-/// A socket for the backend's side of a connection, with the settings that the client's has from its listener.
-pub(crate) fn towards(backend: SocketAddr) -> std::io::Result<TcpSocket> {
+/// Creates a socket for connecting to `backend`, with the same options as client sockets.
+pub(crate) fn backend_socket(backend: SocketAddr) -> std::io::Result<TcpSocket> {
     let socket = if backend.is_ipv6() {
         TcpSocket::new_v6()
     } else {
         TcpSocket::new_v4()
     }?;
     let settings = SockRef::from(&socket);
-    settle(&settings)?;
-    // The client's first words go with the last packet of the handshake: one less for each connection, and the backend
-    // wakes up once.
+    set_options(&settings)?;
+    // Sends the client's first bytes with the handshake's final ACK, which saves a packet and a backend wakeup per connection.
     settings.set_tcp_quickack(false)?;
     Ok(socket)
 }
 
-/// No delay, and an end to peers that are gone for good.
-fn settle(socket: &Socket) -> std::io::Result<()> {
+/// Sets TCP_NODELAY, and keepalives to detect dead peers.
+fn set_options(socket: &Socket) -> std::io::Result<()> {
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(
         &TcpKeepalive::new()
             .with_time(Duration::from_secs(30))
             .with_interval(Duration::from_secs(10))
-            // No user timeout in its place: that ends also who lives and does not read for so long.
+            // TCP_USER_TIMEOUT would also drop a live peer that stops reading.
             .with_retries(3),
     )
 }

@@ -1,5 +1,4 @@
-//! Which backend gets the next connection: a choice from what is known of each. Never connects, never reads a
-//! clock; what it remembers is whose turn it is.
+//! Selects the backend for the next connection. Does no I/O and reads no clock; the only state is the round-robin position.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -8,26 +7,26 @@ use std::net::{IpAddr, SocketAddr};
 use crate::config::Method;
 use crate::rendezvous;
 
-/// What the choice looks at, one per backend, in the configuration's order.
+/// A backend's state for selection. Candidates are in configuration order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Candidate {
-    /// Where it listens; no two have the same.
+    /// Unique among the candidates.
     pub address: SocketAddr,
     /// Its share; 0 counts as 1.
     pub weight: u8,
-    /// Its checks say so.
+    /// According to its health checks.
     pub healthy: bool,
-    /// Something speaks against it since its last check.
+    /// A connection or check failed since its last successful check.
     pub suspect: bool,
     /// It is about to be stopped.
     pub draining: bool,
-    /// It is to come before the others for this client.
+    /// It ranks above the others for this client.
     pub preferred: bool,
-    /// Connections that it has, with those being made.
+    /// Open connections, including those being established.
     pub open: u64,
 }
 
-/// Chooses, and remembers whose turn it is.
+/// Selects backends and tracks the round-robin position.
 #[derive(Debug, Clone, Default)]
 pub struct Picker {
     /// By how much each is behind (above zero) or ahead of its share: smooth weighted round robin, which mixes
@@ -47,7 +46,7 @@ impl Picker {
         client: IpAddr,
     ) -> Vec<usize> {
         let mut order = usable(candidates);
-        self.take_turn(method, candidates, &order);
+        self.add_credits(method, candidates, &order);
         let credit = |index: usize| {
             let address = &candidates[index].address;
             self.credits.get(address).copied().unwrap_or(0)
@@ -75,7 +74,7 @@ impl Picker {
                 .then_with(|| credit(b).cmp(&credit(a)))
         });
         if let Some(&first) = order.first() {
-            self.pay(method, candidates, first, &order);
+            self.charge(method, candidates, first, &order);
         }
         order
     }
@@ -85,20 +84,20 @@ impl Picker {
         self.credits.retain(|known, _| addresses.contains(known));
     }
 
-    /// Everybody whose turn it might be comes nearer to it by its share.
-    fn take_turn(&mut self, method: Method, candidates: &[Candidate], order: &[usize]) {
-        let turning = in_turn(candidates, order);
-        let most = 2 * total(method, candidates, &turning);
-        for index in turning {
+    /// Credits each eligible backend with its weight.
+    fn add_credits(&mut self, method: Method, candidates: &[Candidate], order: &[usize]) {
+        let eligible = best_ranked(candidates, order);
+        let most = 2 * total(method, candidates, &eligible);
+        for index in eligible {
             let candidate = &candidates[index];
             let credit = self.credits.entry(candidate.address).or_default();
             *credit = (*credit + share(method, candidate)).min(most);
         }
     }
 
-    /// The one that was chosen goes back by all of them.
-    fn pay(&mut self, method: Method, candidates: &[Candidate], first: usize, order: &[usize]) {
-        let total = total(method, candidates, &in_turn(candidates, order));
+    /// Charges the chosen backend the total weight.
+    fn charge(&mut self, method: Method, candidates: &[Candidate], first: usize, order: &[usize]) {
+        let total = total(method, candidates, &best_ranked(candidates, order));
         let credit = self.credits.entry(candidates[first].address).or_default();
         *credit = (*credit - total).max(-2 * total);
     }
@@ -120,8 +119,8 @@ fn usable(candidates: &[Candidate]) -> Vec<usize> {
     order
 }
 
-/// Those of the best rank: a backend that cannot be first must not save up turns meanwhile.
-fn in_turn(candidates: &[Candidate], order: &[usize]) -> Vec<usize> {
+/// Returns the best-ranked backends. Others cannot be chosen and must not accumulate credit.
+fn best_ranked(candidates: &[Candidate], order: &[usize]) -> Vec<usize> {
     let rank = |index: usize| (candidates[index].suspect, !candidates[index].preferred);
     let best = order.iter().map(|&index| rank(index)).min();
     order
@@ -131,10 +130,10 @@ fn in_turn(candidates: &[Candidate], order: &[usize]) -> Vec<usize> {
         .collect()
 }
 
-/// Twice this is more than anybody's credit where turns alone decide; where something else does, it bounds what
-/// the one that always comes first owes to the others.
-fn total(method: Method, candidates: &[Candidate], turning: &[usize]) -> i64 {
-    turning
+/// The total weight. Credits are clamped to twice this. Round robin never reaches that bound; with other methods, it limits the debt of
+/// a backend that always wins.
+fn total(method: Method, candidates: &[Candidate], eligible: &[usize]) -> i64 {
+    eligible
         .iter()
         .map(|&index| share(method, &candidates[index]))
         .sum()
@@ -143,7 +142,7 @@ fn total(method: Method, candidates: &[Candidate], turning: &[usize]) -> i64 {
 fn share(method: Method, candidate: &Candidate) -> i64 {
     match method {
         Method::WeightedRoundRobin => i64::from(candidate.weight.max(1)),
-        // Only turns among equals.
+        // Credits only break ties.
         Method::RoundRobin | Method::LeastConnections | Method::SourceHash => 1,
     }
 }

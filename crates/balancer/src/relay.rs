@@ -1,8 +1,7 @@
-//! Passes bytes between a client and its backend, both ways, until either side is done. Looks at none.
+//! Copies bytes between a client and its backend in both directions, without inspecting them.
 //!
-//! Watches lie idle for hours by the thousand, so that a connection on which nothing moves holds no buffer: what
-//! is read lies in one buffer that all connections of the thread share, and what the other side does not take at
-//! once is kept until it does.
+//! Thousands of watches idle for hours, so an idle connection holds no buffer. Reads use one buffer per thread, and a connection stores
+//! only the bytes that it cannot write immediately.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -18,25 +17,24 @@ use tokio::time::{Sleep, sleep};
 
 use crate::backend::Counters;
 
-/// Bytes read at once, and the most that one direction of a connection keeps: a few times what a TLS record
-/// takes.
+/// The read size, and thus the most that one direction buffers. Fits several TLS records.
 const READ_BYTES: usize = 64 * 1024;
 
 thread_local! {
     static SHARED: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
 }
 
-/// Copies until both directions have ended in order, or one breaks. A client that does not end within `last_word` after its
-/// backend has is done too: else whoever says nothing more would have a place for as long as he likes. What client and backend have said before goes first.
+/// Sends the already buffered bytes, then copies until both directions have closed or one fails. Also finishes if the client stays open
+/// for `half_close_timeout` after the backend has closed, so that an idle client cannot hold a permit forever.
 pub(crate) async fn relay(
     client: &mut TcpStream,
     backend: &mut TcpStream,
-    [client_said, backend_said]: [Vec<u8>; 2],
+    [from_client, from_backend]: [Vec<u8>; 2],
     counters: &Counters,
-    last_word: Duration,
+    half_close_timeout: Duration,
 ) -> io::Result<()> {
-    let mut up = Direction::new(client_said);
-    let mut down = Direction::new(backend_said);
+    let mut up = Direction::new(from_client);
+    let mut down = Direction::new(from_backend);
     let mut waits: Option<Pin<Box<Sleep>>> = None;
     poll_fn(|cx| {
         let (to_backend, to_client) = (&counters.bytes_to_backend, &counters.bytes_to_client);
@@ -46,8 +44,8 @@ pub(crate) async fn relay(
             (Poll::Ready(()), Poll::Ready(())) => Poll::Ready(Ok(())),
             (_, Poll::Pending) => Poll::Pending,
             (Poll::Pending, Poll::Ready(())) => {
-                let over = waits.get_or_insert_with(|| Box::pin(sleep(last_word)));
-                // In order: what the client has not read yet is still his.
+                let over = waits.get_or_insert_with(|| Box::pin(sleep(half_close_timeout)));
+                // Close gracefully, so that the client can still read the pending data.
                 over.as_mut().poll(cx).map(Ok)
             }
         }
@@ -55,9 +53,8 @@ pub(crate) async fn relay(
     .await
 }
 
-/// One of the two ways.
 struct Direction {
-    /// Read, and not taken by the other side yet.
+    /// Bytes that were read but not yet written.
     kept: Vec<u8>,
     taken: usize,
     state: State,
@@ -66,9 +63,9 @@ struct Direction {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
     Open,
-    /// The reader has said all; the other side is still to be told.
-    Ending,
-    Ended,
+    /// The source reached EOF, and the destination is yet to be shut down.
+    Closing,
+    Closed,
 }
 
 impl Direction {
@@ -92,13 +89,13 @@ impl Direction {
             ready!(self.poll_kept(cx, to, count))?;
             match self.state {
                 State::Open => ready!(self.poll_through(cx, from, to, count))?,
-                // The last one to end needs to tell nobody: the connection is closed now.
-                State::Ending if back == State::Ended => self.state = State::Ended,
-                State::Ending => {
+                // The last direction needs no shutdown, because the connection is closed next.
+                State::Closing if back == State::Closed => self.state = State::Closed,
+                State::Closing => {
                     ready!(Pin::new(&mut *to).poll_shutdown(cx))?;
-                    self.state = State::Ended;
+                    self.state = State::Closed;
                 }
-                State::Ended => return Poll::Ready(Ok(())),
+                State::Closed => return Poll::Ready(Ok(())),
             }
         }
     }
@@ -117,13 +114,13 @@ impl Direction {
             count.fetch_add(written as u64, Ordering::Relaxed);
             self.taken += written;
         }
-        // The memory goes back too.
+        // Free the buffer's memory.
         self.kept = Vec::new();
         self.taken = 0;
         Poll::Ready(Ok(()))
     }
 
-    /// Reads once, and writes what the other side takes of it at once.
+    /// Reads once and writes as much as possible without blocking.
     fn poll_through(
         &mut self,
         cx: &mut Context<'_>,
@@ -136,7 +133,7 @@ impl Direction {
             ready!(Pin::new(from).poll_read(cx, &mut read))?;
             let read = read.filled();
             if read.is_empty() {
-                self.state = State::Ending;
+                self.state = State::Closing;
                 return Poll::Ready(Ok(()));
             }
             let written = match Pin::new(to).poll_write(cx, read) {
@@ -165,19 +162,26 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_says_nothing_more_after_its_backends_end_is_done() {
+    async fn an_idle_client_is_closed_after_its_backend_closes() {
         let [mut outside, mut client] = pair().await;
         let [mut backend, mut server] = pair().await;
         server.write_all(b"bye").await.expect("written");
         drop(server);
         let counters = Counters::default();
-        let said = [Vec::new(), Vec::new()];
-        let last_word = Duration::from_millis(50);
-        let relayed = relay(&mut client, &mut backend, said, &counters, last_word).await;
+        let buffered = [Vec::new(), Vec::new()];
+        let half_close_timeout = Duration::from_millis(50);
+        let relayed = relay(
+            &mut client,
+            &mut backend,
+            buffered,
+            &counters,
+            half_close_timeout,
+        )
+        .await;
         relayed.expect("in order");
         drop(client);
-        let mut heard = Vec::new();
-        outside.read_to_end(&mut heard).await.expect("no reset");
-        assert_eq!(heard, b"bye");
+        let mut received = Vec::new();
+        outside.read_to_end(&mut received).await.expect("no reset");
+        assert_eq!(received, b"bye");
     }
 }

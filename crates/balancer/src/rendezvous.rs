@@ -1,5 +1,5 @@
-//! Which backend belongs to a client: rendezvous hashing. Every pair of client and backend has a distance of its
-//! own, so that a backend that goes takes away no client but its own, and one that comes takes only its share.
+//! Maps clients to backends by rendezvous hashing. Removing a backend moves only its own clients, and a new backend takes only its
+//! share.
 //! Pure, and the same on every host: a client that follows the VIP to another balancer keeps its backend.
 
 use std::net::{IpAddr, SocketAddr};

@@ -1,24 +1,20 @@
-//! Whether new connections should rather go elsewhere although the checks have not condemned a backend yet:
-//! what clients' connections and single checks tell between two verdicts. Pure.
+//! Deprioritizes a backend before health checks mark it unhealthy, based on client connections and single check results. Pure.
 //!
 //! A suspect is tried last; it is neither left out nor are its connections cut, so that a wrong suspicion costs
 //! nothing and needs no thresholds.
 
-/// What was seen of a backend.
+/// An observation of a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Evidence {
-    /// A connect was refused, or another backend answered it sooner although it was asked later, or the
-    /// connection ended before the backend said anything, or it says nothing for long.
+    /// A connection was refused, lost the race to a later attempt, closed without a response, or got no response for too long.
     ConnectFailed,
     /// A client's connection got its first byte.
     Answered,
-    /// A check failed.
     CheckFailed,
-    /// A check passed.
     CheckPassed,
 }
 
-/// What speaks against a backend at present.
+/// The current reasons to suspect a backend.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Suspicion {
     connects: bool,
@@ -26,21 +22,20 @@ pub struct Suspicion {
 }
 
 impl Suspicion {
-    /// Takes in what was seen; true if the backend became a suspect by it, or ceased to be one.
+    /// Records an observation. Returns whether the suspect state changed.
     pub fn observe(&mut self, seen: Evidence) -> bool {
-        let before = self.stands();
+        let before = self.is_suspect();
         match seen {
             Evidence::ConnectFailed => self.connects = true,
-            // A hung server's kernel still connects: only a check that passes speaks against a failed one.
+            // A hung server's kernel still accepts connections, so only a passing check clears a failed one.
             Evidence::Answered => self.connects = false,
             Evidence::CheckFailed => self.checks = true,
             Evidence::CheckPassed => *self = Self::default(),
         }
-        self.stands() != before
+        self.is_suspect() != before
     }
 
-    /// Whether the backend is a suspect.
-    pub fn stands(&self) -> bool {
+    pub fn is_suspect(&self) -> bool {
         self.connects || self.checks
     }
 }
@@ -54,9 +49,9 @@ mod tests {
         let mut suspicion = Suspicion::default();
         assert!(suspicion.observe(Evidence::ConnectFailed));
         assert!(!suspicion.observe(Evidence::ConnectFailed));
-        assert!(suspicion.stands());
+        assert!(suspicion.is_suspect());
         assert!(suspicion.observe(Evidence::Answered));
-        assert!(!suspicion.stands());
+        assert!(!suspicion.is_suspect());
     }
 
     #[test]
@@ -65,8 +60,8 @@ mod tests {
         assert!(suspicion.observe(Evidence::CheckFailed));
         suspicion.observe(Evidence::ConnectFailed);
         assert!(!suspicion.observe(Evidence::Answered));
-        assert!(suspicion.stands());
+        assert!(suspicion.is_suspect());
         assert!(suspicion.observe(Evidence::CheckPassed));
-        assert!(!suspicion.stands());
+        assert!(!suspicion.is_suspect());
     }
 }

@@ -1,5 +1,4 @@
-//! The work of the balancer: one loop that owns every listener, check and connection. Ends when
-//! it is drained.
+//! The balancer's main loop, which owns all listeners, checks and connections. It exits after draining.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -13,42 +12,42 @@ use tokio::runtime::Handle;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
-use crate::asking::keep_asking;
 use crate::backend::Backend;
 use crate::balancer::Shared;
 use crate::check::Check;
+use crate::check_loop::run_checks;
 use crate::config::{BalancerConfig, HealthConfig, Scheme};
-use crate::connection::{self, Arrival};
+use crate::connection::{self, Accepted};
 use crate::error::BalancerError;
 use crate::listener::{accept_one, listen};
-use crate::places::Place;
+use crate::permits::Permit;
 use crate::tls::client_config;
 use crate::worker::Worker;
 
-/// Clients accepted in one go: then those who are served have their turn, and the other workers take some too.
-const IN_ONE_GO: usize = 4;
+/// Yield after this many accepts, so that existing connections progress and other workers accept too.
+const ACCEPT_BATCH: usize = 4;
 
-/// A listener that cannot be opened, or cannot accept for want of descriptors, tries again after this.
+/// The retry interval when a listener cannot be opened or runs out of descriptors.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The work of a [`Balancer`](crate::Balancer); to be run once.
 #[derive(Debug)]
 pub struct BalancerTask {
     shared: Arc<Shared>,
-    /// Each accepts clients and serves those to their end.
+    /// Each worker accepts clients and serves them until they close.
     workers: Arc<[Worker]>,
 }
 
 /// Everything that runs, each aborted when it goes out of scope.
 struct Running {
     listeners: BTreeMap<SocketAddr, JoinSet<()>>,
-    /// One could not be opened: it is tried again.
+    /// A listener could not be opened and needs a retry.
     lacks_listener: bool,
     checks: JoinSet<()>,
-    /// Addresses that nobody is served at for a while.
-    parted: Vec<IpAddr>,
-    /// Each waits until the clients of such addresses are gone.
-    farewells: JoinSet<()>,
+    /// Addresses that are temporarily not served.
+    suspended: Vec<IpAddr>,
+    /// Tasks that wait for the clients of suspended addresses to close.
+    close_waiters: JoinSet<()>,
     /// What the checks were started with, so that they are restarted only for a change.
     checked: Option<(HealthConfig, bool, Vec<SocketAddr>)>,
 }
@@ -67,23 +66,23 @@ impl BalancerTask {
         self.run_with(vec![here]).await;
     }
 
-    /// The same, with clients served by these runtimes, each to its end by one of them.
+    /// Like `run`, but serves each client on one of these runtimes.
     pub async fn run_with(mut self, workers: Vec<Handle>) {
         self.workers = workers.into_iter().map(Worker::new).collect();
         let mut config = self.shared.config.subscribe();
         let mut stop = self.shared.stop.subscribe();
-        let mut parted = self.shared.partings.watch();
+        let mut suspended = self.shared.suspensions.watch();
         let mut running = Running {
             listeners: BTreeMap::new(),
             lacks_listener: false,
             checks: JoinSet::new(),
-            parted: Vec::new(),
-            farewells: JoinSet::new(),
+            suspended: Vec::new(),
+            close_waiters: JoinSet::new(),
             checked: None,
         };
         config.mark_changed();
-        // One may have begun before this.
-        parted.mark_changed();
+        // A suspension may predate the subscription.
+        suspended.mark_changed();
         let grace = loop {
             let stopped = *stop.borrow_and_update();
             if let Some(grace) = stopped {
@@ -91,8 +90,8 @@ impl BalancerTask {
             }
             tokio::select! {
                 _ = stop.changed() => {}
-                _ = parted.changed() => {
-                    self.part(&mut running).await;
+                _ = suspended.changed() => {
+                    self.apply_suspensions(&mut running).await;
                     let wanted = config.borrow().clone();
                     self.listen(&wanted, &mut running);
                 }
@@ -106,43 +105,43 @@ impl BalancerTask {
                 }
             }
         };
-        // This host's own controllers have no other way: they are served until the end.
+        // Keep serving loopback, which is the only route for this host's controllers.
         close(&mut running.listeners, |address| {
             !address.ip().is_loopback()
         })
         .await;
-        let places = &self.shared.places;
-        // Whoever stays longer is cut below.
-        let _all_gone = timeout(grace, places.all_free()).await;
+        let permits = &self.shared.permits;
+        // Connections that outlast the grace period are reset below.
+        let _all_gone = timeout(grace, permits.all_free()).await;
         close(&mut running.listeners, |_| true).await;
         self.shared.cut_all();
-        // Every one of them watches its listener, so this ends at once.
-        places.all_free().await;
+        // Every connection watches its listener's reset signal, so this returns promptly.
+        permits.all_free().await;
     }
 
-    /// Closes what leads to the parted addresses and everybody who came by it.
-    async fn part(&self, running: &mut Running) {
-        let (addresses, waiting) = self.shared.partings.take();
-        running.parted = addresses;
+    /// Closes the listeners and clients of the suspended addresses.
+    async fn apply_suspensions(&self, running: &mut Running) {
+        let (addresses, waiting) = self.shared.suspensions.take();
+        running.suspended = addresses;
         let Running {
             listeners,
-            parted,
-            farewells,
+            suspended,
+            close_waiters,
             ..
         } = running;
-        // The kernel has then refused those whom nobody had accepted yet.
-        close(listeners, |listener| parted.contains(&listener.ip())).await;
-        let cuts: Vec<_> = parted
+        // Closing a listener also resets the connections in its accept queue.
+        close(listeners, |listener| suspended.contains(&listener.ip())).await;
+        let cuts: Vec<_> = suspended
             .iter()
             .filter_map(|address| self.shared.cut_clients_of(*address))
             .collect();
-        while farewells.try_join_next().is_some() {}
-        farewells.spawn(async move {
+        while close_waiters.try_join_next().is_some() {}
+        close_waiters.spawn(async move {
             for cut in cuts {
                 cut.closed().await;
             }
             for gone in waiting {
-                gone.tell();
+                gone.call();
             }
         });
     }
@@ -159,7 +158,8 @@ impl BalancerTask {
         });
         running.lacks_listener = false;
         for address in &wanted.listeners {
-            if running.parted.contains(&address.ip()) || running.listeners.contains_key(address) {
+            if running.suspended.contains(&address.ip()) || running.listeners.contains_key(address)
+            {
                 continue;
             }
             match self.accept(*address) {
@@ -179,35 +179,35 @@ impl BalancerTask {
         }
     }
 
-    /// Every worker accepts at the same socket: whoever is idle is the first.
+    /// All workers accept on the same socket, so an idle one gets the next client.
     fn accept(&self, address: SocketAddr) -> Result<JoinSet<()>, BalancerError> {
         let listener = listen(address)?;
         let mut accepting = JoinSet::new();
-        for (place, worker) in self.workers.iter().enumerate() {
+        for (index, worker) in self.workers.iter().enumerate() {
             let listener = listener
                 .try_clone()
                 .map_err(|cause| BalancerError::Listen { address, cause })?;
             let (shared, workers) = (self.shared.clone(), self.workers.clone());
-            let accepting_here = accept(shared, address, listener, workers, place);
+            let accepting_here = accept(shared, address, listener, workers, index);
             accepting.spawn_on(accepting_here, worker.runtime());
         }
         Ok(accepting)
     }
 
     async fn reconcile(&self, wanted: &BalancerConfig, running: &mut Running) {
-        // Before the listeners: whoever comes is served at once.
+        // Backends come before listeners, so that the first client can be served.
         self.reconcile_backends(wanted);
         self.listen(wanted, running);
-        Place::recount(&self.shared);
+        Permit::recount(&self.shared);
         let addresses = wanted.backends.iter().map(|b| b.address).collect();
         let checked = Some((wanted.health.clone(), wanted.proxy_protocol, addresses));
         if running.checked != checked {
             running.checked = checked;
-            // Each has ended when this goes on: none has a word to say about what follows.
+            // Wait for the old checks to exit, so that none reports a stale result.
             running.checks.shutdown().await;
             self.start_checks(wanted, &mut running.checks);
         }
-        self.shared.judge();
+        self.shared.evaluate_health();
     }
 
     fn reconcile_backends(&self, wanted: &BalancerConfig) {
@@ -238,8 +238,7 @@ impl BalancerTask {
                     .map(|cause| format!(": {cause}"))
                     .unwrap_or_default();
                 let problem = format!("{error}{cause}");
-                // Without checks no backend is healthy, and thus all are tried; none is condemned either, so that no
-                // connection ends.
+                // Without checks, no backend is healthy, so all are tried. None is marked unhealthy either, so no connection is reset.
                 for backend in self.shared.backends() {
                     backend.leave_unchecked(&problem);
                 }
@@ -249,7 +248,7 @@ impl BalancerTask {
         };
         for backend in self.shared.backends() {
             let check = Check::new(backend.clone(), wanted, tls.clone());
-            checks.spawn(keep_asking(
+            checks.spawn(run_checks(
                 self.shared.clone(),
                 backend,
                 check,
@@ -259,8 +258,8 @@ impl BalancerTask {
     }
 }
 
-/// Each has ended when this returns: who was accepted by then is among those who are still served, but for one that waited
-/// for a place.
+/// Closes the matching listeners and waits for their tasks. Afterwards, every accepted client holds a permit, or was dropped while
+/// waiting for one.
 async fn close(
     listeners: &mut BTreeMap<SocketAddr, JoinSet<()>>,
     which: impl Fn(&SocketAddr) -> bool,
@@ -293,7 +292,7 @@ async fn accept(
     workers: Arc<[Worker]>,
     here: usize,
 ) {
-    // Tokio's own listener would make the client one of this runtime.
+    // Tokio's listener would register the connection with this runtime, but another worker may serve it.
     #[expect(
         deprecated,
         reason = "std's listener keeps its descriptor, as is asked for"
@@ -310,21 +309,22 @@ async fn accept(
     };
     let cuts = shared.cuts_of(address);
     for number in 1_usize.. {
-        if number.is_multiple_of(IN_ONE_GO) {
+        if number.is_multiple_of(ACCEPT_BATCH) {
             yield_now().await;
         }
         match listener.async_io(Interest::READABLE, accept_one).await {
             Ok((stream, peer)) => {
-                let arrival = Arrival {
+                let accepted = Accepted {
                     stream,
                     address: peer,
                     listener: address,
                     cut: cuts.subscribe(),
                 };
-                let place = Place::take(&shared, address.ip()).await;
+                let permit = Permit::take(&shared, address.ip()).await;
                 let worker = workers[here].or_lighter(&workers);
-                let client = connection::serve(shared.clone(), arrival, place, worker.one_more());
-                // It outlives its listener; its place tells when it has ended.
+                let client =
+                    connection::serve(shared.clone(), accepted, permit, worker.track_client());
+                // The task outlives its listener. Its permit tracks its completion.
                 worker.runtime().spawn(client);
             }
             // A client that gave up while it waited is no reason to pause; a lack of descriptors is.

@@ -10,13 +10,13 @@ use rustls::{ClientConfig, RootCertStore};
 use crate::config::Identity;
 use crate::error::BalancerError;
 
-/// A client that trusts the given authorities; with none it judges no certificate. That is sound for a health check of a
-/// pass-through balancer: a false backend could at most be offered connections whose TLS it cannot complete.
+/// Builds a client that trusts the given CAs, or accepts any certificate if there are none. That is safe for the health checks of a
+/// pass-through balancer: an impostor would only receive connections whose TLS handshake it cannot complete.
 pub(crate) fn client_config(
     ca_pem: &[u8],
     identity: Option<&Identity>,
 ) -> Result<Arc<ClientConfig>, BalancerError> {
-    let unusable = |cause: rustls::Error| BalancerError::Authorities {
+    let unusable = |cause: rustls::Error| BalancerError::Certificates {
         cause: io::Error::other(cause),
     };
     let config = if ca_pem.is_empty() {
@@ -30,7 +30,7 @@ pub(crate) fn client_config(
         match identity {
             None => builder.with_no_client_auth(),
             Some(Identity(pem)) => {
-                let malformed = |cause| BalancerError::Authorities {
+                let malformed = |cause| BalancerError::Certificates {
                     cause: io::Error::other(format!("the client certificate: {cause}")),
                 };
                 let certificate = CertificateDer::from_pem_slice(pem).map_err(malformed)?;
@@ -45,7 +45,7 @@ pub(crate) fn client_config(
 }
 
 fn roots(ca_pem: &[u8]) -> Result<RootCertStore, BalancerError> {
-    let unusable = |cause: io::Error| BalancerError::Authorities { cause };
+    let unusable = |cause: io::Error| BalancerError::Certificates { cause };
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca_pem) {
         let certificate = certificate
@@ -68,15 +68,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn authorities_that_hold_no_certificate_are_refused() {
+    fn a_ca_file_without_a_certificate_is_refused() {
         assert!(matches!(
             client_config(b"not a certificate", None),
-            Err(BalancerError::Authorities { .. })
+            Err(BalancerError::Certificates { .. })
         ));
     }
 
     #[test]
-    fn no_authorities_mean_that_certificates_are_not_judged() {
+    fn an_empty_ca_disables_verification() {
         assert!(client_config(b"", None).is_ok());
     }
 }

@@ -1,21 +1,19 @@
-//! Runtimes that serve clients, each on one thread. A client stays with the one that it comes to, so that nobody waits for another
-//! thread's turn; hence each gets as many of them as the others.
+//! Single-threaded runtimes that serve clients. A client stays on one worker to avoid cross-thread waits, so clients are spread evenly.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::runtime::Handle;
 
-/// One of them.
 #[derive(Debug)]
 pub(crate) struct Worker {
     runtime: Handle,
     clients: Arc<AtomicUsize>,
 }
 
-/// Counts a client as a worker's for as long as it lives.
+/// Counts a client toward a worker's load until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Served(Arc<AtomicUsize>);
+pub(crate) struct LoadGuard(Arc<AtomicUsize>);
 
 impl Worker {
     pub(crate) fn new(runtime: Handle) -> Self {
@@ -29,7 +27,7 @@ impl Worker {
         &self.runtime
     }
 
-    /// The one that is to serve the next client: this one, unless another has clearly fewer.
+    /// Selects the worker for the next client: this one, unless another has at least two clients fewer.
     pub(crate) fn or_lighter<'w>(&'w self, workers: &'w [Self]) -> &'w Self {
         let lightest = workers.iter().min_by_key(|worker| worker.count());
         lightest
@@ -37,10 +35,10 @@ impl Worker {
             .unwrap_or(self)
     }
 
-    /// To be kept while it serves one client more.
-    pub(crate) fn one_more(&self) -> Served {
+    /// Keep the guard for as long as the client is served.
+    pub(crate) fn track_client(&self) -> LoadGuard {
         self.clients.fetch_add(1, Ordering::Relaxed);
-        Served(self.clients.clone())
+        LoadGuard(self.clients.clone())
     }
 
     fn count(&self) -> usize {
@@ -48,7 +46,7 @@ impl Worker {
     }
 }
 
-impl Drop for Served {
+impl Drop for LoadGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -70,7 +68,7 @@ mod tests {
         for _ in 0..9 {
             let next = chosen();
             given[next] += 1;
-            served.push(workers[next].one_more());
+            served.push(workers[next].track_client());
         }
         assert_eq!(given, [5, 4]);
     }

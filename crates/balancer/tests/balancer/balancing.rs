@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::server::{
-    PATIENCE, Server, config, connect, connect_to, free_port, run, until, until_healthy, who,
+    Server, TIMEOUT, config, connect, connect_to, free_port, run, until, until_healthy, who,
 };
 use khactl_balancer::Balancer;
 use khactl_sys::clock::monotonic;
@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Three healthy servers, and the port of the balancer before them.
+/// Starts three healthy servers behind a balancer.
 async fn three() -> ([Server; 3], u16, Balancer, JoinSet<()>) {
     let servers = [
         Server::start("a", None).await,
@@ -53,14 +53,14 @@ async fn a_refused_connect_tries_the_next_backend_at_once() {
     let mut dead = alive.config("dead");
     dead.address = SocketAddr::from(([127, 0, 0, 1], free_port().await));
     let mut settings = config(port, vec![dead, alive.config("alive")]);
-    // No check ever speaks: all are tried.
+    // An invalid path disables checks, so all backends are tried.
     settings.health.path = "not a path".to_owned();
     let (balancer, _owner) = run(settings);
     for _ in 0..4 {
         assert_eq!(who(&mut connect(port).await).await.expect("name"), "alive");
     }
     let status = balancer.status();
-    // Once: from then on it comes last.
+    // Only one failure, because it is tried last afterwards.
     assert_eq!(status.backends[0].connects_failed, 1);
     assert_eq!(status.backends[1].connections_total, 4);
     assert!(status.problems[0].contains("is not valid"), "{status:?}");
@@ -83,7 +83,7 @@ async fn an_unready_backend_loses_its_connections_and_gets_no_new_ones() {
     assert_eq!(who(&mut to_b).await.expect("name"), "b");
     a.ready.store(false, Ordering::SeqCst);
     let mut byte = [0];
-    let ended = timeout(PATIENCE, to_a.read(&mut byte)).await.expect("ends");
+    let ended = timeout(TIMEOUT, to_a.read(&mut byte)).await.expect("ends");
     assert_eq!(
         ended.expect_err("a reset, not an end of file").kind(),
         std::io::ErrorKind::ConnectionReset
@@ -113,7 +113,7 @@ async fn with_no_healthy_backend_connections_stay_and_all_are_tried() {
 }
 
 #[tokio::test]
-async fn one_that_shuts_down_finishes_what_it_has_and_is_then_cut() {
+async fn a_stopping_backend_is_reset_after_its_grace_period() {
     let (servers, port, balancer, _owner) = three().await;
     let mut clients = BTreeMap::new();
     while clients.len() < servers.len() {
@@ -123,25 +123,25 @@ async fn one_that_shuts_down_finishes_what_it_has_and_is_then_cut() {
     }
     let mut of = |name: &str| clients.remove(name).expect("a client of each");
     let (mut of_first, mut of_second) = (of("a"), of("b"));
-    let told = monotonic();
+    let began = monotonic();
     servers[0].stops.store(true, Ordering::SeqCst);
     until_healthy(&balancer, 2).await;
     let reason = balancer.status().backends[0].reason.clone();
     assert_eq!(reason, "it is shutting down");
     servers[1].ready.store(false, Ordering::SeqCst);
     let mut byte = [0];
-    let ended = timeout(PATIENCE, of_second.read(&mut byte)).await;
+    let ended = timeout(TIMEOUT, of_second.read(&mut byte)).await;
     ended
         .expect("ends")
         .expect_err("one that merely fails is cut");
-    // It was judged by the same answers.
+    // The same checks evaluated the first backend, which is still in its grace period.
     let served = who(&mut of_first).await;
     let finishes = Duration::from_secs(3);
     assert!(
-        served.is_ok() || monotonic().saturating_sub(told) >= finishes,
+        served.is_ok() || monotonic().saturating_sub(began) >= finishes,
         "{served:?}"
     );
-    let ended = timeout(PATIENCE, of_first.read(&mut byte)).await;
+    let ended = timeout(TIMEOUT, of_first.read(&mut byte)).await;
     ended
         .expect("ends")
         .expect_err("whoever stays for too long is cut");
@@ -198,7 +198,7 @@ async fn a_half_closed_client_still_gets_its_answer() {
             writer.write_all(&sent).await?;
             writer.shutdown().await
         },
-        timeout(PATIENCE, reader.read_to_end(&mut received)),
+        timeout(TIMEOUT, reader.read_to_end(&mut received)),
     );
     wrote.expect("written");
     read.expect("in time").expect("read");
@@ -232,7 +232,7 @@ async fn a_new_configuration_keeps_the_connections_of_backends_that_stay() {
     only_b.health.period = Duration::from_millis(70);
     balancer.apply(only_b);
     let mut byte = [0];
-    let ended = timeout(PATIENCE, to_a.read(&mut byte)).await.expect("ends");
+    let ended = timeout(TIMEOUT, to_a.read(&mut byte)).await.expect("ends");
     assert!(ended.is_err(), "a removed backend's connection is reset");
     assert_eq!(
         who(&mut connect(other_port).await).await.expect("name"),
@@ -243,7 +243,7 @@ async fn a_new_configuration_keeps_the_connections_of_backends_that_stay() {
 }
 
 #[tokio::test]
-async fn a_listener_for_an_address_of_another_host_stands_ready() {
+async fn a_listener_can_bind_an_unassigned_address() {
     let a = Server::start("a", None).await;
     let port = free_port().await;
     let mut settings = config(port, vec![a.config("a")]);
@@ -293,7 +293,7 @@ async fn clients_of_an_address_that_leaves_are_reset_and_those_of_another_stay()
     balancer.reset_clients_of([127, 0, 0, 2].into());
     let mut byte = [0];
     assert!(
-        timeout(PATIENCE, leaves.read(&mut byte))
+        timeout(TIMEOUT, leaves.read(&mut byte))
             .await
             .expect("ends")
             .is_err()
@@ -302,7 +302,7 @@ async fn clients_of_an_address_that_leaves_are_reset_and_those_of_another_stay()
 }
 
 #[tokio::test]
-async fn an_address_that_is_parted_from_has_no_clients_until_it_is_served_again() {
+async fn a_suspended_address_has_no_clients_until_it_is_resumed() {
     let a = Server::start("a", None).await;
     let port = free_port().await;
     let mut settings = config(port, vec![a.config("a")]);
@@ -316,17 +316,17 @@ async fn an_address_that_is_parted_from_has_no_clients_until_it_is_served_again(
     let mut answered = connect_to([127, 0, 0, 2], port).await;
     assert_eq!(who(&mut answered).await.expect("name"), "a");
     let mut silent = connect_to([127, 0, 0, 2], port).await;
-    let (tell, told) = tokio::sync::oneshot::channel();
-    let parting = balancer.part(vec![[127, 0, 0, 2].into()], move || {
-        tell.send(()).expect("somebody listens");
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    let suspension = balancer.part(vec![[127, 0, 0, 2].into()], move || {
+        sender.send(()).expect("somebody listens");
     });
-    timeout(PATIENCE, told)
+    timeout(TIMEOUT, receiver)
         .await
         .expect("in time")
         .expect("told");
     for client in [&mut answered, &mut silent] {
         let mut byte = [0];
-        let ended = timeout(PATIENCE, client.read(&mut byte))
+        let ended = timeout(TIMEOUT, client.read(&mut byte))
             .await
             .expect("ends");
         assert_eq!(
@@ -334,7 +334,7 @@ async fn an_address_that_is_parted_from_has_no_clients_until_it_is_served_again(
             std::io::ErrorKind::ConnectionReset
         );
     }
-    // Nor does a change of something else bring them back.
+    // An unrelated config change does not reopen the listener.
     settings.health.period = Duration::from_millis(70);
     balancer.apply(settings);
     assert_eq!(who(&mut stays).await.expect("goes on"), "a");
@@ -343,7 +343,7 @@ async fn an_address_that_is_parted_from_has_no_clients_until_it_is_served_again(
         refused.expect_err("nobody listens").kind(),
         std::io::ErrorKind::ConnectionRefused
     );
-    drop(parting);
+    drop(suspension);
     let mut comes = connect_to([127, 0, 0, 2], port).await;
     assert_eq!(who(&mut comes).await.expect("name"), "a");
     assert_eq!(who(&mut stays).await.expect("goes on"), "a");
@@ -366,12 +366,12 @@ async fn draining_lets_connections_end_and_resets_those_that_do_not() {
     drop(ends);
     let mut byte = [0];
     assert!(
-        timeout(PATIENCE, lingers.read(&mut byte))
+        timeout(TIMEOUT, lingers.read(&mut byte))
             .await
             .expect("ends")
             .is_err()
     );
-    timeout(PATIENCE, owner.join_next())
+    timeout(TIMEOUT, owner.join_next())
         .await
         .expect("the task ends")
         .expect("it ran")

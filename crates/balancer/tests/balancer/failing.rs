@@ -1,4 +1,4 @@
-//! Backends that fail between two checks: what the balancer can mend, a client does not notice.
+//! Tests that backend failures between two checks are hidden from clients where possible.
 
 use std::future::pending;
 use std::net::SocketAddr;
@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::authority::Authority;
-use crate::server::{PATIENCE, Server, config, connect, free_port, run, until, until_healthy, who};
+use crate::ca::Ca;
+use crate::server::{Server, TIMEOUT, config, connect, free_port, run, until, until_healthy, who};
 use khactl_balancer::{BackendConfig, BalancerConfig, Scheme};
 use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,7 +46,7 @@ impl Silent {
     }
 }
 
-/// A backend that takes connections, hears the first words, and resets: a process that dies.
+/// Simulates a dying process: accepts a connection, reads once and resets.
 struct Dying {
     address: SocketAddr,
     _tasks: JoinSet<()>,
@@ -60,8 +60,8 @@ impl Dying {
         tasks.spawn(async move {
             loop {
                 let (mut stream, _) = listener.accept().await.expect("accept");
-                let mut heard = [0; 64];
-                let _however_much = stream.read(&mut heard).await;
+                let mut received = [0; 64];
+                let _read = stream.read(&mut received).await;
                 stream.set_zero_linger().expect("set");
             }
         });
@@ -92,8 +92,8 @@ impl Forgotten {
                 let (mut stream, _) = listener.accept().await.expect("accept");
                 let count = count.clone();
                 connections.spawn(async move {
-                    let mut heard = [0; 256];
-                    let _however_much = stream.read(&mut heard).await;
+                    let mut received = [0; 256];
+                    let _read = stream.read(&mut received).await;
                     let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
                     stream.write_all(answer).await.expect("written");
                     count.fetch_add(1, Ordering::SeqCst);
@@ -119,7 +119,7 @@ fn at(address: SocketAddr, host: &str) -> BackendConfig {
     }
 }
 
-/// No check ever speaks: all are tried, and nobody but clients learns anything of them.
+/// Disables checks with an invalid path, so that all backends are tried and only client connections reveal their state.
 fn unchecked(port: u16, backends: Vec<BackendConfig>) -> BalancerConfig {
     let mut settings = config(port, backends);
     "not a path".clone_into(&mut settings.health.path);
@@ -132,7 +132,7 @@ fn of_tls(mut settings: BalancerConfig) -> BalancerConfig {
 }
 
 #[tokio::test]
-async fn a_backend_that_says_nothing_to_a_connect_is_overtaken_once_and_then_tried_last() {
+async fn a_backend_that_drops_syns_is_overtaken_once_and_then_tried_last() {
     let silent = Silent::start();
     let alive = Server::start("alive", None).await;
     let port = free_port().await;
@@ -156,7 +156,7 @@ async fn a_client_of_silent_backends_alone_is_reset_in_the_end() {
     let backends = vec![at(first.address, "first"), at(second.address, "second")];
     let (balancer, _owner) = run(unchecked(port, backends));
     let mut client = connect(port).await;
-    let ended = timeout(PATIENCE, client.read_u8()).await.expect("ends");
+    let ended = timeout(TIMEOUT, client.read_u8()).await.expect("ends");
     assert_eq!(
         ended.expect_err("a reset").kind(),
         std::io::ErrorKind::ConnectionReset
@@ -167,7 +167,7 @@ async fn a_client_of_silent_backends_alone_is_reset_in_the_end() {
 }
 
 #[tokio::test]
-async fn a_connection_that_a_backend_ends_unanswered_goes_on_with_the_next_one() {
+async fn a_connection_closed_without_a_response_is_retried_on_the_next_backend() {
     let dying = Dying::start().await;
     let alive = Server::start("alive", None).await;
     let port = free_port().await;
@@ -193,7 +193,7 @@ async fn is_echoed(port: u16, bytes: &[u8]) -> bool {
     let mut client = connect(port).await;
     client.write_all(bytes).await.expect("written");
     let mut echo = vec![0; bytes.len()];
-    let read = timeout(PATIENCE, client.read_exact(&mut echo)).await;
+    let read = timeout(TIMEOUT, client.read_exact(&mut echo)).await;
     read.expect("in time").is_ok() && echo == bytes
 }
 
@@ -213,7 +213,7 @@ async fn plaintext_is_never_replayed_and_a_handshake_only_if_allowed() {
 }
 
 #[tokio::test]
-async fn what_may_have_been_acted_upon_is_not_said_twice() {
+async fn data_that_may_have_been_processed_is_not_replayed() {
     let dying = Dying::start().await;
     let alive = Server::start("alive", None).await;
     let port = free_port().await;
@@ -223,7 +223,7 @@ async fn what_may_have_been_acted_upon_is_not_said_twice() {
     client.write_all(b"create\n").await.expect("written");
     let mut answer = Vec::new();
     // An end of file, or a reset: no answer in any case.
-    let _either = timeout(PATIENCE, client.read_to_end(&mut answer))
+    let _either = timeout(TIMEOUT, client.read_to_end(&mut answer))
         .await
         .expect("ends");
     assert_eq!(answer, b"");
@@ -233,29 +233,29 @@ async fn what_may_have_been_acted_upon_is_not_said_twice() {
 }
 
 #[tokio::test]
-async fn a_client_that_waits_for_a_hung_backend_goes_on_with_another_once_checks_condemn_it() {
-    let authority = Authority::new();
-    // Connected by its kernel, never answered.
+async fn a_waiting_client_moves_once_its_hung_backend_is_marked_unhealthy() {
+    let ca = Ca::new();
+    // The kernel accepts connections, but nothing responds.
     let hung = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = hung.local_addr().expect("address");
-    let alive = Server::start("alive", Some(authority.acceptor())).await;
+    let alive = Server::start("alive", Some(ca.acceptor())).await;
     let port = free_port().await;
     let mut settings = of_tls(config(port, vec![at(address, "hung")]));
     settings.health.timeout = Duration::from_millis(100);
     let (balancer, _owner) = run(settings.clone());
     let stream = connect(port).await;
-    let greeted = authority.greet(stream);
-    tokio::pin!(greeted);
+    let handshake = ca.handshake(stream);
+    tokio::pin!(handshake);
     let waits = until(&balancer, |status| {
         status.backends[0].connections_open == 1 && !status.backends[0].reason.is_empty()
     });
     tokio::select! {
-        _ = &mut greeted => panic!("somebody answered"),
+        _ = &mut handshake => panic!("somebody answered"),
         () = waits => {}
     }
     settings.backends.push(alive.config("alive"));
     balancer.apply(settings);
-    let mut stream = timeout(PATIENCE, greeted).await.expect("in time");
+    let mut stream = timeout(TIMEOUT, handshake).await.expect("in time");
     stream.write_all(b"who\n").await.expect("written");
     let mut name = [0; 5];
     stream.read_exact(&mut name).await.expect("answered");
@@ -264,24 +264,24 @@ async fn a_client_that_waits_for_a_hung_backend_goes_on_with_another_once_checks
 }
 
 #[tokio::test]
-async fn a_backend_that_falls_silent_is_left_before_any_check_condemns_it() {
-    let authority = Authority::new();
-    let first = Server::start("first", Some(authority.acceptor())).await;
-    let alive = Server::start("alive", Some(authority.acceptor())).await;
+async fn an_unresponsive_backend_is_abandoned_before_any_check_fails() {
+    let ca = Ca::new();
+    let first = Server::start("first", Some(ca.acceptor())).await;
+    let alive = Server::start("alive", Some(ca.acceptor())).await;
     let port = free_port().await;
     let backends = vec![first.config("first"), alive.config("alive")];
     let mut settings = of_tls(config(port, backends));
-    // After the first ones no check has a word in this.
+    // Only the initial checks can complete.
     settings.health.period = Duration::from_hours(1);
     settings.health.timeout = Duration::from_hours(1);
     let (balancer, _owner) = run(settings);
     until_healthy(&balancer, 2).await;
-    // Its kernel connects, and nobody is there any more.
+    // The kernel accepts connections, but nothing responds.
     let address = first.address;
     first.kill().await;
     let _silent = TcpListener::bind(address).await.expect("bind");
     for _ in 0..3 {
-        let mut stream = timeout(PATIENCE, authority.greet(connect(port).await))
+        let mut stream = timeout(TIMEOUT, ca.handshake(connect(port).await))
             .await
             .expect("somebody answers");
         stream.write_all(b"who\n").await.expect("written");
@@ -297,7 +297,7 @@ async fn a_backend_that_falls_silent_is_left_before_any_check_condemns_it() {
 
 #[tokio::test]
 async fn a_backend_that_leaves_a_client_waiting_is_tried_last() {
-    // Connected by its kernel, never answered.
+    // The kernel accepts connections, but nothing responds.
     let hung = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let address = hung.local_addr().expect("address");
     let alive = Server::start("alive", None).await;
@@ -317,7 +317,7 @@ async fn a_backend_that_leaves_a_client_waiting_is_tried_last() {
 }
 
 #[tokio::test]
-async fn a_connection_that_comes_to_nothing_has_its_backend_checked_at_once() {
+async fn a_failed_connection_triggers_an_immediate_check() {
     let moody = Server::start("moody", None).await;
     let alive = Server::start("alive", None).await;
     let port = free_port().await;
@@ -327,12 +327,12 @@ async fn a_connection_that_comes_to_nothing_has_its_backend_checked_at_once() {
     let (balancer, _owner) = run(settings);
     until_healthy(&balancer, 2).await;
     moody.ready.store(false, Ordering::SeqCst);
-    // Nobody looks for an hour, unless there is a reason to.
+    // The next regular check is an hour away, so only a failed connection can trigger one.
     for _ in 0..2 {
         let mut client = connect(port).await;
         client.write_all(b"die\n").await.expect("written");
         let mut answer = Vec::new();
-        let _either = timeout(PATIENCE, client.read_to_end(&mut answer)).await;
+        let _either = timeout(TIMEOUT, client.read_to_end(&mut answer)).await;
     }
     until(&balancer, |status| !status.backends[0].healthy).await;
     // The other one's check passes.
@@ -341,7 +341,7 @@ async fn a_connection_that_comes_to_nothing_has_its_backend_checked_at_once() {
 }
 
 #[tokio::test]
-async fn a_check_that_is_stuck_condemns_nobody_who_answers_the_next_one() {
+async fn a_stuck_check_is_ignored_if_the_next_one_passes() {
     let forgotten = Forgotten::start().await;
     let port = free_port().await;
     let mut settings = config(port, vec![at(forgotten.address, "forgotten")]);
@@ -366,7 +366,7 @@ async fn a_suspect_is_cleared_by_a_check_that_passes() {
     let (balancer, _owner) = run(of_tls(settings.clone()));
     until(&balancer, |status| status.backends.len() == 2).await;
     until(&balancer, |status| status.backends[0].suspect).await;
-    // Speaking TLS to them was the mistake.
+    // The checks failed because they used TLS.
     balancer.apply(settings);
     until(&balancer, |status| {
         status.backends.iter().all(|b| b.healthy && !b.suspect)

@@ -1,8 +1,8 @@
 //! The balancer between real sockets on loopback.
 
-mod authority;
 mod balancing;
-mod ends;
+mod ca;
+mod closing;
 mod failing;
 mod methods;
 mod server;

@@ -1,12 +1,12 @@
-//! Who gets which connection, how many there may be, and that changing all of it disturbs nobody.
+//! Tests balancing methods and connection limits, and changing them without disruption.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::authority::Authority;
+use crate::ca::Ca;
 use crate::server::{
-    PATIENCE, Server, config, connect, free_port, run, run_within, until, until_healthy, who,
+    Server, TIMEOUT, config, connect, free_port, run, run_within, until, until_healthy, who,
 };
 use khactl_balancer::{BackendConfig, Balancer, BalancerConfig, Method, Scheme};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Three servers behind a balancer that trusts them all.
+/// Three healthy servers behind a balancer.
 struct Three {
     servers: [Server; 3],
     settings: BalancerConfig,
@@ -51,7 +51,7 @@ impl Three {
         }
     }
 
-    /// Names of those who served so many connections one after another.
+    /// Makes `count` sequential connections and counts them per backend.
     async fn served(&self, count: usize) -> BTreeMap<String, usize> {
         let mut served = BTreeMap::new();
         for _ in 0..count {
@@ -170,7 +170,7 @@ async fn a_client_keeps_its_backend_while_others_come_and_go() {
 }
 
 #[tokio::test]
-async fn clients_that_come_by_loopback_get_the_backend_of_this_host_while_it_is_well() {
+async fn loopback_clients_get_the_local_backend_while_it_is_healthy() {
     let three = Three::start(|settings| settings.backends[1].local = true).await;
     assert_eq!(three.served(5).await, counts(&[("b", 5)]));
     three.servers[1]
@@ -206,11 +206,11 @@ async fn a_backend_that_drains_keeps_what_it_has_and_gets_nothing_new() {
     assert_eq!(three.served(6).await["a"], 2);
 }
 
-/// Whether a server has ended this connection.
-async fn is_ended(client: &mut TcpStream) -> bool {
+/// Whether the peer has closed this connection.
+async fn is_closed(client: &mut TcpStream) -> bool {
     let mut byte = [0];
     !matches!(
-        timeout(PATIENCE, client.read(&mut byte))
+        timeout(TIMEOUT, client.read(&mut byte))
             .await
             .expect("ends"),
         Ok(1..)
@@ -218,14 +218,14 @@ async fn is_ended(client: &mut TcpStream) -> bool {
 }
 
 #[tokio::test]
-async fn clients_that_say_nothing_are_ended_the_oldest_first_when_there_are_too_many() {
+async fn excess_half_open_clients_are_evicted_oldest_first() {
     let three = Three::start(|settings| settings.limits.half_open = 2).await;
     let mut oldest = connect(three.port).await;
     until(&three.balancer, |status| status.half_open == 1).await;
     let mut second = connect(three.port).await;
     until(&three.balancer, |status| status.half_open == 2).await;
     let third = connect(three.port).await;
-    assert!(is_ended(&mut oldest).await);
+    assert!(is_closed(&mut oldest).await);
     until(&three.balancer, |status| {
         status.half_open == 2 && status.half_open_ended == 1
     })
@@ -237,7 +237,7 @@ async fn clients_that_say_nothing_are_ended_the_oldest_first_when_there_are_too_
 }
 
 #[tokio::test]
-async fn a_client_that_says_nothing_for_too_long_is_reset_and_one_that_spoke_may_be_silent_then() {
+async fn only_half_open_clients_time_out() {
     let three = Three::start(|settings| {
         settings.limits.half_open_time = Duration::from_millis(200);
     })
@@ -245,36 +245,36 @@ async fn a_client_that_says_nothing_for_too_long_is_reset_and_one_that_spoke_may
     let mut spoke = connect(three.port).await;
     let name = who(&mut spoke).await.expect("name");
     let mut silent = connect(three.port).await;
-    assert!(is_ended(&mut silent).await);
+    assert!(is_closed(&mut silent).await);
     assert_eq!(three.balancer.status().half_open_ended, 1);
     assert_eq!(who(&mut spoke).await.expect("goes on"), name);
 }
 
 #[tokio::test]
-async fn who_says_half_a_greeting_to_backends_that_speak_tls_has_said_nothing() {
-    let authority = Authority::new();
-    let server = Server::start("a", Some(authority.acceptor())).await;
+async fn a_partial_client_hello_counts_as_half_open() {
+    let ca = Ca::new();
+    let server = Server::start("a", Some(ca.acceptor())).await;
     let port = free_port().await;
     let mut settings = config(port, vec![server.config("a")]);
     settings.health.scheme = Scheme::Https { ca_pem: Vec::new() };
     settings.limits.half_open_time = Duration::from_secs(1);
     let (balancer, _owner) = run(settings);
     until_healthy(&balancer, 1).await;
-    let mut greeted = authority.greet(connect(port).await).await;
+    let mut established = ca.handshake(connect(port).await).await;
     let mut halted = connect(port).await;
     // The beginning of a record of 200 bytes.
     halted
         .write_all(&[22, 3, 1, 0, 200, 1])
         .await
         .expect("written");
-    assert!(is_ended(&mut halted).await);
+    assert!(is_closed(&mut halted).await);
     assert_eq!(balancer.status().half_open_ended, 1);
-    greeted.write_all(b"who\n").await.expect("written");
-    assert_eq!(greeted.read_u8().await.expect("goes on"), b'a');
+    established.write_all(b"who\n").await.expect("written");
+    assert_eq!(established.read_u8().await.expect("goes on"), b'a');
 }
 
 #[tokio::test]
-async fn no_more_clients_are_served_at_once_than_the_limit_says_and_the_next_one_waits() {
+async fn clients_above_the_limit_wait() {
     let three = Three::start(|settings| settings.limits.connections = 2).await;
     let mut first = connect(three.port).await;
     let mut second = connect(three.port).await;
@@ -286,13 +286,13 @@ async fn no_more_clients_are_served_at_once_than_the_limit_says_and_the_next_one
         .await
         .expect("the kernel takes it");
     until(&three.balancer, |status| {
-        let told = status.problems.iter();
-        told.clone().any(|p| p.contains("limits.connections")) && status.connections == 2
+        let reported = status.problems.iter();
+        reported.clone().any(|p| p.contains("limits.connections")) && status.connections == 2
     })
     .await;
     drop(first);
     let mut name = [0; 1];
-    timeout(PATIENCE, third.read_exact(&mut name))
+    timeout(TIMEOUT, third.read_exact(&mut name))
         .await
         .expect("in time")
         .expect("served");
@@ -317,14 +317,14 @@ async fn no_more_clients_are_served_at_once_than_there_are_descriptors_for() {
     let _second = connect(port).await;
     let _third = connect(port).await;
     until(&balancer, |status| {
-        let told = status.problems.iter().any(|p| p.contains("open files"));
-        told && status.connections == 2
+        let reported = status.problems.iter().any(|p| p.contains("open files"));
+        reported && status.connections == 2
     })
     .await;
 }
 
 #[tokio::test]
-async fn with_the_proxy_protocol_backends_hear_of_the_client_first_and_of_checks_too() {
+async fn the_proxy_header_precedes_client_data_and_checks() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
     let port = free_port().await;
     let backend = BackendConfig {
@@ -346,20 +346,26 @@ async fn with_the_proxy_protocol_backends_hear_of_the_client_first_and_of_checks
     let mut client = connect(port).await;
     client.write_all(b"hello").await.expect("written");
     let local = client.local_addr().expect("address");
-    let mut told = [0; 28 + 5];
+    let mut reported = [0; 28 + 5];
     loop {
         let (mut stream, _) = listener.accept().await.expect("a connection");
-        stream.read_exact(&mut told[..20]).await.expect("a header");
-        if told[12] == 0x21 {
-            stream.read_exact(&mut told[20..]).await.expect("the rest");
+        stream
+            .read_exact(&mut reported[..20])
+            .await
+            .expect("a header");
+        if reported[12] == 0x21 {
+            stream
+                .read_exact(&mut reported[20..])
+                .await
+                .expect("the rest");
             break;
         }
     }
     assert_eq!(
-        told[12..24],
+        reported[12..24],
         [0x21, 0x11, 0, 12, 127, 0, 0, 1, 127, 0, 0, 1]
     );
-    assert_eq!(told[24..26], local.port().to_be_bytes());
-    assert_eq!(told[26..28], port.to_be_bytes());
-    assert_eq!(told[28..], *b"hello");
+    assert_eq!(reported[24..26], local.port().to_be_bytes());
+    assert_eq!(reported[26..28], port.to_be_bytes());
+    assert_eq!(reported[28..], *b"hello");
 }

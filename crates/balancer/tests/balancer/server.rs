@@ -1,5 +1,4 @@
-//! A tiny backend: answers GET like an apiserver's `/readyz`, tells its name to whoever asks
-//! `who\n`, and echoes all else until the client has no more.
+//! A test backend. It serves `/readyz` like an API server, replies to `who\n` with its name, and echoes everything else.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,12 +15,12 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 /// Long enough for a machine whose cores are busy with other tests.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Server {
     pub(crate) address: SocketAddr,
     pub(crate) ready: Arc<AtomicBool>,
-    /// Not ready because it is about to end.
+    /// Makes `/readyz` report a shutdown.
     pub(crate) stops: Arc<AtomicBool>,
     tasks: JoinSet<()>,
 }
@@ -77,7 +76,7 @@ impl Server {
         }
     }
 
-    /// Ends the listener and every connection of it.
+    /// Closes the listener and all its connections.
     pub(crate) async fn kill(mut self) {
         self.tasks.shutdown().await;
     }
@@ -95,11 +94,11 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             b"who\n" => name.into(),
             b"die\n" => return,
             get if get.starts_with(b"GET /readyz ") => {
-                let (status, said) = if stops.load(Ordering::SeqCst) {
-                    // As kube-apiserver 1.20 says it, shortened.
-                    let said =
+                let (status, body) = if stops.load(Ordering::SeqCst) {
+                    // The response of kube-apiserver 1.20, shortened.
+                    let body =
                         "[+]ping ok\n[-]shutdown failed: reason withheld\nreadyz check failed\n";
-                    ("500 Internal Server Error", said)
+                    ("500 Internal Server Error", body)
                 } else if ready.load(Ordering::SeqCst) {
                     ("200 OK", "ok")
                 } else {
@@ -108,8 +107,8 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
                         "[-]etcd failed: reason withheld",
                     )
                 };
-                let length = said.len();
-                format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{said}").into()
+                let length = body.len();
+                format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{body}").into()
             }
             echo => echo.to_vec(),
         };
@@ -146,7 +145,7 @@ pub(crate) fn run(config: BalancerConfig) -> (Balancer, JoinSet<()>) {
     run_within(u64::MAX, config)
 }
 
-/// As [`run`], in a process that may have so many descriptors.
+/// Like [`run`], with an open file limit.
 pub(crate) fn run_within(descriptors: u64, config: BalancerConfig) -> (Balancer, JoinSet<()>) {
     let (balancer, task) = Balancer::new(descriptors);
     balancer.apply(config);
@@ -157,7 +156,7 @@ pub(crate) fn run_within(descriptors: u64, config: BalancerConfig) -> (Balancer,
 
 /// Waits until the status is as wanted; panics with the last one if it never is.
 pub(crate) async fn until(balancer: &Balancer, wanted: impl Fn(&BalancerStatus) -> bool) {
-    let reached = timeout(PATIENCE, async {
+    let reached = timeout(TIMEOUT, async {
         while !wanted(&balancer.status()) {
             sleep(Duration::from_millis(5)).await;
         }
@@ -182,9 +181,9 @@ pub(crate) async fn connect(port: u16) -> TcpStream {
     connect_to([127, 0, 0, 1], port).await
 }
 
-/// The same by another address.
+/// Like `connect`, for another address.
 pub(crate) async fn connect_to(address: [u8; 4], port: u16) -> TcpStream {
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         loop {
             if let Ok(stream) = TcpStream::connect(SocketAddr::from((address, port))).await {
                 return stream;
@@ -200,6 +199,6 @@ pub(crate) async fn connect_to(address: [u8; 4], port: u16) -> TcpStream {
 pub(crate) async fn who(stream: &mut TcpStream) -> std::io::Result<String> {
     stream.write_all(b"who\n").await?;
     let mut name = vec![0; 16];
-    let read = timeout(PATIENCE, stream.read(&mut name)).await??;
+    let read = timeout(TIMEOUT, stream.read(&mut name)).await??;
     Ok(String::from_utf8_lossy(&name[..read]).into_owned())
 }

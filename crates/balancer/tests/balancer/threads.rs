@@ -1,4 +1,4 @@
-//! The balancer on two threads, as khavip runs it where there are four processors: what one of them does while the other one judges.
+//! Tests races between new connections and health changes on two threads, which khavip uses on a host with four CPUs.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use tokio::task::JoinSet;
 
 const TURNS: usize = 5;
 const CLIENTS: usize = 4;
-/// Connections that each client holds: all ends of them are this process's.
+/// Connections per client. Kept low, because all their sockets are in this process.
 const HELD: usize = 8;
 
 /// Connects again and again, and holds the last connections.
-async fn come_and_stay(port: u16, over: Arc<AtomicBool>) -> VecDeque<TcpStream> {
+async fn keep_connecting(port: u16, over: Arc<AtomicBool>) -> VecDeque<TcpStream> {
     let mut held = VecDeque::new();
     while !over.load(Ordering::Relaxed) {
         let mut stream = connect(port).await;
-        // One that is cut while it asks comes again, as any client does.
+        // After a reset, reconnect as a real client would.
         if who(&mut stream).await.is_ok() {
             held.push_back(stream);
         }
@@ -33,14 +33,14 @@ async fn come_and_stay(port: u16, over: Arc<AtomicBool>) -> VecDeque<TcpStream> 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_who_comes_while_a_backend_is_condemned_is_left_with_it() {
+async fn no_connection_survives_on_a_backend_that_is_marked_unhealthy() {
     let (a, b) = (
         Server::start("a", None).await,
         Server::start("b", None).await,
     );
     let port = free_port().await;
     let mut settings = config(port, vec![a.config("a"), b.config("b")]);
-    // No warning: until the verdict it gets its share.
+    // Skip the suspect phase, so that the backend gets connections until it is marked unhealthy.
     settings.health.fall = 1;
     let (balancer, _owner) = run(settings);
     for _ in 0..TURNS {
@@ -48,7 +48,7 @@ async fn nobody_who_comes_while_a_backend_is_condemned_is_left_with_it() {
         let over = Arc::new(AtomicBool::new(false));
         let mut clients = JoinSet::new();
         for _ in 0..CLIENTS {
-            clients.spawn(come_and_stay(port, over.clone()));
+            clients.spawn(keep_connecting(port, over.clone()));
         }
         until(&balancer, |status| status.backends[0].connections_open > 0).await;
         a.ready.store(false, Ordering::SeqCst);

@@ -1,5 +1,5 @@
-//! Clients that have connected and said nothing yet. They cost a connection to a backend each, so that there may be
-//! only so many and only for so long; who has said what can be answered is none of them any more.
+//! Half-open clients, which have connected but not yet sent anything that a backend could respond to. Each one occupies a backend
+//! connection, so their number and lifetime are limited.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Sleep, sleep};
 
-/// All of them, in the order in which they came.
+/// All half-open clients, in order of arrival.
 #[derive(Debug, Default)]
-pub(crate) struct SilentClients {
+pub(crate) struct HalfOpenClients {
     waiting: Mutex<Waiting>,
     ended: AtomicU64,
 }
@@ -24,31 +24,30 @@ struct Waiting {
     by_number: BTreeMap<u64, Arc<Notify>>,
 }
 
-/// One client's silence, until it is dropped.
+/// Marks one client as half-open until it is dropped.
 #[derive(Debug)]
-pub(crate) struct Silence {
-    all: Arc<SilentClients>,
+pub(crate) struct HalfOpen {
+    all: Arc<HalfOpenClients>,
     number: u64,
     too_many: Arc<Notify>,
     too_long: Pin<Box<Sleep>>,
 }
 
-impl SilentClients {
-    /// A client has come. If there are more than `most` now, the one that has been silent longest is told to go: who
-    /// means to speak does so within a round trip.
-    pub(crate) fn enter(self: &Arc<Self>, most: usize, time: Duration) -> Silence {
+impl HalfOpenClients {
+    /// Registers a client. If that exceeds `max`, evicts the oldest one, since a real client sends data within a round trip.
+    pub(crate) fn enter(self: &Arc<Self>, max: usize, time: Duration) -> HalfOpen {
         let too_many = Arc::new(Notify::new());
         let mut waiting = self.waiting();
         let number = waiting.next;
         waiting.next += 1;
         waiting.by_number.insert(number, too_many.clone());
-        if waiting.by_number.len() > most
+        if waiting.by_number.len() > max
             && let Some((_, oldest)) = waiting.by_number.pop_first()
         {
             oldest.notify_one();
         }
         drop(waiting);
-        Silence {
+        HalfOpen {
             all: self.clone(),
             number,
             too_many,
@@ -56,12 +55,11 @@ impl SilentClients {
         }
     }
 
-    /// How many there are.
     pub(crate) fn count(&self) -> usize {
         self.waiting().by_number.len()
     }
 
-    /// How many were ended for their silence.
+    /// The number of clients that were evicted or timed out.
     pub(crate) fn ended(&self) -> u64 {
         self.ended.load(Ordering::Relaxed)
     }
@@ -71,21 +69,21 @@ impl SilentClients {
     }
 }
 
-impl Silence {
-    /// Resolves when this client is to go; never for one that has spoken.
-    pub(crate) async fn over(silence: Option<&mut Self>) {
-        let Some(silence) = silence else {
+impl HalfOpen {
+    /// Resolves when the client is evicted or times out. Never resolves for `None`.
+    pub(crate) async fn expired(half_open: Option<&mut Self>) {
+        let Some(half_open) = half_open else {
             return pending().await;
         };
         tokio::select! {
-            () = silence.too_many.notified() => {}
-            () = &mut silence.too_long => {}
+            () = half_open.too_many.notified() => {}
+            () = &mut half_open.too_long => {}
         }
-        silence.all.ended.fetch_add(1, Ordering::Relaxed);
+        half_open.all.ended.fetch_add(1, Ordering::Relaxed);
     }
 }
 
-impl Drop for Silence {
+impl Drop for HalfOpen {
     fn drop(&mut self) {
         self.all.waiting().by_number.remove(&self.number);
     }
@@ -98,24 +96,24 @@ mod tests {
     const LONG: Duration = Duration::from_hours(1);
 
     #[tokio::test]
-    async fn one_too_many_ends_the_oldest_and_nobody_else() {
-        let all = Arc::new(SilentClients::default());
+    async fn exceeding_the_limit_evicts_only_the_oldest() {
+        let all = Arc::new(HalfOpenClients::default());
         let mut first = all.enter(2, LONG);
-        let spoken = all.enter(2, LONG);
-        drop(spoken);
+        let established = all.enter(2, LONG);
+        drop(established);
         let _second = all.enter(2, LONG);
         assert_eq!((all.count(), all.ended()), (2, 0));
         let _third = all.enter(2, LONG);
-        Silence::over(Some(&mut first)).await;
+        HalfOpen::expired(Some(&mut first)).await;
         drop(first);
         assert_eq!((all.count(), all.ended()), (2, 1));
     }
 
     #[tokio::test]
-    async fn silence_ends_with_its_time() {
-        let all = Arc::new(SilentClients::default());
+    async fn a_half_open_client_times_out() {
+        let all = Arc::new(HalfOpenClients::default());
         let mut short = all.enter(2, Duration::from_millis(1));
-        Silence::over(Some(&mut short)).await;
+        HalfOpen::expired(Some(&mut short)).await;
         assert_eq!(all.ended(), 1);
     }
 }

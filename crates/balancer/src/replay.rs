@@ -1,16 +1,15 @@
-//! What a client has said before its backend said anything, kept so that it can be said to another backend.
+//! Buffers a client's bytes until its backend responds, so that they can be replayed to another backend.
 //!
-//! A process that dies has a kernel that goes on connecting for some milliseconds, and then resets what it
-//! connected. To such a client nothing was answered, and to try another backend is better than to let it fail, as
-//! long as nothing can happen twice by it:
+//! While a process dies, its kernel accepts connections for a few more milliseconds and then resets them. Such a client is retried on
+//! another backend, provided that nothing can be processed twice:
 //! - A TLS server acts on nothing before its own first message, so handshake records can be replayed. Nothing else is: early
 //!   data (RFC 8446, 2.3) may have been processed, and a backend may also accept plaintext on its TLS port.
-//! - Of others nothing is known. They may have acted on the first byte, so only silence is repeated.
+//! - Any other server may have acted on the first byte, so a client is only retried if nothing was forwarded.
 //!
 //! Pure.
 
-/// More than the first flight of any client takes; a client that says more unanswered is not repeated.
-pub(crate) const SAID_BYTES_MAX: usize = 16 * 1024;
+/// Exceeds any client's first flight. A client that sends more before a response is not retried.
+pub(crate) const REPLAY_BYTES_MAX: usize = 16 * 1024;
 
 /// Record types of TLS (RFC 8446, 5.1).
 const HANDSHAKE: u8 = 22;
@@ -25,35 +24,35 @@ const RECORD_HEADER_BYTES: usize = 5;
 /// The type and three bytes of length of a handshake's message (RFC 8446, 4).
 const MESSAGE_HEADER_BYTES: usize = 4;
 
-/// What the client said, and how much of it the present backend got.
+/// The client's bytes, and how many were forwarded to the current backend.
 #[derive(Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct ReplayBuffer {
     pub(crate) bytes: Vec<u8>,
-    pub(crate) passed: usize,
+    pub(crate) forwarded: usize,
 }
 
-impl Said {
-    /// What the present backend did not get yet.
+impl ReplayBuffer {
+    /// The bytes not yet forwarded to the current backend.
     pub(crate) fn rest(&self) -> &[u8] {
-        self.bytes.get(self.passed..).unwrap_or_default()
+        self.bytes.get(self.forwarded..).unwrap_or_default()
     }
 
-    /// How many more bytes are kept.
-    pub(crate) fn room(&self) -> usize {
-        SAID_BYTES_MAX.saturating_sub(self.bytes.len())
+    /// How many more bytes fit.
+    pub(crate) fn remaining(&self) -> usize {
+        REPLAY_BYTES_MAX.saturating_sub(self.bytes.len())
     }
 
-    /// Whether the present backend has all that one that speaks TLS needs to answer: a whole first message, or what is none.
-    pub(crate) fn asks(&self) -> bool {
-        self.passed == self.bytes.len() && is_whole_greeting(&self.bytes)
+    /// Whether a TLS backend has received enough to respond: a complete ClientHello, or data that it will reject.
+    pub(crate) fn expects_response(&self) -> bool {
+        self.forwarded == self.bytes.len() && is_complete_client_hello(&self.bytes)
     }
 
-    /// Whether all of it may be said to another backend after this one ended unanswering.
-    pub(crate) fn may_be_repeated(&self, replays_handshakes: bool) -> bool {
-        if self.passed == 0 {
+    /// Whether the bytes may be replayed to another backend after this one failed to respond.
+    pub(crate) fn may_replay(&self, replays_handshakes: bool) -> bool {
+        if self.forwarded == 0 {
             return true;
         }
-        self.room() > 0 && replays_handshakes && is_only_handshake(&self.bytes)
+        self.remaining() > 0 && replays_handshakes && is_only_handshake(&self.bytes)
     }
 }
 
@@ -62,11 +61,11 @@ fn is_only_handshake(bytes: &[u8]) -> bool {
         && records(bytes).all(|record| record.kind == HANDSHAKE)
 }
 
-fn is_whole_greeting(bytes: &[u8]) -> bool {
+fn is_complete_client_hello(bytes: &[u8]) -> bool {
     match bytes.first() {
-        // An alert is read whole, and then the greeting is waited for.
+        // A server consumes an alert and keeps waiting for the ClientHello.
         None | Some(&ALERT) => false,
-        // Refused by its header.
+        // A server rejects other data after the record header.
         Some(&kind) if kind != HANDSHAKE => bytes.len() >= RECORD_HEADER_BYTES,
         Some(_) => {
             let mut messages = records(bytes)
@@ -76,19 +75,19 @@ fn is_whole_greeting(bytes: &[u8]) -> bool {
                 return false;
             };
             let message = u32::from_be_bytes([0, *high, *middle, *low]) as usize;
-            let said: usize = first.len() + messages.map(<[u8]>::len).sum::<usize>();
-            said >= MESSAGE_HEADER_BYTES + message
+            let sent: usize = first.len() + messages.map(<[u8]>::len).sum::<usize>();
+            sent >= MESSAGE_HEADER_BYTES + message
         }
     }
 }
 
 struct Record<'a> {
     kind: u8,
-    /// What it carries, if all of that is there.
+    /// The payload, if it is complete.
     whole: Option<&'a [u8]>,
 }
 
-/// The records of TLS that these bytes begin with; of the last one more may be to come.
+/// Iterates over TLS records. The last one may be incomplete.
 fn records(bytes: &[u8]) -> impl Iterator<Item = Record<'_>> {
     let mut rest = bytes;
     std::iter::from_fn(move || {
@@ -117,44 +116,44 @@ mod tests {
         record
     }
 
-    fn said(records: &[Vec<u8>]) -> Said {
+    fn sent(records: &[Vec<u8>]) -> ReplayBuffer {
         let bytes = records.concat();
-        Said {
-            passed: bytes.len(),
+        ReplayBuffer {
+            forwarded: bytes.len(),
             bytes,
         }
     }
 
     #[test]
-    fn silence_may_always_be_repeated() {
-        assert!(Said::default().may_be_repeated(true));
-        assert!(Said::default().may_be_repeated(false));
-        let kept_back = Said {
+    fn a_retry_is_always_safe_if_nothing_was_forwarded() {
+        assert!(ReplayBuffer::default().may_replay(true));
+        assert!(ReplayBuffer::default().may_replay(false));
+        let kept_back = ReplayBuffer {
             bytes: b"GET /".to_vec(),
-            passed: 0,
+            forwarded: 0,
         };
-        assert!(kept_back.may_be_repeated(false));
+        assert!(kept_back.may_replay(false));
     }
 
     #[test]
-    fn a_tls_greeting_may_be_repeated_to_backends_that_speak_tls_alone() {
-        let hello = said(&[record(HANDSHAKE, 200)]);
-        assert!(hello.may_be_repeated(true));
-        assert!(!hello.may_be_repeated(false));
-        let in_two = said(&[
+    fn a_client_hello_is_replayed_only_to_tls_backends() {
+        let hello = sent(&[record(HANDSHAKE, 200)]);
+        assert!(hello.may_replay(true));
+        assert!(!hello.may_replay(false));
+        let in_two = sent(&[
             record(HANDSHAKE, 100),
             record(HANDSHAKE, 7),
             vec![HANDSHAKE, 3],
         ]);
-        assert!(in_two.may_be_repeated(true));
+        assert!(in_two.may_replay(true));
     }
 
     #[test]
     fn early_data_is_never_repeated() {
-        let early = said(&[record(HANDSHAKE, 200), record(20, 1), record(23, 50)]);
-        assert!(!early.may_be_repeated(true));
-        let begun = said(&[record(HANDSHAKE, 200), vec![APPLICATION_DATA]]);
-        assert!(!begun.may_be_repeated(true));
+        let early = sent(&[record(HANDSHAKE, 200), record(20, 1), record(23, 50)]);
+        assert!(!early.may_replay(true));
+        let begun = sent(&[record(HANDSHAKE, 200), vec![APPLICATION_DATA]]);
+        assert!(!begun.may_replay(true));
     }
 
     #[test]
@@ -167,20 +166,20 @@ mod tests {
             vec![HANDSHAKE, b'x', 1, 0, 0],
         ] {
             assert!(
-                !said(std::slice::from_ref(&bytes)).may_be_repeated(true),
+                !sent(std::slice::from_ref(&bytes)).may_replay(true),
                 "{bytes:?}"
             );
         }
     }
 
     #[test]
-    fn what_was_not_kept_whole_is_not_repeated() {
-        let long = said(&[vec![HANDSHAKE; SAID_BYTES_MAX]]);
-        assert!(!long.may_be_repeated(true));
+    fn a_full_buffer_is_not_replayed() {
+        let long = sent(&[vec![HANDSHAKE; REPLAY_BYTES_MAX]]);
+        assert!(!long.may_replay(true));
     }
 
-    /// The records of one message of the handshake of that length in all, cut where it is said.
-    fn greeting(length: usize, cuts: &[usize]) -> Vec<u8> {
+    /// A handshake message of `length` bytes, split into records at `cuts`.
+    fn client_hello(length: usize, cuts: &[usize]) -> Vec<u8> {
         let mut message = vec![1, 0, 0, u8::try_from(length - 4).unwrap()];
         message.resize(length, 7);
         let mut rest = message.as_slice();
@@ -195,27 +194,33 @@ mod tests {
     }
 
     #[test]
-    fn who_has_said_a_whole_greeting_waits_for_its_answer() {
+    fn a_complete_client_hello_expects_a_response() {
         for bytes in [
-            greeting(200, &[]),
-            greeting(200, &[100]),
-            greeting(4, &[]),
-            [greeting(50, &[]), vec![20, 3]].concat(),
+            client_hello(200, &[]),
+            client_hello(200, &[100]),
+            client_hello(4, &[]),
+            [client_hello(50, &[]), vec![20, 3]].concat(),
             b"GET /livez HTTP/1.0\r\n\r\n".to_vec(),
         ] {
-            assert!(said(std::slice::from_ref(&bytes)).asks(), "{bytes:?}");
-            let kept_back = Said { passed: 0, bytes };
-            assert!(!kept_back.asks());
+            assert!(
+                sent(std::slice::from_ref(&bytes)).expects_response(),
+                "{bytes:?}"
+            );
+            let kept_back = ReplayBuffer {
+                forwarded: 0,
+                bytes,
+            };
+            assert!(!kept_back.expects_response());
         }
     }
 
     #[test]
-    fn who_has_said_half_a_greeting_does_not_wait_for_an_answer() {
-        let whole = greeting(200, &[100]);
+    fn a_partial_client_hello_expects_no_response() {
+        let whole = client_hello(200, &[100]);
         for length in 0..whole.len() {
-            assert!(!is_whole_greeting(&whole[..length]), "{length}");
+            assert!(!is_complete_client_hello(&whole[..length]), "{length}");
         }
-        assert!(!is_whole_greeting(b"GET "));
+        assert!(!is_complete_client_hello(b"GET "));
     }
 
     #[test]
@@ -224,7 +229,7 @@ mod tests {
             for byte in [0, HANDSHAKE, APPLICATION_DATA, 255] {
                 let mut bytes = vec![HANDSHAKE];
                 bytes.extend(vec![byte; length]);
-                let _either = (is_only_handshake(&bytes), is_whole_greeting(&bytes));
+                let _either = (is_only_handshake(&bytes), is_complete_client_hello(&bytes));
             }
         }
     }

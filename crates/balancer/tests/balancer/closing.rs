@@ -1,24 +1,24 @@
-//! How a connection ends on one side is how it ends on the other: a break is no orderly end.
+//! Tests that resets and graceful closes are propagated unchanged.
 
 use std::io;
 use std::net::SocketAddr;
 
-use crate::server::{PATIENCE, config, connect, free_port, run, until};
+use crate::server::{TIMEOUT, config, connect, free_port, run, until};
 use khactl_balancer::{BackendConfig, Balancer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// A balancer before one backend, whose connections the test takes itself.
-struct Between {
+/// A balancer with one backend, whose connections the test accepts itself.
+struct Fixture {
     port: u16,
     backend: TcpListener,
     balancer: Balancer,
     _owner: JoinSet<()>,
 }
 
-impl Between {
+impl Fixture {
     async fn start() -> Self {
         let backend = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = backend.local_addr().expect("address");
@@ -33,7 +33,7 @@ impl Between {
                 draining: false,
             }],
         );
-        // No check ever speaks: each connection is a client's.
+        // An invalid path disables checks, so every connection is a client's.
         "not a path".clone_into(&mut settings.health.path);
         let (balancer, owner) = run(settings);
         Self {
@@ -44,18 +44,18 @@ impl Between {
         }
     }
 
-    /// A client and its backend's end, which has heard `hi`.
+    /// Returns a client socket and the backend socket that has received its `hi`.
     async fn pair(&self) -> (TcpStream, TcpStream) {
         let mut client = connect(self.port).await;
         client.write_all(b"hi").await.expect("written");
-        let accepted = timeout(PATIENCE, self.backend.accept()).await;
+        let accepted = timeout(TIMEOUT, self.backend.accept()).await;
         let (mut server, _) = accepted.expect("in time").expect("accepted");
-        let mut heard = [0; 2];
-        server.read_exact(&mut heard).await.expect("heard");
+        let mut received = [0; 2];
+        server.read_exact(&mut received).await.expect("heard");
         (client, server)
     }
 
-    /// The same, and the backend has answered.
+    /// Like `pair`, after the backend has responded.
     async fn answered_pair(&self) -> (TcpStream, TcpStream) {
         let (mut client, mut server) = self.pair().await;
         server.write_all(b"ok").await.expect("written");
@@ -65,14 +65,14 @@ impl Between {
     }
 }
 
-fn break_off(stream: TcpStream) {
+fn abort(stream: TcpStream) {
     stream.set_zero_linger().expect("set");
     drop(stream);
 }
 
 async fn ended(stream: &mut TcpStream) -> io::Result<usize> {
     let mut rest = [0; 16];
-    timeout(PATIENCE, stream.read(&mut rest))
+    timeout(TIMEOUT, stream.read(&mut rest))
         .await
         .expect("ends")
 }
@@ -82,8 +82,8 @@ async fn is_reset(stream: &mut TcpStream) {
     assert_eq!(error.kind(), io::ErrorKind::ConnectionReset);
 }
 
-/// The machine's sockets of that peer that wait out their time, by the kernel's table.
-fn waiting_out(peer: SocketAddr) -> usize {
+/// Counts the TIME_WAIT sockets to `peer`.
+fn time_wait_count(peer: SocketAddr) -> usize {
     const TIME_WAIT: &str = "06";
     let wanted = format!("0100007F:{:04X}", peer.port());
     std::fs::read_to_string("/proc/net/tcp")
@@ -95,59 +95,58 @@ fn waiting_out(peer: SocketAddr) -> usize {
 }
 
 #[tokio::test]
-async fn a_client_that_breaks_off_is_broken_off_for_its_backend_too() {
-    let between = Between::start().await;
-    let (client, mut server) = between.answered_pair().await;
-    break_off(client);
+async fn a_client_reset_reaches_the_backend() {
+    let fixture = Fixture::start().await;
+    let (client, mut server) = fixture.answered_pair().await;
+    abort(client);
     is_reset(&mut server).await;
 }
 
 #[tokio::test]
-async fn a_client_that_breaks_off_unanswered_is_broken_off_for_its_backend_too() {
-    let between = Between::start().await;
-    let (client, mut server) = between.pair().await;
-    break_off(client);
+async fn an_early_client_reset_reaches_the_backend() {
+    let fixture = Fixture::start().await;
+    let (client, mut server) = fixture.pair().await;
+    abort(client);
     is_reset(&mut server).await;
 }
 
 #[tokio::test]
-async fn an_answer_that_breaks_off_is_not_taken_for_a_whole_one() {
-    let between = Between::start().await;
-    let (mut client, server) = between.answered_pair().await;
-    break_off(server);
+async fn a_backend_reset_reaches_the_client() {
+    let fixture = Fixture::start().await;
+    let (mut client, server) = fixture.answered_pair().await;
+    abort(server);
     is_reset(&mut client).await;
 }
 
 #[tokio::test]
-async fn a_backend_that_breaks_off_unanswered_breaks_off_for_the_client() {
-    let between = Between::start().await;
-    let (mut client, server) = between.pair().await;
-    break_off(server);
+async fn an_early_backend_reset_reaches_the_client() {
+    let fixture = Fixture::start().await;
+    let (mut client, server) = fixture.pair().await;
+    abort(server);
     is_reset(&mut client).await;
 }
 
 #[tokio::test]
-async fn an_orderly_end_stays_one_both_ways() {
-    let between = Between::start().await;
-    let (client, mut server) = between.answered_pair().await;
+async fn a_graceful_close_is_propagated_both_ways() {
+    let fixture = Fixture::start().await;
+    let (client, mut server) = fixture.answered_pair().await;
     drop(client);
     assert_eq!(ended(&mut server).await.expect("an end"), 0);
-    let (mut client, server) = between.answered_pair().await;
+    let (mut client, server) = fixture.answered_pair().await;
     drop(server);
     assert_eq!(ended(&mut client).await.expect("an end"), 0);
 }
 
-/// Ports towards one backend are 28,000, and one that waits is away for a minute: clients that come and break
-/// off a thousand times a second would leave none.
+/// There are 28,000 ephemeral ports per backend, and TIME_WAIT lasts a minute. A thousand aborts per second would exhaust them.
 #[tokio::test]
-async fn clients_that_break_off_use_up_no_port() {
-    let between = Between::start().await;
+async fn client_resets_leave_no_time_wait_sockets() {
+    let fixture = Fixture::start().await;
     for _ in 0..50 {
-        let (client, mut server) = between.answered_pair().await;
-        break_off(client);
-        let _however = ended(&mut server).await;
+        let (client, mut server) = fixture.answered_pair().await;
+        abort(client);
+        let _result = ended(&mut server).await;
     }
-    until(&between.balancer, |status| status.connections == 0).await;
-    let backend = between.backend.local_addr().expect("address");
-    assert_eq!(waiting_out(backend), 0);
+    until(&fixture.balancer, |status| status.connections == 0).await;
+    let backend = fixture.backend.local_addr().expect("address");
+    assert_eq!(time_wait_count(backend), 0);
 }

@@ -1,4 +1,4 @@
-//! An authority for backends that speak TLS.
+//! A test CA for TLS backends.
 
 use std::sync::Arc;
 
@@ -10,12 +10,12 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-pub(crate) struct Authority {
+pub(crate) struct Ca {
     pub(crate) pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl Ca {
     pub(crate) fn new() -> Self {
         let key = KeyPair::generate().expect("key");
         let mut params = CertificateParams::new(Vec::new()).expect("params");
@@ -31,20 +31,20 @@ impl Authority {
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
         let key = KeyPair::generate().expect("key");
         let params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("params");
-        let leaf = params.signed_by(&key, &self.issuer).expect("leaf");
+        let certificate = params.signed_by(&key, &self.issuer).expect("leaf");
         let key = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(key.serialize_der()));
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_no_client_auth()
-            .with_single_cert(vec![leaf.der().clone()], key)
+            .with_single_cert(vec![certificate.der().clone()], key)
             .expect("configuration");
         TlsAcceptor::from(Arc::new(config))
     }
 
     /// A client's handshake with such a server.
-    pub(crate) async fn greet(&self, stream: TcpStream) -> TlsStream<TcpStream> {
+    pub(crate) async fn handshake(&self, stream: TcpStream) -> TlsStream<TcpStream> {
         let mut roots = RootCertStore::empty();
         let own = CertificateDer::from_pem_slice(self.pem.as_bytes()).expect("PEM");
         roots.add(own).expect("an authority");
