@@ -1,6 +1,6 @@
-//! The way to a release site: whom TLS believes there, and through which proxy.
+//! The trusted CAs and the proxy for downloads.
 //!
-//! The environment is read here and nowhere below, once for an order.
+//! Only this module reads the environment, once per bundle.
 
 use rustls::pki_types::CertificateDer;
 use ureq::http::Uri;
@@ -9,7 +9,7 @@ use ureq::{Proxy, ProxyProtocol};
 use crate::error::BundleError;
 use crate::source::Source;
 
-/// The variables that ureq takes a proxy from, the first of them that is one.
+/// The variables from which ureq reads a proxy. The first valid one wins.
 const PROXY_VARIABLES: [&str; 6] = [
     "ALL_PROXY",
     "all_proxy",
@@ -19,60 +19,62 @@ const PROXY_VARIABLES: [&str; 6] = [
     "http_proxy",
 ];
 
-/// How a site is reached. The default believes nobody, which is enough for a directory and for a site without TLS.
+/// Connection settings for a download site. The default trusts no CA, which suffices for a directory or plain HTTP.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
-    pub(crate) authorities: Vec<CertificateDer<'static>>,
+    pub(crate) cas: Vec<CertificateDer<'static>>,
     pub(crate) proxy: Option<Proxy>,
 }
 
 impl Access {
-    /// What the system says of the way to that source: the authorities of `SSL_CERT_FILE`, `SSL_CERT_DIR` or else
-    /// the system's own, the proxy of `HTTPS_PROXY` and its like, and what `NO_PROXY` excepts. A directory needs none of it.
+    /// Reads the system's settings for `source`: the CAs from `SSL_CERT_FILE`, `SSL_CERT_DIR` or the system store, and the proxy from
+    /// `HTTPS_PROXY`, `NO_PROXY` and related variables. A directory needs neither.
     ///
     /// # Errors
-    /// [`BundleError::Argument`] if there is a proxy that cannot be used: without it a site would only be waited for. One
-    /// that is not for that site is none of its concern.
+    /// [`BundleError::Argument`] if the proxy for this site is unusable, because a direct connection would probably just time out.
     pub fn to(source: &Source) -> Result<Self, BundleError> {
         if matches!(source, Source::Directory(_)) {
             return Ok(Self::default());
         }
-        let asked = PROXY_VARIABLES
+        let setting = PROXY_VARIABLES
             .into_iter()
             .find(|name| std::env::var_os(name).is_some_and(|value| !value.is_empty()));
         let found = Proxy::try_from_env();
-        let proxy = if found.as_ref().is_some_and(|proxy| excepts(proxy, source)) {
+        let proxy = if found
+            .as_ref()
+            .is_some_and(|proxy| bypasses_proxy(proxy, source))
+        {
             found
         } else {
-            usable(found, asked)?
+            usable(found, setting)?
         };
         Ok(Self {
-            // A system without any has its say at the handshake.
-            authorities: rustls_native_certs::load_native_certs().certs,
+            // A missing trust store is reported at the handshake.
+            cas: rustls_native_certs::load_native_certs().certs,
             proxy,
         })
     }
 
-    /// Straight to a site whose certificate is by one of these authorities.
-    pub fn trusting(authorities: impl IntoIterator<Item = CertificateDer<'static>>) -> Self {
+    /// Connects directly and trusts these CAs.
+    pub fn trusting(cas: impl IntoIterator<Item = CertificateDer<'static>>) -> Self {
         Self {
-            authorities: authorities.into_iter().collect(),
+            cas: cas.into_iter().collect(),
             proxy: None,
         }
     }
 
-    /// The same through a proxy, such as `http://proxy.example.org:3128`.
+    /// Sets a proxy, such as `http://proxy.example.org:3128`.
     ///
     /// # Errors
-    /// [`BundleError::Argument`] if that is none, or none that can be used.
+    /// [`BundleError::Argument`] if the proxy is invalid or unsupported.
     pub fn through(mut self, proxy: &str) -> Result<Self, BundleError> {
         self.proxy = usable(Proxy::new(proxy).ok(), Some("the proxy"))?;
         Ok(self)
     }
 }
 
-/// Whether `NO_PROXY` has that mirror asked directly.
-fn excepts(proxy: &Proxy, source: &Source) -> bool {
+/// Whether `NO_PROXY` matches the mirror.
+fn bypasses_proxy(proxy: &Proxy, source: &Source) -> bool {
     let Source::Mirror(site) = source else {
         return false;
     };
@@ -80,17 +82,20 @@ fn excepts(proxy: &Proxy, source: &Source) -> bool {
     site.is_ok_and(|site| proxy.is_no_proxy(&site))
 }
 
-/// What was asked for may hold a password, and is not repeated.
-fn usable(proxy: Option<Proxy>, asked: Option<&'static str>) -> Result<Option<Proxy>, BundleError> {
+/// Validates the proxy. Errors omit its URL, which may contain a password.
+fn usable(
+    proxy: Option<Proxy>,
+    setting: Option<&'static str>,
+) -> Result<Option<Proxy>, BundleError> {
     let refused = |value: &str| BundleError::Argument {
-        what: asked.unwrap_or("the proxy"),
+        what: setting.unwrap_or("the proxy"),
         value: value.to_owned(),
         advice: "write it as http://proxy.example.org:3128; the proxy has to allow CONNECT",
     };
     match proxy.as_ref().map(Proxy::protocol) {
         Some(ProxyProtocol::Http | ProxyProtocol::Https) => Ok(proxy),
         Some(other) => Err(refused(&other.to_string())),
-        None if asked.is_some() => Err(refused("…")),
+        None if setting.is_some() => Err(refused("…")),
         None => Ok(None),
     }
 }
@@ -115,8 +120,8 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_is_reached_whatever_the_environment_says() {
+    fn a_directory_ignores_the_environment() {
         let access = Access::to(&Source::Directory("/srv/programs".into())).unwrap();
-        assert!(access.authorities.is_empty() && access.proxy.is_none());
+        assert!(access.cas.is_empty() && access.proxy.is_none());
     }
 }

@@ -1,7 +1,7 @@
-//! The bundle as one file: a tar, compressed with gzip, the manifest first and the programs after it by name.
+//! The bundle archive: a gzipped tar with the manifest first, then the binaries sorted by name.
 //!
-//! The same programs give the same bytes: no times, no owners. Reading takes nothing that the manifest does not
-//! list, so that there is no path, link or device to be careful with.
+//! Archives are reproducible, with no timestamps or owners. The reader rejects every entry that the manifest does not list, which rules
+//! out path traversal, links and devices.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -16,12 +16,12 @@ use crate::error::BundleError;
 use crate::manifest::{MANIFEST, MANIFEST_BYTES_MAX, Manifest};
 use crate::staging::Staging;
 
-/// gzip's word for "no particular system".
+/// The gzip header's value for an unknown operating system.
 const NO_SYSTEM: u8 = 255;
-/// Behind tar's end mark, tools fill up to a block of theirs.
+/// Tools pad a tar to their block size after the end marker.
 const PADDING_MAX: u64 = 64 * 1024;
 
-/// Writes the bundle of programs that were verified; `path_of` says where each lies.
+/// Writes an archive of verified binaries. `path_of` locates each one.
 pub(crate) fn pack(
     manifest: &Manifest,
     path_of: impl Fn(&str) -> PathBuf,
@@ -43,10 +43,10 @@ pub(crate) fn pack(
         text.as_slice(),
     )
     .map_err(write)?;
-    for (program, entry) in &manifest.programs {
-        let path = path_of(program);
+    for (binary, entry) in &manifest.programs {
+        let path = path_of(binary);
         let file = File::open(&path).map_err(BundleError::file("read", &path))?;
-        append(&mut tar, program, 0o755, entry.size, file).map_err(write)?;
+        append(&mut tar, binary, 0o755, entry.size, file).map_err(write)?;
     }
     tar.into_inner()
         .and_then(flate2::write::GzEncoder::finish)
@@ -76,7 +76,7 @@ fn append(
     tar.append(&header, data)
 }
 
-/// A bundle's file that is being read.
+/// An open bundle archive.
 pub(crate) struct Reader {
     path: PathBuf,
     archive: Archive<GzDecoder<BufReader<File>>>,
@@ -91,11 +91,11 @@ impl Reader {
         })
     }
 
-    /// The manifest's text. It stands first, so that nothing else is read of a bundle that is not wanted.
+    /// Reads the manifest. It comes first, so that an unwanted bundle is rejected without reading further.
     pub(crate) fn manifest(&mut self) -> Result<Vec<u8>, BundleError> {
         let path = self.path.clone();
         let damaged = |error: io::Error| damaged(&path, &error);
-        // Raw: a name of its own entry would be read into memory whole, however long, before anything is compared.
+        // Raw mode, because the tar crate would otherwise load a long-name entry of any size before validation.
         let mut entries = self.archive.entries().map_err(damaged)?.raw(true);
         let mut first = match entries.next() {
             Some(first) => first.map_err(damaged)?,
@@ -124,7 +124,7 @@ impl Reader {
         Ok(text)
     }
 
-    /// Writes every program of the manifest into `staging`, which verifies them.
+    /// Extracts every listed binary into `staging` and verifies it.
     pub(crate) fn unpack(self, staging: &Staging) -> Result<(), BundleError> {
         let path = self.path;
         let mut archive = Self::open(&path)?.archive;
@@ -152,36 +152,36 @@ impl Reader {
             if at == 0 {
                 continue;
             }
-            let Some(program) = missing.take(name.as_str()) else {
+            let Some(binary) = missing.take(name.as_str()) else {
                 return Err(refuse(format!(
                     "{name:?} is not listed in the manifest, or appears twice"
                 )));
             };
-            let size = staging.manifest().programs[program].size;
+            let size = staging.manifest().programs[binary].size;
             if entry.size() != size {
                 return Err(BundleError::Altered {
-                    program: program.to_owned(),
+                    binary: binary.to_owned(),
                     expected: format!("{size} bytes"),
                     found: format!("{} bytes", entry.size()),
                 });
             }
-            // What an import that was killed left is not gone on from: the file is here.
-            let target = staging.path(program);
+            // Overwrite what an interrupted import left. Resuming gains nothing with a local file.
+            let target = staging.path(binary);
             let mut file = File::create(&target).map_err(BundleError::file("write", &target))?;
             copy(&mut entry, &mut file, &path, &target)?;
-            staging.verify(program)?;
+            staging.verify(binary)?;
         }
-        if let Some(program) = missing.first() {
+        if let Some(binary) = missing.first() {
             return Err(BundleError::Damaged {
-                reason: format!("{program} is missing"),
+                reason: format!("{binary} is missing"),
                 path,
             });
         }
-        end(archive.into_inner(), &path)
+        verify_trailer(archive.into_inner(), &path)
     }
 }
 
-/// Copies so that a bad bundle and a bad disk are told apart.
+/// Copies data, distinguishing a damaged archive from a write error.
 fn copy(
     from: &mut impl Read,
     to: &mut File,
@@ -201,8 +201,8 @@ fn copy(
     }
 }
 
-/// Reads to gzip's own checksum: a file that was cut off has none.
-fn end(mut rest: GzDecoder<BufReader<File>>, path: &Path) -> Result<(), BundleError> {
+/// Reads through gzip's checksum, which a truncated file lacks, and rejects trailing data.
+fn verify_trailer(mut rest: GzDecoder<BufReader<File>>, path: &Path) -> Result<(), BundleError> {
     let mut padding = Vec::new();
     (&mut rest)
         .take(PADDING_MAX + 1)

@@ -1,4 +1,4 @@
-//! Makes a bundle: brings the programs together, verifies them, writes the one file.
+//! Creates a bundle: collects the binaries, verifies them and writes the archive.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,35 +15,32 @@ use crate::digest;
 use crate::download::{Downloads, Patience, Progress};
 use crate::elf;
 use crate::error::BundleError;
-use crate::manifest::{MANIFEST, Manifest, PROGRAM_BYTES_MAX, ProgramEntry};
+use crate::manifest::{BINARY_BYTES_MAX, BinaryEntry, MANIFEST, Manifest};
 use crate::source::{self, ETCD, ETCD_SINCE_3_5, KUBERNETES, Source};
 use crate::staging::make_directory;
 
-/// What to make.
+/// The bundle to create.
 #[derive(Debug, Clone)]
 pub struct Order {
     /// Version of Kubernetes, with or without the `v`.
     pub kubernetes: String,
     /// Version of etcd, with or without the `v`.
     pub etcd: String,
-    /// Processor in Debian's words.
+    /// The Debian architecture name.
     pub arch: String,
-    /// Where the programs come from.
     pub source: Source,
-    /// How a site is reached.
     pub access: Access,
-    /// The file to make; into a directory it goes under a name with its digest. For [`crate::install`], the bundle's directory.
+    /// The archive to write. If this is a directory, the file name is generated and includes the digest. For [`crate::install`], the
+    /// bundle's directory.
     pub out: PathBuf,
-    /// How long a site is borne with.
     pub patience: Patience,
 }
 
-/// A bundle that was made.
+/// A newly created archive.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct Made {
-    /// The file.
+pub struct Created {
     pub path: PathBuf,
-    /// SHA-256 of the manifest, and by it of every program.
+    /// SHA-256 of the manifest, which covers every binary.
     pub digest: String,
     /// SHA-256 of the file, as `sha256sum` prints it.
     pub sha256: String,
@@ -51,11 +48,14 @@ pub struct Made {
     pub size: u64,
 }
 
-/// Makes it. What was fetched is kept beside the file until that is there: another run goes on from it.
+/// Creates the archive. Downloads are kept next to it until it is complete, so that another run resumes them.
 ///
 /// # Errors
-/// A program is missing, wrong, or for another processor; the source does not answer; the disk.
-pub fn create(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<Made, BundleError> {
+/// A binary is missing, altered or for another architecture; the source is unreachable; an I/O error.
+pub fn create(
+    order: &Order,
+    on_progress: &mut dyn FnMut(Progress<'_>),
+) -> Result<Created, BundleError> {
     let (kubernetes, etcd, arch) = order.release()?;
     let into_directory = order.out.is_dir();
     let stem = format!("khactl-bundle-{kubernetes}-etcd-{etcd}-{arch}");
@@ -66,8 +66,8 @@ pub fn create(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<Made,
     };
     let parts = with_suffix(&begun, ".parts");
 
-    let (directory, manifest) = gather(order, &parts, tell)?;
-    tell(Progress::Packing);
+    let (directory, manifest) = gather(order, &parts, on_progress)?;
+    on_progress(Progress::Packing);
     let text = manifest.bytes();
     let digest = digest::of_bytes(&text);
     let out = if into_directory {
@@ -76,13 +76,13 @@ pub fn create(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<Made,
         order.out.clone()
     };
     let partial = with_suffix(&out, ".partial");
-    archive::pack(&manifest, |program| directory.join(program), &partial)?;
+    archive::pack(&manifest, |binary| directory.join(binary), &partial)?;
     let (size, sha256) = measure(&partial)?;
     fs::rename(&partial, &out).map_err(BundleError::file("write", &out))?;
     if parts.is_dir() {
         khactl_sys::tree::remove(&parts).map_err(BundleError::file("remove", &parts))?;
     }
-    Ok(Made {
+    Ok(Created {
         path: out,
         digest,
         sha256,
@@ -99,11 +99,11 @@ impl Order {
     }
 }
 
-/// The directory that holds the order's verified binaries, and their manifest. Downloads go to `parts`.
+/// Returns the directory with the verified binaries, and their manifest. Downloads go to `parts`.
 pub(crate) fn gather(
     order: &Order,
     parts: &Path,
-    tell: &mut dyn FnMut(Progress<'_>),
+    on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<(PathBuf, Manifest), BundleError> {
     let (kubernetes, etcd, arch) = order.release()?;
     let wanted = Wanted {
@@ -115,7 +115,7 @@ pub(crate) fn gather(
         Source::Directory(directory) => directory.clone(),
         site => {
             make_directory(parts)?;
-            let mut downloads = Downloads::new(&order.access, order.patience, tell);
+            let mut downloads = Downloads::new(&order.access, order.patience, on_progress);
             fetch(site, &wanted, parts, &mut downloads)?;
             parts.to_owned()
         }
@@ -131,42 +131,41 @@ struct Wanted<'a> {
 }
 
 impl Wanted<'_> {
-    fn programs(&self) -> Vec<&'static str> {
-        let mut programs: Vec<_> = KUBERNETES.into_iter().chain(ETCD).collect();
+    fn binaries(&self) -> Vec<&'static str> {
+        let mut binaries: Vec<_> = KUBERNETES.into_iter().chain(ETCD).collect();
         if has_etcdutl(self.etcd) {
-            programs.push(ETCD_SINCE_3_5);
+            binaries.push(ETCD_SINCE_3_5);
         }
-        programs
+        binaries
     }
 
-    /// Of the programs that lie in `directory`. What the directory itself says of them, in a manifest or a checksum
-    /// beside one, has to be so.
+    /// Builds the manifest of the binaries in `directory`. They must match any manifest or checksum files that are already there.
     fn manifest(&self, directory: &Path) -> Result<Manifest, BundleError> {
-        let mut programs = BTreeMap::new();
-        for program in self.programs() {
-            let path = directory.join(program);
+        let mut binaries = BTreeMap::new();
+        for binary in self.binaries() {
+            let path = directory.join(binary);
             if !path.is_file() {
-                return Err(BundleError::ProgramAbsent {
-                    place: directory.display().to_string(),
-                    program: program.to_owned(),
+                return Err(BundleError::BinaryMissing {
+                    location: directory.display().to_string(),
+                    binary: binary.to_owned(),
                 });
             }
-            elf::check(program, &path, self.arch)?;
+            elf::check(binary, &path, self.arch)?;
             let (size, sha256) = measure(&path)?;
-            let beside = directory.join(format!("{program}.sha256"));
+            let beside = directory.join(format!("{binary}.sha256"));
             if let Ok(text) = fs::read_to_string(&beside) {
-                let expected = sum_in(&text, program, &beside.display().to_string())?;
-                same(&path.display().to_string(), &expected, &sha256)?;
+                let expected = sum_in(&text, binary, &beside.display().to_string())?;
+                check_sum(&path.display().to_string(), &expected, &sha256)?;
             }
-            let version = if KUBERNETES.contains(&program) {
+            let version = if KUBERNETES.contains(&binary) {
                 self.kubernetes
             } else {
                 self.etcd
             };
-            programs.insert(
-                program.to_owned(),
-                ProgramEntry {
-                    file: program.into(),
+            binaries.insert(
+                binary.to_owned(),
+                BinaryEntry {
+                    file: binary.into(),
                     version: version.to_owned(),
                     sha256,
                     size,
@@ -177,14 +176,18 @@ impl Wanted<'_> {
             kubernetes: self.kubernetes.to_owned(),
             etcd: self.etcd.to_owned(),
             arch: self.arch.to_owned(),
-            programs,
+            programs: binaries,
         };
-        self.agree(directory, &manifest)?;
+        self.check_existing_manifest(directory, &manifest)?;
         Ok(manifest)
     }
 
-    /// A directory that is a bundle's says itself what it holds.
-    fn agree(&self, directory: &Path, manifest: &Manifest) -> Result<(), BundleError> {
+    /// If `directory` is itself a bundle, checks that its manifest agrees.
+    fn check_existing_manifest(
+        &self,
+        directory: &Path,
+        manifest: &Manifest,
+    ) -> Result<(), BundleError> {
         let Ok(text) = fs::read(directory.join(MANIFEST)) else {
             return Ok(());
         };
@@ -203,11 +206,11 @@ impl Wanted<'_> {
                 });
             }
         }
-        for (program, entry) in &manifest.programs {
-            let listed = there.programs.get(program);
+        for (binary, entry) in &manifest.programs {
+            let listed = there.programs.get(binary);
             if let Some(listed) = listed.filter(|listed| listed.sha256 != entry.sha256) {
                 return Err(BundleError::Altered {
-                    program: program.clone(),
+                    binary: binary.clone(),
                     expected: format!("SHA-256 {}", listed.sha256),
                     found: format!("SHA-256 {}", entry.sha256),
                 });
@@ -217,18 +220,18 @@ impl Wanted<'_> {
     }
 }
 
-/// Brings every program into `parts`, each as its checksum says.
+/// Downloads every binary into `parts` and verifies its checksum.
 fn fetch(
     site: &Source,
     wanted: &Wanted<'_>,
     parts: &Path,
     downloads: &mut Downloads<'_>,
 ) -> Result<(), BundleError> {
-    for program in KUBERNETES {
-        let url = site.kubernetes(wanted.kubernetes, wanted.arch, program);
+    for binary in KUBERNETES {
+        let url = site.kubernetes(wanted.kubernetes, wanted.arch, binary);
         let list = format!("{url}.sha256");
-        let expected = sum_in(&downloads.text(&list)?, program, &list)?;
-        downloads.file(&url, &expected, &parts.join(program))?;
+        let expected = sum_in(&downloads.text(&list)?, binary, &list)?;
+        downloads.file(&url, &expected, &parts.join(binary))?;
     }
     let release = site.etcd(wanted.etcd);
     let name = format!("etcd-v{}-linux-{}", wanted.etcd, wanted.arch);
@@ -237,15 +240,15 @@ fn fetch(
     let expected = sum_in(&downloads.text(&list)?, &archive, &list)?;
     let path = parts.join(&archive);
     downloads.file(&format!("{release}/{archive}"), &expected, &path)?;
-    let mut programs: Vec<_> = ETCD.into();
+    let mut binaries: Vec<_> = ETCD.into();
     if has_etcdutl(wanted.etcd) {
-        programs.push(ETCD_SINCE_3_5);
+        binaries.push(ETCD_SINCE_3_5);
     }
-    take_out(&path, &name, &programs, parts)
+    extract(&path, &name, &binaries, parts)
 }
 
 /// The SHA-256 of `file` in a list of `DIGEST  NAME` lines, or a text that is a digest alone.
-fn sum_in(list: &str, file: &str, place: &str) -> Result<String, BundleError> {
+fn sum_in(list: &str, file: &str, location: &str) -> Result<String, BundleError> {
     let alone = Some(list.trim()).filter(|text| !text.contains(char::is_whitespace));
     let named = || {
         list.lines().find_map(|line| {
@@ -258,13 +261,13 @@ fn sum_in(list: &str, file: &str, place: &str) -> Result<String, BundleError> {
         .map(str::to_ascii_lowercase)
         .filter(|sum| digest::is_hex(sum))
         .ok_or_else(|| BundleError::NoSum {
-            url: place.to_owned(),
+            url: location.to_owned(),
             file: file.to_owned(),
         })
 }
 
-/// Takes `programs` out of etcd's release, and nothing else.
-fn take_out(path: &Path, top: &str, programs: &[&str], into: &Path) -> Result<(), BundleError> {
+/// Extracts only the named binaries from an etcd release archive.
+fn extract(path: &Path, top: &str, binaries: &[&str], into: &Path) -> Result<(), BundleError> {
     let damaged = |error: io::Error| BundleError::Damaged {
         path: path.to_owned(),
         reason: error.to_string(),
@@ -274,21 +277,21 @@ fn take_out(path: &Path, top: &str, programs: &[&str], into: &Path) -> Result<()
     for entry in archive.entries().map_err(damaged)? {
         let mut entry = entry.map_err(damaged)?;
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-        let wanted = programs
+        let wanted = binaries
             .iter()
-            .find(|program| name == format!("{top}/{program}"));
-        let Some(program) = wanted else {
+            .find(|binary| name == format!("{top}/{binary}"));
+        let Some(binary) = wanted else {
             continue;
         };
-        if entry.header().entry_type() != EntryType::Regular || entry.size() > PROGRAM_BYTES_MAX {
+        if entry.header().entry_type() != EntryType::Regular || entry.size() > BINARY_BYTES_MAX {
             return Err(BundleError::Unsafe {
                 path: path.to_owned(),
                 reason: format!("{name:?} is not a regular file, or has an invalid size"),
             });
         }
-        let target = into.join(program);
+        let target = into.join(binary);
         let mut out = File::create(&target).map_err(BundleError::file("write", &target))?;
-        io::copy(&mut entry.by_ref().take(PROGRAM_BYTES_MAX), &mut out)
+        io::copy(&mut entry.by_ref().take(BINARY_BYTES_MAX), &mut out)
             .map_err(BundleError::file("write", &target))?;
     }
     Ok(())
@@ -303,7 +306,7 @@ fn measure(path: &Path) -> Result<(u64, String), BundleError> {
     read().map_err(BundleError::file("read", path))
 }
 
-fn same(what: &str, expected: &str, found: &str) -> Result<(), BundleError> {
+fn check_sum(what: &str, expected: &str, found: &str) -> Result<(), BundleError> {
     if expected == found {
         return Ok(());
     }

@@ -8,17 +8,15 @@ use aws_lc_rs::digest::{Context, SHA256};
 pub struct Sha256(Context);
 
 impl Sha256 {
-    /// An empty one.
     pub fn new() -> Self {
         Self(Context::new(&SHA256))
     }
 
-    /// Adds `bytes`.
     pub fn update(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
 
-    /// Adds a field whose end cannot be mistaken for the beginning of the next one.
+    /// Adds a length-prefixed field, so that field boundaries are unambiguous.
     pub fn field(&mut self, bytes: &[u8]) {
         self.update(&(bytes.len() as u64).to_be_bytes());
         self.update(bytes);
@@ -46,7 +44,7 @@ pub fn of_bytes(bytes: &[u8]) -> String {
 /// Digest of all that `reader` gives, without holding it in memory.
 pub fn of_reader(mut reader: impl Read) -> io::Result<String> {
     let mut digest = Sha256::new();
-    // Large enough that a program of 100 MB takes few calls, small enough for the stack of none.
+    // Large, so that a 100 MB binary takes few reads, and therefore on the heap.
     let mut buffer = vec![0; 256 * 1024];
     loop {
         match reader.read(&mut buffer) {

@@ -1,11 +1,10 @@
-//! Fetches one file over HTTP, as often as it takes, and goes on where it broke off.
+//! Downloads files over HTTP, with retries and resumption.
 //!
 //! ```text
-//! ask from byte N ─► 206: go on │ 200: from the beginning │ broken off: ask again │ 404: give up
+//! request from byte N ─► 206: resume │ 200: restart │ interrupted: retry │ 404: fail
 //! ```
 //!
-//! The checksum has the last word: what was put together of several answers is thrown away if it does not fit, and
-//! fetched once more in one piece.
+//! If the result fails its checksum, it is discarded and downloaded once more from the start.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -20,78 +19,69 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use crate::access::Access;
 use crate::digest;
 use crate::error::BundleError;
-use crate::manifest::PROGRAM_BYTES_MAX;
+use crate::manifest::BINARY_BYTES_MAX;
 
 /// A list of checksums has some kilobytes.
 const LIST_BYTES_MAX: u64 = 1 << 20;
 
-/// How long something is borne with that brings nothing.
+/// Timeouts and retries for a download that makes no progress.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
-    /// A site that says nothing for so long is asked again; one that is slow may take as long as it likes.
-    pub silence: Duration,
-    /// So many times in a row without anything new.
-    pub tries: u32,
-    /// The pause after the first of them; it doubles.
+    /// Retry after this long without data. A slow transfer has no overall limit.
+    pub idle_timeout: Duration,
+    /// The maximum number of consecutive attempts without progress.
+    pub attempts: u32,
+    /// The delay before the first retry. It doubles each time.
     pub pause: Duration,
 }
 
 impl Default for Patience {
     fn default() -> Self {
         Self {
-            silence: Duration::from_secs(30),
-            tries: 6,
+            idle_timeout: Duration::from_secs(30),
+            attempts: 6,
             pause: Duration::from_millis(500),
         }
     }
 }
 
-/// What goes on, for a person who looks.
+/// Progress events for display.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress<'a> {
-    /// A file begins, or is asked for again, with so many bytes there.
+    /// A download starts or resumes.
     Begins {
-        /// Its name.
         file: &'a str,
         /// Bytes that are there already.
         done: u64,
-        /// Bytes of all of it, if the site says.
+        /// The file size, if the server reports it.
         total: Option<u64>,
     },
-    /// More of it came.
+    /// More data arrived.
     Grows {
         /// Bytes that are there.
         done: u64,
     },
-    /// It broke off, and is asked for again.
-    BrokenOff {
-        /// Its name.
-        file: &'a str,
-        /// What happened.
-        reason: &'a str,
-    },
-    /// It is whole, and as its checksum says.
+    /// The download was interrupted and will be retried.
+    BrokenOff { file: &'a str, reason: &'a str },
+    /// The file is complete and matches its checksum.
     Verified {
-        /// Its name.
         file: &'a str,
         /// Bytes.
         size: u64,
     },
-    /// All is there; the one file is being written.
+    /// All binaries are present, and the archive is being written.
     Packing,
 }
 
-/// Fetches files.
 pub(crate) struct Downloads<'a> {
     agent: Agent,
     patience: Patience,
-    tell: &'a mut dyn FnMut(Progress<'_>),
+    on_progress: &'a mut dyn FnMut(Progress<'_>),
 }
 
-/// What one answer came to.
-enum Turn {
-    Whole,
-    /// Without a byte, or with some.
+/// The outcome of one request.
+enum Attempt {
+    Complete,
     Broken(String),
 }
 
@@ -99,14 +89,14 @@ impl<'a> Downloads<'a> {
     pub(crate) fn new(
         access: &Access,
         patience: Patience,
-        tell: &'a mut dyn FnMut(Progress<'_>),
+        on_progress: &'a mut dyn FnMut(Progress<'_>),
     ) -> Self {
         let roots: Vec<_> = access
-            .authorities
+            .cas
             .iter()
             .map(|der| Certificate::from_der(der.as_ref()).to_owned())
             .collect();
-        // A site without TLS needs none: a handshake says then that nobody is trusted.
+        // The roots may be empty: plain HTTP needs none, and a TLS handshake then fails as untrusted.
         let tls = TlsConfig::builder()
             .root_certs(RootCerts::Specific(Arc::new(roots)))
             .unversioned_rustls_crypto_provider(Arc::new(
@@ -117,28 +107,28 @@ impl<'a> Downloads<'a> {
             .tls_config(tls)
             .proxy(access.proxy.clone())
             .http_status_as_error(false)
-            .timeout_connect(Some(patience.silence))
-            .timeout_recv_response(Some(patience.silence))
-            .timeout_per_read(Some(patience.silence))
+            .timeout_connect(Some(patience.idle_timeout))
+            .timeout_recv_response(Some(patience.idle_timeout))
+            .timeout_per_read(Some(patience.idle_timeout))
             .user_agent(concat!("khactl/", env!("CARGO_PKG_VERSION")))
             .build()
             .new_agent();
         Self {
             agent,
             patience,
-            tell,
+            on_progress,
         }
     }
 
-    /// A small text: a list of checksums.
+    /// Downloads a small text file, such as a checksum list.
     pub(crate) fn text(&mut self, url: &str) -> Result<String, BundleError> {
         let mut idle = 0;
         loop {
             let reason = match self.agent.get(url).call() {
-                Ok(mut answer) => {
-                    let status = answer.status();
+                Ok(mut response) => {
+                    let status = response.status();
                     refuse_status(url, status)?;
-                    let limited = answer.body_mut().with_config().limit(LIST_BYTES_MAX);
+                    let limited = response.body_mut().with_config().limit(LIST_BYTES_MAX);
                     match limited.read_to_string() {
                         Ok(text) if status == StatusCode::OK => return Ok(text),
                         Ok(_) => format!("the server returned {status}"),
@@ -146,7 +136,7 @@ impl<'a> Downloads<'a> {
                     }
                 }
                 Err(error) => {
-                    refuse_distrust(url, &error)?;
+                    refuse_untrusted(url, &error)?;
                     error.to_string()
                 }
             };
@@ -154,7 +144,7 @@ impl<'a> Downloads<'a> {
         }
     }
 
-    /// Brings the file to `target`, where it only comes to lie once its SHA-256 is `expected`.
+    /// Downloads a file. It appears at `target` only once its SHA-256 equals `expected`.
     pub(crate) fn file(
         &mut self,
         url: &str,
@@ -167,7 +157,7 @@ impl<'a> Downloads<'a> {
             .to_string_lossy()
             .into_owned();
         if size_of(target) > 0 && sum_of(target)? == expected {
-            (self.tell)(Progress::Verified {
+            (self.on_progress)(Progress::Verified {
                 file: &name,
                 size: size_of(target),
             });
@@ -175,7 +165,7 @@ impl<'a> Downloads<'a> {
         }
         let partial = beside(target, ".partial");
         let tag = beside(target, ".etag");
-        let mut in_one_piece = false;
+        let mut restarted = false;
         loop {
             let began_at = size_of(&partial);
             self.fetch(url, &name, &partial, &tag)?;
@@ -183,7 +173,7 @@ impl<'a> Downloads<'a> {
             if found == expected {
                 fs::rename(&partial, target).map_err(BundleError::file("write", target))?;
                 remove(&tag)?;
-                (self.tell)(Progress::Verified {
+                (self.on_progress)(Progress::Verified {
                     file: &name,
                     size: size_of(target),
                 });
@@ -191,18 +181,18 @@ impl<'a> Downloads<'a> {
             }
             remove(&partial)?;
             remove(&tag)?;
-            if began_at == 0 && in_one_piece {
+            if began_at == 0 && restarted {
                 return Err(BundleError::WrongSum {
                     what: url.to_owned(),
                     expected: expected.to_owned(),
                     found,
                 });
             }
-            in_one_piece = true;
+            restarted = true;
         }
     }
 
-    /// Until all of it is in `partial`.
+    /// Retries until `partial` is complete.
     fn fetch(
         &mut self,
         url: &str,
@@ -213,10 +203,10 @@ impl<'a> Downloads<'a> {
         let mut idle = 0;
         loop {
             let before = size_of(partial);
-            match self.turn(url, name, partial, tag)? {
-                Turn::Whole => return Ok(()),
-                Turn::Broken(reason) => {
-                    (self.tell)(Progress::BrokenOff {
+            match self.attempt(url, name, partial, tag)? {
+                Attempt::Complete => return Ok(()),
+                Attempt::Broken(reason) => {
+                    (self.on_progress)(Progress::BrokenOff {
                         file: name,
                         reason: &reason,
                     });
@@ -229,14 +219,14 @@ impl<'a> Downloads<'a> {
         }
     }
 
-    /// Asks once for what is missing.
-    fn turn(
+    /// Sends one request for the missing bytes.
+    fn attempt(
         &mut self,
         url: &str,
         name: &str,
         partial: &Path,
         tag: &Path,
-    ) -> Result<Turn, BundleError> {
+    ) -> Result<Attempt, BundleError> {
         let have = size_of(partial);
         let mut request = self.agent.get(url);
         if have > 0 {
@@ -245,39 +235,39 @@ impl<'a> Downloads<'a> {
                 request = request.header("if-range", known);
             }
         }
-        let answer = match request.call() {
-            Ok(answer) => answer,
+        let response = match request.call() {
+            Ok(response) => response,
             Err(error) => {
-                refuse_distrust(url, &error)?;
-                return Ok(Turn::Broken(error.to_string()));
+                refuse_untrusted(url, &error)?;
+                return Ok(Attempt::Broken(error.to_string()));
             }
         };
-        let status = answer.status();
-        let goes_on =
-            status == StatusCode::PARTIAL_CONTENT && range_begin(answer.headers()) == Some(have);
+        let status = response.status();
+        let resumes =
+            status == StatusCode::PARTIAL_CONTENT && range_begin(response.headers()) == Some(have);
         if status == StatusCode::RANGE_NOT_SATISFIABLE {
-            // All of it is there, or too much: the checksum tells which.
-            return Ok(Turn::Whole);
+            // The file is complete or too long. The checksum decides.
+            return Ok(Attempt::Complete);
         }
         refuse_status(url, status)?;
-        if !goes_on && status != StatusCode::OK {
+        if !resumes && status != StatusCode::OK {
             if status == StatusCode::PARTIAL_CONTENT {
-                // Not the part that was asked for: from the beginning.
+                // The server sent a different range, so start over.
                 remove(partial)?;
             }
-            return Ok(Turn::Broken(format!("the server returned {status}")));
+            return Ok(Attempt::Broken(format!("the server returned {status}")));
         }
-        let begin = if goes_on { have } else { 0 };
-        if !goes_on {
-            keep_tag(answer.headers(), tag)?;
+        let begin = if resumes { have } else { 0 };
+        if !resumes {
+            keep_tag(response.headers(), tag)?;
         }
-        let total = length(answer.headers()).map(|length| begin + length);
-        (self.tell)(Progress::Begins {
+        let total = length(response.headers()).map(|length| begin + length);
+        (self.on_progress)(Progress::Begins {
             file: name,
             done: begin,
             total,
         });
-        // Written over from the beginning, not emptied: an answer that breaks off earlier than the last one takes nothing away.
+        // Overwrite without truncating, so that a response that stops earlier than the last one loses no progress.
         let mut file = OpenOptions::new()
             .create(true)
             .write(true)
@@ -286,8 +276,8 @@ impl<'a> Downloads<'a> {
             .map_err(BundleError::file("write", partial))?;
         file.seek(SeekFrom::Start(begin))
             .map_err(BundleError::file("write", partial))?;
-        let limit = PROGRAM_BYTES_MAX.saturating_sub(begin);
-        let mut body = answer.into_body().into_reader().take(limit);
+        let limit = BINARY_BYTES_MAX.saturating_sub(begin);
+        let mut body = response.into_body().into_reader().take(limit);
         let mut buffer = vec![0; 256 * 1024];
         let mut done = begin;
         loop {
@@ -297,29 +287,29 @@ impl<'a> Downloads<'a> {
                     file.write_all(&buffer[..count])
                         .map_err(BundleError::file("write", partial))?;
                     done += count as u64;
-                    (self.tell)(Progress::Grows { done });
+                    (self.on_progress)(Progress::Grows { done });
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Ok(Turn::Broken(error.to_string())),
+                Err(error) => return Ok(Attempt::Broken(error.to_string())),
             }
         }
         if let Some(total) = total
             && done < total
         {
-            return Ok(Turn::Broken(format!(
+            return Ok(Attempt::Broken(format!(
                 "the download stopped after {done} of {total} bytes"
             )));
         }
-        // What lay there may have been longer, of another file.
+        // The previous contents may have come from a different, longer file.
         file.set_len(done)
             .map_err(BundleError::file("write", partial))?;
-        Ok(Turn::Whole)
+        Ok(Attempt::Complete)
     }
 
-    /// Lets some time pass, or gives up.
+    /// Backs off, or fails once the attempts are used up.
     fn wait(&self, url: &str, idle: &mut u32, reason: String) -> Result<(), BundleError> {
         *idle += 1;
-        if *idle >= self.patience.tries {
+        if *idle >= self.patience.attempts {
             return Err(BundleError::Download {
                 url: url.to_owned(),
                 reason,
@@ -330,11 +320,11 @@ impl<'a> Downloads<'a> {
     }
 }
 
-/// What no second try changes: every error of the 400s but those that say "later".
+/// Fails on permanent errors: every 4xx status except 408 and 429.
 fn refuse_status(url: &str, status: StatusCode) -> Result<(), BundleError> {
     let later = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS];
     if status.is_client_error() && !later.contains(&status) {
-        return Err(BundleError::NotThere {
+        return Err(BundleError::NotFound {
             url: url.to_owned(),
             status: status.as_u16(),
         });
@@ -342,11 +332,11 @@ fn refuse_status(url: &str, status: StatusCode) -> Result<(), BundleError> {
     Ok(())
 }
 
-/// A certificate that is not believed will not be the next time either.
-fn refuse_distrust(url: &str, error: &ureq::Error) -> Result<(), BundleError> {
+/// Fails on an untrusted certificate, which a retry cannot fix.
+fn refuse_untrusted(url: &str, error: &ureq::Error) -> Result<(), BundleError> {
     let tls = match error {
         ureq::Error::Rustls(error) => Some(error),
-        // A handshake's comes as the connection's.
+        // Handshake errors are wrapped in I/O errors.
         ureq::Error::Io(error) => error.get_ref().and_then(|cause| cause.downcast_ref()),
         _ => None,
     };
@@ -374,7 +364,7 @@ fn length(headers: &HeaderMap) -> Option<u64> {
     headers.get("content-length")?.to_str().ok()?.parse().ok()
 }
 
-/// A strong tag lets the site itself say whether the file is still the one that was begun.
+/// Stores a strong ETag, which lets the server detect that the file changed before a resume.
 fn keep_tag(headers: &HeaderMap, path: &Path) -> Result<(), BundleError> {
     let tag = headers.get("etag").and_then(|tag| tag.to_str().ok());
     match tag {

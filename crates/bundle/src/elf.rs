@@ -1,4 +1,4 @@
-//! The processor that a program was built for, from its ELF header.
+//! Reads a binary's architecture from its ELF header.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -6,11 +6,11 @@ use std::path::Path;
 
 use crate::error::BundleError;
 
-/// Up to and with `e_machine`.
+/// The header length up to and including `e_machine`.
 const HEADER: usize = 20;
 
-/// Refuses a program for another processor than `wanted`, in Debian's words.
-pub(crate) fn check(program: &str, path: &Path, wanted: &str) -> Result<(), BundleError> {
+/// Checks that a binary is built for `wanted`, a Debian architecture name.
+pub(crate) fn check(binary: &str, path: &Path, wanted: &str) -> Result<(), BundleError> {
     let mut header = [0; HEADER];
     let read = File::open(path).and_then(|mut file| file.read_exact(&mut header));
     let found = match read {
@@ -23,7 +23,7 @@ pub(crate) fn check(program: &str, path: &Path, wanted: &str) -> Result<(), Bund
         Ok(())
     } else {
         Err(BundleError::WrongArchitecture {
-            what: program.to_owned(),
+            what: binary.to_owned(),
             found,
             wanted: wanted.to_owned(),
         })
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_for_another_processor_and_a_script_are_refused() {
+    fn a_binary_for_another_architecture_and_a_script_are_refused() {
         let own = std::env::current_exe().unwrap();
         check("own", &own, crate::host_arch()).unwrap();
         let refused = check("own", &own, "s390x").unwrap_err();

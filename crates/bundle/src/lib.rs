@@ -1,13 +1,13 @@
-//! Bundles: the programs of a control plane in one file, with a manifest that says what each must be.
+//! Bundles: the binaries of a control plane in one archive, with a manifest of their digests.
 //!
 //! ```text
-//! create: upstream, mirror or directory ─► verified programs ─► one file, named by its digest
-//! import: that file ─► staging ─► every program verified ─► renamed into the store
+//! create: upstream, mirror or directory ─► verified binaries ─► one file, named by its digest
+//! import: that file ─► staging ─► every binary verified ─► renamed into the store
 //! install: both at once, without the file
 //! ```
 //!
-//! Nothing becomes visible under its name before all of it was verified. It never runs a program, and it knows
-//! nothing of clusters.
+//! A bundle appears under its final name only after it is fully verified. This crate never runs a binary and knows nothing about
+//! clusters.
 
 mod access;
 mod archive;
@@ -22,10 +22,10 @@ mod staging;
 mod store;
 
 pub use access::Access;
-pub use create::{Made, Order, create};
+pub use create::{Created, Order, create};
 pub use download::{Patience, Progress};
 pub use error::BundleError;
-pub use manifest::{MANIFEST, MANIFEST_BYTES_MAX, Manifest, ProgramEntry, host_arch};
+pub use manifest::{BinaryEntry, MANIFEST, MANIFEST_BYTES_MAX, Manifest, host_arch};
 pub use source::Source;
 pub use staging::Staging;
 pub use store::{FETCHED, Imported, Store, install};

@@ -1,4 +1,4 @@
-//! The manifest: which programs a bundle holds and what each must be.
+//! The manifest, which lists a bundle's binaries and their digests.
 
 use std::collections::BTreeMap;
 use std::path::{Component, PathBuf};
@@ -10,14 +10,14 @@ use crate::error::BundleError;
 
 /// The manifest's file name in a bundle.
 pub const MANIFEST: &str = "manifest.json";
-/// A manifest lists a dozen programs; this is a thousand times that.
+/// About a thousand times the size of a typical manifest.
 pub const MANIFEST_BYTES_MAX: u64 = 1 << 20;
-/// The largest program of a control plane has 130 MB.
-pub(crate) const PROGRAM_BYTES_MAX: u64 = 1 << 30;
+/// The largest control-plane binary has 130 MB.
+pub(crate) const BINARY_BYTES_MAX: u64 = 1 << 30;
 /// Six to eight are usual.
-const PROGRAMS_MAX: usize = 32;
+const BINARIES_MAX: usize = 32;
 
-/// What `manifest.json` says.
+/// The contents of `manifest.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Manifest {
@@ -25,19 +25,18 @@ pub struct Manifest {
     pub kubernetes: String,
     /// Version of etcd, for example `3.5.16`.
     pub etcd: String,
-    /// Processor in Debian's words, for example `amd64`.
+    /// The Debian architecture name, for example `amd64`.
     pub arch: String,
-    /// The programs by name.
-    pub programs: BTreeMap<String, ProgramEntry>,
+    /// The binaries by name.
+    pub programs: BTreeMap<String, BinaryEntry>,
 }
 
-/// One program of a manifest.
+/// One binary in a manifest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct ProgramEntry {
+pub struct BinaryEntry {
     /// File inside the bundle, relative to it.
     pub file: PathBuf,
-    /// The program's own version.
     pub version: String,
     /// SHA-256 of the file, 64 lower-case hexadecimal digits.
     pub sha256: String,
@@ -46,7 +45,7 @@ pub struct ProgramEntry {
 }
 
 impl Manifest {
-    /// Reads one and checks that it makes sense by itself.
+    /// Parses and validates a manifest.
     ///
     /// # Errors
     /// What is wrong, with the field.
@@ -72,28 +71,28 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Reads one that travels: every program is a plain file beside the manifest and of a size that one may
-    /// have, and no two are the same file.
-    pub(crate) fn parse_for_travel(text: &[u8]) -> Result<Self, BundleError> {
+    /// Like `parse`, with stricter rules for a transferred bundle: every binary is a distinct file next to the manifest, within the
+    /// size limit.
+    pub(crate) fn parse_strict(text: &[u8]) -> Result<Self, BundleError> {
         let invalid = |reason| BundleError::Manifest { reason };
         let manifest = Self::parse(text).map_err(invalid)?;
         let count = manifest.programs.len();
-        if count == 0 || count > PROGRAMS_MAX {
+        if count == 0 || count > BINARIES_MAX {
             return Err(invalid(format!(
-                "it lists {count} binaries; expected 1 to {PROGRAMS_MAX}"
+                "it lists {count} binaries; expected 1 to {BINARIES_MAX}"
             )));
         }
         for (name, entry) in &manifest.programs {
-            // The name is the file's: nothing to escape with, and nothing twice.
+            // Requiring the file name to equal the key rules out path traversal and duplicates.
             if entry.file.as_os_str() != name.as_str() || !is_plain_name(name) || name == MANIFEST {
                 return Err(invalid(format!(
                     "programs.{name}.file is {}; the file name must match the binary's name",
                     entry.file.display()
                 )));
             }
-            if entry.size > PROGRAM_BYTES_MAX {
+            if entry.size > BINARY_BYTES_MAX {
                 return Err(invalid(format!(
-                    "programs.{name}.size is {}; the limit is {PROGRAM_BYTES_MAX} bytes",
+                    "programs.{name}.size is {}; the limit is {BINARY_BYTES_MAX} bytes",
                     entry.size
                 )));
             }
@@ -101,16 +100,16 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// As the file holds it; the same manifest gives the same bytes.
+    /// Serializes the manifest deterministically.
     pub(crate) fn bytes(&self) -> Vec<u8> {
-        // A structure of texts and numbers has no part that JSON could not hold.
+        // Serializing strings and numbers cannot fail.
         let mut bytes = serde_json::to_vec_pretty(self).unwrap_or_default();
         bytes.push(b'\n');
         bytes
     }
 }
 
-/// Letters, digits, and between them dots, dashes and underscores: a file name that leads nowhere.
+/// Whether `name` is a safe file name: a letter or digit, followed by letters, digits, dots, dashes and underscores.
 pub(crate) fn is_plain_name(name: &str) -> bool {
     let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'.' | b'-' | b'_');
     (1..=100).contains(&name.len())
@@ -118,7 +117,7 @@ pub(crate) fn is_plain_name(name: &str) -> bool {
         && name.as_bytes()[0].is_ascii_alphanumeric()
 }
 
-/// This host's processor in Debian's words.
+/// This host's Debian architecture name.
 pub fn host_arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -143,8 +142,8 @@ mod tests {
     }
 
     #[test]
-    fn one_that_travels_names_plain_files_alone() {
-        Manifest::parse_for_travel(&manifest("etcd", "etcd", 1)).unwrap();
+    fn strict_parsing_accepts_only_plain_file_names() {
+        Manifest::parse_strict(&manifest("etcd", "etcd", 1)).unwrap();
         for (name, file, size) in [
             ("etcd", "../etcd", 1),
             ("etcd", "/bin/etcd", 1),
@@ -154,16 +153,16 @@ mod tests {
             (".hidden", ".hidden", 1),
             ("", "", 1),
             ("manifest.json", "manifest.json", 1),
-            ("etcd", "etcd", PROGRAM_BYTES_MAX + 1),
+            ("etcd", "etcd", BINARY_BYTES_MAX + 1),
         ] {
-            let refused = Manifest::parse_for_travel(&manifest(name, file, size)).unwrap_err();
+            let refused = Manifest::parse_strict(&manifest(name, file, size)).unwrap_err();
             assert_eq!(refused.code(), "KHA1209", "{name} {file} {size}");
         }
     }
 
     #[test]
-    fn what_it_writes_it_reads() {
+    fn a_manifest_round_trips() {
         let read = Manifest::parse(&manifest("etcd", "etcd", 1)).unwrap();
-        assert_eq!(Manifest::parse_for_travel(&read.bytes()).unwrap(), read);
+        assert_eq!(Manifest::parse_strict(&read.bytes()).unwrap(), read);
     }
 }

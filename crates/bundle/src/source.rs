@@ -1,17 +1,17 @@
-//! Where programs come from, and under which names they lie there.
+//! The sources of binaries, and their URL layouts.
 
 use std::path::PathBuf;
 
 use crate::error::BundleError;
 
-/// Kubernetes' programs in a bundle; each has a file of its own upstream.
+/// The Kubernetes binaries in a bundle. Each is a separate download.
 pub(crate) const KUBERNETES: [&str; 4] = [
     "kube-apiserver",
     "kube-controller-manager",
     "kube-scheduler",
     "kubectl",
 ];
-/// etcd's programs that every release has, in one archive.
+/// The binaries in every etcd release archive.
 pub(crate) const ETCD: [&str; 2] = ["etcd", "etcdctl"];
 /// Since etcd 3.5.
 pub(crate) const ETCD_SINCE_3_5: &str = "etcdutl";
@@ -19,19 +19,19 @@ pub(crate) const ETCD_SINCE_3_5: &str = "etcdutl";
 const KUBERNETES_SITE: &str = "https://dl.k8s.io";
 const ETCD_SITE: &str = "https://github.com";
 
-/// Where programs are fetched from.
+/// Where binaries are fetched from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Source {
     /// The sites where the projects publish their releases.
     Upstream,
     /// One site with the paths of both: `/release/…` and `/etcd-io/etcd/releases/download/…`.
     Mirror(String),
-    /// A directory of this machine with the programs in it, or a bundle's.
+    /// A local directory of binaries, which may be an existing bundle.
     Directory(PathBuf),
 }
 
 impl Source {
-    /// From what a person gave: nothing, an address or a directory.
+    /// Parses the user's argument: absent, a URL or a directory.
     pub fn of(from: Option<&str>) -> Self {
         match from {
             None => Self::Upstream,
@@ -42,13 +42,13 @@ impl Source {
         }
     }
 
-    /// A program of Kubernetes; its checksum lies beside it, with `.sha256`.
-    pub(crate) fn kubernetes(&self, version: &str, arch: &str, program: &str) -> String {
+    /// The URL of a Kubernetes binary. Append `.sha256` for its checksum.
+    pub(crate) fn kubernetes(&self, version: &str, arch: &str, binary: &str) -> String {
         let site = match self {
             Self::Mirror(site) => site,
             _ => KUBERNETES_SITE,
         };
-        format!("{site}/release/{version}/bin/linux/{arch}/{program}")
+        format!("{site}/release/{version}/bin/linux/{arch}/{binary}")
     }
 
     /// The directory of an etcd release.
@@ -61,7 +61,7 @@ impl Source {
     }
 }
 
-/// `1.30.1` of `v1.30.1` or `1.30.1`, with what follows a dash.
+/// Validates a version such as `v1.30.1` or `1.31.0-rc.1`, and strips the `v`.
 pub(crate) fn version(what: &'static str, text: &str) -> Result<String, BundleError> {
     let plain = text.strip_prefix('v').unwrap_or(text);
     let (numbers, rest) = plain
@@ -87,7 +87,7 @@ pub(crate) fn version(what: &'static str, text: &str) -> Result<String, BundleEr
     }
 }
 
-/// A processor in Debian's words, as the projects name their releases.
+/// Validates a Debian architecture name, which upstream releases also use.
 pub(crate) fn arch(text: &str) -> Result<String, BundleError> {
     if ["amd64", "arm64"].contains(&text) {
         Ok(text.to_owned())
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_those_of_the_projects() {
+    fn urls_match_the_upstream_layout() {
         let upstream = Source::of(None);
         assert_eq!(
             upstream.kubernetes("v1.30.1", "amd64", "kubectl"),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_version_does_not_get_into_an_address() {
+    fn invalid_versions_are_refused() {
         assert_eq!(version("x", "v1.30.1").unwrap(), "1.30.1");
         assert_eq!(version("x", "1.31.0-rc.1").unwrap(), "1.31.0-rc.1");
         for text in [

@@ -1,10 +1,10 @@
-//! A bundle on its way into its place: a directory beside that, which nobody takes for a bundle yet.
+//! Assembles a bundle in a hidden directory next to its destination.
 //!
 //! ```text
-//! begin ─► files come, at once or over several runs ─► commit: verified, on the disk, renamed
+//! begin ─► files are written, in one run or several ─► commit: verify, sync, rename
 //! ```
 //!
-//! What another run left is used again where it belongs to the same digest, and removed otherwise.
+//! Files from an earlier run are reused if the manifest digest matches, and removed otherwise.
 
 use std::fs::{self, File, OpenOptions, Permissions};
 use std::io;
@@ -16,15 +16,15 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use crate::digest;
 use crate::elf;
 use crate::error::BundleError;
-use crate::manifest::{MANIFEST, Manifest, ProgramEntry, host_arch};
+use crate::manifest::{BinaryEntry, MANIFEST, Manifest, host_arch};
 
-/// So much of a digest tells two staging directories apart.
+/// The length of the digest prefix in a staging directory's name.
 const DIGEST_SHOWN: usize = 16;
 
-/// What a bundle leaves to others on its disk.
+/// Disk space that must remain free.
 const SPARE_BYTES: u64 = 64 << 20;
 
-/// A bundle that is not whole yet.
+/// An incomplete bundle.
 #[derive(Debug)]
 pub struct Staging {
     target: PathBuf,
@@ -35,13 +35,12 @@ pub struct Staging {
 }
 
 impl Staging {
-    /// For the bundle with that manifest, which is to lie at `target`. `target`'s directory is made where it is
-    /// missing.
+    /// Starts staging the bundle with manifest `text` for `target`. Creates the parent directory if needed.
     ///
     /// # Errors
-    /// The manifest makes no sense, or is for another processor than this host's; the disk.
+    /// The manifest is invalid or for another architecture; an I/O error.
     pub fn begin(target: &Path, text: &[u8]) -> Result<Self, BundleError> {
-        let manifest = Manifest::parse_for_travel(text)?;
+        let manifest = Manifest::parse_strict(text)?;
         if manifest.arch != host_arch() {
             return Err(BundleError::WrongArchitecture {
                 what: format!("the bundle of Kubernetes {}", manifest.kubernetes),
@@ -70,7 +69,7 @@ impl Staging {
         }
         let directory = parent.join(own);
         make_directory(&directory)?;
-        leave_room(&directory, &manifest)?;
+        check_free_space(&directory, &manifest)?;
         Ok(Self {
             target: target.to_owned(),
             directory,
@@ -80,27 +79,26 @@ impl Staging {
         })
     }
 
-    /// What it will hold.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// SHA-256 of the manifest, and by it of everything.
+    /// SHA-256 of the manifest, which covers every binary.
     pub fn digest(&self) -> &str {
         &self.digest
     }
 
-    /// Where a program's file belongs.
-    pub fn path(&self, program: &str) -> PathBuf {
-        self.directory.join(program)
+    /// The staging path of a binary.
+    pub fn path(&self, binary: &str) -> PathBuf {
+        self.directory.join(binary)
     }
 
-    /// A program's file, to write on at its end, and how many bytes of it are there.
+    /// Opens a binary for appending, and returns its current size.
     ///
     /// # Errors
-    /// The disk.
-    pub fn open(&self, program: &str) -> Result<(File, u64), BundleError> {
-        let path = self.path(program);
+    /// An I/O error.
+    pub fn open(&self, binary: &str) -> Result<(File, u64), BundleError> {
+        let path = self.path(binary);
         let file = OpenOptions::new()
             .append(true)
             .create(true)
@@ -114,36 +112,36 @@ impl Staging {
         Ok((file, length))
     }
 
-    /// Compares a program's file with the manifest; what is wrong is thrown away.
+    /// Verifies a binary against the manifest, and deletes it on failure.
     ///
     /// # Errors
-    /// What differs.
-    pub fn verify(&self, program: &str) -> Result<(), BundleError> {
-        let Some(entry) = self.manifest.programs.get(program) else {
-            return Err(BundleError::ProgramAbsent {
-                place: "the manifest".to_owned(),
-                program: program.to_owned(),
+    /// The binary is missing or differs.
+    pub fn verify(&self, binary: &str) -> Result<(), BundleError> {
+        let Some(entry) = self.manifest.programs.get(binary) else {
+            return Err(BundleError::BinaryMissing {
+                location: "the manifest".to_owned(),
+                binary: binary.to_owned(),
             });
         };
-        let path = self.path(program);
-        let verified = verify(program, &path, entry)
-            .and_then(|()| elf::check(program, &path, &self.manifest.arch));
+        let path = self.path(binary);
+        let verified = verify(binary, &path, entry)
+            .and_then(|()| elf::check(binary, &path, &self.manifest.arch));
         if verified.is_err() {
-            // It is made anew by whoever tries again; that it cannot be removed shows there.
+            // The next attempt rewrites the file, and reports it if that is impossible.
             let _ = fs::remove_file(&path);
         }
         verified
     }
 
-    /// Verifies everything, brings it onto the disk and puts it into its place. Nothing is replaced: of two at
-    /// once the first one wins.
+    /// Verifies and syncs all files, then renames the directory into place. Never replaces a bundle: of two concurrent commits, the
+    /// first wins.
     ///
     /// # Errors
-    /// A program differs; something else is in the place; the disk.
+    /// A binary differs; the destination is occupied; an I/O error.
     pub fn commit(self) -> Result<(), BundleError> {
-        for program in self.manifest.programs.keys() {
-            self.verify(program)?;
-            let path = self.path(program);
+        for binary in self.manifest.programs.keys() {
+            self.verify(binary)?;
+            let path = self.path(binary);
             fs::set_permissions(&path, Permissions::from_mode(0o755))
                 .and_then(|()| File::open(&path))
                 .and_then(|file| file.sync_all())
@@ -154,11 +152,11 @@ impl Staging {
             .and_then(|()| fs::set_permissions(&path, Permissions::from_mode(0o644)))
             .and_then(|()| File::open(&path)?.sync_all())
             .map_err(BundleError::file("write", &path))?;
-        // Of a run that was ended when it had just made it.
+        // An earlier run may have been killed between creating the directory and setting its mode.
         fs::set_permissions(&self.directory, Permissions::from_mode(0o755))
             .map_err(BundleError::file("write", &self.directory))?;
         sync_directory(&self.directory)?;
-        // A directory that somebody made and put nothing into is in nobody's use; any other one stays.
+        // An empty destination directory is unused and may be replaced.
         let _ = fs::remove_dir(&self.target);
         let moved = renameat_with(
             CWD,
@@ -175,13 +173,13 @@ impl Staging {
         sync_directory(self.target.parent().unwrap_or(&self.target))
     }
 
-    /// Puts everything into a bundle that is in the place already and lacks some of it. A program that runs keeps running.
+    /// Moves the binaries into an existing, incomplete bundle. Running processes are unaffected.
     ///
     /// # Errors
-    /// A program differs; the disk.
-    pub(crate) fn mend(self) -> Result<(), BundleError> {
-        for program in self.manifest.programs.keys() {
-            let (from, to) = (self.path(program), self.target.join(program));
+    /// An I/O error.
+    pub(crate) fn repair(self) -> Result<(), BundleError> {
+        for binary in self.manifest.programs.keys() {
+            let (from, to) = (self.path(binary), self.target.join(binary));
             fs::set_permissions(&from, Permissions::from_mode(0o755))
                 .and_then(|()| File::open(&from)?.sync_all())
                 .and_then(|()| fs::rename(&from, &to))
@@ -191,29 +189,29 @@ impl Staging {
         self.discard()
     }
 
-    /// Gives it up and takes away what has come.
+    /// Removes the staging directory.
     ///
     /// # Errors
-    /// The disk.
+    /// An I/O error.
     pub fn discard(self) -> Result<(), BundleError> {
         khactl_sys::tree::remove(&self.directory)
             .map_err(BundleError::file("remove", &self.directory))
     }
 }
 
-/// Whether every program of the manifest lies in the directory as it should.
-pub(crate) fn is_whole(directory: &Path, manifest: &Manifest) -> bool {
-    let mut programs = manifest.programs.iter();
-    programs.all(|(program, entry)| verify(program, &directory.join(program), entry).is_ok())
+/// Whether every binary in the manifest is present and intact.
+pub(crate) fn is_intact(directory: &Path, manifest: &Manifest) -> bool {
+    let mut binaries = manifest.programs.iter();
+    binaries.all(|(binary, entry)| verify(binary, &directory.join(binary), entry).is_ok())
 }
 
-fn verify(program: &str, path: &Path, entry: &ProgramEntry) -> Result<(), BundleError> {
+fn verify(binary: &str, path: &Path, entry: &BinaryEntry) -> Result<(), BundleError> {
     let file = match File::open(path) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(BundleError::ProgramAbsent {
-                place: "the bundle".to_owned(),
-                program: program.to_owned(),
+            return Err(BundleError::BinaryMissing {
+                location: "the bundle".to_owned(),
+                binary: binary.to_owned(),
             });
         }
         Err(error) => return Err(BundleError::file("read", path)(error)),
@@ -223,7 +221,7 @@ fn verify(program: &str, path: &Path, entry: &ProgramEntry) -> Result<(), Bundle
         .map_err(BundleError::file("read", path))?
         .len();
     let altered = |expected, found| BundleError::Altered {
-        program: program.to_owned(),
+        binary: binary.to_owned(),
         expected,
         found,
     };
@@ -243,7 +241,7 @@ fn verify(program: &str, path: &Path, entry: &ProgramEntry) -> Result<(), Bundle
     Ok(())
 }
 
-/// Why nothing may be put at `directory`.
+/// The error for an occupied destination.
 pub(crate) fn taken(directory: &Path) -> BundleError {
     let found = match fs::read(directory.join(MANIFEST)) {
         Ok(text) => digest::of_bytes(&text),
@@ -255,11 +253,11 @@ pub(crate) fn taken(directory: &Path) -> BundleError {
     }
 }
 
-/// Programs are run from it by users of their own: everybody may enter what is made, and nobody but root change it. A directory that is there
-/// already stays as it is.
+/// Creates `path` and its missing parents with mode 0755, because components run the binaries as their own users. Existing directories
+/// are unchanged.
 pub(crate) fn make_directory(path: &Path) -> Result<(), BundleError> {
     let make = |directory: &Path| match fs::create_dir(directory) {
-        // The mode of a new directory is less the umask, which keeps everything of an agent to itself.
+        // Override the agent's restrictive umask.
         Ok(()) => fs::set_permissions(directory, Permissions::from_mode(0o755)),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         Err(error) => Err(error),
@@ -275,17 +273,16 @@ pub(crate) fn make_directory(path: &Path) -> Result<(), BundleError> {
         .map_err(BundleError::file("create", path))
 }
 
-/// Refuses what would fill the disk: etcd and khad's store may lie there too.
-fn leave_room(directory: &Path, manifest: &Manifest) -> Result<(), BundleError> {
-    let there =
-        |program: &str| fs::metadata(directory.join(program)).map_or(0, |found| found.len());
-    let programs = manifest.programs.iter();
-    let lacks: u64 = programs
-        .map(|(program, entry)| entry.size.saturating_sub(there(program)))
+/// Refuses a bundle that would fill the disk, which may also hold etcd's and khad's data.
+fn check_free_space(directory: &Path, manifest: &Manifest) -> Result<(), BundleError> {
+    let there = |binary: &str| fs::metadata(directory.join(binary)).map_or(0, |found| found.len());
+    let binaries = manifest.programs.iter();
+    let needed: u64 = binaries
+        .map(|(binary, entry)| entry.size.saturating_sub(there(binary)))
         .sum();
     let disk = rustix::fs::statvfs(directory)
         .map_err(|error| BundleError::file("check the free space in", directory)(error.into()))?;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < lacks.saturating_add(SPARE_BYTES) {
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < needed.saturating_add(SPARE_BYTES) {
         let full = io::ErrorKind::StorageFull.into();
         return Err(BundleError::file("store the binaries in", directory)(full));
     }

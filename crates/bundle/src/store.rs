@@ -13,9 +13,9 @@ use crate::digest;
 use crate::download::Progress;
 use crate::error::BundleError;
 use crate::manifest::{MANIFEST, Manifest, is_plain_name};
-use crate::staging::{Staging, is_whole, make_directory, taken};
+use crate::staging::{Staging, is_intact, make_directory, taken};
 
-/// Lies, empty, in a bundle that khad fetched by itself and may take away again; what somebody imports is theirs.
+/// An empty marker file in a bundle that khad fetched itself and may therefore delete. Imported bundles belong to the operator.
 pub const FETCHED: &str = ".fetched-by-khad";
 
 /// The directory in a store that holds an unfinished download.
@@ -25,34 +25,34 @@ const DOWNLOAD: &str = ".download";
 #[derive(Debug, Clone)]
 pub struct Store(PathBuf);
 
-/// A bundle in its place.
+/// An installed bundle.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Imported {
     /// Its directory: `controlPlane.bundle` of a spec.
     pub path: PathBuf,
-    /// SHA-256 of its manifest, and by it of everything.
+    /// SHA-256 of its manifest, which covers every binary.
     pub digest: String,
     /// Version of Kubernetes.
     pub kubernetes: String,
     /// Version of etcd.
     pub etcd: String,
-    /// Processor in Debian's words.
+    /// The Debian architecture name.
     pub arch: String,
-    /// It was there before.
+    /// The bundle was already installed.
     pub already: bool,
 }
 
 impl Store {
-    /// The one in that directory, which need not be there yet.
+    /// The directory need not exist yet.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self(directory.into())
     }
 
-    /// Takes a bundle's file in, under `name` or the version of Kubernetes. The same bundle again is no error.
+    /// Imports an archive under `name`, by default its Kubernetes version. Idempotent.
     ///
     /// # Errors
-    /// It is damaged, altered, for another processor or not the one with the digest `wanted`; another one has
-    /// the name; the disk. Nothing is in its place then.
+    /// The bundle is damaged, altered, for another architecture or lacks the digest `wanted`; the name is taken; an I/O error. Nothing
+    /// is installed then.
     pub fn import(
         &self,
         file: &Path,
@@ -70,7 +70,7 @@ impl Store {
                 found: digest,
             });
         }
-        let manifest = Manifest::parse_for_travel(&text)?;
+        let manifest = Manifest::parse_strict(&text)?;
         let name = name.unwrap_or(&manifest.kubernetes);
         if !is_plain_name(name) {
             return Err(BundleError::Argument {
@@ -80,7 +80,7 @@ impl Store {
             });
         }
         let target = self.0.join(name);
-        let _alone = self.lock(FlockOperation::LockExclusive)?;
+        let _guard = self.lock(FlockOperation::LockExclusive)?;
         let imported = |already| Imported {
             path: target.clone(),
             digest: digest.clone(),
@@ -89,32 +89,32 @@ impl Store {
             arch: manifest.arch.clone(),
             already,
         };
-        // An empty directory is in nobody's use.
+        // An empty directory is unused and may be replaced.
         if fs::symlink_metadata(&target).is_ok() && fs::remove_dir(&target).is_err() {
             let there = fs::read(target.join(MANIFEST)).ok();
             return match there {
                 Some(there) if there == text => {
-                    let whole = is_whole(&target, &manifest);
-                    if !whole {
+                    let intact = is_intact(&target, &manifest);
+                    if !intact {
                         let staging = Staging::begin(&target, &text)?;
                         if let Err(error) = reader.unpack(&staging) {
                             let _ = staging.discard();
                             return Err(error);
                         }
-                        staging.mend()?;
+                        staging.repair()?;
                     }
-                    keep(&target)?;
-                    Ok(imported(whole))
+                    mark_operator_owned(&target)?;
+                    Ok(imported(intact))
                 }
                 _ => Err(taken(&target)),
             };
         }
         let staging = Staging::begin(&target, &text)?;
-        keep(&staging.path(""))?;
+        mark_operator_owned(&staging.path(""))?;
         match reader.unpack(&staging) {
             Ok(()) => staging.commit()?,
             Err(error) => {
-                // The first error is the one to tell; what is left is cleared by the next import.
+                // Report the first error. The next import cleans up.
                 let _ = staging.discard();
                 return Err(error);
             }
@@ -122,7 +122,7 @@ impl Store {
         Ok(imported(false))
     }
 
-    /// The bundles that are there, by name. What has no manifest that makes sense is none.
+    /// Lists the bundles by name, skipping directories without a valid manifest.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -152,11 +152,10 @@ impl Store {
         Ok(found)
     }
 
-    /// Keeps everybody else from bringing a bundle into this directory for as long as what it gives lives; `None` while
-    /// somebody does.
+    /// Locks the store against other imports until the returned file is dropped. `None` if it is already locked.
     ///
     /// # Errors
-    /// The disk.
+    /// An I/O error.
     pub fn reserve(&self) -> Result<Option<File>, BundleError> {
         match self.lock(FlockOperation::NonBlockingLockExclusive) {
             Err(BundleError::File { source, .. }) if source.kind() == io::ErrorKind::WouldBlock => {
@@ -169,18 +168,18 @@ impl Store {
     /// Removes what an interrupted [`install`] left, unless another one is running.
     ///
     /// # Errors
-    /// The disk.
+    /// An I/O error.
     pub fn discard_download(&self) -> Result<(), BundleError> {
         let parts = self.0.join(DOWNLOAD);
         if parts.is_dir()
-            && let Some(_alone) = self.reserve()?
+            && let Some(_guard) = self.reserve()?
         {
             khactl_sys::tree::remove(&parts).map_err(BundleError::file("remove", &parts))?;
         }
         Ok(())
     }
 
-    /// One at a time; the kernel lets go when the process ends.
+    /// Locks the store. The kernel releases the lock when the process exits.
     fn lock(&self, how: FlockOperation) -> Result<File, BundleError> {
         make_directory(&self.0)?;
         let directory = File::open(&self.0).map_err(BundleError::file("read", &self.0))?;
@@ -194,31 +193,34 @@ impl Store {
 ///
 /// # Errors
 /// Those of [`crate::create()`]; the directory is not empty. No bundle is installed then.
-pub fn install(order: &Order, tell: &mut dyn FnMut(Progress<'_>)) -> Result<(), BundleError> {
+pub fn install(
+    order: &Order,
+    on_progress: &mut dyn FnMut(Progress<'_>),
+) -> Result<(), BundleError> {
     let target = &order.out;
     let store = Store::new(target.parent().unwrap_or(target));
-    let alone = store.lock(FlockOperation::LockExclusive)?;
+    let guard = store.lock(FlockOperation::LockExclusive)?;
     if fs::symlink_metadata(target).is_ok() && fs::remove_dir(target).is_err() {
         return Err(taken(target));
     }
-    let (directory, manifest) = gather(order, &store.0.join(DOWNLOAD), tell)?;
+    let (directory, manifest) = gather(order, &store.0.join(DOWNLOAD), on_progress)?;
     let staging = Staging::begin(target, &manifest.bytes())?;
-    keep(&staging.path(""))?;
-    for program in manifest.programs.keys() {
-        let path = staging.path(program);
-        if let Err(error) = fs::copy(directory.join(program), &path) {
+    mark_operator_owned(&staging.path(""))?;
+    for binary in manifest.programs.keys() {
+        let path = staging.path(binary);
+        if let Err(error) = fs::copy(directory.join(binary), &path) {
             // The first error is the one to report; the next run clears what is left.
             let _ = staging.discard();
             return Err(BundleError::file("write", &path)(error));
         }
     }
     staging.commit()?;
-    drop(alone);
+    drop(guard);
     store.discard_download()
 }
 
-/// From now on this directory is somebody's own.
-fn keep(bundle: &Path) -> Result<(), BundleError> {
+/// Removes the `FETCHED` marker, so that khad never deletes this bundle.
+fn mark_operator_owned(bundle: &Path) -> Result<(), BundleError> {
     let mark = bundle.join(FETCHED);
     match fs::remove_file(&mark) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {

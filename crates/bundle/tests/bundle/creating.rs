@@ -1,11 +1,11 @@
-//! Making bundles, from a site that behaves and from one that does not.
+//! Tests creating bundles from working and faulty sites.
 
 use std::fs;
 use std::time::Duration;
 
 use khactl_bundle::{BundleError, Progress, Source, create, digest, host_arch};
 
-use crate::programs::{self, ETCD_RELEASE, KUBERNETES, SIZE, order, path, program, site};
+use crate::binaries::{self, ETCD_RELEASE, KUBERNETES, SIZE, binary, order, path, site};
 use crate::upstream::{Fault, Upstream};
 
 fn mirror(site: &Upstream) -> Source {
@@ -21,7 +21,7 @@ fn refused(site: &Upstream) -> BundleError {
 }
 
 #[test]
-fn a_mirror_and_a_directory_give_the_same_bytes_and_every_program_is_in_them() {
+fn a_mirror_and_a_directory_produce_identical_archives() {
     let dir = tempfile::tempdir().unwrap();
     let site = site(host_arch());
     let fetched = create(
@@ -29,7 +29,7 @@ fn a_mirror_and_a_directory_give_the_same_bytes_and_every_program_is_in_them() {
         &mut |_| {},
     )
     .unwrap();
-    let directory = programs::bundle(dir.path());
+    let directory = binaries::bundle(dir.path());
     assert_eq!(fetched.digest, directory.digest);
     assert_eq!(
         fs::read(&fetched.path).unwrap(),
@@ -56,16 +56,16 @@ fn a_mirror_and_a_directory_give_the_same_bytes_and_every_program_is_in_them() {
 }
 
 #[test]
-fn a_download_that_breaks_off_goes_on_where_it_was() {
+fn an_interrupted_download_resumes() {
     let dir = tempfile::tempdir().unwrap();
     let site = site(host_arch());
     let kubectl = path("kubectl", host_arch());
     site.fail(
         &kubectl,
         &[
-            Fault::BreakOff(100_000),
+            Fault::Disconnect(100_000),
             Fault::Unavailable,
-            Fault::BreakOff(50_000),
+            Fault::Disconnect(50_000),
         ],
     );
     let mut broken = 0;
@@ -75,7 +75,7 @@ fn a_download_that_breaks_off_goes_on_where_it_was() {
     })
     .unwrap();
     let ranges: Vec<_> = site
-        .take_asked()
+        .take_requests()
         .into_iter()
         .filter(|asked| asked.path == kubectl)
         .map(|asked| (asked.range, asked.if_range.is_some()))
@@ -94,22 +94,22 @@ fn a_download_that_breaks_off_goes_on_where_it_was() {
 }
 
 #[test]
-fn what_came_before_a_run_gave_up_is_not_fetched_again_by_the_next_one() {
+fn the_next_run_resumes_a_failed_download() {
     let dir = tempfile::tempdir().unwrap();
     let site = site(host_arch());
     let order = order(mirror(&site), dir.path().join("b.tar.gz"));
     let scheduler = path("kube-scheduler", host_arch());
     site.fail(
         &scheduler,
-        &[Fault::BreakOff(300_000), Fault::AlwaysBreakOff(0)],
+        &[Fault::Disconnect(300_000), Fault::AlwaysDisconnect(0)],
     );
     let error = create(&order, &mut |_| {}).unwrap_err();
     assert_eq!(error.code(), "KHA1202", "{error}");
-    site.take_asked();
+    site.take_requests();
 
     site.fail(&scheduler, &[]);
     create(&order, &mut |_| {}).unwrap();
-    let asked = site.take_asked();
+    let asked = site.take_requests();
     let of = |path: &str| {
         asked
             .iter()
@@ -136,7 +136,7 @@ fn a_site_without_ranges_and_a_file_that_changed_meanwhile_are_fetched_from_the_
     );
     site.fail(
         &kubectl,
-        &[Fault::BreakOff(100_000), Fault::NoRanges(SIZE * 2)],
+        &[Fault::Disconnect(100_000), Fault::NoRanges(SIZE * 2)],
     );
     // Half of another file, with that file's tag, as an earlier run may have left them.
     let order = order(mirror(&site), dir.path().join("b.tar.gz"));
@@ -144,10 +144,10 @@ fn a_site_without_ranges_and_a_file_that_changed_meanwhile_are_fetched_from_the_
     fs::create_dir(&parts).unwrap();
     fs::write(parts.join("kube-scheduler.partial"), vec![7; 1000]).unwrap();
     fs::write(parts.join("kube-scheduler.etag"), "\"another\"").unwrap();
-    // And half of another file without a tag: only the checksum tells.
+    // Without an ETag, only the checksum detects stale partial contents.
     fs::write(parts.join("kube-apiserver.partial"), vec![7; 1000]).unwrap();
     create(&order, &mut |_| {}).unwrap();
-    let asked = site.take_asked();
+    let asked = site.take_requests();
     let count = |path: &str| asked.iter().filter(|asked| asked.path == path).count();
     assert_eq!(count(&kubectl), 2);
     assert_eq!(count(&scheduler), 1);
@@ -155,44 +155,44 @@ fn a_site_without_ranges_and_a_file_that_changed_meanwhile_are_fetched_from_the_
 }
 
 #[test]
-fn a_slow_file_is_waited_for_and_one_that_stands_still_is_asked_for_again() {
+fn a_slow_download_completes_and_a_stalled_one_is_retried() {
     let dir = tempfile::tempdir().unwrap();
     let site = site(host_arch());
-    let (slow, still) = (
+    let (slow, stalled) = (
         path("kubectl", host_arch()),
         path("kube-scheduler", host_arch()),
     );
-    // All of it takes longer than the silence that is borne with.
+    // The total time exceeds the idle timeout.
     site.fail(&slow, &[Fault::Slow(Duration::from_millis(120))]);
-    site.fail(&still, &[Fault::StandStill(100_000)]);
+    site.fail(&stalled, &[Fault::Stall(100_000)]);
     let mut order = order(mirror(&site), dir.path().join("b.tar.gz"));
-    order.patience.silence = Duration::from_secs(1);
+    order.patience.idle_timeout = Duration::from_secs(1);
     create(&order, &mut |_| {}).unwrap();
-    let asked = site.take_asked();
+    let asked = site.take_requests();
     let ranges = |path: &str| -> Vec<Option<String>> {
         let of_path = asked.iter().filter(|asked| asked.path == path);
         of_path.map(|asked| asked.range.clone()).collect()
     };
     assert_eq!(ranges(&slow).len(), 1);
-    assert_eq!(ranges(&still), [None, Some("bytes=100000-".to_owned())]);
+    assert_eq!(ranges(&stalled), [None, Some("bytes=100000-".to_owned())]);
 }
 
 #[test]
-fn a_site_without_ranges_that_breaks_off_is_given_up_and_takes_nothing_away() {
+fn failed_restarts_keep_the_longest_partial_download() {
     let dir = tempfile::tempdir().unwrap();
     let site = site(host_arch());
     let order = order(mirror(&site), dir.path().join("b.tar.gz"));
     let kubectl = path("kubectl", host_arch());
-    // Each second answer brings more than the one before it, and never more than the first.
+    // Every other response is longer than the previous one, but never longer than the first.
     let faults = [Fault::NoRanges(100_000), Fault::NoRanges(50_000)].repeat(10);
     site.fail(&kubectl, &faults);
     let error = create(&order, &mut |_| {}).unwrap_err();
     assert_eq!(error.code(), "KHA1202", "{error}");
-    site.take_asked();
+    site.take_requests();
 
     site.fail(&kubectl, &[]);
     create(&order, &mut |_| {}).unwrap();
-    let asked = site.take_asked().into_iter();
+    let asked = site.take_requests().into_iter();
     let ranges: Vec<_> = asked
         .filter(|asked| asked.path == kubectl)
         .map(|asked| asked.range)
@@ -203,7 +203,7 @@ fn a_site_without_ranges_that_breaks_off_is_given_up_and_takes_nothing_away() {
 #[test]
 fn wrong_bytes_are_refused_with_both_digests() {
     let site = site(host_arch());
-    let mut bytes = program("kube-controller-manager", host_arch());
+    let mut bytes = binary("kube-controller-manager", host_arch());
     let right = digest::of_bytes(&bytes);
     bytes[SIZE / 2] ^= 1;
     site.put(&path("kube-controller-manager", host_arch()), &bytes);
@@ -225,32 +225,32 @@ fn wrong_and_useless_checksums_are_refused() {
     site.put(&sum, b"<html>log in</html>");
     assert_eq!(refused(&site).code(), "KHA1204");
 
-    let site = programs::site(host_arch());
+    let site = binaries::site(host_arch());
     site.put(&format!("{ETCD_RELEASE}/SHA256SUMS"), b"");
     assert_eq!(refused(&site).code(), "KHA1204");
 }
 
 #[test]
-fn what_is_not_there_is_named_and_not_asked_for_again() {
+fn a_missing_file_is_reported_without_retries() {
     let site = site(host_arch());
     let path = path(KUBERNETES[0], host_arch());
     site.remove(&path);
     let error = refused(&site);
     assert_eq!(error.code(), "KHA1203");
     assert!(error.to_string().contains(&path), "{error}");
-    let asked = site.take_asked();
+    let asked = site.take_requests();
     assert_eq!(asked.iter().filter(|asked| asked.path == path).count(), 1);
 }
 
 #[test]
-fn programs_of_another_processor_under_the_wanted_ones_name_are_refused() {
+fn a_mislabeled_binary_of_another_architecture_is_refused() {
     let other = if host_arch() == "amd64" {
         "arm64"
     } else {
         "amd64"
     };
     let site = site(host_arch());
-    let bytes = program("kubectl", other);
+    let bytes = binary("kubectl", other);
     let kubectl = path("kubectl", host_arch());
     site.put(&kubectl, &bytes);
     site.put(
@@ -263,9 +263,9 @@ fn programs_of_another_processor_under_the_wanted_ones_name_are_refused() {
 }
 
 #[test]
-fn a_directory_that_says_otherwise_or_lacks_a_program_is_refused() {
+fn a_directory_with_conflicting_metadata_or_a_missing_binary_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    programs::bundle(dir.path());
+    binaries::bundle(dir.path());
     let directory = dir.path().join("programs");
     let source = Source::Directory(directory.clone());
     let refused = || {

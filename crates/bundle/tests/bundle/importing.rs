@@ -1,4 +1,4 @@
-//! Taking bundles in: whole and as they were made, or not at all.
+//! Tests that a bundle is imported intact or not at all.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -6,20 +6,20 @@ use std::path::{Path, PathBuf};
 
 use khactl_bundle::{BundleError, FETCHED, Store, digest, host_arch};
 
-use crate::programs::{bundle, program, tar_gz};
+use crate::binaries::{binary, bundle, tar_gz};
 
 fn store(dir: &Path) -> Store {
     Store::new(dir.join("store"))
 }
 
-/// What lies in the store, staging directories too.
+/// Lists the store, including staging directories.
 fn left(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir.join("store")).map_or(Vec::new(), |all| {
         all.flatten().map(|entry| entry.path()).collect()
     })
 }
 
-/// A bundle's file of these parts, refused.
+/// Returns the error from importing an archive of these entries.
 fn refused(parts: impl IntoIterator<Item = (String, Vec<u8>)>) -> BundleError {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("b.tar.gz");
@@ -38,22 +38,22 @@ fn manifest(arch: &str, size: usize) -> (String, Vec<u8>) {
         "kubernetes": "v1.30.1", "etcd": "3.5.16", "arch": arch,
         "programs": {"etcd": {
             "file": "etcd", "version": "3.5.16", "size": size,
-            "sha256": digest::of_bytes(&program("etcd", arch)),
+            "sha256": digest::of_bytes(&binary("etcd", arch)),
         }},
     });
     ("manifest.json".to_owned(), text.to_string().into_bytes())
 }
 
 fn etcd(name: &str) -> (String, Vec<u8>) {
-    (name.to_owned(), program("etcd", host_arch()))
+    (name.to_owned(), binary("etcd", host_arch()))
 }
 
 fn whole() -> (String, Vec<u8>) {
-    manifest(host_arch(), program("etcd", host_arch()).len())
+    manifest(host_arch(), binary("etcd", host_arch()).len())
 }
 
 #[test]
-fn one_at_a_time_brings_a_bundle_into_a_directory() {
+fn the_store_lock_is_exclusive() {
     let dir = tempfile::tempdir().unwrap();
     let store = store(dir.path());
     let first = store.reserve().unwrap();
@@ -63,7 +63,7 @@ fn one_at_a_time_brings_a_bundle_into_a_directory() {
 }
 
 #[test]
-fn a_bundle_comes_to_lie_whole_under_its_version_and_twice_is_no_error() {
+fn import_installs_under_the_version_and_is_idempotent() {
     let dir = tempfile::tempdir().unwrap();
     let made = bundle(dir.path());
     let store = store(dir.path());
@@ -75,17 +75,17 @@ fn a_bundle_comes_to_lie_whole_under_its_version_and_twice_is_no_error() {
     );
     for name in ["etcd", "kube-apiserver"] {
         let path = imported.path.join(name);
-        assert_eq!(fs::read(&path).unwrap(), program(name, host_arch()));
+        assert_eq!(fs::read(&path).unwrap(), binary(name, host_arch()));
         assert_eq!(
             fs::metadata(&path).unwrap().permissions().mode() & 0o777,
             0o755
         );
     }
-    // khad had fetched it before somebody imported it.
+    // Simulate a bundle that khad fetched before the import.
     let mark = imported.path.join(FETCHED);
     fs::write(&mark, "").unwrap();
     assert!(store.import(&made.path, None, None).unwrap().already);
-    // A program that is missing comes back.
+    // A missing binary is restored.
     let lost = imported.path.join("etcd");
     fs::remove_file(&lost).unwrap();
     assert!(!store.import(&made.path, None, None).unwrap().already);
@@ -138,7 +138,7 @@ fn a_bundle_that_was_cut_off_anywhere_is_refused() {
     let made = bundle(dir.path());
     let whole = fs::read(&made.path).unwrap();
     let file = dir.path().join("cut.tar.gz");
-    // Also without gzip's own checksum alone, with every program there.
+    // Includes archives that lack only gzip's trailer.
     for length in [
         0,
         5,
@@ -158,8 +158,8 @@ fn a_bundle_that_was_cut_off_anywhere_is_refused() {
 }
 
 #[test]
-fn an_altered_program_is_refused_whoever_packed_it_again() {
-    let mut bytes = program("etcd", host_arch());
+fn a_repacked_archive_with_an_altered_binary_is_refused() {
+    let mut bytes = binary("etcd", host_arch());
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     let error = refused([whole(), ("etcd".to_owned(), bytes.clone())]);
@@ -194,19 +194,19 @@ fn altered_bytes_of_the_file_itself_are_refused() {
 }
 
 #[test]
-fn a_bundle_and_a_program_for_another_processor_are_refused() {
+fn a_bundle_or_binary_for_another_architecture_is_refused() {
     let other = if host_arch() == "amd64" {
         "arm64"
     } else {
         "amd64"
     };
-    let size = program("etcd", other).len();
-    let foreign = ("etcd".to_owned(), program("etcd", other));
+    let size = binary("etcd", other).len();
+    let foreign = ("etcd".to_owned(), binary("etcd", other));
     let error = refused([manifest(other, size), foreign.clone()]);
     assert_eq!(error.code(), "KHA1211");
     assert!(error.to_string().contains(other), "{error}");
 
-    // A manifest that tells a lie about its programs.
+    // A manifest that misstates the architecture.
     let (name, text) = manifest(other, size);
     let lie = String::from_utf8(text).unwrap().replace(other, host_arch());
     assert_eq!(
@@ -216,7 +216,7 @@ fn a_bundle_and_a_program_for_another_processor_are_refused() {
 }
 
 #[test]
-fn paths_that_lead_elsewhere_strangers_and_doubles_are_refused() {
+fn path_traversal_and_unlisted_or_duplicate_entries_are_refused() {
     for name in [
         "../etcd",
         "/tmp/etcd",
@@ -288,10 +288,10 @@ fn what_a_killed_import_left_does_not_disturb_the_next_one() {
 }
 
 #[test]
-fn what_an_agent_takes_in_with_a_narrow_umask_can_be_run_by_the_components_users() {
+fn imported_binaries_are_executable_despite_a_strict_umask() {
     let dir = tempfile::tempdir().unwrap();
     let made = bundle(dir.path());
-    // As khad's unit has it.
+    // The umask of khad's systemd unit.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let imported = store(dir.path()).import(&made.path, None, None).unwrap();
     for path in [
@@ -302,7 +302,7 @@ fn what_an_agent_takes_in_with_a_narrow_umask_can_be_run_by_the_components_users
         let found = fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(found, 0o755, "{}", path.display());
     }
-    // Every directory on the way there, and none that was there before.
+    // All new parents get mode 0755, and existing ones are unchanged.
     let common = dir.path().join("common");
     fs::create_dir(&common).unwrap();
     fs::set_permissions(&common, fs::Permissions::from_mode(0o1777)).unwrap();

@@ -4,7 +4,7 @@ use std::fs;
 
 use khactl_bundle::{Source, Store, host_arch, install};
 
-use crate::programs::{self, order, path, program, site};
+use crate::binaries::{self, binary, order, path, site};
 
 #[test]
 fn an_interrupted_install_resumes_and_leaves_only_the_bundle() {
@@ -18,15 +18,15 @@ fn an_interrupted_install_resumes_and_leaves_only_the_bundle() {
     assert_eq!(install(&wanted, &mut |_| {}).unwrap_err().code(), "KHA1203");
     assert_eq!(Store::new(&store).list().unwrap().len(), 0);
 
-    site.put(&last, &program("kubectl", host_arch()));
-    site.take_asked();
+    site.put(&last, &binary("kubectl", host_arch()));
+    site.take_requests();
     install(&wanted, &mut |_| {}).unwrap();
     let first = path("kube-apiserver", host_arch());
-    assert!(site.take_asked().iter().all(|asked| asked.path != first));
+    assert!(site.take_requests().iter().all(|asked| asked.path != first));
     assert_eq!(fs::read_dir(&store).unwrap().count(), 1);
     let listed = Store::new(&store).list().unwrap();
-    assert_eq!(listed[0].digest, programs::bundle(dir.path()).digest);
+    assert_eq!(listed[0].digest, binaries::bundle(dir.path()).digest);
 
     assert_eq!(install(&wanted, &mut |_| {}).unwrap_err().code(), "KHA1213");
-    assert_eq!(site.take_asked().len(), 0);
+    assert_eq!(site.take_requests().len(), 0);
 }

@@ -1,10 +1,10 @@
 //! Bundles from a release site to a host's store, over real sockets and on a real disk.
 
+mod binaries;
 mod creating;
 mod front;
 mod importing;
 mod installing;
-mod programs;
 mod proxy;
 mod secure;
 mod upstream;

@@ -1,15 +1,15 @@
-//! A proxy on loopback: it knows every name, and leads all of them to one place.
+//! A CONNECT proxy on loopback that forwards to a fixed target without resolving names.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
-/// The proxy. It ends with the test's process.
+/// Runs until the test process exits.
 #[derive(Debug, Clone)]
 pub(crate) struct Proxy {
     address: SocketAddr,
-    /// What leads to `target`; everything else is refused.
+    /// The only `host:port` that is allowed.
     admits: &'static str,
     target: SocketAddr,
     asked: Arc<Mutex<Vec<String>>>,
@@ -38,14 +38,14 @@ impl Proxy {
         format!("http://{}", self.address)
     }
 
-    /// Every first line that came.
+    /// The request lines received so far.
     pub(crate) fn asked(&self) -> Vec<String> {
         let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         asked.clone()
     }
 
     fn serve(&self, mut client: TcpStream) -> io::Result<()> {
-        // Byte by byte: what follows the head is TLS, and the site's.
+        // Read byte by byte, so that the TLS data after the headers is not consumed.
         let mut head = BufReader::with_capacity(1, client.try_clone()?);
         let mut first = String::new();
         head.read_line(&mut first)?;

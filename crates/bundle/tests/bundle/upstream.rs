@@ -7,29 +7,29 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// So much of an answer is sent at once.
+/// The size of each write.
 const PIECE: usize = 70_000;
 
 /// What happens to a request for a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// After so many bytes of the answer the connection ends.
-    BreakOff(usize),
-    /// The same, each time.
-    AlwaysBreakOff(usize),
-    /// The range is ignored: 200 and the file from its beginning, and after so many bytes the connection ends.
+    /// Closes the connection after this many body bytes.
+    Disconnect(usize),
+    /// Like `Disconnect`, for every request.
+    AlwaysDisconnect(usize),
+    /// Ignores the range, responds with 200, and closes after this many bytes.
     NoRanges(usize),
-    /// After so many bytes of the answer nothing comes any more.
-    StandStill(usize),
-    /// So long a pause before each piece.
+    /// Hangs after this many body bytes.
+    Stall(usize),
+    /// Pauses before each write.
     Slow(Duration),
     /// `503`
     Unavailable,
 }
 
-/// A request as it came.
+/// A recorded request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub(crate) struct Request {
     pub(crate) path: String,
     pub(crate) range: Option<String>,
     pub(crate) if_range: Option<String>,
@@ -40,10 +40,10 @@ struct Shared {
     files: BTreeMap<String, Vec<u8>>,
     moved: BTreeMap<String, String>,
     faults: BTreeMap<String, Vec<Fault>>,
-    asked: Vec<Asked>,
+    asked: Vec<Request>,
 }
 
-/// The site. It ends with the test's process.
+/// Runs until the test process exits.
 #[derive(Debug, Clone)]
 pub(crate) struct Upstream {
     address: SocketAddr,
@@ -83,19 +83,19 @@ impl Upstream {
         self.with(|shared| shared.files.remove(path));
     }
 
-    /// Whoever asks for `path` is sent to that address.
-    pub(crate) fn send_on(&self, path: &str, to: &str) {
+    /// Redirects `path` to the URL `to`.
+    pub(crate) fn redirect(&self, path: &str, to: &str) {
         self.with(|shared| shared.moved.insert(path.to_owned(), to.to_owned()));
     }
 
-    /// The next requests for `path` go wrong like this, one after the other.
+    /// Injects these faults into the next requests for `path`, in order.
     pub(crate) fn fail(&self, path: &str, faults: &[Fault]) {
         let faults = faults.iter().rev().copied().collect();
         self.with(|shared| shared.faults.insert(path.to_owned(), faults));
     }
 
-    /// What was asked for, since the last time.
-    pub(crate) fn take_asked(&self) -> Vec<Asked> {
+    /// Returns the requests since the last call.
+    pub(crate) fn take_requests(&self) -> Vec<Request> {
         self.with(|shared| std::mem::take(&mut shared.asked))
     }
 
@@ -108,7 +108,7 @@ impl Upstream {
         let mut lines = BufReader::new(stream.try_clone().ok()?).lines();
         let first = lines.next()?.ok()?;
         let path = first.split(' ').nth(1)?.to_owned();
-        let mut asked = Asked {
+        let mut asked = Request {
             path,
             range: None,
             if_range: None,
@@ -128,7 +128,7 @@ impl Upstream {
             shared.asked.push(asked.clone());
             let faults = shared.faults.entry(asked.path.clone()).or_default();
             let fault = match faults.last() {
-                Some(Fault::AlwaysBreakOff(_)) => faults.last().copied(),
+                Some(Fault::AlwaysDisconnect(_)) => faults.last().copied(),
                 _ => faults.pop(),
             };
             let moved = shared.moved.get(&asked.path).cloned();
@@ -182,10 +182,10 @@ impl Upstream {
         .ok()?;
         let sent = match fault {
             Some(
-                Fault::BreakOff(at)
-                | Fault::AlwaysBreakOff(at)
+                Fault::Disconnect(at)
+                | Fault::AlwaysDisconnect(at)
                 | Fault::NoRanges(at)
-                | Fault::StandStill(at),
+                | Fault::Stall(at),
             ) => &body[..at.min(length)],
             _ => body,
         };
@@ -195,8 +195,8 @@ impl Upstream {
             }
             stream.write_all(piece).ok()?;
         }
-        // Nothing unread is left, so that the end is an end and not a reset that overtakes the bytes.
-        if !matches!(fault, Some(Fault::StandStill(_))) {
+        // Drain the socket. Closing with unread data would send a reset, which could overtake the response.
+        if !matches!(fault, Some(Fault::Stall(_))) {
             stream.shutdown(std::net::Shutdown::Write).ok()?;
         }
         let mut rest = [0; 64];

@@ -1,4 +1,4 @@
-//! Programs that are none but look so: an ELF header and bytes that no compressor makes small.
+//! Fake binaries: an ELF header followed by incompressible bytes.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use khactl_bundle::{Access, Made, Order, Patience, Source, create, digest, host_arch};
+use khactl_bundle::{Access, Created, Order, Patience, Source, create, digest, host_arch};
 
 use crate::upstream::Upstream;
 
@@ -17,16 +17,16 @@ pub(crate) const KUBERNETES: [&str; 4] = [
     "kubectl",
 ];
 pub(crate) const ETCD: [&str; 3] = ["etcd", "etcdctl", "etcdutl"];
-/// Large enough to break off in the middle of, in several reads.
+/// Large enough to need several reads, so that a download can be interrupted.
 pub(crate) const SIZE: usize = 700_000;
 
-/// The program of that name for that processor; always the same bytes.
-pub(crate) fn program(name: &str, arch: &str) -> Vec<u8> {
+/// Returns a deterministic fake binary.
+pub(crate) fn binary(name: &str, arch: &str) -> Vec<u8> {
     let machine: u16 = if arch == "amd64" { 62 } else { 183 };
     let mut bytes = vec![0; 20];
     bytes[..6].copy_from_slice(b"\x7fELF\x02\x01");
     bytes[18..].copy_from_slice(&machine.to_le_bytes());
-    // A generator of Marsaglia's, seeded with the name.
+    // A xorshift generator, seeded with the name.
     let seed = name
         .bytes()
         .fold(1u64, |seed, byte| seed.wrapping_mul(31) + u64::from(byte));
@@ -47,17 +47,17 @@ pub(crate) fn path(name: &str, arch: &str) -> String {
 
 pub(crate) const ETCD_RELEASE: &str = "/etcd-io/etcd/releases/download/v3.5.16";
 
-/// A site with everything of two versions.
+/// A site with one complete release each of Kubernetes and etcd.
 pub(crate) fn site(arch: &str) -> Upstream {
     let site = Upstream::start();
     for name in KUBERNETES {
-        let bytes = program(name, arch);
+        let bytes = binary(name, arch);
         site.put(&path(name, arch), &bytes);
         let sum = digest::of_bytes(&bytes);
         site.put(&format!("{}.sha256", path(name, arch)), sum.as_bytes());
     }
     let top = format!("etcd-v3.5.16-linux-{arch}");
-    let archive = tar_gz(ETCD.map(|name| (format!("{top}/{name}"), program(name, arch))));
+    let archive = tar_gz(ETCD.map(|name| (format!("{top}/{name}"), binary(name, arch))));
     site.put(&format!("{ETCD_RELEASE}/{top}.tar.gz"), &archive);
     let sums = format!(
         "{}  other.zip\n{}  {top}.tar.gz\n",
@@ -94,19 +94,19 @@ pub(crate) fn order(source: Source, out: PathBuf) -> Order {
         access: Access::default(),
         out,
         patience: Patience {
-            tries: 3,
+            attempts: 3,
             pause: Duration::from_millis(1),
             ..Patience::default()
         },
     }
 }
 
-/// A bundle of this host's processor, made from a directory.
-pub(crate) fn bundle(dir: &Path) -> Made {
+/// Creates a bundle for this host's architecture from a directory.
+pub(crate) fn bundle(dir: &Path) -> Created {
     let directory = dir.join("programs");
     std::fs::create_dir_all(&directory).unwrap();
     for name in KUBERNETES.into_iter().chain(ETCD) {
-        std::fs::write(directory.join(name), program(name, host_arch())).unwrap();
+        std::fs::write(directory.join(name), binary(name, host_arch())).unwrap();
     }
     create(
         &order(Source::Directory(directory), dir.join("bundle.tar.gz")),
