@@ -1,4 +1,4 @@
-//! A kubeconfig with everything inside it: no file beside it is needed.
+//! Renders a self-contained kubeconfig.
 
 use std::fmt::Write as _;
 
@@ -6,14 +6,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
-/// What a kubeconfig says.
+/// The contents of a kubeconfig.
 #[derive(Clone, Copy)]
 pub struct Kubeconfig<'a> {
     /// The cluster's name.
     pub cluster: &'a str,
     /// The API's URL, for example `https://10.77.0.100:6443`.
     pub server: &'a str,
-    /// The authority `kubernetes` as PEM.
+    /// The `kubernetes` CA as PEM.
     pub authority_pem: &'a str,
     /// The user's name in this file, for example `kubernetes-admin`.
     pub user: &'a str,
@@ -38,7 +38,7 @@ impl Kubeconfig<'_> {
              - name: {cluster}\n\
              \x20 cluster:\n\
              \x20   server: {server}\n\
-             \x20   certificate-authority-data: {authority}\n\
+             \x20   certificate-authority-data: {ca}\n\
              users:\n\
              - name: {user}\n\
              \x20 user:\n\
@@ -50,7 +50,7 @@ impl Kubeconfig<'_> {
              \x20   cluster: {cluster}\n\
              \x20   user: {user}\n\
              current-context: {context}\n",
-            authority = STANDARD.encode(self.authority_pem),
+            ca = STANDARD.encode(self.authority_pem),
             certificate = STANDARD.encode(self.certificate_pem),
             key = *key,
         ))

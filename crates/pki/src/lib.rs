@@ -1,22 +1,22 @@
-//! The cluster's keys and certificates: four authorities, the leaves that hosts are entitled to, the pins and
-//! tokens by which hosts find each other, and the secrets at rest.
+//! The cluster's PKI: four CAs, the certificates that hosts are entitled to, pins and tokens for joining, and encryption of stored
+//! secrets.
 //!
 //! ```text
 //! host:    LeafKey::generate ──▶ request ──CSR──▶ leader: profile(kind, subject) ──▶ Authority::sign ──▶ PEM
 //! leader:  Authority ──key_pem──▶ SealingKey::seal ──▶ replicated state ──▶ unseal ──▶ Authority::load
-//! joiner:  JoinToken::parse ──pin──▶ Pin::verify_chain, before it sends anything
+//! joiner:  JoinToken::parse ──pin──▶ the agent's connect_pinned, before it sends anything
 //! ```
 //!
 //! Time, serial numbers, nonces and token secrets are arguments. Key generation and ECDSA signatures take their
 //! randomness inside the crypto library, which has no other way. Nothing here touches a file or the network.
 
-mod authority;
+mod ca;
+mod cert_facts;
+mod cert_key;
+mod cert_kind;
 mod csr;
 mod error;
 mod kubeconfig;
-mod leaf_facts;
-mod leaf_key;
-mod leaf_kind;
 mod pin;
 mod profile;
 mod requested;
@@ -25,14 +25,14 @@ mod sealing;
 mod service_account;
 mod token;
 
-pub use authority::{AUTHORITY_LIFE, Authority, AuthorityName, LEAF_LIFE, Serial};
+pub use ca::{Authority, AuthorityName, CA_LIFETIME, LEAF_LIFE, Serial};
+pub use cert_facts::{LeafFacts, San, is_signed_by};
+pub use cert_key::LeafKey;
+pub use cert_kind::LeafKind;
 pub use csr::CheckedRequest;
 pub use error::PkiError;
 pub use kubeconfig::Kubeconfig;
-pub use leaf_facts::{LeafFacts, San, is_signed_by};
-pub use leaf_key::LeafKey;
-pub use leaf_kind::LeafKind;
-pub use pin::{NotAPin, Pin, PinRefusal};
+pub use pin::{NotAPin, Pin};
 pub use profile::{LeafProfile, Subject, profile};
 pub use requested::RequestedIdentity;
 pub use restored::restored_name;

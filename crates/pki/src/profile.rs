@@ -1,5 +1,4 @@
-//! What a host is entitled to: the content of each kind of leaf, out of what the cluster knows of the host and
-//! never out of its request.
+//! The contents of each kind of certificate. They derive from the cluster state, never from the host's request.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -12,7 +11,7 @@ pub struct Subject<'a> {
     pub host_name: &'a str,
     /// The addresses under which others reach it.
     pub host_addresses: &'a [IpAddr],
-    /// The floating addresses.
+    /// The VIPs.
     pub vip_addresses: &'a [IpAddr],
     /// The first address of the services' network.
     pub service_address: IpAddr,
@@ -22,14 +21,13 @@ pub struct Subject<'a> {
     pub extra_sans: &'a [String],
 }
 
-/// The content of a leaf.
+/// The contents of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeafProfile {
-    /// Who signs it.
     pub issuer: AuthorityName,
     /// CN
     pub common_name: String,
-    /// O, by which Kubernetes and the agents know groups.
+    /// O, which Kubernetes and the agents treat as the group.
     pub organization: Option<String>,
     /// Names and addresses, each once.
     pub sans: Vec<San>,
@@ -48,13 +46,13 @@ impl LeafProfile {
     }
 }
 
-/// The leaf of this kind for this host.
+/// Returns the profile of this kind of certificate for a host.
 pub fn profile(kind: LeafKind, subject: &Subject<'_>) -> LeafProfile {
     let host = subject.host_name;
     let (common_name, organization) = match kind {
         LeafKind::Agent => (format!("khactl:host:{host}"), Some("khactl:hosts")),
         LeafKind::AdminIdentity => ("khactl:admin".to_owned(), Some("khactl:admins")),
-        // etcd shows a peer's common name in its log: the host's tells most there.
+        // etcd logs a peer's common name, so the host name is the most useful.
         LeafKind::EtcdServer | LeafKind::EtcdPeer => (host.to_owned(), None),
         LeafKind::EtcdClient => ("khactl-etcd-client".to_owned(), None),
         LeafKind::ApiserverEtcdClient => ("kube-apiserver-etcd-client".to_owned(), None),
@@ -99,7 +97,7 @@ fn host_sans(subject: &Subject<'_>) -> Vec<San> {
     sans.extend(subject.host_addresses.iter().copied().map(San::Ip));
     sans.push(San::Ip(Ipv4Addr::LOCALHOST.into()));
     sans.push(San::Ip(Ipv6Addr::LOCALHOST.into()));
-    once_each(sans)
+    deduplicate(sans)
 }
 
 fn api_server_sans(subject: &Subject<'_>) -> Vec<San> {
@@ -112,10 +110,10 @@ fn api_server_sans(subject: &Subject<'_>) -> Vec<San> {
     sans.push(San::Ip(subject.service_address));
     sans.extend(subject.vip_addresses.iter().copied().map(San::Ip));
     sans.extend(subject.extra_sans.iter().map(|text| San::of(text)));
-    once_each(sans)
+    deduplicate(sans)
 }
 
-fn once_each(sans: Vec<San>) -> Vec<San> {
+fn deduplicate(sans: Vec<San>) -> Vec<San> {
     let mut kept = Vec::with_capacity(sans.len());
     for san in sans {
         if !kept.contains(&san) {

@@ -1,5 +1,5 @@
-//! A cluster that is restored on a clean host keeps its ID and its authorities. Its agents' certificates carry the time of the
-//! restore as a name, which tells them from those of the hosts that it had before.
+//! A cluster that is restored on a clean host keeps its ID and CAs. Its agents' certificates carry the restore time in a SAN, which
+//! distinguishes them from those of former hosts.
 
 use crate::{LeafFacts, San};
 

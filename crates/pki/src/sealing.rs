@@ -1,4 +1,4 @@
-//! The cluster's sealing key: secrets lie in the replicated state encrypted with it (AES-256-GCM).
+//! The sealing key, which encrypts secrets in the replicated state with AES-256-GCM.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -87,8 +87,8 @@ impl SealingKey {
         }
     }
 
-    /// Encrypts a secret. It opens only under the same cluster id and name, so that nobody who can write to the
-    /// state can put one secret in the place of another. The nonce must never be used twice.
+    /// Encrypts a secret and binds it to the cluster ID and name, so that write access to the state is not enough to swap secrets.
+    /// Never reuse a nonce.
     pub fn seal(
         &self,
         cluster_id: &str,

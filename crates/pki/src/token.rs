@@ -1,8 +1,7 @@
-//! What an operator carries from a member to a host that shall join.
+//! Join tokens, which an operator copies from a member to a joining host.
 //!
-//! `ID.SECRET.PIN`: six letters and digits by which the cluster finds the token (public), 32 hexadecimal digits
-//! that prove it (16 random bytes, secret), and 64 hexadecimal digits that are the pin of the agents' authority,
-//! by which the joiner knows the cluster before it says anything. The cluster keeps a hash of the secret only.
+//! The format is `ID.SECRET.PIN`: a public ID of six letters and digits, a secret of 32 hex digits (16 random bytes), and the agent
+//! CA's pin as 64 hex digits. The joining host verifies the pin before it sends anything. The cluster stores only a hash of the secret.
 
 use std::fmt;
 
@@ -16,10 +15,10 @@ use crate::Pin;
 const ID_CHARS: usize = 6;
 const ALPHABET: &[u8; 36] = b"abcdefghijklmnopqrstuvwxyz0123456789";
 
-/// The hash of a secret must fit nothing else that is hashed here.
+/// Domain separation for the secret's hash.
 const HASH_DOMAIN: &[u8] = b"khactl join token secret v1\0";
 
-/// A token whole, as the joiner has it.
+/// A complete token, including its secret.
 #[derive(Clone)]
 pub struct JoinToken {
     id: String,
@@ -27,17 +26,14 @@ pub struct JoinToken {
     pin: Pin,
 }
 
-/// Why a text is no token; never repeats the text, which may hold a secret.
+/// Why a token is malformed. Never includes the text, which may contain a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TokenRefusal {
     /// Not three parts.
     #[error(
         "read the token: it has {parts} dot-separated parts, but must have three (ID.SECRET.PIN); copy the whole token"
     )]
-    Parts {
-        /// How many there are.
-        parts: usize,
-    },
+    Parts { parts: usize },
     /// The first part.
     #[error(
         "read the token: its first part is not six lowercase letters and digits; copy the whole token"
@@ -47,18 +43,12 @@ pub enum TokenRefusal {
     #[error(
         "read the token: its second part has {chars} characters, but must be 32 hexadecimal digits; copy the whole token"
     )]
-    Secret {
-        /// Its length.
-        chars: usize,
-    },
+    Secret { chars: usize },
     /// The third part.
     #[error(
         "read the token: its third part has {chars} characters, but must be 64 hexadecimal digits; copy the whole token"
     )]
-    Pin {
-        /// Its length.
-        chars: usize,
-    },
+    Pin { chars: usize },
 }
 
 impl JoinToken {
@@ -79,7 +69,7 @@ impl JoinToken {
         Self { id, secret, pin }
     }
 
-    /// Reads a token; space around it is ignored, for it was copied from a terminal.
+    /// Parses a token, ignoring surrounding whitespace from copy and paste.
     pub fn parse(text: &str) -> Result<Self, TokenRefusal> {
         let parts: Vec<&str> = text.trim().split('.').collect();
         let [id, secret, pin] = parts.as_slice() else {
@@ -117,18 +107,17 @@ impl JoinToken {
         &self.secret
     }
 
-    /// The pin of the agents' authority.
+    /// The pin of the agent CA.
     pub const fn pin(&self) -> Pin {
         self.pin
     }
 
-    /// What the cluster keeps of the secret: 32 bytes. The secret has 128 random bits, so a plain hash is not
-    /// to be guessed and needs no salt.
+    /// The hash that the cluster stores. The secret has 128 random bits, so it needs no salt or slow hash.
     pub fn secret_hash(&self) -> [u8; 32] {
         hash(self.secret.as_slice())
     }
 
-    /// Is this the secret of that hash? In constant time; false for a secret or a hash of another length.
+    /// Checks a secret against its hash in constant time. False if either has the wrong length.
     pub fn verify_secret(secret: &[u8], secret_hash: &[u8]) -> bool {
         hash(secret).as_slice().ct_eq(secret_hash).into()
     }
@@ -181,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_token_is_told_which_part_is_broken() {
+    fn errors_name_the_malformed_part() {
         let whole = token().text();
         let (id, rest) = whole.split_once('.').unwrap();
         let (secret, pin) = rest.split_once('.').unwrap();
@@ -213,7 +202,7 @@ mod tests {
             let _ = JoinToken::parse(&text);
         }
 
-        /// Arbitrary text almost never has a valid id, and then the hexadecimal parts are not looked at.
+        /// Arbitrary text almost never has a valid ID, so it does not exercise the hexadecimal parts.
         #[test]
         fn one_foreign_character_in_a_hexadecimal_part_is_refused(
             at in 0..96_usize,

@@ -1,4 +1,4 @@
-//! What the certificates are to somebody else's eyes: the `openssl` program.
+//! Validates certificates with an independent implementation, the `openssl` command.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use khactl_pki::{
-    Authority, AuthorityName, CheckedRequest, LeafFacts, LeafKey, LeafKind, Pin, PinRefusal,
-    PkiError, SealingKey, Serial, ServiceAccountKeys, Subject, profile,
+    Authority, AuthorityName, CheckedRequest, LeafFacts, LeafKey, LeafKind, Pin, PkiError,
+    SealingKey, Serial, ServiceAccountKeys, Subject, profile,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -17,21 +17,21 @@ const YEAR_S: i64 = 365 * 24 * 3600;
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "openssl judges by the machine's clock, so must the test"
+    reason = "openssl validates against the machine's clock, so must the test"
 )]
 fn now_s() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
     i64::try_from(since.as_secs()).unwrap()
 }
 
-struct Bench {
+struct Fixture {
     directory: TempDir,
-    authorities: Vec<Authority>,
+    cas: Vec<Authority>,
 }
 
-impl Bench {
+impl Fixture {
     fn new() -> Self {
-        let authorities = AuthorityName::ALL
+        let cas = AuthorityName::ALL
             .into_iter()
             .zip(1..)
             .map(|(name, n)| {
@@ -40,15 +40,12 @@ impl Bench {
             .collect();
         Self {
             directory: TempDir::new().unwrap(),
-            authorities,
+            cas,
         }
     }
 
-    fn authority(&self, name: AuthorityName) -> &Authority {
-        self.authorities
-            .iter()
-            .find(|authority| authority.name() == name)
-            .unwrap()
+    fn ca(&self, name: AuthorityName) -> &Authority {
+        self.cas.iter().find(|ca| ca.name() == name).unwrap()
     }
 
     fn file(&self, name: &str, text: &str) -> PathBuf {
@@ -57,7 +54,7 @@ impl Bench {
         path
     }
 
-    fn leaf(&self, kind: LeafKind) -> (LeafKey, String) {
+    fn cert(&self, kind: LeafKind) -> (LeafKey, String) {
         let key = LeafKey::generate(kind.name()).unwrap();
         let request = CheckedRequest::from_pem(&key.request("anything").unwrap()).unwrap();
         (key, self.sign(kind, &request))
@@ -65,7 +62,7 @@ impl Bench {
 
     fn sign(&self, kind: LeafKind, request: &CheckedRequest) -> String {
         let profile = with_subject(|subject| profile(kind, subject));
-        self.authority(profile.issuer)
+        self.ca(profile.issuer)
             .sign(request, &profile, now_s(), Serial::new([0xff; 16]))
             .unwrap()
     }
@@ -94,7 +91,7 @@ fn openssl(arguments: &[&str]) -> Output {
         .expect("openssl is installed")
 }
 
-fn said(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     format!(
         "{}{}",
         String::from_utf8_lossy(&output.stdout),
@@ -106,37 +103,31 @@ fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
-fn chain(pems: &[&str]) -> Vec<CertificateDer<'static>> {
-    pems.iter()
-        .map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap())
-        .collect()
-}
-
 #[test]
-fn openssl_accepts_every_leaf_for_its_purpose_and_for_no_other() {
-    let bench = Bench::new();
+fn openssl_accepts_every_certificate_only_for_its_purpose() {
+    let fixture = Fixture::new();
     for kind in LeafKind::ALL {
-        let (_, certificate) = bench.leaf(kind);
-        let leaf = bench.file("leaf.pem", &certificate);
+        let (_, certificate) = fixture.cert(kind);
+        let cert = fixture.file("leaf.pem", &certificate);
         let profile = with_subject(|subject| profile(kind, subject));
         for (purpose, entitled) in [("sslserver", profile.server), ("sslclient", profile.client)] {
             for name in AuthorityName::ALL {
-                let authority = bench.file("ca.pem", bench.authority(name).certificate_pem());
+                let ca = fixture.file("ca.pem", fixture.ca(name).certificate_pem());
                 let output = openssl(&[
                     "verify",
                     "-x509_strict",
                     "-purpose",
                     purpose,
                     "-CAfile",
-                    text(&authority),
-                    text(&leaf),
+                    text(&ca),
+                    text(&cert),
                 ]);
                 let expected = entitled && name == profile.issuer;
                 assert_eq!(
                     output.status.success(),
                     expected,
                     "{kind} by {name} as {purpose}: {}",
-                    said(&output)
+                    output_text(&output)
                 );
             }
         }
@@ -145,21 +136,21 @@ fn openssl_accepts_every_leaf_for_its_purpose_and_for_no_other() {
 
 #[test]
 fn subjects_and_names_are_those_that_the_host_is_entitled_to() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let mut shown = String::new();
     for kind in LeafKind::ALL {
-        let leaf = bench.file("leaf.pem", &bench.leaf(kind).1);
+        let cert = fixture.file("leaf.pem", &fixture.cert(kind).1);
         let output = openssl(&[
             "x509",
             "-in",
-            text(&leaf),
+            text(&cert),
             "-noout",
             "-subject",
             "-issuer",
             "-ext",
             "subjectAltName,extendedKeyUsage,keyUsage,basicConstraints",
         ]);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
         shown += &[
             "== ",
             kind.name(),
@@ -172,21 +163,18 @@ fn subjects_and_names_are_those_that_the_host_is_entitled_to() {
 }
 
 #[test]
-fn an_authority_signs_leaves_and_no_authorities() {
-    let bench = Bench::new();
-    let authority = bench.file(
-        "ca.pem",
-        bench.authority(AuthorityName::Etcd).certificate_pem(),
-    );
+fn a_ca_cannot_sign_intermediate_cas() {
+    let fixture = Fixture::new();
+    let ca = fixture.file("ca.pem", fixture.ca(AuthorityName::Etcd).certificate_pem());
     let output = openssl(&[
         "x509",
         "-in",
-        text(&authority),
+        text(&ca),
         "-noout",
         "-ext",
         "basicConstraints,keyUsage",
     ]);
-    let shown = said(&output);
+    let shown = output_text(&output);
     assert!(
         shown.contains("CA:TRUE, pathlen:0") && shown.contains("Certificate Sign"),
         "{shown}"
@@ -194,26 +182,24 @@ fn an_authority_signs_leaves_and_no_authorities() {
 }
 
 #[test]
-fn lives_are_fifty_years_and_one_and_begin_five_minutes_ago() {
-    let bench = Bench::new();
+fn lifetimes_are_fifty_years_and_one_year_with_backdating() {
+    let fixture = Fixture::new();
     let now = now_s();
-    let authority = bench.authority(AuthorityName::Etcd);
-    let facts = LeafFacts::from_pem(authority.certificate_pem()).unwrap();
+    let ca = fixture.ca(AuthorityName::Etcd);
+    let facts = LeafFacts::from_pem(ca.certificate_pem()).unwrap();
     assert!((facts.not_after_s - now - 50 * YEAR_S).abs() < 60);
     let key = LeafKey::generate("k").unwrap();
     let request = CheckedRequest::from_pem(&key.request("k").unwrap()).unwrap();
     let profile = with_subject(|subject| profile(LeafKind::EtcdPeer, subject));
     let sign = |at| {
-        authority
-            .sign(&request, &profile, at, Serial::new([1; 16]))
+        ca.sign(&request, &profile, at, Serial::new([1; 16]))
             .unwrap()
     };
-    let leaf = LeafFacts::from_pem(&sign(now)).unwrap();
+    let cert = LeafFacts::from_pem(&sign(now)).unwrap();
     assert_eq!(
-        (leaf.not_before_s, leaf.not_after_s),
+        (cert.not_before_s, cert.not_after_s),
         (now - 300, now + YEAR_S)
     );
-    assert!((leaf.renew_at_s() - now - YEAR_S * 2 / 3).abs() < 300);
     let last = LeafFacts::from_pem(&sign(facts.not_after_s - 100)).unwrap();
     assert_eq!(
         last.not_after_s, facts.not_after_s,
@@ -222,9 +208,9 @@ fn lives_are_fifty_years_and_one_and_begin_five_minutes_ago() {
 }
 
 #[test]
-fn a_leaf_read_back_says_what_was_signed() {
-    let bench = Bench::new();
-    let (key, certificate) = bench.leaf(LeafKind::Apiserver);
+fn a_parsed_certificate_matches_its_profile() {
+    let fixture = Fixture::new();
+    let (key, certificate) = fixture.cert(LeafKind::Apiserver);
     let facts = LeafFacts::from_pem(&certificate).unwrap();
     assert_eq!(facts.pin, key.pin());
     assert_eq!(facts.common_name, "kube-apiserver");
@@ -233,17 +219,17 @@ fn a_leaf_read_back_says_what_was_signed() {
         facts.sans,
         with_subject(|subject| profile(LeafKind::Apiserver, subject)).san_texts()
     );
-    assert!(!facts.is_authority);
+    assert!(!facts.is_ca);
     assert_eq!(facts.serial.len(), 32);
-    let (_, other) = bench.leaf(LeafKind::Apiserver);
+    let (_, other) = fixture.cert(LeafKind::Apiserver);
     assert_ne!(LeafFacts::from_pem(&other).unwrap().sha256, facts.sha256);
 }
 
 #[test]
 fn a_request_with_foreign_names_gets_none_of_them() {
-    let bench = Bench::new();
-    let key = bench.directory.path().join("key.pem");
-    let request = bench.directory.path().join("request.pem");
+    let fixture = Fixture::new();
+    let key = fixture.directory.path().join("key.pem");
+    let request = fixture.directory.path().join("request.pem");
     let output = openssl(&[
         "req",
         "-new",
@@ -263,15 +249,15 @@ fn a_request_with_foreign_names_gets_none_of_them() {
         "-addext",
         "basicConstraints=CA:TRUE",
     ]);
-    assert!(output.status.success(), "{}", said(&output));
+    assert!(output.status.success(), "{}", output_text(&output));
     let request = CheckedRequest::from_pem(&std::fs::read_to_string(&request).unwrap()).unwrap();
-    let leaf = LeafFacts::from_pem(&bench.sign(LeafKind::EtcdServer, &request)).unwrap();
-    assert_eq!(leaf.pin, request.pin());
-    assert_eq!(leaf.common_name, "cp-1");
-    assert!(leaf.organizations.is_empty());
-    assert!(!leaf.is_authority);
+    let cert = LeafFacts::from_pem(&fixture.sign(LeafKind::EtcdServer, &request)).unwrap();
+    assert_eq!(cert.pin, request.pin());
+    assert_eq!(cert.common_name, "cp-1");
+    assert!(cert.organizations.is_empty());
+    assert!(!cert.is_ca);
     assert_eq!(
-        leaf.sans,
+        cert.sans,
         [
             "10.77.0.11",
             "127.0.0.1",
@@ -285,12 +271,12 @@ fn a_request_with_foreign_names_gets_none_of_them() {
 
 #[test]
 fn requests_of_other_keys_or_with_a_broken_signature_are_refused() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     for (kind, option) in [
         ("rsa", "rsa_keygen_bits:2048"),
         ("ec", "ec_paramgen_curve:P-384"),
     ] {
-        let request = bench.directory.path().join("request.pem");
+        let request = fixture.directory.path().join("request.pem");
         let output = openssl(&[
             "req",
             "-new",
@@ -306,7 +292,7 @@ fn requests_of_other_keys_or_with_a_broken_signature_are_refused() {
             "-subj",
             "/CN=x",
         ]);
-        assert!(output.status.success(), "{}", said(&output));
+        assert!(output.status.success(), "{}", output_text(&output));
         let error =
             CheckedRequest::from_pem(&std::fs::read_to_string(&request).unwrap()).unwrap_err();
         assert!(error.to_string().contains("P-256"), "{error}");
@@ -315,7 +301,7 @@ fn requests_of_other_keys_or_with_a_broken_signature_are_refused() {
     let der =
         rustls_pki_types::CertificateSigningRequestDer::from_pem_slice(honest.as_bytes()).unwrap();
     let pin = CheckedRequest::from_pem(&honest).unwrap().pin();
-    // Behind the outer header of 3 bytes stands what the key signed, with a header of 2.
+    // The signed data follows the 3-byte outer header, and has a 2-byte header of its own.
     let signed = 3..3 + 2 + usize::from(der[4]);
     for index in 0..der.len() {
         let mut altered = der.to_vec();
@@ -352,39 +338,39 @@ fn pem_of(label: &str, der: &[u8]) -> String {
 }
 
 #[test]
-fn an_authority_signs_its_own_leaves_only() {
-    let bench = Bench::new();
+fn a_ca_signs_only_its_own_certificate_kinds() {
+    let fixture = Fixture::new();
     let key = LeafKey::generate("k").unwrap();
     let request = CheckedRequest::from_pem(&key.request("k").unwrap()).unwrap();
     let profile = with_subject(|subject| profile(LeafKind::Admin, subject));
-    let error = bench
-        .authority(AuthorityName::Etcd)
+    let error = fixture
+        .ca(AuthorityName::Etcd)
         .sign(&request, &profile, now_s(), Serial::new([1; 16]))
         .unwrap_err();
-    assert!(matches!(error, PkiError::WrongAuthority { .. }), "{error}");
+    assert!(matches!(error, PkiError::WrongCa { .. }), "{error}");
 }
 
 #[test]
-fn a_sealed_authority_comes_back_and_signs_the_same_way() {
-    let bench = Bench::new();
-    let authority = bench.authority(AuthorityName::Kubernetes);
+fn an_unsealed_ca_signs_like_the_original() {
+    let fixture = Fixture::new();
+    let ca = fixture.ca(AuthorityName::Kubernetes);
     let sealing = SealingKey::new([3; 32]);
-    let sealed = authority.seal(&sealing, "cluster-1", [4; 12]).unwrap();
+    let sealed = ca.seal(&sealing, "cluster-1", [4; 12]).unwrap();
     let unseal = |key: &SealingKey, cluster: &str, name| {
-        Authority::unseal(name, authority.certificate_pem(), key, cluster, &sealed)
+        Authority::unseal(name, ca.certificate_pem(), key, cluster, &sealed)
     };
     let back = unseal(&sealing, "cluster-1", AuthorityName::Kubernetes).unwrap();
-    assert_eq!(back.pin(), authority.pin());
+    assert_eq!(back.pin(), ca.pin());
     let key = LeafKey::generate("k").unwrap();
     let request = CheckedRequest::from_pem(&key.request("k").unwrap()).unwrap();
     let profile = with_subject(|subject| profile(LeafKind::Scheduler, subject));
     let signed = back
         .sign(&request, &profile, now_s(), Serial::new([1; 16]))
         .unwrap();
-    let leaf = bench.file("leaf.pem", &signed);
-    let ca = bench.file("ca.pem", authority.certificate_pem());
+    let cert = fixture.file("leaf.pem", &signed);
+    let ca_file = fixture.file("ca.pem", ca.certificate_pem());
     assert!(
-        openssl(&["verify", "-CAfile", text(&ca), text(&leaf)])
+        openssl(&["verify", "-CAfile", text(&ca_file), text(&cert)])
             .status
             .success()
     );
@@ -399,93 +385,35 @@ fn a_sealed_authority_comes_back_and_signs_the_same_way() {
     );
     assert!(unseal(&sealing, "cluster-2", AuthorityName::Kubernetes).is_err());
     assert!(unseal(&sealing, "cluster-1", AuthorityName::Etcd).is_err());
-    let other = bench.authority(AuthorityName::Etcd);
-    let error = Authority::load(
-        AuthorityName::Etcd,
-        other.certificate_pem(),
-        &authority.key_pem(),
-    )
-    .unwrap_err();
-    assert!(
-        matches!(error, PkiError::AuthorityKeyMismatch { .. }),
-        "{error}"
-    );
+    let other = fixture.ca(AuthorityName::Etcd);
+    let error =
+        Authority::load(AuthorityName::Etcd, other.certificate_pem(), &ca.key_pem()).unwrap_err();
+    assert!(matches!(error, PkiError::CaKeyMismatch { .. }), "{error}");
 }
 
 #[test]
-fn a_pin_trusts_one_authority_and_the_servers_that_it_signed() {
-    let bench = Bench::new();
-    let authority = bench.authority(AuthorityName::Agents);
-    let ca = authority.certificate_pem();
-    let pin = authority.pin();
-    let now = now_s();
-    let (_, agent) = bench.leaf(LeafKind::Agent);
-    let good = chain(&[&agent, ca]);
-    assert_eq!(pin.verify_chain(&good, now), Ok(()));
-    assert_eq!(Pin::of_certificate(&good[1]), Some(pin));
-    assert_eq!(pin.to_string().parse(), Ok(pin));
-
-    let refusal = |pin: Pin, certificates: &[CertificateDer<'_>], at| {
-        pin.verify_chain(certificates, at).unwrap_err()
-    };
-    let other =
-        Authority::generate(AuthorityName::Agents, "prod", now, Serial::new([8; 16])).unwrap();
-    assert!(matches!(
-        refusal(other.pin(), &good, now),
-        PinRefusal::OtherAuthority { .. }
-    ));
-    // The pinned authority is shown beside a leaf that another of the same name signed.
-    let key = LeafKey::generate("k").unwrap();
-    let request = CheckedRequest::from_pem(&key.request("k").unwrap()).unwrap();
-    let profile = with_subject(|subject| profile(LeafKind::Agent, subject));
-    let forged = other
-        .sign(&request, &profile, now, Serial::new([1; 16]))
-        .unwrap();
-    assert_eq!(
-        refusal(pin, &chain(&[&forged, ca]), now),
-        PinRefusal::NotSigned
-    );
-    // An administrator's certificate is no server's.
-    let (_, admin) = bench.leaf(LeafKind::AdminIdentity);
-    assert_eq!(
-        refusal(pin, &chain(&[&admin, ca]), now),
-        PinRefusal::NotAServer
-    );
-    // The leaf's own pin is no authority's.
-    let leaf_pin = Pin::of_certificate(&good[0]).unwrap();
-    assert_eq!(
-        refusal(leaf_pin, &[good[0].clone(), good[0].clone()], now),
-        PinRefusal::NotAnAuthority
-    );
-    assert!(matches!(
-        refusal(pin, &good, now + 2 * YEAR_S),
-        PinRefusal::NotValidNow { .. }
-    ));
-    assert!(matches!(
-        refusal(pin, &good[..1], now),
-        PinRefusal::Length { count: 1 }
-    ));
-    let garbage = [good[0].clone(), CertificateDer::from(vec![0x30, 0x80])];
-    assert_eq!(
-        refusal(pin, &garbage, now),
-        PinRefusal::Unreadable { index: 1 }
-    );
+fn a_pin_matches_its_certificate_and_round_trips_as_text() {
+    let fixture = Fixture::new();
+    let ca = fixture.ca(AuthorityName::Agents);
+    let der = CertificateDer::from_pem_slice(ca.certificate_pem().as_bytes()).unwrap();
+    assert_eq!(Pin::of_certificate(&der), Some(ca.pin()));
+    assert_eq!(ca.pin().to_string().parse(), Ok(ca.pin()));
 }
 
 #[test]
 fn openssl_reads_the_keys() {
-    let bench = Bench::new();
+    let fixture = Fixture::new();
     let keys = ServiceAccountKeys::generate().unwrap();
     assert!(keys.private_pem.starts_with("-----BEGIN PRIVATE KEY-----"));
     assert!(keys.public_pem.starts_with("-----BEGIN PUBLIC KEY-----"));
-    let private = bench.file("sa.key", &keys.private_pem);
+    let private = fixture.file("sa.key", &keys.private_pem);
     let output = openssl(&["pkey", "-in", text(&private), "-pubout"]);
     assert_eq!(
         String::from_utf8_lossy(&output.stdout).replace('\r', ""),
         keys.public_pem.replace('\r', "")
     );
 
-    let (key, certificate) = bench.leaf(LeafKind::Agent);
+    let (key, certificate) = fixture.cert(LeafKind::Agent);
     let read = LeafKey::from_pem("agent", &key.pem()).unwrap();
     assert_eq!(read.pin(), LeafFacts::from_pem(&certificate).unwrap().pin);
     assert!(LeafKey::from_pem("agent", "nonsense").is_err());

@@ -1,4 +1,4 @@
-//! A host's own private key: made on the host, never sent; what leaves is a request.
+//! A host's private key. It is generated on the host, and only certificate requests are sent.
 
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, PKCS_ECDSA_P256_SHA256};
 use zeroize::{Zeroize, Zeroizing};
@@ -39,8 +39,7 @@ impl LeafKey {
         Pin::of_spki(&rcgen::PublicKeyData::subject_public_key_info(&self.0))
     }
 
-    /// A certificate request as PEM. The common name is for people who look at it; whoever signs uses the
-    /// public key alone.
+    /// Creates a PEM certificate request. The common name is informational; the signer uses only the public key.
     pub fn request(&self, common_name: &str) -> Result<String, PkiError> {
         let refused = |source: rcgen::Error| PkiError::MakeCertificate {
             what: common_name.to_owned(),

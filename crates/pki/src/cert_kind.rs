@@ -1,11 +1,10 @@
-//! Every kind of leaf there is, with the name by which plans, files and the state speak of it.
+//! The kinds of certificate, with the names used in plans, files and the cluster state.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::{AuthorityName, PkiError};
 
-/// A kind of leaf.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum LeafKind {
     /// The agent on 9443, as server and as client.
@@ -39,7 +38,6 @@ pub enum LeafKind {
 }
 
 impl LeafKind {
-    /// Every kind.
     pub const ALL: [Self; 14] = [
         Self::Agent,
         Self::AdminIdentity,
@@ -77,7 +75,7 @@ impl LeafKind {
         }
     }
 
-    /// The authority that issues it.
+    /// The issuing CA.
     pub const fn issuer(self) -> AuthorityName {
         match self {
             Self::Agent | Self::AdminIdentity => AuthorityName::Agents,
@@ -95,7 +93,7 @@ impl LeafKind {
         }
     }
 
-    /// May a witness have it? A witness runs an agent and an etcd member, and nothing of Kubernetes.
+    /// Whether a witness may have this certificate. A witness runs only an agent and an etcd member.
     pub const fn is_for_witness(self) -> bool {
         matches!(
             self,
@@ -117,7 +115,7 @@ impl FromStr for LeafKind {
         Self::ALL
             .into_iter()
             .find(|kind| kind.name() == name)
-            .ok_or_else(|| PkiError::UnknownLeafKind {
+            .ok_or_else(|| PkiError::UnknownCertKind {
                 name: name.to_owned(),
             })
     }

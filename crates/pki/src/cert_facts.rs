@@ -1,4 +1,4 @@
-//! A certificate as it is: what plans and `khactl certs list` need to know of it.
+//! Parses the certificate fields that planning and `khactl certs list` need.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -11,15 +11,13 @@ use x509_parser::x509::X509Name;
 
 use crate::{Pin, PkiError};
 
-/// Files of certificates are a few KiB; a larger one is something else.
+/// Certificate files have only a few KiB.
 const PEM_BYTES_MAX: usize = 1024 * 1024;
 
-/// A name or an address that a certificate is for.
+/// A subject alternative name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum San {
-    /// A DNS name.
     Dns(String),
-    /// An address.
     Ip(IpAddr),
 }
 
@@ -43,7 +41,7 @@ impl fmt::Display for San {
     }
 }
 
-/// What a certificate says.
+/// The fields of a parsed certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeafFacts {
     /// CN; empty if there is none.
@@ -64,8 +62,7 @@ pub struct LeafFacts {
     pub pin: Pin,
     /// SHA-256 of the whole certificate in hexadecimal.
     pub sha256: String,
-    /// May it sign others?
-    pub is_authority: bool,
+    pub is_ca: bool,
 }
 
 impl LeafFacts {
@@ -110,25 +107,18 @@ impl LeafFacts {
             sha256: hex::encode(
                 aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, der).as_ref(),
             ),
-            is_authority: certificate.is_ca(),
+            is_ca: certificate.is_ca(),
         })
-    }
-
-    /// When it is to be renewed: at two thirds of its life, in Unix seconds.
-    pub const fn renew_at_s(&self) -> i64 {
-        self.not_before_s + (self.not_after_s - self.not_before_s) / 3 * 2
     }
 }
 
 /// Whether the first certificate of a PEM text has a valid signature of that CA.
-pub fn is_signed_by(pem: &str, authority_pem: &str) -> bool {
+pub fn is_signed_by(pem: &str, ca_pem: &str) -> bool {
     let verified = || {
-        let (der, authority_der) = (der_of(pem).ok()?, der_of(authority_pem).ok()?);
+        let (der, ca_der) = (der_of(pem).ok()?, der_of(ca_pem).ok()?);
         let (_, certificate) = X509Certificate::from_der(&der).ok()?;
-        let (_, authority) = X509Certificate::from_der(&authority_der).ok()?;
-        certificate
-            .verify_signature(Some(authority.public_key()))
-            .ok()
+        let (_, ca) = X509Certificate::from_der(&ca_der).ok()?;
+        certificate.verify_signature(Some(ca.public_key())).ok()
     };
     verified().is_some()
 }

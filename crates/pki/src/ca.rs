@@ -1,4 +1,4 @@
-//! An authority: a certificate that signs others, and its key, which lies sealed in the replicated state.
+//! Certificate authorities (CAs). Their keys are stored sealed in the replicated state.
 
 use std::fmt;
 use std::str::FromStr;
@@ -12,26 +12,26 @@ use rustls_pki_types::CertificateDer;
 use time::OffsetDateTime;
 use zeroize::{Zeroize, Zeroizing};
 
-use crate::leaf_facts::der_of;
+use crate::cert_facts::der_of;
 use crate::sealing::NONCE_BYTES;
 use crate::{CheckedRequest, LeafFacts, LeafProfile, Pin, PkiError, San, SealingKey};
 
-/// How long an authority lives: 50 years, unless it is rotated. All leaves end with it.
-pub const AUTHORITY_LIFE: Duration = Duration::from_hours(50 * 365 * 24);
-/// How long a leaf lives: 1 year, and never past its authority.
+/// The lifetime of a CA that is not rotated: 50 years. No certificate outlives its CA.
+pub const CA_LIFETIME: Duration = Duration::from_hours(50 * 365 * 24);
+/// The lifetime of a certificate: 1 year, capped at its CA's expiry.
 pub const LEAF_LIFE: Duration = Duration::from_hours(365 * 24);
 /// How far `notBefore` lies in the past, for hosts whose clocks are behind the signer's.
 const BACKDATE: Duration = Duration::from_mins(5);
-/// An authority is believed so long before it was made: a first host whose clock is ahead, by a time zone as a rule, founds a cluster that
-/// lives on when the clock is put right.
-const AUTHORITY_BACKDATE: Duration = Duration::from_hours(48);
+/// How far a CA's `notBefore` lies in the past. A cluster that is bootstrapped with a fast clock, typically due to a wrong time zone,
+/// then keeps working after the clock is corrected.
+const CA_BACKDATE: Duration = Duration::from_hours(48);
 
-/// Which of the cluster's authorities.
+/// Identifies one of the cluster's CAs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AuthorityName {
     /// Agents and their administrators.
     Agents,
-    /// Kubernetes' own.
+    /// The Kubernetes cluster CA.
     Kubernetes,
     /// The API server as a proxy for extension API servers.
     FrontProxy,
@@ -40,7 +40,6 @@ pub enum AuthorityName {
 }
 
 impl AuthorityName {
-    /// Every authority.
     pub const ALL: [Self; 4] = [Self::Agents, Self::Kubernetes, Self::FrontProxy, Self::Etcd];
 
     /// The stable name.
@@ -66,15 +65,14 @@ impl FromStr for AuthorityName {
     fn from_str(name: &str) -> Result<Self, PkiError> {
         Self::ALL
             .into_iter()
-            .find(|authority| authority.as_str() == name)
-            .ok_or_else(|| PkiError::UnknownAuthority {
+            .find(|ca| ca.as_str() == name)
+            .ok_or_else(|| PkiError::UnknownCa {
                 name: name.to_owned(),
             })
     }
 }
 
-/// A serial number: 16 random bytes given by the caller. Two bits are fixed, so that the number is positive and
-/// as long as it should be.
+/// A serial number from 16 random bytes. Two bits are fixed, so that it is positive and has a constant length.
 #[derive(Debug, Clone, Copy)]
 pub struct Serial([u8; 16]);
 
@@ -90,7 +88,7 @@ impl Serial {
     }
 }
 
-/// An authority with its key.
+/// A CA certificate with its key.
 pub struct Authority {
     name: AuthorityName,
     certificate_pem: String,
@@ -100,7 +98,7 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// A new authority of a cluster, valid from two days before `now_s` (Unix seconds).
+    /// Generates a CA that is valid from two days before `now_s` (Unix seconds).
     pub fn generate(
         name: AuthorityName,
         cluster: &str,
@@ -118,8 +116,8 @@ impl Authority {
             }
         })?;
         let mut params = CertificateParams::default();
-        params.not_before = instant(now_s - seconds(AUTHORITY_BACKDATE), name.as_str())?;
-        params.not_after = instant(now_s + seconds(AUTHORITY_LIFE), name.as_str())?;
+        params.not_before = instant(now_s - seconds(CA_BACKDATE), name.as_str())?;
+        params.not_after = instant(now_s + seconds(CA_LIFETIME), name.as_str())?;
         params.serial_number = Some(serial.number());
         params.distinguished_name = DistinguishedName::new();
         params
@@ -133,7 +131,7 @@ impl Authority {
         params
             .distinguished_name
             .push(DnType::OrganizationalUnitName, unit);
-        // It signs leaves only: an authority below it would be a mistake or a theft.
+        // Path length 0: an intermediate CA could only be a mistake or an attack.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![
             KeyUsagePurpose::DigitalSignature,
@@ -150,25 +148,24 @@ impl Authority {
         })
     }
 
-    /// An authority from its two PEM texts; refused if they do not belong together.
+    /// Loads a CA from PEM. Fails if the key does not match the certificate.
     pub fn load(
         name: AuthorityName,
         certificate_pem: &str,
         key_pem: &str,
     ) -> Result<Self, PkiError> {
-        let authority = name.as_str();
-        let facts =
-            LeafFacts::from_pem(certificate_pem).map_err(|source| PkiError::LoadAuthority {
-                authority,
-                source: source.into(),
-            })?;
-        // An imported authority may have an RSA key.
-        let key = KeyPair::from_pem(key_pem).map_err(|source| PkiError::LoadAuthority {
-            authority,
+        let ca = name.as_str();
+        let facts = LeafFacts::from_pem(certificate_pem).map_err(|source| PkiError::LoadCa {
+            ca,
             source: source.into(),
         })?;
-        if !facts.is_authority || facts.pin != Pin::of_spki(&key.subject_public_key_info()) {
-            return Err(PkiError::AuthorityKeyMismatch { authority });
+        // An imported CA may have an RSA key.
+        let key = KeyPair::from_pem(key_pem).map_err(|source| PkiError::LoadCa {
+            ca,
+            source: source.into(),
+        })?;
+        if !facts.is_ca || facts.pin != Pin::of_spki(&key.subject_public_key_info()) {
+            return Err(PkiError::CaKeyMismatch { ca });
         }
         Ok(Self {
             name,
@@ -179,7 +176,7 @@ impl Authority {
         })
     }
 
-    /// An authority from the replicated state.
+    /// Loads a CA from the replicated state.
     pub fn unseal(
         name: AuthorityName,
         certificate_pem: &str,
@@ -188,8 +185,8 @@ impl Authority {
         sealed_key: &[u8],
     ) -> Result<Self, PkiError> {
         let key = sealing_key.unseal(cluster_id, name.as_str(), sealed_key)?;
-        let key = std::str::from_utf8(&key).map_err(|source| PkiError::LoadAuthority {
-            authority: name.as_str(),
+        let key = std::str::from_utf8(&key).map_err(|source| PkiError::LoadCa {
+            ca: name.as_str(),
             source: source.into(),
         })?;
         Self::load(name, certificate_pem, key)
@@ -210,7 +207,6 @@ impl Authority {
         )
     }
 
-    /// Which authority this is.
     pub const fn name(&self) -> AuthorityName {
         self.name
     }
@@ -225,13 +221,13 @@ impl Authority {
         Zeroizing::new(self.key.serialize_pem())
     }
 
-    /// The pin of the authority's key, as tokens carry it.
+    /// The pin of the CA's key, as used in join tokens.
     pub fn pin(&self) -> Pin {
         Pin::of_spki(&self.key.subject_public_key_info())
     }
 
-    /// Signs a leaf: the key is the request's, everything else the profile's. Valid from five minutes before
-    /// `now_s` (Unix seconds) for a year, or until the authority ends. The certificate as PEM.
+    /// Issues a PEM certificate. Only the public key comes from the request; the rest comes from the profile. It is valid from five
+    /// minutes before `now_s` (Unix seconds) for a year, or until the CA expires.
     pub fn sign(
         &self,
         request: &CheckedRequest,
@@ -242,10 +238,10 @@ impl Authority {
         self.sign_for(LEAF_LIFE, request, profile, now_s, serial)
     }
 
-    /// The same for another lifetime.
+    /// Like `sign`, with a custom lifetime.
     pub fn sign_for(
         &self,
-        life: Duration,
+        lifetime: Duration,
         request: &CheckedRequest,
         profile: &LeafProfile,
         now_s: i64,
@@ -257,15 +253,15 @@ impl Authority {
             source: source.into(),
         };
         if profile.issuer != self.name {
-            return Err(PkiError::WrongAuthority {
+            return Err(PkiError::WrongCa {
                 what: what.to_owned(),
-                authority: self.name.as_str(),
+                ca: self.name.as_str(),
                 belongs_to: profile.issuer.as_str(),
             });
         }
         let mut params = CertificateParams::default();
         params.not_before = instant(now_s - seconds(BACKDATE), what)?;
-        params.not_after = instant((now_s + seconds(life)).min(self.not_after_s), what)?;
+        params.not_after = instant((now_s + seconds(lifetime)).min(self.not_after_s), what)?;
         params.serial_number = Some(serial.number());
         params.distinguished_name = DistinguishedName::new();
         if let Some(organization) = profile.organization.as_deref() {
