@@ -1,8 +1,7 @@
 //! Client connections: the HTTP/1.1 connector ([`http`]), and a TLS client that accepts any certificate ([`unjudged`]).
 //!
-//! That TLS client is defined only here, so that a search finds all of its users. Sound only where nothing secret is said and
-//! nothing that is heard is believed further than "it answers": probes and health checks. What is said to peers, to etcd and
-//! to the API as a client never goes through it.
+//! That TLS client is defined only here, so that a search finds all of its users. It is only safe for probes and health checks, which
+//! send no secrets and use the response only as a sign of life. Requests to peers, etcd and the Kubernetes API never use it.
 
 pub mod http;
 
@@ -13,12 +12,12 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_t
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
-/// A client that takes any certificate and shows none.
+/// A client that accepts any server certificate and presents none.
 ///
 /// # Errors
-/// The crypto provider has none of the protocol's versions.
+/// The crypto provider supports none of the default TLS versions.
 pub fn unjudged() -> Result<ClientConfig, rustls::Error> {
-    // Named rather than taken from the process: a library must not depend on who set it first.
+    // An explicit provider, because a library must not depend on the process-wide default.
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = AnyCertificate(Arc::clone(&provider));
     let config = ClientConfig::builder_with_provider(provider)
@@ -29,7 +28,7 @@ pub fn unjudged() -> Result<ClientConfig, rustls::Error> {
     Ok(config)
 }
 
-/// Takes any certificate, but still wants proof that the server holds its key.
+/// Accepts any certificate, but still verifies that the server holds its key.
 #[derive(Debug)]
 struct AnyCertificate(Arc<CryptoProvider>);
 
@@ -83,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_version_of_the_protocol_is_spoken_and_no_certificate_shown() {
+    fn the_client_has_signature_schemes_and_no_certificate() {
         let config = unjudged().unwrap();
         assert!(!config.client_auth_cert_resolver.has_certs());
         let verifier = AnyCertificate(Arc::new(aws_lc_rs::default_provider()));
