@@ -1,4 +1,4 @@
-//! What khad can be told.
+//! khad's command line.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

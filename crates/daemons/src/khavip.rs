@@ -1,4 +1,4 @@
-//! What khavip can be told.
+//! khavip's command line.
 
 use std::net::IpAddr;
 use std::path::PathBuf;

@@ -1,5 +1,5 @@
-//! The command lines of khad and khavip, apart from the programs: those parse them, khactl writes their man pages by them, and
-//! a test holds the documents against them. Nothing here does anything.
+//! The command-line definitions of khad and khavip. They are separate from the binaries so that khactl can generate their man pages and
+//! a test can check the documentation against them.
 
 pub mod khad;
 pub mod khavip;
