@@ -1,4 +1,4 @@
-//! Several histograms side by side, for people.
+//! A text summary of several histograms.
 
 use std::fmt;
 
@@ -11,13 +11,11 @@ pub struct AsciiChart {
 }
 
 impl AsciiChart {
-    /// Of none yet.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// With one more.
     #[must_use]
     pub fn add(mut self, name: impl Into<String>, histogram: Histogram) -> Self {
         self.rows.push((name.into(), histogram));

@@ -1,13 +1,13 @@
-//! How often values of each length in bits came.
+//! A histogram with power-of-two buckets.
 
 use std::marker::PhantomData;
 
 use crate::percentiles::PercentileStats;
 
-/// Zero, and one for each place that the highest bit of a value may have.
+/// One bucket for zero, and one per bit length.
 const BUCKETS: usize = 1 + u64::BITS as usize;
 
-/// Counts of values. What openraft could add to each is of no use to it, nor kept.
+/// Counts of values. `T` exists for API compatibility; openraft does not use it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Histogram<T = ()> {
     counts: [u64; BUCKETS],
@@ -21,7 +21,6 @@ impl<T> Default for Histogram<T> {
 }
 
 impl<T> Histogram<T> {
-    /// Of no value yet.
     pub fn new() -> Self {
         Self {
             counts: [0; BUCKETS],
@@ -34,9 +33,9 @@ impl<T> Histogram<T> {
         self.record_n(value, 1);
     }
 
-    /// Counts a value that came `times`.
+    /// Counts `value` as occurring `times` times.
     pub fn record_n(&mut self, value: u64, times: u64) {
-        // As many as there are bits, so that the index is always one of an array's.
+        // The bit length is at most 64, so the index is in bounds.
         let length = (u64::BITS - value.leading_zeros()) as usize;
         let count = &mut self.counts[length];
         *count = count.saturating_add(times);
@@ -64,22 +63,22 @@ impl<T> Histogram<T> {
         }
     }
 
-    /// The least value of the bucket in which that share of all values is reached; 0 if there is none.
+    /// The lower bound of the bucket that contains this quantile; 0 if the histogram is empty.
     fn per_mille(&self, share: u64) -> u64 {
         let wanted = u128::from(self.total()) * u128::from(share);
         let mut below = 0_u128;
         for (length, &count) in self.counts.iter().enumerate() {
             below += u128::from(count) * 1000;
             if count > 0 && below >= wanted {
-                return least(length);
+                return lower_bound(length);
             }
         }
         0
     }
 }
 
-/// The least value of so many bits.
-fn least(length: usize) -> u64 {
+/// The smallest value with this bit length.
+fn lower_bound(length: usize) -> u64 {
     match length {
         0 => 0,
         length => 1 << (length - 1),

@@ -1,8 +1,8 @@
-//! Histograms for openraft, in place of the crate of that name: that one makes tables of 24 MiB at its first use, nearly
-//! half of all the memory of an agent, for statistics that openraft shows with its feature `runtime-stats` alone. Here
-//! are the parts of its interface that openraft uses, and no table.
+//! Replaces openraft's dependency of the same name. The original allocates 24 MiB of tables on first use, nearly half of an agent's
+//! memory, for statistics that openraft only exposes with its `runtime-stats` feature. This crate implements the API that openraft
+//! uses, without tables.
 //!
-//! A value is known to within a factor of two. Nothing here decides anything.
+//! Values are accurate to a factor of two. No behavior depends on them.
 
 mod chart;
 mod histogram;
