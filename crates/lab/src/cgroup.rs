@@ -1,5 +1,4 @@
-//! A host's own cgroup of the unified hierarchy, where the machine has one: it freezes all of the
-//! host at one instant. Its absence is no error: the host is then paused process by process.
+//! A cgroup v2 group per host, used to freeze the whole host atomically. Without cgroup v2, processes are paused one by one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -27,7 +26,7 @@ impl HostCgroup {
     pub(crate) fn create(name: &str, node: bool) -> Option<Self> {
         let path = unified_root()?.join(name);
         fs::create_dir_all(if node { path.join(LEAF) } else { path.clone() }).ok()?;
-        // A hierarchy that is shown read-only lets nobody in.
+        // A read-only hierarchy cannot be joined.
         fs::metadata(path.join("cgroup.procs")).ok()?;
         Some(Self { path })
     }
@@ -38,19 +37,18 @@ impl HostCgroup {
         path.is_dir().then_some(Self { path })
     }
 
-    /// Where a process writes its number to enter.
+    /// The file that a process writes its PID to in order to join.
     pub(crate) fn procs_file(&self) -> PathBuf {
         let leaf = self.path.join(LEAF);
         if leaf.is_dir() { &leaf } else { &self.path }.join("cgroup.procs")
     }
 
-    /// Is the whole cgroup frozen?
     pub(crate) fn is_frozen(&self) -> bool {
         fs::read_to_string(self.path.join("cgroup.events"))
             .is_ok_and(|events| events.lines().any(|line| line == "frozen 1"))
     }
 
-    /// Stops all processes in the cgroup and waits until the last one stands.
+    /// Freezes the cgroup and waits until all its processes have stopped.
     pub(crate) fn freeze(&self) -> Result<()> {
         self.write("cgroup.freeze", "1")?;
         deadline::until("the cgroup is frozen", SETTLE, || {
@@ -58,14 +56,13 @@ impl HostCgroup {
         })
     }
 
-    /// Lets them go on.
     pub(crate) fn thaw(&self) -> Result<()> {
         self.write("cgroup.freeze", "0")
     }
 
-    /// Kills what is left in it and removes it with all that was made below.
+    /// Kills the remaining processes and removes the cgroup with its descendants.
     pub(crate) fn remove(&self) -> Result<()> {
-        // Kernels before 5.14 have no such file; the processes are dead by then all the same.
+        // Kernels before 5.14 lack this file, but the processes have already been killed.
         let _ = self.write("cgroup.kill", "1");
         remove_empty(&self.path)
     }
@@ -131,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_unified_hierarchy_is_found_beside_old_ones_and_alone() {
+    fn the_unified_hierarchy_is_found_in_hybrid_and_unified_mode() {
         let hybrid = "cgroup /sys/fs/cgroup/cpu cgroup rw,cpu 0 0\ncgroup2 /sys/fs/cgroup/unified cgroup2 rw 0 0\n";
         assert_eq!(
             root_in(hybrid),

@@ -1,4 +1,4 @@
-//! Waiting for a condition, never for a time.
+//! Polls for a condition with a timeout.
 
 use std::thread;
 use std::time::Duration;
@@ -7,10 +7,10 @@ use khactl_sys::clock;
 
 use crate::error::{LabError, Result};
 
-/// Between two looks: short against everything that a lab waits for.
-const LOOK: Duration = Duration::from_millis(2);
+/// Short compared with anything that a lab waits for.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Looks until `found` has something, or fails with `what` after `within`.
+/// Polls until `found` returns a value, or fails with `what` after `within`.
 pub(crate) fn until<T>(
     what: &str,
     within: Duration,
@@ -27,7 +27,7 @@ pub(crate) fn until<T>(
                 within_ms: within.as_millis(),
             });
         }
-        thread::sleep(LOOK);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_condition_that_never_holds_ends_at_its_deadline() {
+    fn a_false_condition_times_out() {
         let error = until::<()>("pigs fly", Duration::from_millis(5), || Ok(None)).unwrap_err();
         assert_eq!(
             error.to_string(),
@@ -45,11 +45,11 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_that_holds_at_the_third_look_is_found() {
-        let mut looks = 0;
+    fn a_condition_is_polled_until_it_holds() {
+        let mut polls = 0;
         let found = until("three", Duration::from_secs(10), || {
-            looks += 1;
-            Ok((looks == 3).then_some(looks))
+            polls += 1;
+            Ok((polls == 3).then_some(polls))
         });
         assert_eq!(found.unwrap(), 3);
     }

@@ -34,9 +34,9 @@ impl Directories {
         self.root.join("etc")
     }
 
-    /// Makes what is missing; a disk that is there stays as it is.
+    /// Creates the missing directories and keeps existing contents.
     pub(crate) fn create(&self) -> Result<()> {
-        // The machine's secrets may lie below: nobody else may pass.
+        // Private, because it may contain the machine's secrets.
         directory(&self.root, 0o700)?;
         directory(&self.data(), 0o711)?;
         directory(&self.log(), 0o755)?;

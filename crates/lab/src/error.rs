@@ -1,11 +1,11 @@
-//! What can go wrong in a lab: one variant per action, with its host, program or path.
+//! Lab errors: one variant per action, with its host, command or path.
 
 use std::io;
 use std::path::PathBuf;
 
 use thiserror::Error;
 
-use crate::layout::{HOSTS_MAX, WORKERS_MAX};
+use crate::limits::{HOSTS_MAX, WORKERS_MAX};
 
 /// The result of a lab's operations.
 pub type Result<T> = std::result::Result<T, LabError>;
@@ -18,22 +18,13 @@ pub enum LabError {
     #[error(
         "{name:?} is not a valid lab name: use 1 to 12 characters from a-z and 0-9, starting with a letter"
     )]
-    Name {
-        /// The name given.
-        name: String,
-    },
-    /// The network has no room, or there is nothing to start.
+    Name { name: String },
+    /// The host count is zero or exceeds the address range.
     #[error("a lab must have 1 to {HOSTS_MAX} hosts, not {hosts}")]
-    HostCount {
-        /// The number given.
-        hosts: usize,
-    },
-    /// The network has no room for the workers.
+    HostCount { hosts: usize },
+    /// The worker count exceeds the address range.
     #[error("a lab supports at most {WORKERS_MAX} workers, not {workers}")]
-    WorkerCount {
-        /// The number given.
-        workers: usize,
-    },
+    WorkerCount { workers: usize },
     /// Lab nodes cannot run this Kubernetes.
     #[error("lab workers need Kubernetes 1.{minor_min} or newer, and the bundle has {version}")]
     NodeVersion {
@@ -59,50 +50,39 @@ pub enum LabError {
     /// Namespaces need root.
     #[error("a lab needs root (namespaces, mounts, nftables)")]
     NotRoot,
-    /// No state of this lab.
+    /// The lab has no state file.
     #[error("no lab named {name} is up")]
-    NotUp {
-        /// The lab's name.
-        name: String,
-    },
+    NotUp { name: String },
     /// Another process uses a lab of this name.
     #[error(
         "the lab {name} belongs to the running process {pid}: choose another name, or stop that process"
     )]
     InUse {
-        /// The lab's name.
         name: String,
         /// Its owner.
         pid: u32,
     },
-    /// The name is none of the lab's hosts.
+    /// The lab has no host with this name.
     #[error("the lab has no host {host}; it has {known}")]
     UnknownHost {
-        /// The name given.
         host: String,
-        /// The names there are.
+        /// The existing host names.
         known: String,
     },
     /// The action needs a running host.
     #[error("{host} is off: start it first with `khactl lab start {host}`")]
-    HostOff {
-        /// The host.
-        host: String,
-    },
+    HostOff { host: String },
     /// The host did not come up.
     #[error("{host} did not boot: {output}")]
     Boot {
-        /// The host.
         host: String,
         /// What the boot printed.
         output: String,
     },
-    /// The agent ended, or never listened on its socket.
+    /// The agent exited or never listened on its socket.
     #[error("khad on {host} did not listen within {within_ms} ms; the end of its log:\n{log}")]
     AgentStart {
-        /// The host.
         host: String,
-        /// The time it had, in milliseconds.
         within_ms: u128,
         /// The last lines of its log.
         log: String,
@@ -112,60 +92,48 @@ pub enum LabError {
     Deadline {
         /// The condition.
         what: String,
-        /// The time it had, in milliseconds.
         within_ms: u128,
     },
-    /// A program cannot be started.
+    /// A command cannot be started.
     #[error(
-        "cannot run {program}: check that it is installed (scripts/setup installs the lab's dependencies)"
+        "cannot run {binary}: check that it is installed (scripts/setup installs the lab's dependencies)"
     )]
     Spawn {
-        /// The program.
-        program: String,
-        /// Why.
+        binary: String,
         #[source]
         source: io::Error,
     },
-    /// A program refused.
+    /// A command failed.
     #[error("{command}: {output}")]
     Tool {
         /// The command line.
         command: String,
-        /// What it said.
+        /// Its stderr and exit status.
         output: String,
     },
-    /// A file or directory of the lab.
+    /// A file operation failed.
     #[error("cannot {action} {path}", path = path.display())]
     File {
         /// What was being done.
         action: &'static str,
-        /// The file or directory.
         path: PathBuf,
-        /// Why.
         #[source]
         source: io::Error,
     },
     /// A thread of the oracle did not start.
     #[error("cannot start the VIP oracle's thread {thread}")]
     OracleStart {
-        /// The thread.
         thread: String,
-        /// Why.
         #[source]
         source: io::Error,
     },
-    /// The oracle has not seen everything: what it says would be worth nothing.
+    /// The oracle's capture is incomplete, so its results are unreliable.
     #[error("the VIP oracle's capture is incomplete: {failure}; rerun on a less busy machine")]
-    Oracle {
-        /// Why.
-        failure: String,
-    },
+    Oracle { failure: String },
     /// The state file of a lab is not what this version writes.
     #[error("cannot read {path}: run `khactl lab down`, then `khactl lab up`", path = path.display())]
     State {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: serde_json::Error,
     },

@@ -23,14 +23,14 @@ use khactl_sys::detach::detach;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
+use crate::binaries::{Binaries, PROGRAMS_DIR};
 use crate::cgroup::HostCgroup;
 use crate::directories::{Directories, directory};
 use crate::error::{LabError, Result};
-use crate::first_process::FirstProcess;
+use crate::init::InitProcess;
 use crate::layout::{HostLayout, Role};
 use crate::node::{self, Nodes};
 use crate::processes::{Process, all_in, identity};
-use crate::programs::{PROGRAMS_DIR, Programs};
 use crate::switch::Switch;
 use crate::{deadline, tool};
 
@@ -45,21 +45,21 @@ const MOUNT_POINTS: [&str; 4] = [
 /// From the start of `khad` until it listens. It opens RocksDB first; a busy machine takes seconds.
 const AGENT_START: Duration = Duration::from_secs(20);
 
-/// The kernel ends SIGKILLed processes in milliseconds; this is for a machine that is swapping.
+/// SIGKILL takes effect in milliseconds; this allows for a machine that is swapping.
 const KILL: Duration = Duration::from_secs(10);
 
 /// How much of an agent's log an error shows, in lines.
 const LOG_LINES_MAX: usize = 20;
 
-/// Is a host's power on?
+/// A host's power state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Power {
     /// Its processes run.
     On,
-    /// None of its processes gets the processor; its addresses stay.
+    /// Its processes are frozen, but its addresses remain.
     Paused,
-    /// Nothing of it is there but its disk.
+    /// Only its disk exists.
     Off,
 }
 
@@ -70,7 +70,7 @@ pub struct LabHost {
     directories: Directories,
     state_dir: PathBuf,
     switch: Switch,
-    programs: Arc<Programs>,
+    binaries: Arc<Binaries>,
     /// Set if the host is prepared as a Kubernetes node at boot.
     nodes: Option<Nodes>,
 }
@@ -80,7 +80,7 @@ impl LabHost {
         layout: HostLayout,
         state_dir: &Path,
         switch: &Switch,
-        programs: &Arc<Programs>,
+        binaries: &Arc<Binaries>,
         nodes: Option<Nodes>,
     ) -> Self {
         Self {
@@ -88,7 +88,7 @@ impl LabHost {
             layout,
             state_dir: state_dir.to_owned(),
             switch: switch.clone(),
-            programs: Arc::clone(programs),
+            binaries: Arc::clone(binaries),
             nodes,
         }
     }
@@ -146,8 +146,7 @@ impl LabHost {
         }
     }
 
-    /// Boots the host, if it is off, and starts its agent, if it has one and the lab was given
-    /// programs; returns when the agent listens on its socket.
+    /// Boots the host if it is off. If it has an agent and the lab has binaries, also starts the agent and waits until it listens.
     pub fn start(&self) -> Result<()> {
         self.boot()?;
         if self.has_agent() {
@@ -157,7 +156,7 @@ impl LabHost {
         }
     }
 
-    /// Power, link and directories, without an agent. Nothing happens on a host that is on.
+    /// Boots the host without starting an agent. Does nothing if the host is on.
     pub fn boot(&self) -> Result<()> {
         if self.init().is_ok() {
             return Ok(());
@@ -169,10 +168,10 @@ impl LabHost {
         }
         tool::run("ip", &["netns", "add", &self.layout.netns])?;
         self.switch.plug(&self.layout)?;
-        FirstProcess::start(
+        InitProcess::start(
             &self.layout,
             &self.state_dir,
-            &self.programs,
+            &self.binaries,
             self.nodes.is_some(),
         )?;
         let Some(nodes) = &self.nodes else {
@@ -187,9 +186,9 @@ impl LabHost {
     }
 
     /// Starts `khad` on a host that is on, if none runs; returns when it listens on its socket.
-    /// One that has been signalled has to be gone first.
+    /// If a previous khad was signalled, wait for its exit first.
     pub fn start_agent(&self) -> Result<()> {
-        // What is there beside an agent is not the start of one.
+        // Remember unrelated processes, so that they are not mistaken for the starting agent.
         let others: Vec<u32> = self
             .processes()
             .into_iter()
@@ -218,11 +217,11 @@ impl LabHost {
                     "--advertise-address",
                     &self.address().to_string(),
                 ])
-                .args(&self.programs.agent_args)
+                .args(&self.binaries.agent_args)
                 .stdin(Stdio::null());
             detach(&mut start, None);
             start.status().map_err(|source| LabError::Spawn {
-                program: "nsenter".to_owned(),
+                binary: "nsenter".to_owned(),
                 source,
             })?;
         }
@@ -235,8 +234,7 @@ impl LabHost {
             if UnixStream::connect(&socket).is_ok() {
                 return Ok(Some(()));
             }
-            // Until it is `khad`, its process has the names of what starts it, and for a moment
-            // none at all: it is known by not having been there before.
+            // Until it execs `khad`, the process has its launchers' names, or briefly none, so identify it by its new PID.
             let starts = |process: &Process| !others.contains(&process.pid);
             if self.processes().iter().any(starts) {
                 Ok(None)
@@ -259,10 +257,10 @@ impl LabHost {
         let Some(netns) = identity(&self.layout.netns_file()) else {
             return self.forget();
         };
-        // A port that is missing is one that an interrupted boot never plugged.
+        // The port is missing after an interrupted boot.
         let plugged = self.switch.port_down(self.name()).is_ok();
         if let Ok(init) = self.init() {
-            // The first process takes all others of the host with it.
+            // Killing init kills the host's other processes.
             init.kill();
         }
         deadline::until(
@@ -283,8 +281,8 @@ impl LabHost {
         self.forget()
     }
 
-    /// Stops every process where it stands, as a machine that hangs; its addresses stay and its
-    /// kernel still answers. Where there is no cgroup to freeze, the processes stop one by one.
+    /// Freezes all processes to simulate a hung machine. Its addresses remain and its kernel still responds. Without a cgroup, the
+    /// processes are stopped one by one.
     pub fn pause(&self) -> Result<()> {
         let init = self.init()?;
         match self.cgroup() {
@@ -293,7 +291,7 @@ impl LabHost {
         }
     }
 
-    /// Lets a paused host go on.
+    /// Resumes a paused host.
     pub fn resume(&self) -> Result<()> {
         let init = self.init()?;
         match self.cgroup() {
@@ -302,11 +300,10 @@ impl LabHost {
         }
     }
 
-    /// A command that will run inside the host; add arguments, environment and pipes as to any
-    /// other. `khad`'s programs and the bundle come first in its PATH. Once the program runs, it dies
-    /// with the process that waits for it (one that is killed sooner may leave it behind); other
-    /// signals go by [`LabHost::signal`].
-    pub fn exec(&self, program: &str) -> Result<Command> {
+    /// Builds a command that runs inside the host, with khactl's binaries and the bundle first in its PATH. Once started, it dies with
+    /// the wrapper process that waits for it; killing the wrapper earlier may leave it behind. Send other signals with
+    /// [`LabHost::signal`].
+    pub fn exec(&self, binary: &str) -> Result<Command> {
         let init = self.init()?;
         let mut command = Command::new("sh");
         // The shell is replaced by nsenter once it is in the host's cgroup.
@@ -328,17 +325,16 @@ impl LabHost {
             "--uts",
             "--pid",
         ]);
-        command.args(["--", "setpriv", "--pdeathsig", "KILL", "--", program]);
-        command.env("PATH", self.programs.path_variable());
+        command.args(["--", "setpriv", "--pdeathsig", "KILL", "--", binary]);
+        command.env("PATH", self.binaries.path_variable());
         Ok(command)
     }
 
-    /// All processes of the host but its first one and its idle child; none if it is off.
+    /// All processes except init and its idle child; empty if the host is off.
     pub fn processes(&self) -> Vec<Process> {
         self.init().map(|init| init.others()).unwrap_or_default()
     }
 
-    /// The processes whose program has this name.
     pub fn processes_named(&self, name: &str) -> Vec<Process> {
         self.processes()
             .into_iter()
@@ -346,7 +342,7 @@ impl LabHost {
             .collect()
     }
 
-    /// Sends a signal to all processes whose program has this name; gives their number.
+    /// Signals all processes with this name, and returns how many.
     pub fn signal(&self, name: &str, signal: Signal) -> usize {
         let named = self.processes_named(name);
         for process in &named {
@@ -355,8 +351,7 @@ impl LabHost {
         named.len()
     }
 
-    /// The same for several programs at once: all are found before the first one is signalled, and
-    /// those of the first name are signalled first.
+    /// Like `signal`, for several names. Finds all processes first, then signals them in the order of `names`.
     pub fn signal_each(&self, names: &[&str], signal: Signal) -> usize {
         let processes = self.processes();
         let chosen: Vec<_> = names
@@ -373,7 +368,7 @@ impl LabHost {
         chosen.len()
     }
 
-    /// Removes an address from its `eth0`, as somebody does by hand.
+    /// Removes an address from `eth0`, as an operator might.
     pub fn remove_address(&self, address: IpAddr) -> Result<()> {
         let (netns, address) = (&self.layout.netns, address.to_string());
         let arguments = ["-n", netns, "addr", "del", &address, "dev", "eth0"];
@@ -409,25 +404,25 @@ impl LabHost {
     }
 
     fn has_agent(&self) -> bool {
-        self.layout.role == Role::ControlPlane && self.programs.dir.is_some()
+        self.layout.role == Role::ControlPlane && self.binaries.dir.is_some()
     }
 
-    /// The first process, if the host is on.
-    fn init(&self) -> Result<FirstProcess> {
-        FirstProcess::find(&self.layout, &self.state_dir)
+    /// The init process, if the host is on.
+    fn init(&self) -> Result<InitProcess> {
+        InitProcess::find(&self.layout, &self.state_dir)
     }
 
     fn cgroup(&self) -> Option<HostCgroup> {
         HostCgroup::open(&self.layout.netns)
     }
 
-    /// What is left of a host without power: its cgroups and the number of its first process.
+    /// Removes the cgroups and PID file of a host that is off.
     fn forget(&self) -> Result<()> {
         node::cgroups::remove(&self.layout, &self.state_dir)?;
         if let Some(cgroup) = self.cgroup() {
             cgroup.remove()?;
         }
-        FirstProcess::forget(&self.layout, &self.state_dir)
+        InitProcess::forget(&self.layout, &self.state_dir)
     }
 }
 

@@ -1,4 +1,4 @@
-//! A lab: the switch and its hosts as one thing that goes up and comes down.
+//! A lab: a switch and its hosts, created and removed together.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use rustix::process::{Signal, geteuid};
 
+use crate::binaries::Binaries;
 use crate::cgroup::HostCgroup;
 use crate::directories::{directory, remove};
 use crate::error::{LabError, Result};
@@ -18,12 +19,11 @@ use crate::layout::{self, NETNS_DIR, Role, hosts_of, netns_prefix, state_dir};
 use crate::name::LabName;
 use crate::node::{self, Nodes};
 use crate::processes::{all_in, identity};
-use crate::programs::Programs;
 use crate::state::{HostStatus, LabState, LabStatus, Owner};
 use crate::switch::{Cut, Switch};
 use crate::{deadline, tool};
 
-/// For processes to die at the end of a lab.
+/// How long teardown waits for killed processes to exit.
 const KILL: Duration = Duration::from_secs(10);
 
 /// What a lab is made of.
@@ -64,16 +64,16 @@ impl Default for LabOptions {
 #[derive(Debug)]
 pub struct Lab {
     name: LabName,
-    programs: Arc<Programs>,
+    binaries: Arc<Binaries>,
     switch: Switch,
     /// The control-plane hosts, then the workers, then the client.
     hosts: Vec<LabHost>,
-    ours: bool,
+    owned: bool,
 }
 
 impl Lab {
-    /// Brings a lab up: whatever a crashed run left of it or of another lab without an owner goes
-    /// first, disks included; then the switch, then all hosts boot and their agents listen.
+    /// Removes what crashed runs left of this lab and of orphaned labs, including disks. Then creates the switch, boots all hosts and
+    /// waits for their agents to listen.
     pub fn up(name: &str, options: LabOptions) -> Result<Self> {
         let name = LabName::new(name)?;
         let layouts = hosts_of(&name, options.hosts, options.workers)?;
@@ -93,10 +93,14 @@ impl Lab {
             });
         }
         Self::take_down(&name)?;
-        let programs = Programs {
-            dir: options.programs_dir.as_deref().map(full).transpose()?,
-            bundle: options.bundle.as_deref().map(full).transpose()?,
-            node: options.node_programs.as_deref().map(full).transpose()?,
+        let binaries = Binaries {
+            dir: options.programs_dir.as_deref().map(canonical).transpose()?,
+            bundle: options.bundle.as_deref().map(canonical).transpose()?,
+            node: options
+                .node_programs
+                .as_deref()
+                .map(canonical)
+                .transpose()?,
             agent_args: options.agent_args,
         };
         let owner = if options.keep {
@@ -108,17 +112,17 @@ impl Lab {
             name: name.clone(),
             hosts: options.hosts,
             workers: options.workers,
-            programs,
+            binaries,
             owner,
         };
         directory(&state_dir(&name), 0o755)?;
         state.write()?;
         // From here on dropping the value cleans up after a step that fails.
         let mut lab = Self::assemble(state, layouts);
-        lab.ours = true;
+        lab.owned = true;
         lab.switch.create()?;
         lab.start_all()?;
-        lab.ours = !options.keep;
+        lab.owned = !options.keep;
         Ok(lab)
     }
 
@@ -159,7 +163,7 @@ impl Lab {
                     Ok(left.is_empty().then_some(()))
                 })?;
             }
-            // Somebody else's sweep may have been quicker.
+            // A concurrent sweep may have removed it.
             if let Err(error) = tool::run("ip", &["netns", "del", &netns])
                 && file.exists()
             {
@@ -188,7 +192,7 @@ impl Lab {
 
     /// Takes this lab down.
     pub fn down(mut self) -> Result<()> {
-        self.ours = false;
+        self.owned = false;
         Self::take_down(&self.name)
     }
 
@@ -199,11 +203,10 @@ impl Lab {
             ..LabState::read(&self.name)?
         };
         state.write()?;
-        self.ours = false;
+        self.owned = false;
         Ok(())
     }
 
-    /// The lab's name.
     pub fn name(&self) -> &LabName {
         &self.name
     }
@@ -243,10 +246,9 @@ impl Lab {
 
     /// The bundle's path inside every host.
     pub fn bundle_inside(&self) -> Option<PathBuf> {
-        self.programs.bundle_inside()
+        self.binaries.bundle_inside()
     }
 
-    /// What the hosts are plugged into.
     pub(crate) fn switch(&self) -> &Switch {
         &self.switch
     }
@@ -277,8 +279,8 @@ impl Lab {
     }
 
     /// See [`LabHost::exec`].
-    pub fn exec(&self, host: &str, program: &str) -> Result<Command> {
-        self.host(host)?.exec(program)
+    pub fn exec(&self, host: &str, binary: &str) -> Result<Command> {
+        self.host(host)?.exec(binary)
     }
 
     /// Cuts a host from all others and from the client, both ways.
@@ -357,7 +359,7 @@ impl Lab {
 
     /// Nodes start in parallel, because each imports its images.
     fn start_all(&self) -> Result<()> {
-        if self.programs.node.is_none() {
+        if self.binaries.node.is_none() {
             return self.hosts.iter().try_for_each(LabHost::start);
         }
         thread::scope(|scope| {
@@ -376,10 +378,10 @@ impl Lab {
 
     fn assemble(state: LabState, layouts: Vec<layout::HostLayout>) -> Self {
         let switch = Switch::new(&state.name);
-        let programs = Arc::new(state.programs);
+        let binaries = Arc::new(state.binaries);
         let is_node = |layout: &layout::HostLayout| layout.role != Role::Client;
-        let nodes = programs.node.clone().map(|programs| Nodes {
-            programs,
+        let nodes = binaries.node.clone().map(|binaries| Nodes {
+            binaries,
             addresses: layouts
                 .iter()
                 .filter(|layout| is_node(layout))
@@ -390,23 +392,23 @@ impl Lab {
             .into_iter()
             .map(|layout| {
                 let nodes = nodes.clone().filter(|_| is_node(&layout));
-                LabHost::new(layout, &state_dir(&state.name), &switch, &programs, nodes)
+                LabHost::new(layout, &state_dir(&state.name), &switch, &binaries, nodes)
             })
             .collect();
         Self {
             name: state.name,
-            programs,
+            binaries,
             switch,
             hosts,
-            ours: false,
+            owned: false,
         }
     }
 }
 
 impl Drop for Lab {
     fn drop(&mut self) {
-        if self.ours {
-            // Whatever fails here is swept by the next lab: this process owns it no longer then.
+        if self.owned {
+            // If this fails, the next lab sweeps up after this process has exited.
             let _ = Self::take_down(&self.name);
         }
     }
@@ -423,7 +425,7 @@ fn namespaces_of(name: &LabName) -> Vec<String> {
         .collect()
 }
 
-/// A path that means the same inside a host.
-fn full(path: &Path) -> Result<PathBuf> {
+/// Canonicalizes a path, so that it is also valid inside a host.
+fn canonical(path: &Path) -> Result<PathBuf> {
     fs::canonicalize(path).map_err(LabError::file("find", path))
 }

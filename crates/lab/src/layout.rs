@@ -1,9 +1,10 @@
-//! Names, addresses and paths of a lab's hosts. Pure: nothing here exists until it is made.
+//! Computes the names, addresses and paths of a lab's hosts. Pure.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
 use crate::error::{LabError, Result};
+use crate::limits::{HOSTS_MAX, WORKERS_MAX};
 use crate::name::LabName;
 
 /// The machine from which tests and people reach the cluster.
@@ -12,16 +13,10 @@ pub const CLIENT: &str = "client";
 /// The address that lab clusters use as VIP; no host has it.
 pub const VIP: Ipv4Addr = Ipv4Addr::new(10, 77, 0, 100);
 
-/// The same of IPv6.
+/// The IPv6 VIP.
 pub const VIP6: Ipv6Addr = Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100);
 
-/// More hosts than any quorum needs, and far below the VIP's own address.
-pub const HOSTS_MAX: usize = 50;
-
-/// Workers fit between the VIP and the client.
-pub const WORKERS_MAX: usize = 40;
-
-/// Every lab has this network on a switch of its own, so labs do not meet.
+/// All labs use the same subnet, each on its own isolated switch.
 pub(crate) const PREFIX_LEN: u8 = 24;
 pub(crate) const PREFIX_LEN6: u8 = 64;
 const CLIENT_OCTET: u8 = 200;
@@ -29,7 +24,7 @@ const OBSERVER_OCTET: u8 = 201;
 const FIRST_HOST_OCTET: u8 = 11;
 const FIRST_WORKER_OCTET: u8 = 151;
 
-/// Namespaces made by name lie here (the directory of `ip netns`).
+/// Where `ip netns` keeps named namespaces.
 pub(crate) const NETNS_DIR: &str = "/run/netns";
 const STATE_DIR: &str = "/run/khactl-lab";
 const DISK_DIR: &str = "/var/lib/khactl-lab";
@@ -50,7 +45,6 @@ pub enum Role {
 pub struct HostLayout {
     /// `cp1`, `cp2`, …, `w1`, … or `client`; also its port's name on the switch.
     pub name: String,
-    /// What it is for.
     pub role: Role,
     /// Its address on `eth0`, prefix length 24.
     pub address: Ipv4Addr,
@@ -58,7 +52,7 @@ pub struct HostLayout {
     pub address6: Ipv6Addr,
     /// Its network namespace's name.
     pub netns: String,
-    /// The same through every boot, as a network card's is.
+    /// Stable across boots, like that of a real NIC.
     pub mac: String,
     /// Its disk: directories that outlive a power cut.
     pub disk: PathBuf,
@@ -112,12 +106,12 @@ pub(crate) fn hosts_of(lab: &LabName, hosts: usize, workers: usize) -> Result<Ve
     Ok(all)
 }
 
-/// The machine from which the oracle asks; no host of the lab, so that no cut touches it.
+/// The machine that the oracle probes from. It is not a lab host, so partitions do not affect it.
 pub(crate) fn observer_of(lab: &LabName) -> HostLayout {
     HostLayout::new(lab, "observer".to_owned(), Role::Client, OBSERVER_OCTET)
 }
 
-/// What all namespaces of a lab begin with, and those of no other lab.
+/// The unique prefix of a lab's namespace names.
 pub(crate) fn netns_prefix(lab: &LabName) -> String {
     format!("kh-{lab}-")
 }

@@ -3,7 +3,7 @@
 //!
 //! A lab host has its own network, mounts, host name and processes, its own `/etc`, and its own
 //! `/etc/khactl`, `/var/lib/khactl`, `/run/khactl` (a tmpfs) and `/var/log/khactl` at the fixed paths, so
-//! that the real programs run in it unchanged. Killing it is a power cut: the port goes down first,
+//! that the real binaries run in it unchanged. Killing it is a power cut: the port goes down first,
 //! every process dies, the tmpfs and the addresses are gone, the disk stays.
 //!
 //! ```text
@@ -17,39 +17,41 @@
 //! Workers `w1`, `w2`, … start at 10.77.0.151. With [`LabOptions::node_programs`], workers and control-plane hosts can
 //! join a cluster as Kubernetes nodes.
 //!
-//! What it never does: touch the machine's own network, `/etc` or khactl's directories. It leaves
+//! A lab never changes the machine's own network, `/etc` or khactl's directories. It leaves
 //! three empty mount points there (`/var/lib/khactl`, `/var/log/khactl`, `/run/khactl`) and
 //! `/opt/khactl`, which a package would make too.
 //!
 //! Everything is synchronous and needs root. A [`Lab`] takes itself down when it is dropped unless
 //! it was kept; what a killed test left behind is swept by the next [`Lab::up`].
 
+mod binaries;
 mod cgroup;
 mod deadline;
 mod directories;
 mod error;
-mod first_process;
 mod host;
+mod init;
 mod lab;
 mod layout;
+mod limits;
 pub mod measure;
 mod name;
 mod node;
 pub mod oracle;
 mod processes;
-mod programs;
 mod state;
 mod switch;
 mod tool;
 
+pub use binaries::{BUNDLES_DIR, PROGRAMS_DIR};
 pub use error::{LabError, Result};
 pub use host::{LabHost, Power};
 pub use lab::{Lab, LabOptions};
-pub use layout::{CLIENT, HOSTS_MAX, HostLayout, Role, VIP, VIP6, WORKERS_MAX};
+pub use layout::{CLIENT, HostLayout, Role, VIP, VIP6};
+pub use limits::{HOSTS_MAX, WORKERS_MAX};
 pub use name::LabName;
 pub use node::{ADDONS, BUSYBOX_IMAGE, CONTROL_PLANE_ROLE, NodePrograms};
 pub use processes::Process;
-pub use programs::{BUNDLES_DIR, PROGRAMS_DIR};
 pub use rustix::process::Signal;
 pub use state::{HostStatus, LabStatus};
 pub use switch::Cut;

@@ -1,5 +1,4 @@
-//! What a cluster gives its users, as samples: connections, writes and reads made from the
-//! client, each with its time.
+//! Measures availability from the client, as timed samples of connections, writes and reads.
 //!
 //! The samples come from `khactl lab probe` and `khactl lab write`, which run inside the client
 //! and print one JSON line for each. Times are CLOCK_BOOTTIME, which all namespaces of a machine
@@ -27,10 +26,9 @@ pub enum SampleKind {
     Read,
 }
 
-/// One try.
+/// One attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
-    /// What was tried.
     pub kind: SampleKind,
     /// When it began, in microseconds since boot.
     pub at_us: u64,
@@ -47,15 +45,15 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// When it ended, in microseconds since boot.
+    /// When it finished, in microseconds since boot.
     pub fn done_us(&self) -> u64 {
         self.at_us.saturating_add(self.took_us)
     }
 
-    /// Whether it failed by what happened between two moments. By its beginning, not by its end: what failed of an
-    /// outage may be given up long after it. What was open at the first moment had begun a little before.
+    /// Whether the attempt failed because of an event in this window. Uses the start time, since a timeout may expire long after the
+    /// outage. An attempt that was in flight at `from_us` counts.
     pub fn failed_by(&self, from_us: u64, to_us: u64) -> bool {
-        let met_us = self.at_us.saturating_add(OPEN_US);
+        let met_us = self.at_us.saturating_add(IN_FLIGHT_US);
         !self.ok && (from_us..to_us).contains(&met_us)
     }
 }
@@ -70,22 +68,20 @@ pub fn micros(span: Duration) -> u64 {
     u64::try_from(span.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Longer than any try lasts that nothing befalls, in microseconds.
-const OPEN_US: u64 = 10_000;
+/// An upper bound on the duration of an undisturbed attempt.
+const IN_FLIGHT_US: u64 = 10_000;
 
-/// What users had between two moments.
+/// Availability during a time window.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Tally {
-    /// Tries that ended well.
     pub ok: usize,
-    /// Tries that did not.
     pub failed: usize,
     /// The longest time without a success, in microseconds: the outage.
     pub gap_us: u64,
 }
 
-/// Counts the tries of a kind that ended well between `from_us` and `to_us`, and those that failed by what happened
-/// then. The gap may begin with the last success before, and ends at `to_us` if none came after.
+/// Counts the attempts that succeeded between `from_us` and `to_us`, and the failures attributed to that window. The gap may start at
+/// the last earlier success, and extends to `to_us` if no success follows.
 pub fn tally(samples: &[Sample], kind: SampleKind, from_us: u64, to_us: u64) -> Tally {
     let of_kind = || samples.iter().filter(|sample| sample.kind == kind);
     let within = |sample: &&Sample| (from_us..=to_us).contains(&sample.done_us());
@@ -133,7 +129,7 @@ impl Measurement {
             .stdout(Stdio::piped())
             .spawn()
             .map_err(|source| LabError::Spawn {
-                program: format!("{command:?}"),
+                binary: format!("{command:?}"),
                 source,
             })?;
         let samples = Arc::new(Mutex::new(Vec::new()));
@@ -141,7 +137,7 @@ impl Measurement {
             let samples = Arc::clone(&samples);
             std::thread::spawn(move || {
                 for line in BufReader::new(stdout).lines().map_while(io_ok) {
-                    // A line cut off by a kill is no sample.
+                    // Skip a line that was truncated by a kill.
                     if let Ok(sample) = serde_json::from_str(&line) {
                         lock(&samples).push(sample);
                     }
@@ -155,12 +151,12 @@ impl Measurement {
         })
     }
 
-    /// The samples so far, in the order in which the tries ended.
+    /// The samples so far, in order of completion.
     pub fn samples(&self) -> Vec<Sample> {
         lock(&self.samples).clone()
     }
 
-    /// How many tries of this kind have succeeded that began after this moment.
+    /// Counts the successful attempts that started at or after `from_us`.
     pub fn successes_since(&self, kind: SampleKind, from_us: u64) -> usize {
         lock(&self.samples)
             .iter()
@@ -169,21 +165,21 @@ impl Measurement {
             .count()
     }
 
-    /// Ends it in order: what it has begun it finishes. Gives all samples.
+    /// Stops gracefully, letting in-flight attempts finish. Returns all samples.
     pub fn stop(mut self) -> Result<Vec<Sample>> {
         drop(self.child.stdin.take());
         if let Some(reader) = self.reader.take() {
-            // It only fails if it panicked; then its samples are there still.
+            // Fails only if the reader panicked, and its samples are still available then.
             let _ = reader.join();
         }
-        let ended = self.child.wait().map_err(|source| LabError::Spawn {
-            program: "the measurement".into(),
+        let status = self.child.wait().map_err(|source| LabError::Spawn {
+            binary: "the measurement".into(),
             source,
         })?;
-        if !ended.success() {
+        if !status.success() {
             return Err(LabError::Tool {
                 command: "the measurement in the client".into(),
-                output: ended.to_string(),
+                output: status.to_string(),
             });
         }
         Ok(self.samples())
@@ -192,7 +188,7 @@ impl Measurement {
 
 impl Drop for Measurement {
     fn drop(&mut self) {
-        // After `stop` it has ended already, and both say so.
+        // Harmless if `stop` has already reaped the child.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -243,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_try_that_is_given_up_after_an_outage_belongs_to_the_outage() {
+    fn a_timeout_after_an_outage_is_attributed_to_the_outage() {
         let ms = |ms: u64| ms * 1000;
         let samples = [
             connect(ms(95), ms(300), false),
@@ -276,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn measurement_that_fails_says_so() {
+    fn a_failed_measurement_is_an_error() {
         let mut command = Command::new("sh");
         command.args(["-c", "exit 3"]);
         assert!(Measurement::start(command).unwrap().stop().is_err());

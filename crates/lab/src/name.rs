@@ -1,4 +1,4 @@
-//! The name of a lab: part of namespace, cgroup and directory names, so it is narrow.
+//! Lab names. They are restricted because they appear in namespace, cgroup and directory names.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,7 +17,7 @@ impl LabName {
     /// Longest name, in bytes.
     pub const LEN_MAX: usize = 12;
 
-    /// Checks and takes a name.
+    /// Validates a name.
     pub fn new(name: impl Into<String>) -> Result<Self> {
         let name = name.into();
         let narrow = name
@@ -34,7 +34,6 @@ impl LabName {
         }
     }
 
-    /// The name as text.
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -92,7 +92,7 @@ impl NodePrograms {
 /// What the nodes of one lab share.
 #[derive(Debug, Clone)]
 pub(crate) struct Nodes {
-    pub(crate) programs: PathBuf,
+    pub(crate) binaries: PathBuf,
     pub(crate) addresses: Vec<Ipv4Addr>,
 }
 
@@ -109,7 +109,7 @@ impl Nodes {
             Role::Worker | Role::Client => String::new(),
         };
         bash.args(["-c", BOOT, "lab-node"])
-            .args([&host.disk, &self.programs])
+            .args([&host.disk, &self.binaries])
             .args([host.address.to_string(), taints])
             .args(self.addresses.iter().map(Ipv4Addr::to_string))
             .env("SERVICES", SERVICES)
@@ -133,7 +133,7 @@ fn run(mut bash: Command, failed: impl FnOnce(String) -> LabError) -> Result<()>
         .stdin(Stdio::null())
         .output()
         .map_err(|source| LabError::Spawn {
-            program: "bash".to_owned(),
+            binary: "bash".to_owned(),
             source,
         })?;
     if output.status.success() {

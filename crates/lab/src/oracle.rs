@@ -1,21 +1,20 @@
-//! Tells who answered for the VIP, and whether two machines ever did at once.
+//! Records which machines answer for the VIP, and detects when two do so at once.
 //!
 //! ```text
-//!   observer: asks every host's own MAC for the VIP ──▶ bridge ──▶ hosts
-//!   capture:  hears at the bridge's ports what hosts send ──▶ sightings ──▶ answers ──▶ overlaps
+//! observer: probes each host's MAC for the VIP ──▶ bridge ──▶ hosts
+//! capture:  reads what hosts send at the bridge's ports ──▶ sightings ──▶ answers ──▶ overlaps
 //! ```
 //!
-//! A frozen holder that nobody asks is silent; the observer makes it show itself. The capture hears a
-//! frame once, where it enters the switch, so that what the switch forwards counts for nobody else;
-//! cuts come after it, so that an answer that reaches nobody counts too. Both threads are real-time
-//! where that is permitted, and the times are the kernel's.
+//! A frozen holder sends nothing by itself, so the observer probes every host. Frames are captured once, on entering the switch and
+//! before partition rules apply, so forwarded copies are not counted and dropped replies are. Both threads use real-time priority where
+//! permitted, and timestamps come from the kernel.
 //!
-//! What it never does: ask a host how it sees things, or change anything on one.
+//! The oracle never relies on a host's own view, and changes nothing on a host.
 
 mod answers;
 mod filter;
 mod observer;
-mod question;
+mod probe;
 mod sighting;
 
 use std::fs::File;
@@ -34,7 +33,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 pub use answers::{Answers, Overlap, Span};
 pub use observer::{ASK_EVERY, SILENT_AFTER};
-pub use sighting::{How, Mac, Sighting};
+pub use sighting::{Mac, Protocol, Sighting};
 
 use crate::error::{LabError, Result};
 use crate::host::LabHost;
@@ -42,16 +41,16 @@ use crate::lab::Lab;
 use crate::layout::HostLayout;
 use observer::Observer;
 
-/// Above everything that is under test: an instrument that waits for its patient sees nothing.
+/// Above every process under test, so that none can starve the oracle.
 const PRIORITY: i32 = 60;
 
-/// Between two looks at whether the capture is to end.
-const REST: Duration = Duration::from_millis(20);
+/// How often the capture thread checks whether to stop.
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Headers up to the last byte that tells anything, a neighbour advertisement's target.
+/// Covers the last relevant field, the target of a neighbor advertisement.
 const FRAME_LEN: usize = 128;
 
-/// A running oracle. Dropped, it ends, and its observer leaves the switch.
+/// A running oracle. Dropping it stops the threads and unplugs the observer.
 #[derive(Debug)]
 pub struct Oracle {
     shared: Arc<Shared>,
@@ -60,12 +59,12 @@ pub struct Oracle {
     observer: Observer,
 }
 
-/// What the threads leave for the reader.
+/// State shared with the threads.
 #[derive(Debug, Default)]
 struct Shared {
-    ended: AtomicBool,
+    stopped: AtomicBool,
     answers: Mutex<Answers>,
-    /// Why a thread could not go on.
+    /// Why a thread failed.
     failure: Mutex<Option<String>>,
 }
 
@@ -85,8 +84,7 @@ impl Oracle {
         Ok(oracle)
     }
 
-    /// Who has answered so far. Fails if a thread could not go on, or if frames were lost: what was
-    /// not seen cannot be judged.
+    /// Returns the answers so far. Fails if a thread failed or frames were dropped, since an incomplete capture proves nothing.
     pub fn answers(&self) -> Result<Answers> {
         if let Some(failure) = lock(&self.shared.failure).clone() {
             return Err(LabError::Oracle { failure });
@@ -105,9 +103,9 @@ impl Oracle {
             let capture = Capture::open(&filter::program(&vips))?;
             let bridge = index_of("br0")?;
             Ok(move || {
-                while !shared.ended.load(Ordering::Relaxed) {
-                    if capture.wait(REST)? {
-                        hear(&capture, bridge, &vips, &shared.answers)?;
+                while !shared.stopped.load(Ordering::Relaxed) {
+                    if capture.wait(STOP_POLL_INTERVAL)? {
+                        read_frames(&capture, bridge, &vips, &shared.answers)?;
                     }
                 }
                 Ok(())
@@ -116,24 +114,24 @@ impl Oracle {
     }
 
     fn start_observer(&mut self, hosts: &[&HostLayout], vips: &[IpAddr]) -> Result<()> {
-        let asked: Vec<Mac> = hosts
+        let targets: Vec<Mac> = hosts
             .iter()
             .filter_map(|host| sighting::mac_of(&host.mac))
             .collect();
-        let questions = self.observer.questions(&asked, vips);
+        let probes = self.observer.probes(&targets, vips);
         let netns = self.observer.netns_file();
         self.start_thread("oracle-observer", &netns, move |shared| {
             let socket = khactl_sys::packet::frame_socket(index_of("eth0")?)?;
             Ok(move || {
-                while !shared.ended.load(Ordering::Relaxed) {
-                    observer::ask(&socket, &questions)?;
+                while !shared.stopped.load(Ordering::Relaxed) {
+                    observer::send_round(&socket, &probes)?;
                 }
                 Ok(())
             })
         })
     }
 
-    /// Starts a thread in a namespace: `prepare` opens what it needs and gives what it then does.
+    /// Starts a thread in `netns`. `prepare` opens its resources there and returns its main loop.
     fn start_thread<L>(
         &mut self,
         name: &str,
@@ -154,7 +152,7 @@ impl Oracle {
             let live = match entered {
                 Ok(live) => live,
                 Err(error) => {
-                    // The starter waits for this; it is there.
+                    // Cannot fail: the spawning thread is waiting.
                     let _ = prepared.send(Err(error));
                     return;
                 }
@@ -173,24 +171,27 @@ impl Oracle {
             .spawn(body)
             .map_err(failed)?;
         self.threads.push(thread);
-        let ended = || io::Error::other("the thread exited");
-        self.realtime = ready.recv().map_err(|_| failed(ended()))?.map_err(failed)?;
+        let stopped = || io::Error::other("the thread exited");
+        self.realtime = ready
+            .recv()
+            .map_err(|_| failed(stopped()))?
+            .map_err(failed)?;
         Ok(())
     }
 }
 
 impl Drop for Oracle {
     fn drop(&mut self) {
-        self.shared.ended.store(true, Ordering::Relaxed);
+        self.shared.stopped.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // One that panicked has said so.
+            // A panic has already been printed.
             let _ = thread.join();
         }
     }
 }
 
-/// Takes in what there is.
-fn hear(
+/// Records all pending frames.
+fn read_frames(
     capture: &Capture,
     bridge: u32,
     vips: &[IpAddr],
@@ -198,19 +199,19 @@ fn hear(
 ) -> io::Result<()> {
     let mut frame = [0; FRAME_LEN];
     loop {
-        let heard = match capture.next(&mut frame) {
-            Ok(Some(heard)) => heard,
+        let captured = match capture.next(&mut frame) {
+            Ok(Some(captured)) => captured,
             Ok(None) => break,
             // A port went down, as it does with every power cut.
             Err(error) if error.raw_os_error() == Some(NETWORK_DOWN) => continue,
             Err(error) => return Err(error),
         };
-        // What the bridge itself is given came in by a port before.
-        if heard.interface == bridge {
+        // Frames delivered to the bridge itself were already captured at a port.
+        if captured.interface == bridge {
             continue;
         }
-        if let Some(seen) = Sighting::read(&frame[..heard.len], heard.at, vips) {
-            lock(answers).saw(&seen);
+        if let Some(seen) = Sighting::read(&frame[..captured.len], captured.at, vips) {
+            lock(answers).record(&seen);
         }
     }
     match capture.dropped()? {
@@ -222,7 +223,7 @@ fn hear(
 /// ENETDOWN
 const NETWORK_DOWN: i32 = rustix::io::Errno::NETDOWN.raw_os_error();
 
-/// The number of an interface in the calling thread's namespace.
+/// The index of an interface in the calling thread's namespace.
 fn index_of(name: &str) -> io::Result<u32> {
     khactl_sys::interfaces::list()?
         .into_iter()

@@ -13,32 +13,32 @@ use rustix::process::{Pid, Signal, kill_process};
 /// One process of a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Process {
-    /// Its number on the machine, not the one inside the host.
+    /// The PID in the machine's namespace, not the host's.
     pub pid: u32,
     /// The last part of its first argument: `khad`, `kube-apiserver`, …
     pub name: String,
 }
 
 impl Process {
-    /// Sends a signal; one that has ended meanwhile is no error.
+    /// Sends a signal. Does nothing if the process has exited.
     pub fn signal(&self, signal: Signal) {
         if let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw) {
             let _ = kill_process(pid, signal);
         }
     }
 
-    /// Does it stand still after SIGSTOP?
+    /// Whether SIGSTOP has stopped it.
     pub(crate) fn is_stopped(&self) -> bool {
         ProcessStat::of(self.pid).is_some_and(|stat| stat.is_stopped())
     }
 
-    /// Is it still running? A zombie is not.
+    /// False for a zombie.
     pub fn is_running(&self) -> bool {
         is_running(self.pid)
     }
 }
 
-/// The identity of a namespace of a process; none for a process that has ended.
+/// The identity of a process's namespace; `None` if the process has exited.
 pub(crate) fn namespace(pid: u32, kind: &str) -> Option<(u64, u64)> {
     identity(
         &Path::new("/proc")
@@ -53,7 +53,7 @@ pub(crate) fn identity(path: &Path) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()))
 }
 
-/// A zombie still has its pid namespace, but has given its network back.
+/// A zombie keeps its PID namespace, but has released its network namespace.
 pub(crate) fn is_running(pid: u32) -> bool {
     namespace(pid, "net").is_some()
 }
@@ -83,8 +83,7 @@ fn name_of(pid: u32) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// The start time of a process, in clock ticks since boot: with the number, it names a process
-/// for good.
+/// The start time in clock ticks since boot. Together with the PID, it identifies a process uniquely.
 pub(crate) fn start_time(pid: u32) -> Option<u64> {
     ProcessStat::of(pid).map(|stat| stat.start_ticks)
 }

@@ -1,7 +1,6 @@
-//! What separate runs have to know of a lab: `/run/khactl-lab/<lab>/state.json`.
+//! The state that processes share about a lab: `/run/khactl-lab/<lab>/state.json`.
 //!
-//! Only what was asked for is written down. What is true at the moment (which host is on, which
-//! cuts there are) is always read from the kernel.
+//! Only the requested configuration is stored. Power states and partitions are always read from the kernel.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -9,24 +8,23 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::binaries::Binaries;
 use crate::error::{LabError, Result};
 use crate::host::Power;
 use crate::layout::state_dir;
 use crate::name::LabName;
 use crate::processes::start_time;
-use crate::programs::Programs;
 use crate::switch::Cut;
 
 /// The process that a lab must not outlive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pub(crate) pid: u32,
-    /// Clock ticks since boot: tells the owner from a later process with its number.
+    /// Clock ticks since boot, to detect PID reuse.
     pub(crate) start_time: u64,
 }
 
 impl Owner {
-    /// This process.
     pub(crate) fn this_process() -> Option<Self> {
         let pid = std::process::id();
         Some(Self {
@@ -35,7 +33,6 @@ impl Owner {
         })
     }
 
-    /// Does the owner still run?
     pub(crate) fn is_alive(self) -> bool {
         start_time(self.pid) == Some(self.start_time)
     }
@@ -48,8 +45,9 @@ pub(crate) struct LabState {
     pub(crate) hosts: usize,
     #[serde(default)]
     pub(crate) workers: usize,
-    pub(crate) programs: Programs,
-    /// None: the lab is kept until somebody takes it down.
+    #[serde(rename = "programs")]
+    pub(crate) binaries: Binaries,
+    /// `None`: the lab stays up until it is taken down explicitly.
     pub(crate) owner: Option<Owner>,
 }
 
@@ -68,7 +66,7 @@ impl LabState {
         serde_json::from_slice(&text).map_err(|source| LabError::State { path, source })
     }
 
-    /// Writes it in one step.
+    /// Writes the file atomically.
     pub(crate) fn write(&self) -> Result<()> {
         let path = file_of(&self.name);
         let fresh = path.with_extension("new");
@@ -90,7 +88,6 @@ fn file_of(name: &LabName) -> PathBuf {
 pub struct HostStatus {
     /// `cp1`, … or `client`.
     pub name: String,
-    /// Its address.
     pub address: Ipv4Addr,
     /// On, off or paused.
     pub power: Power,
@@ -101,7 +98,6 @@ pub struct HostStatus {
 /// A lab, as `khactl lab status` shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct LabStatus {
-    /// The lab's name.
     pub name: LabName,
     /// The control-plane hosts in order, then the workers and the client.
     pub hosts: Vec<HostStatus>,
@@ -114,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_owner_with_a_reused_number_is_dead() {
+    fn an_owner_with_a_reused_pid_is_dead() {
         let owner = Owner::this_process().unwrap();
         assert!(owner.is_alive());
         assert!(
@@ -132,9 +128,9 @@ mod tests {
             name: LabName::new("lab").unwrap(),
             hosts: 3,
             workers: 2,
-            programs: Programs {
+            binaries: Binaries {
                 bundle: Some("/b/v1.20.2".into()),
-                ..Programs::default()
+                ..Binaries::default()
             },
             owner: Some(Owner {
                 pid: 7,

@@ -85,7 +85,7 @@ impl Switch {
             "link add {name} type veth peer name eth0 address {mac} netns {netns}\n\
              link set {name} master br0 up\n"
         ))?;
-        // On this switch nobody else has it: it need not be asked for before it is used.
+        // The address is unique on this switch, so skip duplicate address detection.
         let six = if Path::new("/proc/sys/net/ipv6").exists() {
             format!("addr add {address6}/{PREFIX_LEN6} dev eth0 nodad\n")
         } else {
@@ -94,7 +94,7 @@ impl Switch {
         let inside = format!(
             "link set lo up\naddr add {address}/{PREFIX_LEN} brd + dev eth0\nlink set eth0 up\n{six}"
         );
-        tool::feed("ip", &["-n", netns, "-batch", "-"], &inside).map(drop)
+        tool::run_with_input("ip", &["-n", netns, "-batch", "-"], &inside).map(drop)
     }
 
     /// Takes the port down; nothing passes from this instant on.
@@ -162,11 +162,11 @@ impl Switch {
     }
 
     fn ip(&self, batch: &str) -> Result<()> {
-        tool::feed("ip", &["-n", &self.netns, "-batch", "-"], batch).map(drop)
+        tool::run_with_input("ip", &["-n", &self.netns, "-batch", "-"], batch).map(drop)
     }
 
     fn nft(&self, ruleset: &str) -> Result<String> {
-        tool::feed(
+        tool::run_with_input(
             "ip",
             &["netns", "exec", &self.netns, "nft", "-f", "-"],
             ruleset,

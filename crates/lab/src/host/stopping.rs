@@ -1,4 +1,4 @@
-//! A host's orderly way down.
+//! Graceful host shutdown.
 
 use std::fs;
 use std::process::Stdio;
@@ -12,25 +12,25 @@ use crate::error::{LabError, Result};
 use crate::processes::Process;
 
 impl LabHost {
-    /// The orderly way down: what `khactl-shutdown.service` runs on a real host, then SIGTERM to
-    /// `khad`, to `khavip` and to all others that there are still, each with `grace`; then the power goes.
+    /// Runs what `khactl-shutdown.service` runs on a real host. Then sends SIGTERM to `khad`, `khavip` and all remaining processes,
+    /// allowing `grace` for each step, and powers off.
     pub fn stop(&self, grace: Duration) -> Result<()> {
         if self.power() != Power::On {
             return self.kill();
         }
         if self.has_agent() {
-            self.end_components()?;
+            self.stop_components()?;
         }
         for name in ["khad", "khavip"] {
-            self.end(grace, |process| process.name == name)?;
+            self.terminate(grace, |process| process.name == name)?;
         }
-        self.end(grace, |_| true)?;
+        self.terminate(grace, |_| true)?;
         self.kill()
     }
 
-    /// The VIP goes to another host, then the components end in order; each program has deadlines of its own. What
-    /// either could not do ends with the power.
-    fn end_components(&self) -> Result<()> {
+    /// Hands over the VIP, then stops the components gracefully. Both commands have their own timeouts. The power-off kills anything
+    /// that they leave running.
+    fn stop_components(&self) -> Result<()> {
         let path = self.log_dir().join("khad.log");
         let log = fs::OpenOptions::new()
             .create(true)
@@ -38,38 +38,37 @@ impl LabHost {
             .open(&path)
             .map_err(LabError::file("open", &path))?;
         let hand_over = ["hand-over".to_owned()];
-        let end = ["end-components".to_owned()];
-        let with_agents = [&self.programs.agent_args[..], &end].concat();
-        for (program, arguments) in [("khavip", &hand_over[..]), ("khad", &with_agents[..])] {
-            let said = log.try_clone().map_err(LabError::file("open", &path))?;
-            let mut command = self.exec(program)?;
+        let terminate = ["end-components".to_owned()];
+        let with_agents = [&self.binaries.agent_args[..], &terminate].concat();
+        for (binary, arguments) in [("khavip", &hand_over[..]), ("khad", &with_agents[..])] {
+            let stderr = log.try_clone().map_err(LabError::file("open", &path))?;
+            let mut command = self.exec(binary)?;
             command
                 .args(arguments)
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
-                .stderr(Stdio::from(said));
+                .stderr(Stdio::from(stderr));
             command.status().map_err(|source| LabError::Spawn {
-                program: program.to_owned(),
+                binary: binary.to_owned(),
                 source,
             })?;
         }
         Ok(())
     }
 
-    /// SIGTERM to the chosen processes, and the time to end. Those that do not end lose power
-    /// with the rest.
-    fn end(&self, grace: Duration, chosen: impl Fn(&Process) -> bool) -> Result<()> {
-        let ending: Vec<_> = self.processes().into_iter().filter(chosen).collect();
-        for process in &ending {
+    /// Sends SIGTERM to the chosen processes and waits up to `grace`. The power-off kills any survivors.
+    fn terminate(&self, grace: Duration, chosen: impl Fn(&Process) -> bool) -> Result<()> {
+        let stopping: Vec<_> = self.processes().into_iter().filter(chosen).collect();
+        for process in &stopping {
             process.signal(Signal::TERM);
         }
-        let ended = || {
-            Ok(ending
+        let exited = || {
+            Ok(stopping
                 .iter()
                 .all(|process| !process.is_running())
                 .then_some(()))
         };
-        match deadline::until("the processes exit", grace, ended) {
+        match deadline::until("the processes exit", grace, exited) {
             Err(LabError::Deadline { .. }) => Ok(()),
             other => other,
         }

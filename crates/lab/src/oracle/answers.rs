@@ -1,5 +1,4 @@
-//! Who answered for which VIP from when to when, and where two did at once. Pure: sightings in,
-//! spans and overlaps out.
+//! Merges sightings into time spans per machine and VIP, and finds overlaps. Pure.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,14 +6,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::observer::SILENT_AFTER;
-use super::sighting::{How, Mac, Sighting};
+use super::sighting::{Mac, Protocol, Sighting};
 
 /// One machine answered for a VIP, never silent for longer than [`SILENT_AFTER`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
-    /// The VIP.
     pub vip: IpAddr,
-    /// The machine.
     pub mac: Mac,
     /// Its first answer.
     pub from: Duration,
@@ -28,12 +25,10 @@ pub struct Span {
     pub ip: u32,
 }
 
-/// Two machines answered for one VIP: each did before the other had ended.
+/// A period in which two machines answered for one VIP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Overlap {
-    /// The VIP.
     pub vip: IpAddr,
-    /// The machines.
     pub macs: [Mac; 2],
     /// From here on both answered.
     pub from: Duration,
@@ -64,8 +59,8 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Takes a sighting in.
-    pub fn saw(&mut self, seen: &Sighting) {
+    /// Records a sighting.
+    pub fn record(&mut self, seen: &Sighting) {
         let key = (seen.vip, seen.mac);
         let running = self
             .last
@@ -86,13 +81,13 @@ impl Answers {
         });
         self.last.insert(key, at);
         let span = &mut self.spans[at];
-        // Two processors stamp their frames on their own: one may be read a little late.
+        // CPUs timestamp frames independently, so they may be read slightly out of order.
         span.from = span.from.min(seen.at);
         span.to = span.to.max(seen.at);
-        match seen.how {
-            How::Arp => span.arp += 1,
-            How::Ndp => span.ndp += 1,
-            How::Ip => span.ip += 1,
+        match seen.protocol {
+            Protocol::Arp => span.arp += 1,
+            Protocol::Ndp => span.ndp += 1,
+            Protocol::Ip => span.ip += 1,
         }
     }
 
@@ -165,7 +160,7 @@ mod tests {
             at: ms(at),
             mac: Mac([2, 0, 0, 0, 0, machine]),
             vip: vip.parse().unwrap(),
-            how: How::Arp,
+            protocol: Protocol::Arp,
         }
     }
 
@@ -178,7 +173,7 @@ mod tests {
         all.sort_by_key(|seen| seen.at);
         let mut answers = Answers::default();
         for seen in &all {
-            answers.saw(seen);
+            answers.record(seen);
         }
         answers
     }
@@ -217,7 +212,7 @@ mod tests {
         let back = answers(&[(A, &[0, 4, 200, 204]), (B, &[20, 40, 60])]);
         assert_eq!(all(&back), []);
         assert_eq!(back.spans().len(), 3);
-        // Whoever is silent for less than that holds on.
+        // A silence shorter than `SILENT_AFTER` does not split a span.
         let held = answers(&[(A, &[0, 20]), (B, &[10])]);
         assert_eq!(all(&held).len(), 1);
     }
@@ -226,8 +221,8 @@ mod tests {
     fn two_vips_may_be_answered_for_by_two_machines() {
         let mut answers = Answers::default();
         for at in 0..5 {
-            answers.saw(&seen(at, A, "10.77.0.100"));
-            answers.saw(&seen(at, B, "fd77::100"));
+            answers.record(&seen(at, A, "10.77.0.100"));
+            answers.record(&seen(at, B, "fd77::100"));
         }
         assert_eq!(all(&answers), []);
     }
@@ -245,7 +240,7 @@ mod tests {
     fn a_frame_that_is_read_a_little_late_still_belongs_to_its_span() {
         let mut answers = Answers::default();
         for at in [10, 8, 12] {
-            answers.saw(&seen(at, A, "10.77.0.100"));
+            answers.record(&seen(at, A, "10.77.0.100"));
         }
         assert_eq!(answers.spans().len(), 1);
         assert_eq!(answers.spans()[0].from, ms(8));

@@ -1,5 +1,5 @@
-//! What the kernel hands to the capture: ARP, IPv6, and IPv4 from a VIP. Everything that etcd and the
-//! apiservers tell each other stays where it is. Pure: makes a program, loads none.
+//! Builds the capture's BPF filter, which accepts ARP, IPv6, and IPv4 from a VIP. That excludes the traffic between etcd and the API
+//! servers. Pure.
 
 use std::net::IpAddr;
 
@@ -18,7 +18,7 @@ const ARP: u32 = 0x0806;
 const IPV4: u32 = 0x0800;
 const IPV6: u32 = 0x86dd;
 
-/// As many bytes of the frame as there are.
+/// A snapshot length that covers the whole frame.
 const WHOLE: u32 = 0x0004_0000;
 
 /// The program for these VIPs.
@@ -32,7 +32,7 @@ pub(super) fn program(vips: &[IpAddr]) -> Vec<Instruction> {
         .collect();
     let mut steps = vec![
         step(LOAD_HALF, ETHER_TYPE),
-        // Over the refusal, or on to the next comparison.
+        // On a match, jump over the drop; otherwise fall through.
         jump(ARP, 3, 0),
         jump(IPV6, 2, 0),
         jump(IPV4, 2, 0),

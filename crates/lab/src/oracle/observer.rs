@@ -1,4 +1,4 @@
-//! A machine on the switch that asks every host for the VIP, over and over, whether it holds it or not.
+//! A machine on the switch that continuously probes every host for the VIP.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use khactl_sys::clock;
 use rustix::net::SendFlags;
 
-use super::question::{Asker, questions};
+use super::probe::{Prober, probes};
 use super::sighting::{Mac, mac_of};
 use crate::error::{LabError, Result};
 use crate::lab::Lab;
@@ -18,18 +18,18 @@ use crate::layout::{HostLayout, observer_of};
 use crate::switch::Switch;
 use crate::tool;
 
-/// Between two rounds of questions.
+/// The interval between probe rounds.
 pub const ASK_EVERY: Duration = Duration::from_millis(4);
 
-/// Who has not answered for so long has stopped answering: six rounds.
+/// A machine that misses about six rounds counts as no longer answering.
 pub const SILENT_AFTER: Duration = Duration::from_millis(25);
 
-/// The observer's place on the switch. Dropped, it is gone.
+/// The observer's namespace and switch port, which are removed on drop.
 #[derive(Debug)]
 pub(super) struct Observer {
     layout: HostLayout,
     switch: Switch,
-    asker: Asker,
+    prober: Prober,
 }
 
 impl Observer {
@@ -40,7 +40,7 @@ impl Observer {
             failure: format!("{} is not a MAC address", layout.mac),
         })?;
         let observer = Self {
-            asker: Asker {
+            prober: Prober {
                 mac,
                 address: layout.address,
                 address6: link_local(mac),
@@ -58,18 +58,18 @@ impl Observer {
         self.layout.netns_file()
     }
 
-    /// One round: every machine is asked for every VIP.
-    pub(super) fn questions(&self, machines: &[Mac], vips: &[IpAddr]) -> Vec<Vec<u8>> {
+    /// Builds one round of probes, for every machine and VIP.
+    pub(super) fn probes(&self, machines: &[Mac], vips: &[IpAddr]) -> Vec<Vec<u8>> {
         let of = |machine: &Mac| {
             let machine = *machine;
             vips.iter()
-                .flat_map(move |vip| questions(&self.asker, machine, *vip))
+                .flat_map(move |vip| probes(&self.prober, machine, *vip))
         };
         machines.iter().flat_map(of).collect()
     }
 
     fn remove(&self) {
-        // Most often there is nothing to remove; what there is goes with the lab at the latest.
+        // Usually there is nothing to remove. Lab teardown removes any remainder.
         let _ = self.switch.unplug(&self.layout.name);
         let _ = tool::run("ip", &["netns", "del", &self.layout.netns]);
     }
@@ -81,12 +81,12 @@ impl Drop for Observer {
     }
 }
 
-/// Asks one round, and rests until it is time for the next.
-pub(super) fn ask(socket: &OwnedFd, questions: &[Vec<u8>]) -> io::Result<()> {
+/// Sends one round of probes and sleeps until the next.
+pub(super) fn send_round(socket: &OwnedFd, probes: &[Vec<u8>]) -> io::Result<()> {
     let next = clock::monotonic() + ASK_EVERY;
-    for question in questions {
-        match rustix::net::send(socket, question, SendFlags::DONTWAIT) {
-            // A queue that is full has questions enough in it.
+    for probe in probes {
+        match rustix::net::send(socket, probe, SendFlags::DONTWAIT) {
+            // A full queue already holds enough probes.
             Ok(_) | Err(rustix::io::Errno::AGAIN | rustix::io::Errno::NOBUFS) => {}
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,4 @@
-//! One frame by which a machine answered for a VIP. Pure: bytes in, a sighting out.
+//! Recognizes frames in which a machine answers for a VIP. Pure.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -36,9 +36,9 @@ pub(super) fn mac_of(text: &str) -> Option<Mac> {
     parts.next().is_none().then_some(Mac(mac))
 }
 
-/// By what a machine answered.
+/// The protocol of an answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum How {
+pub enum Protocol {
     /// ARP with the VIP as sender.
     Arp,
     /// A neighbour advertisement with the VIP as target.
@@ -52,36 +52,39 @@ pub enum How {
 pub struct Sighting {
     /// When its frame entered the switch (`CLOCK_BOOTTIME`).
     pub at: Duration,
-    /// Who sent it.
+    /// The sender.
     pub mac: Mac,
-    /// Which VIP.
     pub vip: IpAddr,
-    /// By what.
-    pub how: How,
+    pub protocol: Protocol,
 }
 
 impl Sighting {
-    /// Reads a frame; none if it is not one by which its sender answers for one of the VIPs.
+    /// Parses a frame; `None` unless its sender answers for one of `vips`.
     pub fn read(frame: &[u8], at: Duration, vips: &[IpAddr]) -> Option<Self> {
         let mac = Mac(bytes(frame, 6)?);
-        let (claimed, how) = claimed(frame)?;
-        let seen = |vip: IpAddr| Self { at, mac, vip, how };
+        let (claimed, protocol) = claimed(frame)?;
+        let seen = |vip: IpAddr| Self {
+            at,
+            mac,
+            vip,
+            protocol,
+        };
         vips.contains(&claimed).then(|| seen(claimed))
     }
 }
 
-/// The address for which the frame's sender speaks.
-fn claimed(frame: &[u8]) -> Option<(IpAddr, How)> {
+/// The address that the frame's sender claims.
+fn claimed(frame: &[u8]) -> Option<(IpAddr, Protocol)> {
     match bytes(frame, 12)? {
-        ARP => Some((v4(frame, 28)?, How::Arp)),
-        IPV4 => Some((v4(frame, 26)?, How::Ip)),
+        ARP => Some((v4(frame, 28)?, Protocol::Arp)),
+        IPV4 => Some((v4(frame, 26)?, Protocol::Ip)),
         IPV6 => {
             let [next] = bytes(frame, 20)?;
             let [kind] = bytes(frame, 54).unwrap_or([0]);
             if next == ICMPV6 && kind == NEIGHBOUR_ADVERTISEMENT {
-                Some((v6(frame, 62)?, How::Ndp))
+                Some((v6(frame, 62)?, Protocol::Ndp))
             } else {
-                Some((v6(frame, 22)?, How::Ip))
+                Some((v6(frame, 22)?, Protocol::Ip))
             }
         }
         _ => None,
@@ -121,37 +124,40 @@ mod tests {
         frame
     }
 
-    fn how(frame: &[u8]) -> Option<How> {
+    fn protocol(frame: &[u8]) -> Option<Protocol> {
         let seen = Sighting::read(frame, NOW, &vips())?;
         assert_eq!((seen.at, seen.mac), (NOW, Mac(HOST)));
-        Some(seen.how)
+        Some(seen.protocol)
     }
 
     #[test]
     fn arp_counts_for_its_sender_and_not_for_its_target() {
         let vip = [10, 77, 0, 100];
-        assert_eq!(how(&frame(ARP, &[(28, &vip)])), Some(How::Arp));
-        assert_eq!(how(&frame(ARP, &[(38, &vip)])), None);
+        assert_eq!(protocol(&frame(ARP, &[(28, &vip)])), Some(Protocol::Arp));
+        assert_eq!(protocol(&frame(ARP, &[(38, &vip)])), None);
         // A probe (RFC 5227) has no sender.
-        assert_eq!(how(&frame(ARP, &[(28, &[0; 4]), (38, &vip)])), None);
+        assert_eq!(protocol(&frame(ARP, &[(28, &[0; 4]), (38, &vip)])), None);
     }
 
     #[test]
     fn ip_counts_for_its_source_and_not_for_its_destination() {
         let vip = [10, 77, 0, 100];
-        assert_eq!(how(&frame(IPV4, &[(26, &vip)])), Some(How::Ip));
-        assert_eq!(how(&frame(IPV4, &[(30, &vip)])), None);
+        assert_eq!(protocol(&frame(IPV4, &[(26, &vip)])), Some(Protocol::Ip));
+        assert_eq!(protocol(&frame(IPV4, &[(30, &vip)])), None);
         let six: Ipv6Addr = "fd77::100".parse().unwrap();
-        assert_eq!(how(&frame(IPV6, &[(22, &six.octets())])), Some(How::Ip));
-        assert_eq!(how(&frame(IPV6, &[(38, &six.octets())])), None);
+        assert_eq!(
+            protocol(&frame(IPV6, &[(22, &six.octets())])),
+            Some(Protocol::Ip)
+        );
+        assert_eq!(protocol(&frame(IPV6, &[(38, &six.octets())])), None);
     }
 
     #[test]
     fn an_advertisement_counts_for_its_target_and_a_solicitation_does_not() {
         let six: Ipv6Addr = "fd77::100".parse().unwrap();
         let about = |kind: u8| frame(IPV6, &[(20, &[ICMPV6]), (54, &[kind]), (62, &six.octets())]);
-        assert_eq!(how(&about(136)), Some(How::Ndp));
-        assert_eq!(how(&about(135)), None);
+        assert_eq!(protocol(&about(136)), Some(Protocol::Ndp));
+        assert_eq!(protocol(&about(135)), None);
     }
 
     #[test]

@@ -12,11 +12,11 @@ use std::time::Duration;
 use khactl_lab::{Cut, Lab, LabError, LabName, LabOptions, Power, Signal};
 use khactl_sys::clock;
 
-/// Long against anything that a lab does; only a broken one reaches it.
-const SOON: Duration = Duration::from_secs(10);
+/// Only a broken lab takes this long.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let end = clock::monotonic() + SOON;
+    let end = clock::monotonic() + TIMEOUT;
     while !holds() {
         assert!(clock::monotonic() < end, "waited in vain until {what}");
         thread::sleep(Duration::from_millis(5));
@@ -36,7 +36,7 @@ fn lab(name: &str, hosts: usize) -> Lab {
 }
 
 /// Output of a command in a host.
-fn said(lab: &Lab, host: &str, script: &str) -> String {
+fn output_of(lab: &Lab, host: &str, script: &str) -> String {
     let output = lab
         .exec(host, "sh")
         .unwrap()
@@ -46,13 +46,13 @@ fn said(lab: &Lab, host: &str, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// Does a frame of `from` reach `to`, and only that? One datagram to a port that nobody has,
-/// seen in the receiver's counter. The neighbour is fixed, because ARP needs both ways.
+/// Tests one-way reachability by sending a datagram to a closed port and reading the receiver's counter. Uses a static neighbor entry,
+/// because ARP needs both directions.
 fn frame_reaches(lab: &Lab, from: &str, to: &str) -> bool {
     let target = lab.host(to).unwrap();
     let (mac, address) = (&target.layout().mac, target.address());
     let unclaimed = || {
-        said(
+        output_of(
             lab,
             to,
             "awk '/^Udp:/ { count = $3 } END { print count }' /proc/net/snmp",
@@ -125,7 +125,10 @@ fn two_hosts_and_the_client_reach_each_other() {
     for (from, to) in [("cp1", "cp2"), ("client", "cp1"), ("cp2", "client")] {
         assert!(frame_reaches(&lab, from, to), "{from} does not reach {to}");
     }
-    assert_eq!(said(&lab, "cp2", "cat /proc/sys/kernel/hostname"), "cp2\n");
+    assert_eq!(
+        output_of(&lab, "cp2", "cat /proc/sys/kernel/hostname"),
+        "cp2\n"
+    );
     assert_eq!(
         lab.host("cp1").unwrap().addresses().unwrap()[0].to_string(),
         "10.77.0.11"
@@ -162,12 +165,12 @@ fn a_killed_host_loses_orphans_run_directory_and_addresses_but_not_its_disk() {
     let lab = lab("kill", 2);
     let host = lab.host("cp1").unwrap();
     // An orphan in a session of its own, as the components of a dead agent are.
-    said(
+    output_of(
         &lab,
         "cp1",
         "setsid sleep 4321 >/dev/null 2>&1 & ip addr add 10.77.0.100/24 dev eth0",
     );
-    said(
+    output_of(
         &lab,
         "cp1",
         "echo gone >/run/khactl/x; echo kept >/var/lib/khactl/x; echo kept >/etc/khactl/x; echo kept >/etc/x",
@@ -191,9 +194,9 @@ fn a_killed_host_loses_orphans_run_directory_and_addresses_but_not_its_disk() {
     host.kill().unwrap();
 
     host.start().unwrap();
-    assert_eq!(said(&lab, "cp1", "ls /run/khactl"), "");
+    assert_eq!(output_of(&lab, "cp1", "ls /run/khactl"), "");
     assert_eq!(
-        said(&lab, "cp1", "cat /var/lib/khactl/x /etc/khactl/x /etc/x"),
+        output_of(&lab, "cp1", "cat /var/lib/khactl/x /etc/khactl/x /etc/x"),
         "kept\nkept\nkept\n"
     );
     assert!(
@@ -207,10 +210,10 @@ fn a_killed_host_loses_orphans_run_directory_and_addresses_but_not_its_disk() {
 }
 
 #[test]
-fn a_paused_host_stands_still_until_it_is_resumed_and_can_be_killed() {
+fn a_paused_host_is_frozen_until_resumed_and_can_be_killed() {
     let lab = lab("pause", 1);
     let host = lab.host("cp1").unwrap();
-    said(
+    output_of(
         &lab,
         "cp1",
         "setsid sh -c 'while :; do echo >>/var/log/khactl/beat; sleep 0.01; done' >/dev/null 2>&1 &",
@@ -220,7 +223,7 @@ fn a_paused_host_stands_still_until_it_is_resumed_and_can_be_killed() {
     host.pause().unwrap();
     assert_eq!(host.power(), Power::Paused);
     let still = beats();
-    assert_eq!(said(&lab, "client", "sleep 0.2"), "");
+    assert_eq!(output_of(&lab, "client", "sleep 0.2"), "");
     assert_eq!(beats(), still);
     host.resume().unwrap();
     assert_eq!(host.power(), Power::On);
@@ -231,7 +234,7 @@ fn a_paused_host_stands_still_until_it_is_resumed_and_can_be_killed() {
 }
 
 #[test]
-fn a_stopped_host_lets_its_processes_end_in_order() {
+fn a_stopped_host_lets_its_processes_exit_gracefully() {
     let lab = lab("stop", 1);
     let trap = "setsid sh -c 'trap \"echo ended >/var/lib/khactl/ended; exit\" TERM; echo up; while :; do sleep 0.01; done' &";
     let mut child = lab
@@ -243,7 +246,7 @@ fn a_stopped_host_lets_its_processes_end_in_order() {
         .unwrap();
     let mut up = [0; 3];
     child.stdout.take().unwrap().read_exact(&mut up).unwrap();
-    lab.stop("cp1", SOON).unwrap();
+    lab.stop("cp1", TIMEOUT).unwrap();
     child.wait().unwrap();
     let host = lab.host("cp1").unwrap();
     assert_eq!(
@@ -257,13 +260,13 @@ fn a_stopped_host_lets_its_processes_end_in_order() {
 fn orphans_are_reaped_and_a_killed_command_dies_inside_the_host() {
     let lab = lab("reap", 1);
     let host = lab.host("cp1").unwrap();
-    // The parent ends before its child: the first process inherits a process that then ends.
-    said(&lab, "cp1", "(sleep 0.05; exit 3) >/dev/null 2>&1 &");
+    // The parent exits first, so init inherits the child and must reap it.
+    output_of(&lab, "cp1", "(sleep 0.05; exit 3) >/dev/null 2>&1 &");
     until("the orphan has ended", || {
         host.processes_named("sleep").is_empty()
     });
     until("no zombie is left", || {
-        said(
+        output_of(
             &lab,
             "cp1",
             "cat /proc/[0-9]*/stat | cut -d')' -f2 | grep -c ' Z ' || true",
@@ -293,13 +296,13 @@ fn orphans_are_reaped_and_a_killed_command_dies_inside_the_host() {
 #[test]
 fn hosts_see_only_their_own_processes_and_users() {
     let lab = lab("apart", 2);
-    said(
+    output_of(
         &lab,
         "cp1",
         "setsid sleep 777 >/dev/null 2>&1 & useradd --system --no-create-home khlabtest",
     );
     assert_eq!(
-        said(
+        output_of(
             &lab,
             "cp2",
             "cat /proc/[0-9]*/cmdline | tr '\\0' ' ' | grep -c 'sleep 77[7]' || true"
@@ -307,8 +310,8 @@ fn hosts_see_only_their_own_processes_and_users() {
         .trim(),
         "0"
     );
-    assert!(said(&lab, "cp1", "id khlabtest").contains("khlabtest"));
-    assert_eq!(said(&lab, "cp2", "id khlabtest 2>/dev/null"), "");
+    assert!(output_of(&lab, "cp1", "id khlabtest").contains("khlabtest"));
+    assert_eq!(output_of(&lab, "cp2", "id khlabtest 2>/dev/null"), "");
     assert!(
         !fs::read_to_string("/etc/passwd")
             .unwrap()
@@ -320,7 +323,7 @@ fn hosts_see_only_their_own_processes_and_users() {
 fn down_leaves_nothing_behind_and_may_be_repeated() {
     assert_eq!(traces("gone"), Vec::<String>::new());
     let lab = lab("gone", 2);
-    said(
+    output_of(
         &lab,
         "cp1",
         "mkdir -p /var/lib/khactl/deep && setsid sleep 999 >/dev/null 2>&1 &",
@@ -351,7 +354,7 @@ fn a_kept_lab_is_worked_on_by_another_value_and_survives_both() {
 
 #[test]
 fn the_bundle_is_executable_for_an_unprivileged_user_at_its_fixed_path() {
-    // As under /root: a directory that only root may pass.
+    // Like /root, a directory that only root may enter.
     let closed = tempdir("closed");
     let bundle = closed.join("v9.9.9");
     fs::create_dir(&bundle).unwrap();
@@ -394,7 +397,7 @@ fn tempdir(name: &str) -> PathBuf {
 fn wait_with_a_lab_up() {
     let _lab = lab("victim", 1);
     println!("\nvictim is up");
-    // Ends with the parent, at the latest.
+    // Returns at the latest when the parent exits.
     let _ = std::io::stdin().read(&mut [0]);
 }
 
@@ -429,7 +432,7 @@ fn what_a_killed_process_left_is_swept_by_the_next_lab() {
 }
 
 #[test]
-fn a_host_has_nothing_open_of_who_booted_it() {
+fn a_host_inherits_no_file_descriptors() {
     let mark = tempdir("open").join("mark");
     let file = fs::File::create(&mark).unwrap();
     // A copy that children would inherit, as a shell's locks are.
@@ -458,10 +461,10 @@ fn a_host_has_nothing_open_of_who_booted_it() {
     fs::remove_dir_all(mark.parent().unwrap()).unwrap();
 }
 
-/// A directory with a program named `khad` that is this script.
-fn programs_with_agent(name: &str, script: &str) -> PathBuf {
-    let programs = tempdir(name);
-    let agent = programs.join("khad");
+/// Creates a directory with this script as `khad`.
+fn binaries_with_agent(name: &str, script: &str) -> PathBuf {
+    let binaries = tempdir(name);
+    let agent = binaries.join("khad");
     fs::write(&agent, format!("#!/bin/bash\n{script}\n")).unwrap();
     assert!(
         Command::new("chmod")
@@ -471,16 +474,16 @@ fn programs_with_agent(name: &str, script: &str) -> PathBuf {
             .unwrap()
             .success()
     );
-    programs
+    binaries
 }
 
 #[test]
-fn an_agent_that_ends_at_once_is_reported_with_its_log_and_leaves_nothing() {
-    let programs =
-        programs_with_agent("ends", "echo cannot read /etc/khactl/khad.yaml >&2; exit 1");
+fn an_agent_that_exits_at_once_is_reported_with_its_log_and_leaves_nothing() {
+    let binaries =
+        binaries_with_agent("ends", "echo cannot read /etc/khactl/khad.yaml >&2; exit 1");
     let options = LabOptions {
         hosts: 1,
-        programs_dir: Some(programs.clone()),
+        programs_dir: Some(binaries.clone()),
         ..LabOptions::default()
     };
     let error = Lab::up("ends", options).unwrap_err();
@@ -492,7 +495,7 @@ fn an_agent_that_ends_at_once_is_reported_with_its_log_and_leaves_nothing() {
         "{error}"
     );
     assert_eq!(traces("ends"), Vec::<String>::new());
-    fs::remove_dir_all(programs).unwrap();
+    fs::remove_dir_all(binaries).unwrap();
 }
 
 #[test]

@@ -80,11 +80,11 @@ fn await_pod(lab: &Lab, worker: &LabHost) {
 
 #[test]
 fn a_node_runs_a_pod_through_a_power_cut_and_leaves_the_machine_unchanged() {
-    let programs = NodePrograms::new(&cache(), KUBERNETES).unwrap();
+    let binaries = NodePrograms::new(&cache(), KUBERNETES).unwrap();
     let options = LabOptions {
         hosts: 1,
         workers: 1,
-        node_programs: Some(programs.fetch().unwrap()),
+        node_programs: Some(binaries.fetch().unwrap()),
         ..LabOptions::default()
     };
     let machine = || stdout(Command::new("bash"), MACHINE_STATE);

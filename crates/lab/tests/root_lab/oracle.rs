@@ -15,8 +15,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 const VIP: &str = "10.77.0.100";
 const VIP6: &str = "fd77::100";
 
-/// Long against anything here; only a broken oracle reaches it.
-const SOON: Duration = Duration::from_secs(10);
+/// Only a broken oracle takes this long.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Watched {
     lab: Lab,
@@ -49,7 +49,7 @@ impl Watched {
         self.ip(host, &format!("addr add {VIP6}/128 dev eth0 nodad"));
     }
 
-    fn let_go(&self, host: &str) {
+    fn release(&self, host: &str) {
         self.ip(host, &format!("addr del {VIP}/32 dev eth0"));
         self.ip(host, &format!("addr del {VIP6}/128 dev eth0"));
     }
@@ -62,7 +62,7 @@ impl Watched {
     fn await_answers_of(&self, host: &str) {
         let mac = &self.lab.host(host).unwrap().layout().mac;
         let from = clock::boottime();
-        let end = from + SOON;
+        let end = from + TIMEOUT;
         loop {
             let answers = self.answers();
             let (mut arp, mut ndp, mut ip) = (0, 0, [0, 0]);
@@ -83,7 +83,7 @@ impl Watched {
         }
     }
 
-    /// The hosts between which there were overlaps, as they are numbered.
+    /// The pairs of host numbers that overlapped.
     fn overlapping(&self) -> Vec<[u8; 2]> {
         let mut pairs: Vec<[u8; 2]> = self
             .answers()
@@ -103,10 +103,10 @@ fn an_address_that_moves_from_host_to_host_is_never_on_two() {
     let watched = Watched::new("ormove", 2);
     watched.hold("cp1");
     watched.await_answers_of("cp1");
-    watched.let_go("cp1");
+    watched.release("cp1");
     watched.hold("cp2");
     watched.await_answers_of("cp2");
-    // What everybody hears of its holder is nobody else's answer.
+    // A broadcast announcement must count only for its sender.
     let mut announce = watched.lab.exec("cp2", "arping").unwrap();
     announce.args(["-q", "-c", "1", "-A", "-I", "eth0", VIP]);
     announce.status().unwrap();
@@ -123,15 +123,15 @@ fn an_address_on_two_hosts_is_seen_and_so_is_a_frozen_host_that_still_answers() 
     watched.hold("cp2");
     watched.await_answers_of("cp2");
     assert_eq!(watched.overlapping(), [[1, 2]]);
-    // Cut off from everybody it still answers, which the observer sees at its port.
-    watched.let_go("cp2");
+    // A partitioned host still answers, which is captured at its port.
+    watched.release("cp2");
     watched.lab.cut("cp1").unwrap();
     watched.hold("cp3");
     watched.await_answers_of("cp3");
     assert_eq!(watched.overlapping(), [[1, 2], [1, 3]]);
-    // A power cut ends it.
+    // It stops answering after a power cut.
     watched.lab.kill("cp1").unwrap();
-    watched.let_go("cp3");
+    watched.release("cp3");
     watched.hold("cp2");
     watched.await_answers_of("cp2");
     assert_eq!(watched.overlapping(), [[1, 2], [1, 3]]);
@@ -151,7 +151,7 @@ fn one_stray_frame_of_another_host_is_seen() {
     assert_eq!(watched.overlapping(), [[1, 2]]);
 }
 
-/// Everybody is told that the VIP is at this MAC.
+/// Builds a broadcast announcement that the VIP is at `mac`.
 fn gratuitous_arp(mac: [u8; 6]) -> Vec<u8> {
     let vip = [10, 77, 0, 100];
     let mut frame = vec![0xff; 6];

@@ -1,7 +1,6 @@
-//! A host's first process: pid 1 of its namespaces, whose life is the host's power.
+//! A host's init process: PID 1 of its namespaces. The host is on while it runs.
 //!
-//! It lays the mounts (`boot.sh`) and reaps orphans. The kernel ends every other process of the
-//! host with it.
+//! It sets up the mounts (`boot.sh`) and reaps orphans. When it exits, the kernel kills the host's other processes.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -12,37 +11,36 @@ use std::time::Duration;
 use khactl_sys::detach::detach;
 use rustix::process::Signal;
 
+use crate::binaries::Binaries;
 use crate::cgroup::HostCgroup;
 use crate::deadline;
 use crate::error::{LabError, Result};
 use crate::layout::HostLayout;
 use crate::processes::{Process, all_in, identity, namespace};
-use crate::programs::Programs;
 
-/// The mounts and the first process of a host.
+/// The script that sets up the mounts and then acts as init.
 const BOOT: &str = include_str!("boot.sh");
 
-/// What the first process waits for.
+/// The name of the idle child that init waits for.
 const IDLE: &str = "lab-idle";
 
 /// For SIGSTOP and SIGCONT to take effect; milliseconds, unless the machine is swapping.
 const SETTLE: Duration = Duration::from_secs(10);
 
-/// A running host's first process.
 #[derive(Debug)]
-pub(crate) struct FirstProcess {
+pub(crate) struct InitProcess {
     process: Process,
 }
 
-impl FirstProcess {
-    /// The first process of a host that is on.
+impl InitProcess {
+    /// Finds the init process of a running host.
     pub(crate) fn find(host: &HostLayout, state_dir: &Path) -> Result<Self> {
         let off = || LabError::HostOff {
             host: host.name.clone(),
         };
         let text = fs::read_to_string(pid_file(host, state_dir)).map_err(|_| off())?;
         let pid: u32 = text.trim().parse().map_err(|_| off())?;
-        // A number from before a crash may be another process by now.
+        // The PID may have been reused after a crash.
         let netns = identity(&host.netns_file()).ok_or_else(off)?;
         if namespace(pid, "net") == Some(netns) {
             Ok(Self::of(pid))
@@ -51,18 +49,17 @@ impl FirstProcess {
         }
     }
 
-    /// Starts it in the host's network namespace and in new ones of all other kinds; the mounts
-    /// are laid when this returns.
+    /// Starts init in the host's network namespace and in new mount, UTS and PID namespaces. Returns once the mounts are set up.
     pub(crate) fn start(
         host: &HostLayout,
         state_dir: &Path,
-        programs: &Programs,
+        binaries: &Binaries,
         node: bool,
     ) -> Result<Self> {
         let cgroup = HostCgroup::create(&host.netns, node).map(|cgroup| cgroup.procs_file());
         let path_of = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
         let spawn_error = |source| LabError::Spawn {
-            program: "sh".to_owned(),
+            binary: "sh".to_owned(),
             source,
         };
         let enter = r#"[ -z "$1" ] || echo 0 >"$1"; shift; exec setsid --fork nsenter "$@" 2>&1"#;
@@ -74,16 +71,15 @@ impl FirstProcess {
             .args(["--propagation", "private", "--"])
             .args(["bash", "-c", BOOT, "lab-init", &host.name])
             .arg(&host.disk)
-            .args([path_of(&programs.dir), path_of(&programs.bundle)])
+            .args([path_of(&binaries.dir), path_of(&binaries.bundle)])
             .stdin(Stdio::null())
             .stdout(Stdio::piped());
-        // A host may outlive whoever boots it: what that one has open, a lock or a pipe, is not its.
+        // The host may outlive the caller, so it must not inherit locks or pipes.
         detach(&mut boot, None);
         let mut boot = boot.spawn().map_err(spawn_error)?;
-        // Not until the end of the pipe: the parent of the first process holds it until the power
-        // cut. A boot that fails closes it.
+        // Do not read to EOF: init's parent holds the pipe open until the host is killed. Only a failed boot closes it.
         let output = boot.stdout.take().map(BufReader::new);
-        let mut said = Vec::new();
+        let mut lines = Vec::new();
         let mut ready = None;
         for line in output.into_iter().flat_map(BufRead::lines) {
             let line = line.map_err(spawn_error)?;
@@ -91,20 +87,20 @@ impl FirstProcess {
             if ready.is_some() {
                 break;
             }
-            said.push(line);
+            lines.push(line);
         }
-        // `setsid` forks and ends: the host has no parent here.
+        // `setsid` forks and exits, so the host is not a child of this process.
         boot.wait().map_err(spawn_error)?;
         let pid: u32 = ready.ok_or_else(|| LabError::Boot {
             host: host.name.clone(),
-            output: said.join("; "),
+            output: lines.join("; "),
         })?;
         let file = pid_file(host, state_dir);
         fs::write(&file, pid.to_string()).map_err(LabError::file("write", &file))?;
         Ok(Self::of(pid))
     }
 
-    /// Removes what [`FirstProcess::find`] goes by.
+    /// Removes the PID file.
     pub(crate) fn forget(host: &HostLayout, state_dir: &Path) -> Result<()> {
         let file = pid_file(host, state_dir);
         match fs::remove_file(&file) {
@@ -115,17 +111,17 @@ impl FirstProcess {
         }
     }
 
-    /// Its number on the machine.
+    /// The PID in the machine's namespace.
     pub(crate) fn pid(&self) -> u32 {
         self.process.pid
     }
 
-    /// Does it stand still after SIGSTOP?
+    /// Whether SIGSTOP has stopped it.
     pub(crate) fn is_stopped(&self) -> bool {
         self.process.is_stopped()
     }
 
-    /// Ends it, and the kernel then ends all others of the host.
+    /// Kills init, which makes the kernel kill the host's other processes.
     pub(crate) fn kill(&self) {
         self.process.signal(Signal::KILL);
     }
@@ -136,7 +132,7 @@ impl FirstProcess {
         self.everything().into_iter().filter(is_other).collect()
     }
 
-    /// SIGSTOP or SIGCONT to every process of the host, until all have followed it.
+    /// Sends SIGSTOP or SIGCONT to every process of the host until it has taken effect for all.
     pub(crate) fn signal_everything(&self, signal: Signal) -> Result<()> {
         deadline::until(
             "all processes of the host are paused or resumed",

@@ -1,4 +1,4 @@
-//! Where a host finds programs: the same fixed paths on each, whatever the machine has them in.
+//! The fixed paths at which hosts find binaries, regardless of their location on the machine.
 
 use std::path::{Path, PathBuf};
 
@@ -10,10 +10,10 @@ pub const PROGRAMS_DIR: &str = "/opt/khactl/bin";
 /// The bundles inside a host; each keeps the name of its directory on the machine.
 pub const BUNDLES_DIR: &str = "/opt/khactl/bundles";
 
-/// What of the machine's files a lab shows to its hosts, read-only for all that matters: the
-/// users of the components cannot reach a bundle that lies under somebody's home.
+/// The machine's directories that are mounted into hosts, effectively read-only. Component users could not otherwise reach a bundle
+/// under a home directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Programs {
+pub(crate) struct Binaries {
     /// The directory with `khad`, `khavip` and `khactl`.
     pub(crate) dir: Option<PathBuf>,
     /// The directory of one bundle.
@@ -25,7 +25,7 @@ pub(crate) struct Programs {
     pub(crate) agent_args: Vec<String>,
 }
 
-impl Programs {
+impl Binaries {
     /// The bundle's path inside a host.
     pub(crate) fn bundle_inside(&self) -> Option<PathBuf> {
         Some(Path::new(BUNDLES_DIR).join(self.bundle.as_ref()?.file_name()?))
@@ -51,21 +51,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bundle_keeps_its_name_and_comes_before_the_machines_own_programs() {
-        let programs = Programs {
+    fn a_bundle_keeps_its_name_and_comes_first_in_path() {
+        let binaries = Binaries {
             bundle: Some("/home/x/kube/bundles/v1.20.2".into()),
             node: Some("/home/x/nodes".into()),
-            ..Programs::default()
+            ..Binaries::default()
         };
         assert_eq!(
-            programs.bundle_inside(),
+            binaries.bundle_inside(),
             Some(PathBuf::from("/opt/khactl/bundles/v1.20.2"))
         );
         assert!(
-            programs
+            binaries
                 .path_variable()
                 .starts_with("/opt/khactl/bundles/v1.20.2:/opt/khactl/init:/opt/khactl/node/bin:/opt/khactl/bin:/usr/local/sbin:")
         );
-        assert_eq!(Programs::default().bundle_inside(), None);
+        assert_eq!(Binaries::default().bundle_inside(), None);
     }
 }
