@@ -1,6 +1,6 @@
 //! The cluster state as Raft's state machine.
 
-use khactl_model::state::{AgentError, AuditEntry, ClusterState};
+use khactl_model::state::{Refused, AuditEntry, ClusterState};
 use khactl_proto::entry;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -68,7 +68,7 @@ impl khactl_raft::Machine for ClusterMachine {
                 outcome
             }
             // `check_command` keeps such an entry out of every log that this build accepts.
-            Err(error) => Err(AgentError {
+            Err(error) => Err(Refused {
                 code: "KHA2003",
                 wrong: error.to_string(),
                 advice: "upgrade khad on this host".to_owned(),
