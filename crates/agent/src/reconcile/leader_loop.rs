@@ -86,8 +86,7 @@ impl LeaderLoop {
     async fn reconcile(&mut self) -> Outcome {
         let status = self.node.raft.status().borrow().clone();
         let now_ms = time::boot_ms();
-        let term = status.is_leader.then_some(status.term);
-        self.node.reports().lead(term, now_ms);
+        drop(self.node.reports_of_this_term(now_ms));
         if !status.is_leader {
             self.node.leader_view.send_if_modified(|view| {
                 let any = *view != LeaderView::default();

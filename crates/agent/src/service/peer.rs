@@ -207,7 +207,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::StatusResponse>, Status> {
         self.caller(&request)?;
         Ok(Response::new(v1::StatusResponse {
-            json: cluster_status::to_json(&cluster_status::local(&self.node))?,
+            json: cluster_status::local_json(&self.node).await?,
         }))
     }
 

@@ -11,19 +11,26 @@ pub(crate) const COLLECT_MS: u64 = 2_000;
 /// Waits until every live host has had time to report to a new leader, which would otherwise consider them dead.
 pub(crate) async fn heard_from_hosts(node: &Node) {
     let collected = || {
-        let term = {
-            let status = node.raft.status();
-            let status = status.borrow();
-            status.is_leader.then_some(status.term)
-        };
         let now_ms = time::boot_ms();
-        let mut reports = node.reports();
-        // The leader loop may not have recorded the new term yet.
-        reports.lead(term, now_ms);
-        let since_ms = reports.leading_since_ms();
+        let since_ms = node.reports_of_this_term(now_ms).leading_since_ms();
         since_ms.is_none_or(|since_ms| now_ms >= since_ms + COLLECT_MS)
     };
     while node.raft.is_leader() && !collected() {
         time::pause(Duration::from_millis(100)).await;
+    }
+}
+
+/// Delays a new leader's status until it is complete. It does not wait for a host that khavip finds silent too.
+pub(crate) async fn await_first_reports(node: &Node) {
+    let is_collecting = || {
+        let (state, now_ms) = (node.state(), time::boot_ms());
+        let silent = node.silent_hosts.borrow().clone();
+        let hosts = state.hosts.values().map(|host| host.id);
+        let live = hosts.filter(|id| *id != node.member.host_id && !silent.contains(id));
+        node.reports_of_this_term(now_ms)
+            .is_collecting(live, now_ms)
+    };
+    while is_collecting() {
+        time::pause(Duration::from_millis(20)).await;
     }
 }

@@ -175,11 +175,20 @@ impl Node {
 
     /// On the leader, records a report received at boot time `now_ms`. Returns the hosts whose API servers must get no new connections.
     pub fn record_report(&self, report: HostReport, now_ms: u64) -> BTreeSet<u64> {
-        let mut reports = self.reports();
+        let mut reports = self.reports_of_this_term(now_ms);
         if reports.insert(report, now_ms) {
             self.cluster_changed.notify_one();
         }
         reports.unready(now_ms)
+    }
+
+    /// The reports, without those of an earlier term. A report can arrive before the leader's loop has noticed the new term.
+    pub fn reports_of_this_term(&self, now_ms: u64) -> MutexGuard<'_, Reports> {
+        let mut reports = self.reports();
+        let status = self.raft.status();
+        let status = status.borrow();
+        reports.lead(status.is_leader.then_some(status.term), now_ms);
+        reports
     }
 
     /// On the leader, selects the host that takes the backups.

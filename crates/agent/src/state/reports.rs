@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// A lagging follower that still sends reports is stuck if its log has not advanced for this long.
 const STUCK_MS: u64 = 10_000;
+/// Longer than the interval of reports, and shorter than a follower waits for the leader's status.
+const FIRST_REPORT_MS: u64 = 1_200;
 
 /// A follower that lacks entries of the leader's log.
 #[derive(Debug, Clone, Copy)]
@@ -143,6 +145,13 @@ impl Reports {
         self.leading.map(|(_, since_ms)| since_ms)
     }
 
+    /// Whether this leader is so new that the first report of one of these hosts may still be on its way.
+    pub fn is_collecting(&self, mut hosts: impl Iterator<Item = u64>, now_ms: u64) -> bool {
+        self.leading_since_ms()
+            .is_some_and(|since_ms| now_ms < since_ms + FIRST_REPORT_MS)
+            && hosts.any(|id| !self.by_host.contains_key(&id))
+    }
+
     /// Since when a majority has reported the present epoch as its fence.
     pub fn fence_majority_since_ms(&self) -> Option<u64> {
         self.fence_majority.map(|(_, since)| since)
@@ -204,6 +213,18 @@ mod tests {
             version: "1".into(),
             ..HostReport::default()
         }
+    }
+
+    #[test]
+    fn only_a_new_leader_waits_for_a_missing_report() {
+        let mut reports = Reports::default();
+        assert!(!reports.is_collecting(1..=2, 0));
+        reports.lead(Some(3), 10);
+        reports.insert(report(1), 15);
+        assert!(reports.is_collecting(1..=2, 20));
+        assert!(!reports.is_collecting(1..=2, 10 + FIRST_REPORT_MS));
+        reports.insert(report(2), 25);
+        assert!(!reports.is_collecting(1..=2, 30));
     }
 
     #[test]

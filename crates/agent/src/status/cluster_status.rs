@@ -11,7 +11,7 @@ use khactl_pki::ServiceAccountKeys;
 use crate::error::{AgentError, problem};
 use crate::state::agent::Agent;
 use crate::state::leader_status;
-use crate::state::new_leader::COLLECT_MS;
+use crate::state::new_leader::{COLLECT_MS, await_first_reports};
 use crate::state::node::Node;
 use crate::status::overview::{View, overview};
 use crate::status::{keys, workloads};
@@ -141,8 +141,14 @@ pub(crate) async fn of_cluster(node: &Node) -> ClusterStatus {
 pub(crate) async fn json_of_cluster(node: &Node) -> Result<String, AgentError> {
     match leader_status::json(node).await {
         Some(json) => Ok(json),
-        None => to_json(&local(node)),
+        None => local_json(node).await,
     }
+}
+
+/// This host's view, as it is sent. A new leader does not show healthy hosts as silent.
+pub(crate) async fn local_json(node: &Node) -> Result<String, AgentError> {
+    await_first_reports(node).await;
+    to_json(&local(node))
 }
 
 /// # Errors
