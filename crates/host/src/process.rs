@@ -18,6 +18,7 @@
 mod binary;
 mod capabilities;
 pub(crate) mod cgroup;
+mod connections;
 mod record;
 mod slot;
 mod spawn;
@@ -45,6 +46,7 @@ use crate::files::{self, Attributes};
 use crate::offload::offload;
 use crate::users;
 
+pub use connections::open_sockets;
 use record::ExitReason;
 use slot::{Slot, Stop};
 use spawn::Launcher;
@@ -57,6 +59,10 @@ const REAP_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How long to wait for a process to exit after SIGKILL.
 const KILL_DEADLINE: Duration = Duration::from_secs(10);
+
+/// How long the requests in flight may take once etcd is stopping.
+const ETCD_REQUESTS_GRACE: Duration = Duration::from_millis(500);
+const ETCD_CLIENT_PORT: u16 = 2379;
 
 /// The desired state of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -372,7 +378,7 @@ impl Processes {
             known = offload(move || tree.signal(Some(&leader), Signal::TERM))
                 .await
                 .map_err(failed)?;
-            self.exited_within(name, grace).await;
+            self.await_exit(name, live.clone(), grace).await;
         }
         let launcher = self.0.launcher.clone();
         let survivor = offload(move || {
@@ -411,6 +417,21 @@ impl Processes {
             }
         };
         tokio::time::timeout(timeout, exited).await.is_ok()
+    }
+
+    /// Waits for a process that got SIGTERM. etcd refuses new requests at once, but then waits 7 s for its clients' watches, which
+    /// never end. Closing their connections lets it transfer its leadership and exit cleanly without that wait.
+    async fn await_exit(&self, name: ComponentName, live: Option<Arc<PidFd>>, mut grace: Duration) {
+        if let Some(etcd) =
+            live.filter(|_| name == ComponentName::Etcd && grace > ETCD_REQUESTS_GRACE)
+            && !self.exited_within(name, ETCD_REQUESTS_GRACE).await
+        {
+            let clients =
+                offload(move || connections::disconnect_clients(&etcd, ETCD_CLIENT_PORT)).await;
+            tracing::debug!(clients, "closed the connections of etcd's clients");
+            grace = grace.saturating_sub(ETCD_REQUESTS_GRACE);
+        }
+        self.exited_within(name, grace).await;
     }
 
     fn watch(&self, name: ComponentName, fd: PidFd, child: Option<Child>) -> Result<(), HostError> {

@@ -6,6 +6,7 @@
 //! The duplicates are never read or written. Packets that arrive between the exit and the release stay in the bounded kernel queues and
 //! are discarded on close.
 
+use khactl_host::process::open_sockets;
 use rustix::fs::fstat;
 use rustix::process::{PidfdGetfdFlags, pidfd_getfd};
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,22 +78,6 @@ fn packet_inodes(listed: &str) -> BTreeSet<u64> {
         .lines()
         .skip(1)
         .filter_map(|line| line.split_whitespace().nth(8)?.parse().ok())
-        .collect()
-}
-
-/// Every open socket of a process: its inode and one of its descriptors.
-fn open_sockets(process: &Path) -> Vec<(u64, RawFd)> {
-    let Ok(entries) = std::fs::read_dir(process.join("fd")) else {
-        return Vec::new();
-    };
-    entries
-        .flatten()
-        .filter_map(|entry| {
-            let target = std::fs::read_link(entry.path()).ok()?;
-            let inode = target.to_str()?.strip_prefix("socket:[")?;
-            let inode = inode.strip_suffix(']')?.parse().ok()?;
-            Some((inode, entry.file_name().to_str()?.parse().ok()?))
-        })
         .collect()
 }
 
