@@ -3,6 +3,7 @@
 pub mod replacement;
 mod status;
 
+use crate::operation::conflicts::is_refused_beside;
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{ClusterSpec, KubernetesVersion, ProbeAction, Probes};
@@ -64,7 +65,8 @@ pub fn plan(from: Release, to: Release, evidence: &Evidence<'_>) -> UpgradePlan 
     plan.blockers
         .extend(etcd_skew(&plan.from.etcd, &plan.to.etcd));
     plan.blockers.extend(kubelet_skew(evidence.kubelets, new));
-    plan.blockers.extend(unhealthy(evidence.status));
+    plan.blockers
+        .extend(unhealthy(evidence.status, OperationKind::Upgrade));
     let removed = removed_apis(evidence.metrics, old, new);
     if evidence.allow_removed_apis {
         plan.warnings.extend(removed);
@@ -240,7 +242,7 @@ pub fn kubelet_skew(kubelets: &[(String, String)], server: KubernetesVersion) ->
 }
 
 /// What keeps a rolling restart from beginning.
-pub fn unhealthy(status: &ClusterStatus) -> Vec<String> {
+pub fn unhealthy(status: &ClusterStatus, wanted: OperationKind) -> Vec<String> {
     let hosts = status.hosts.iter().filter(|host| host.state != "ready");
     let mut found: Vec<_> = hosts
         .map(|host| format!("host {} is {}", host.name, host.state))
@@ -248,7 +250,8 @@ pub fn unhealthy(status: &ClusterStatus) -> Vec<String> {
     let running = status
         .operations
         .iter()
-        .filter(|operation| operation.state == "running");
+        .filter(|operation| operation.state == "running")
+        .filter(|operation| is_refused_beside(wanted, &operation.kind));
     found.extend(running.map(|operation| {
         format!(
             "operation {} ({}) is still running",

@@ -298,7 +298,10 @@ async fn check(
     accept_interruption: bool,
 ) -> Result<(), AgentError> {
     let mut found = obstacles(spec, keys);
-    found.extend(unhealthy(&cluster_status::of_cluster(node).await));
+    found.extend(unhealthy(
+        &cluster_status::of_cluster(node).await,
+        OperationKind::Rotate,
+    ));
     if !found.is_empty() {
         let advice =
             "fix that first, and remove any host that is permanently lost; nothing was changed";

@@ -5,7 +5,7 @@ mod checks;
 
 use khactl_backup::FullKind;
 use khactl_host::files::{self, Attributes};
-use khactl_model::command::{Command, UpgradeCommand};
+use khactl_model::command::{Command, OperationKind, UpgradeCommand};
 use khactl_model::spec::{KubernetesVersion, ValidSpec};
 use khactl_model::state::{Release, Stage, Upgrade, minor_of};
 use khactl_plan::upgrade::{kubelet_skew, replacement, unhealthy};
@@ -179,7 +179,10 @@ pub(crate) async fn finalize(
         .as_ref()
         .is_some_and(|upgrade| upgrade.goal == Stage::Emulated)
     {
-        refuse(&unhealthy(&cluster_status::of_cluster(node).await))?;
+        refuse(&unhealthy(
+            &cluster_status::of_cluster(node).await,
+            OperationKind::Upgrade,
+        ))?;
     }
     let bundle = node.state().upgrade_target().unwrap_or_default().bundle;
     follow(node, actor, UpgradeCommand::Finalize, &bundle, &progress).await

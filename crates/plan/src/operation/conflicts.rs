@@ -125,6 +125,25 @@ pub struct Conflict {
     pub cause: String,
 }
 
+impl Conflict {
+    /// Whether the refusal is left to `apply`, which rejects a second operation of one kind with a code of its own.
+    pub(crate) fn is_refused_by_apply(&self) -> bool {
+        self.outcome == Outcome::Refused("KHA2352")
+    }
+}
+
+/// Whether any running operation of the kind with this name refuses `wanted`. A kind that only a newer leader knows does.
+pub(crate) fn is_refused_beside(wanted: OperationKind, running: &str) -> bool {
+    let known = ANY.iter().find(|kind| kind.as_str() == running);
+    known.is_none_or(|running| {
+        RULES.iter().any(|rule| {
+            (rule.wanted, rule.during) == (Wanted::Operation(wanted), During::Always)
+                && rule.running.contains(running)
+                && matches!(rule.outcome, Outcome::Refused(_))
+        })
+    })
+}
+
 /// The rules that apply to `wanted` now, in the order of the table.
 pub fn conflicts(state: &ClusterState, wanted: Wanted) -> impl Iterator<Item = Conflict> {
     let rules = RULES.iter().filter(move |rule| rule.wanted == wanted);

@@ -9,7 +9,7 @@ use khactl_model::state::{CAUSE, COMPACT, DEFRAGMENT, DRAIN, Host, Operation};
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
-use super::conflicts::{Outcome, Wanted, conflicts};
+use super::conflicts::{Wanted, conflicts};
 use super::rolling::{self, LOST_MS, Policy, Reaction, Rolling};
 use super::{RestartVerdict, Run, StepDef, TURN, Table, advance, unless_stalled};
 use crate::cluster_cx::ClusterCx;
@@ -57,9 +57,8 @@ fn is_fragmented(health: &EtcdHealth) -> bool {
 
 /// Why no member may be taken out of service now. The running defragmentation passes its own kind.
 fn blocker(cx: &ClusterCx<'_>, own: Option<OperationKind>) -> Option<String> {
-    // `apply` refuses a second defragmentation, with its own code.
     let conflict = conflicts(cx.state, Wanted::Operation(OperationKind::Defrag))
-        .find(|found| Some(found.running) != own && found.outcome != Outcome::Refused("KHA2352"));
+        .find(|found| Some(found.running) != own && !found.is_refused_by_apply());
     if let Some(conflict) = conflict {
         return Some(conflict.cause);
     }

@@ -84,10 +84,13 @@ impl FakeCluster {
             operations: operations.collect(),
             ..ClusterStatus::default()
         };
-        match command {
-            _ if khactl_plan::upgrade::unhealthy(&status).is_empty() => self.try_propose(command),
-            Command::Upgrade(_) => Err("KHA2704"),
-            _ => Err("KHA2711"),
+        let (kind, code) = match command {
+            Command::Upgrade(_) => (OperationKind::Upgrade, "KHA2704"),
+            _ => (OperationKind::Rotate, "KHA2711"),
+        };
+        if !khactl_plan::upgrade::unhealthy(&status, kind).is_empty() {
+            return Err(code);
         }
+        self.try_propose(command)
     }
 }
