@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup chaos fuzz soak sim package docs machine-test vagrant-test
+.PHONY: help setup setup-build rocksdb kube build lab test test-all test-long test-rollout test-upgrade test-releases lint verify fix bench bench-clients bench-failover bench-load bench-balancer bench-backup bench-operations chaos fuzz soak sim package docs machine-test vagrant-test
 
 ENV := source scripts/env
 NEXTEST := cargo nextest run --locked --workspace
@@ -136,6 +136,10 @@ bench-balancer: build package ## compare the balancer's release build with hapro
 
 bench-backup: build kube package ## measure backup, restore, segment lag and khad's memory at 200 MiB and 2 GiB against the manual procedure
 	@$(ENV); for mib in 200 2048; do KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" scripts/bench-backup "$$mib"; done
+
+bench-operations: build kube package ## measure what writers and watches notice of an etcd restart, a CA rotation and an upgrade (ten minutes)
+	@$(ENV); cargo build --locked --workspace --bin khactl-bench-operations --test root_realtime
+	@$(ENV); KHACTL_PROGRAMS="$$CARGO_TARGET_DIR/release" "$$CARGO_TARGET_DIR/debug/khactl-bench-operations"
 
 test-releases: setup rocksdb ## run the end-to-end tests with other Kubernetes releases (RELEASES), twenty minutes each
 	@$(ENV); for release in $(RELEASES); do scripts/kube "$$release"; \

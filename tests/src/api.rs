@@ -103,6 +103,27 @@ impl Api {
         self.open.map(|stream| stream.sock)
     }
 
+    /// Drops the connection if the server has closed it since the last call, as HTTP libraries do.
+    pub fn drop_closed_connection(&mut self) {
+        self.open
+            .take_if(|stream| !is_reusable(&stream.sock).unwrap_or(false));
+    }
+
+    /// The lines of a streamed response, including its header, on a new connection. They end after a silence of `within`.
+    pub fn stream(
+        &self,
+        path: &str,
+        within: Duration,
+    ) -> anyhow::Result<impl Iterator<Item = String> + use<>> {
+        let mut stream = self.connect(within)?;
+        stream.sock.set_read_timeout(Some(within))?;
+        // HTTP/1.0 has no chunked encoding.
+        stream.write_all(
+            format!("GET {path} HTTP/1.0\r\nAccept: application/json\r\n\r\n").as_bytes(),
+        )?;
+        Ok(BufReader::new(stream).lines().map_while(Result::ok))
+    }
+
     fn connect(
         &self,
         within: Duration,
@@ -114,6 +135,14 @@ impl Api {
         let tls = ClientConnection::new(Arc::clone(&self.config), name)?;
         Ok(StreamOwned::new(tls, stream))
     }
+}
+
+/// An idle connection becomes readable only when the server closes it.
+fn is_reusable(socket: &TcpStream) -> std::io::Result<bool> {
+    socket.set_nonblocking(true)?;
+    let pending = socket.peek(&mut [0]);
+    socket.set_nonblocking(false)?;
+    Ok(pending.is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock))
 }
 
 /// The user's certificate and key.
