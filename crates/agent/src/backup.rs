@@ -38,17 +38,17 @@ use crate::error::AgentError;
 pub(crate) type ProgressText = tokio::sync::watch::Sender<String>;
 
 /// Converts an error of the backup library.
-pub(crate) fn refused(doing: &str, error: &khactl_backup::Error) -> AgentError {
-    AgentError::new(error.code(), doing, error, error.advice())
+pub(crate) fn backup_error(context: &str, error: &khactl_backup::Error) -> AgentError {
+    AgentError::new(error.code(), context, error, error.advice())
 }
 
 /// The error for a file that could not be read or written.
-pub(crate) fn io_refused(doing: &str, path: &Path, error: &std::io::Error) -> AgentError {
-    let wrong = format!("{}: {error}", path.display());
+pub(crate) fn io_error(context: &str, path: &Path, error: &std::io::Error) -> AgentError {
+    let cause = format!("{}: {error}", path.display());
     AgentError::new(
         "KHA2514",
-        doing,
-        wrong,
+        context,
+        cause,
         "check the path, its permissions and the free disk space",
     )
 }
@@ -57,11 +57,11 @@ pub(crate) fn io_refused(doing: &str, path: &Path, error: &std::io::Error) -> Ag
 ///
 /// # Errors
 /// Another tool runs etcd, or this host has no spec yet.
-pub(crate) fn managed_spec(doing: &str, state: &ClusterState) -> Result<ValidSpec, AgentError> {
+pub(crate) fn managed_spec(context: &str, state: &ClusterState) -> Result<ValidSpec, AgentError> {
     state.spec_of_data().filter(|_| state.runs_etcd()).ok_or_else(|| {
         AgentError::new(
             "KHA2532",
-            doing,
+            context,
             "khactl does not run this cluster's etcd, or this host has not received the cluster's state yet",
             "in external mode, use the tool that runs etcd; otherwise wait until `khactl status` shows this host as ready",
         )

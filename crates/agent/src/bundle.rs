@@ -27,18 +27,18 @@ pub(crate) use pull::spawn;
 /// The disk space that must remain free after a fetch, because etcd may share the disk.
 const RESERVE_BYTES: u64 = 256 << 20;
 
-/// The advice for a directory that khad cannot write to; see [`kept_out`].
-pub(crate) const IMPORT_HERE: &str = "import the bundle on this host too (`khactl bundle import --store` can write where khad cannot), or set a directory \
+/// The advice for a directory that khad cannot write to; see [`write_blocker`].
+pub(crate) const IMPORT_LOCALLY_ADVICE: &str = "import the bundle on this host too (`khactl bundle import --store` can write where khad cannot), or set a directory \
  under /var/lib/khactl in the spec";
 
 /// The bundle that a spec requires.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct RequiredBundle {
     pub directory: PathBuf,
     kubernetes: String,
 }
 
-impl Wanted {
+impl RequiredBundle {
     fn of(spec: &ValidSpec) -> Option<Self> {
         Some(Self {
             directory: PathBuf::from(spec.control_plane.bundle.as_ref()?),
@@ -79,8 +79,8 @@ impl Wanted {
 
 /// Whether this host can expect to fetch the spec's bundle: it has no manifest at that path, and a member has a bundle for its
 /// architecture.
-pub(crate) async fn will_come(spec: &ValidSpec, member_arch: &str) -> bool {
-    let Some(wanted) = Wanted::of(spec) else {
+pub(crate) async fn is_fetchable(spec: &ValidSpec, member_arch: &str) -> bool {
+    let Some(wanted) = RequiredBundle::of(spec) else {
         return false;
     };
     member_arch == khactl_host::bundle::host_arch() && wanted.manifest().await.is_none()
@@ -88,7 +88,7 @@ pub(crate) async fn will_come(spec: &ValidSpec, member_arch: &str) -> bool {
 
 /// The reason why khad cannot write a bundle to `directory`, if any. The packaged systemd unit makes `/usr` and home directories
 /// read-only.
-pub(crate) fn kept_out(directory: &Path) -> Option<String> {
+pub(crate) fn write_blocker(directory: &Path) -> Option<String> {
     let ancestor = directory
         .ancestors()
         .skip(1)
@@ -102,7 +102,7 @@ pub(crate) fn kept_out(directory: &Path) -> Option<String> {
 
 /// The architecture of this host's bundle; empty if it has none.
 pub(crate) async fn own_arch(state: &ClusterState) -> String {
-    let Some(wanted) = Wanted::of_state(state) else {
+    let Some(wanted) = RequiredBundle::of_state(state) else {
         return String::new();
     };
     let text = wanted.manifest().await.unwrap_or_default();
@@ -111,7 +111,7 @@ pub(crate) async fn own_arch(state: &ClusterState) -> String {
 
 /// Why the bundle that the spec names is not on this host yet; `None` if it is.
 pub(crate) async fn missing(node: &Node) -> Option<String> {
-    let wanted = Wanted::of_state(&node.state())?;
+    let wanted = RequiredBundle::of_state(&node.state())?;
     if wanted.manifest().await.is_some() {
         return None;
     }
@@ -123,7 +123,7 @@ pub(crate) async fn missing(node: &Node) -> Option<String> {
 }
 
 /// Why this host neither has the bundle of a planned upgrade nor could fetch it.
-pub(crate) async fn obstacle(request: &CheckBundleRequest) -> Option<String> {
+pub(crate) async fn fetch_blocker(request: &CheckBundleRequest) -> Option<String> {
     let (directory, path) = (&request.bundle, Path::new(&request.bundle));
     if let Ok(Some(text)) = files::read(path.join(MANIFEST), MANIFEST_BYTES_MAX).await {
         return match Manifest::parse(&text) {
@@ -150,7 +150,7 @@ pub(crate) async fn obstacle(request: &CheckBundleRequest) -> Option<String> {
     } else if khactl_host::bundle::is_noexec(path).await {
         "its file system is mounted noexec".to_owned()
     } else {
-        kept_out(path)?
+        write_blocker(path)?
     };
     Some(format!(
         "it does not have {directory} and cannot fetch it: {why}"
@@ -164,9 +164,9 @@ mod tests {
     #[test]
     fn unwritable_directory_is_detected_before_fetching() {
         let dir = tempfile::tempdir().unwrap();
-        assert_eq!(kept_out(&dir.path().join("bundles/v1.30.1")), None);
+        assert_eq!(write_blocker(&dir.path().join("bundles/v1.30.1")), None);
         // Even root cannot create files there.
-        let why = kept_out(Path::new("/proc/sys/khactl/v1.30.1")).unwrap_or_default();
+        let why = write_blocker(Path::new("/proc/sys/khactl/v1.30.1")).unwrap_or_default();
         assert!(
             why.starts_with("khad may not write to /proc/sys: "),
             "{why}"

@@ -147,7 +147,7 @@ pub(crate) fn is_dns_label(name: &str) -> bool {
 }
 
 /// The path of a binary that is installed in the same directory as khad.
-pub(crate) fn beside_khad(binary: &str) -> PathBuf {
+pub(crate) fn sibling_binary(binary: &str) -> PathBuf {
     std::env::current_exe()
         .ok()
         .and_then(|khad| khad.parent().map(|directory| directory.join(binary)))

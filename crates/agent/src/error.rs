@@ -15,9 +15,9 @@ pub struct AgentError {
     /// `KHA…`
     pub code: String,
     /// The attempted action, such as "take a backup".
-    pub doing: String,
+    pub context: String,
     /// Why it failed, one problem per line.
-    pub wrong: String,
+    pub cause: String,
     /// The suggested next step.
     pub advice: String,
 }
@@ -26,48 +26,48 @@ impl AgentError {
     /// Creates a `FailedPrecondition` error.
     pub fn new(
         code: &str,
-        doing: impl Into<String>,
-        wrong: impl fmt::Display,
+        context: impl Into<String>,
+        cause: impl fmt::Display,
         advice: impl Into<String>,
     ) -> Self {
         Self {
             kind: Code::FailedPrecondition,
             code: code.to_owned(),
-            doing: doing.into(),
-            wrong: wrong.to_string(),
+            context: context.into(),
+            cause: cause.to_string(),
             advice: advice.into(),
         }
     }
 
     /// Marks the error as a timeout.
     #[must_use]
-    pub fn late(mut self) -> Self {
+    pub fn timed_out(mut self) -> Self {
         self.kind = Code::DeadlineExceeded;
         self
     }
 
     /// Replaces the context with that of the enclosing action.
     #[must_use]
-    pub fn while_doing(mut self, doing: impl Into<String>) -> Self {
-        self.doing = doing.into();
+    pub fn with_context(mut self, context: impl Into<String>) -> Self {
+        self.context = context.into();
         self
     }
 
     /// Converts a failed call to another agent. A structured error from that agent is passed on unchanged.
-    pub fn of_call(doing: &str, status: &Status) -> Self {
+    pub fn from_status(context: &str, status: &Status) -> Self {
         match net::refusal(status) {
             Some(r) => Self {
                 kind: status.code(),
                 code: r.code,
-                doing: r.doing,
-                wrong: r.wrong,
+                context: r.doing,
+                cause: r.wrong,
                 advice: r.advice,
             },
             None => Self {
                 kind: status.code(),
                 code: "KHA3010".into(),
-                doing: doing.to_owned(),
-                wrong: status.message().to_owned(),
+                context: context.to_owned(),
+                cause: status.message().to_owned(),
                 advice: "check that the other host is up and reachable on port 9443".into(),
             },
         }
@@ -79,7 +79,7 @@ impl fmt::Display for AgentError {
         write!(
             f,
             "{}: {} ({}); try: {}",
-            self.doing, self.wrong, self.code, self.advice
+            self.context, self.cause, self.code, self.advice
         )
     }
 }
@@ -87,14 +87,14 @@ impl fmt::Display for AgentError {
 impl std::error::Error for AgentError {}
 
 impl From<AgentError> for Status {
-    fn from(refused: AgentError) -> Self {
+    fn from(error: AgentError) -> Self {
         net::status(
-            refused.kind,
+            error.kind,
             &v1::Refusal {
-                code: refused.code,
-                doing: refused.doing,
-                wrong: refused.wrong,
-                advice: refused.advice,
+                code: error.code,
+                doing: error.context,
+                wrong: error.cause,
+                advice: error.advice,
             },
         )
     }
@@ -113,21 +113,21 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
 }
 
 /// Converts an error of `khactl_host`.
-pub(crate) fn host_refused(doing: &str, error: &khactl_host::HostError) -> AgentError {
+pub(crate) fn host_error(context: &str, error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
         "KHA3061",
-        doing,
+        context,
         chain(error),
         "fix the error above; the agent retries its own work, but you must run a failed command again",
     )
 }
 
 /// Converts an error to a problem in a host's status.
-pub(crate) fn problem(host: &str, refused: &AgentError) -> Problem {
+pub(crate) fn problem(host: &str, error: &AgentError) -> Problem {
     Problem {
-        code: refused.code.clone(),
+        code: error.code.clone(),
         host: host.to_owned(),
-        text: format!("{}: {}", refused.doing, refused.wrong),
-        advice: refused.advice.clone(),
+        text: format!("{}: {}", error.context, error.cause),
+        advice: error.advice.clone(),
     }
 }

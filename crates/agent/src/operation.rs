@@ -66,7 +66,7 @@ fn resumable(
 /// The operation could not be journaled.
 async fn own_operation(
     node: &Node,
-    doing: &str,
+    context: &str,
     actor: &str,
     kind: OperationKind,
 ) -> Result<u64, AgentError> {
@@ -77,7 +77,7 @@ async fn own_operation(
     let id = node
         .propose(actor, Command::StartOperation { kind, host_name })
         .await?;
-    applied(node, doing, LOG_TIMEOUT, |state| {
+    applied(node, context, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&id)
     })
     .await?;
@@ -91,7 +91,7 @@ async fn own_operation(
 /// The leader rejects the request, or there is no leader.
 async fn on_leader<M: Clone, H, T>(
     node: &Node,
-    doing: &str,
+    context: &str,
     local: impl Fn() -> H,
     message: &M,
     remote: impl Fn(PeerClient<Channel>, tonic::Request<M>) -> T,
@@ -109,25 +109,25 @@ where
                 time::within(LEADER_TIMEOUT, message.clone()),
             )
             .await
-            .map_err(|status| AgentError::of_call(doing, &status)),
+            .map_err(|status| AgentError::from_status(context, &status)),
         };
-        let is_retryable = |refused: &AgentError| {
+        let is_retryable = |error: &AgentError| {
             matches!(
-                refused.kind,
+                error.kind,
                 tonic::Code::Aborted | tonic::Code::Unavailable | tonic::Code::Unknown
             ) && khactl_sys::clock::boottime() < deadline
         };
         match result {
-            Err(refused) if is_retryable(&refused) => time::pause(Duration::from_millis(100)).await,
+            Err(error) if is_retryable(&error) => time::pause(Duration::from_millis(100)).await,
             result => return result,
         }
     }
 }
 
-fn no_host(doing: &str, name: &str) -> AgentError {
+fn no_host(context: &str, name: &str) -> AgentError {
     AgentError::new(
         "KHA2020",
-        doing,
+        context,
         format!("there is no host {name}"),
         "`khactl status` lists the hosts",
     )
@@ -141,9 +141,9 @@ fn no_host(doing: &str, name: &str) -> AgentError {
 async fn lock_membership<'a>(
     agent: &'a Agent,
     progress: &Progress<'_>,
-    doing: &str,
+    context: &str,
 ) -> Result<MutexGuard<'a, ()>, AgentError> {
-    agent.refuse_if_damaged(doing)?;
+    agent.refuse_if_damaged(context)?;
     if let Ok(guard) = agent.operation.try_lock() {
         return Ok(guard);
     }
@@ -158,11 +158,11 @@ async fn lock_membership<'a>(
     }
     Err(AgentError::new(
         "KHA2060",
-        doing,
+        context,
         other,
         "wait until it has finished; `khactl status` shows what it is waiting for",
     )
-    .late())
+    .timed_out())
 }
 
 /// Warns that an even number of hosts tolerates no more failures than one host fewer.
@@ -182,7 +182,7 @@ fn count_warning(hosts: usize) -> Option<String> {
 /// The wait timed out.
 async fn applied(
     node: &Node,
-    doing: &str,
+    context: &str,
     within: Duration,
     check: impl Fn(&ClusterState) -> bool,
 ) -> Result<(), AgentError> {
@@ -195,14 +195,14 @@ async fn applied(
         if khactl_sys::clock::boottime() >= deadline {
             return Err(AgentError::new(
                 "KHA2064",
-                doing,
+                context,
                 format!(
                     "this host's Raft log did not catch up within {} s",
                     within.as_secs()
                 ),
                 "check that the other hosts can reach this host on port 9443, then run the command again",
             )
-            .late());
+            .timed_out());
         }
         let _ = tokio::time::timeout(Duration::from_millis(200), applied.changed()).await;
     }
@@ -213,13 +213,13 @@ async fn applied(
 ///
 /// # Errors
 /// No leader answered in time.
-async fn caught_up(node: &Node, doing: &str, within: Duration) -> Result<(), AgentError> {
+async fn caught_up(node: &Node, context: &str, within: Duration) -> Result<(), AgentError> {
     let deadline = khactl_sys::clock::boottime() + within;
     loop {
         match node.barrier().await {
             Ok(()) => return Ok(()),
-            Err(refused) if khactl_sys::clock::boottime() >= deadline => {
-                return Err(refused.while_doing(doing));
+            Err(error) if khactl_sys::clock::boottime() >= deadline => {
+                return Err(error.with_context(context));
             }
             Err(_) => time::pause(RETRY_EVERY).await,
         }

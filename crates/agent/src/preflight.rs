@@ -31,7 +31,7 @@ use khactl_plan::Delay;
 use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use crate::config::beside_khad;
+use crate::config::sibling_binary;
 use crate::error::{AgentError, chain};
 use crate::state::agent::Agent;
 
@@ -47,11 +47,11 @@ const DISK_RECOMMENDED: u64 = 4 << 30;
 ///
 /// # Errors
 /// No address is configured, and there is no default route to derive one from.
-pub(crate) fn own_address(agent: &Agent, doing: &str) -> Result<IpAddr, AgentError> {
+pub(crate) fn own_address(agent: &Agent, context: &str) -> Result<IpAddr, AgentError> {
     agent.config.advertise_address.ok_or_else(|| {
         AgentError::new(
             "KHA1101",
-            doing,
+            context,
             "cannot determine this host's address: it has no default route",
             "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
         )
@@ -149,9 +149,9 @@ pub(crate) async fn refuse_blocking(
     agent: &Agent,
     spec: Option<&ValidSpec>,
     file: &str,
-    doing: &str,
+    context: &str,
 ) -> Result<(), AgentError> {
-    own_address(agent, doing)?;
+    own_address(agent, context)?;
     // The spec is unknown before a join, and in external mode an existing control plane legitimately uses the other ports.
     let ports = spec.map_or(Ports::AgentOnly, |_| Ports::All);
     let (mut findings, vip, conflict) = tokio::join!(
@@ -161,7 +161,7 @@ pub(crate) async fn refuse_blocking(
     );
     findings.extend(vip);
     findings.extend(conflict);
-    refuse(findings, doing)
+    refuse(findings, context)
 }
 
 /// Like `refuse_blocking`, for when this agent already listens on its port. A missing bundle does not block if it can be fetched:
@@ -173,11 +173,11 @@ pub(crate) async fn refuse_blocking_beside_agent_port(
     agent: &Agent,
     spec: &ValidSpec,
     member_arch: &str,
-    doing: &str,
+    context: &str,
 ) -> Result<(), AgentError> {
     let mut findings = check(agent, Some(spec), "the cluster's spec", Ports::ExceptAgent).await;
     bundle::allow_fetchable(&mut findings, spec, member_arch).await;
-    refuse(findings, doing)
+    refuse(findings, context)
 }
 
 /// Parses a user's spec. A VIP without a prefix gets it from the active spec of `state`, or else from this host's networks.
@@ -202,7 +202,7 @@ pub(crate) fn parse_spec(
 }
 
 /// Combines a spec's problems into one error.
-pub(crate) fn spec_refused(problems: &SpecProblems, file: &str, doing: &str) -> AgentError {
+pub(crate) fn spec_error(problems: &SpecProblems, file: &str, context: &str) -> AgentError {
     let code = match problems.problems.as_slice() {
         [only] => only.code.to_string(),
         _ => "KHA1000".to_owned(),
@@ -214,13 +214,13 @@ pub(crate) fn spec_refused(problems: &SpecProblems, file: &str, doing: &str) -> 
     };
     AgentError::new(
         &code,
-        doing,
+        context,
         problems.clone().in_file(name),
         "correct the spec; nothing was changed",
     )
 }
 
-fn refuse(findings: Vec<Finding>, doing: &str) -> Result<(), AgentError> {
+fn refuse(findings: Vec<Finding>, context: &str) -> Result<(), AgentError> {
     let blocking: Vec<_> = findings
         .into_iter()
         .filter(|f| f.level() == Level::Blocking)
@@ -234,13 +234,13 @@ fn refuse(findings: Vec<Finding>, doing: &str) -> Result<(), AgentError> {
         [] => Ok(()),
         [only] => Err(AgentError::new(
             &only.code,
-            doing,
+            context,
             &only.finding,
             only.cure.clone(),
         )),
         _ => Err(AgentError::new(
             "KHA1100",
-            doing,
+            context,
             lines(|f| &f.finding),
             lines(|f| &f.cure),
         )),
@@ -266,7 +266,7 @@ async fn check(agent: &Agent, spec: Option<&ValidSpec>, file: &str, ports: Ports
         findings.extend(bundle::findings(spec, &agent.digests).await);
         findings.extend(external::findings(spec, agent.config.advertise_address).await);
     }
-    findings.push(gate::finding(&beside_khad("khavip")).await);
+    findings.push(gate::finding(&sibling_binary("khavip")).await);
     findings
 }
 

@@ -18,7 +18,7 @@ use crate::time;
 
 /// The name of the secret.
 pub(crate) const TIMELINES: &str = "backup-timelines";
-const DOING: &str = "record the backups' timeline";
+const CONTEXT: &str = "record the backups' timeline";
 /// A rotation of all keys adds three timelines.
 const RECORDED_MAX: usize = 256;
 const ETCD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,7 +36,7 @@ pub(crate) async fn current(node: &Node) -> Vec<Ancestor> {
 
 /// Like `current`, but also returns whether etcd responded. If not, the newest timelines may be missing, because 0.2.0 records none.
 pub(crate) async fn known(node: &Node) -> (Vec<Ancestor>, bool) {
-    let position = async { create::etcd(DOING, node).ok()?.position().await.ok() };
+    let position = async { create::etcd(CONTEXT, node).ok()?.position().await.ok() };
     let position = timeout(ETCD_TIMEOUT, position).await.ok().flatten();
     let state = node.state();
     let mut ancestors = recorded(&state, &node.sealing());
@@ -51,9 +51,9 @@ pub(crate) async fn known(node: &Node) -> (Vec<Ancestor>, bool) {
 pub(super) async fn update(node: &Node) {
     let ancestors = current(node).await;
     if ancestors != recorded(&node.state(), &node.sealing())
-        && let Err(refused) = record(node, &ancestors).await
+        && let Err(error) = record(node, &ancestors).await
     {
-        tracing::warn!(%refused, "the backups' timeline was not recorded");
+        tracing::warn!(refused = %error, "the backups' timeline was not recorded");
     }
 }
 

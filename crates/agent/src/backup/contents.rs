@@ -16,9 +16,9 @@ use std::path::Path;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-use super::{io_refused, work};
+use super::{io_error, work};
 use crate::config::Config;
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 use crate::pki::issue;
 use crate::preflight;
 use crate::state::machine::{ClusterMachine, snapshot_of};
@@ -48,7 +48,7 @@ impl Contents {
     /// # Errors
     /// The encryption configuration cannot be read: a backup without it would be useless.
     pub(crate) async fn gather(
-        doing: &str,
+        context: &str,
         node: &Node,
         spec: &ValidSpec,
     ) -> Result<(Self, Vec<String>), AgentError> {
@@ -97,7 +97,7 @@ impl Contents {
             );
             if file.is_encryption_config() {
                 return Err(conflict(
-                    doing,
+                    context,
                     &text,
                     "restore the file, and run the command on a control-plane host",
                 ));
@@ -154,15 +154,15 @@ impl Contents {
     /// # Errors
     /// An entry is missing, or was written by a newer khad.
     pub(crate) fn parse(
-        doing: &str,
+        context: &str,
         mut entries: BTreeMap<String, Secret>,
     ) -> Result<Self, AgentError> {
         let unreadable = |name: &str, why: &dyn std::fmt::Display| {
-            let wrong = format!("the archive's {name} cannot be read: {why}");
+            let cause = format!("the archive's {name} cannot be read: {why}");
             AgentError::new(
                 "KHA2504",
-                doing,
-                wrong,
+                context,
+                cause,
                 "use the version of khactl that took the backup, or a newer one",
             )
         };
@@ -318,17 +318,17 @@ pub(crate) fn managed_encryption(
 ///
 /// # Errors
 /// `extraArgs` sets the encryption flag.
-pub(crate) fn refuse_second_encryption(doing: &str, spec: &ValidSpec) -> Result<(), AgentError> {
+pub(crate) fn refuse_second_encryption(context: &str, spec: &ValidSpec) -> Result<(), AgentError> {
     if !spec.control_plane.api_server.extra_args.contains_key(FLAG) {
         return Ok(());
     }
-    let wrong = format!(
+    let cause = format!(
         "khactl manages the encryption of this cluster's Secrets, and extraArgs sets {FLAG}"
     );
     Err(AgentError::new(
         "KHA2714",
-        doing,
-        wrong,
+        context,
+        cause,
         "remove that argument; nothing was changed",
     ))
 }
@@ -349,7 +349,7 @@ pub(crate) fn add_read_keys(live: &[u8], restored: &[u8]) -> Result<(String, boo
 /// # Errors
 /// The first such file.
 pub(crate) fn refuse_different_files(
-    doing: &str,
+    context: &str,
     wanted: &[ArgumentFile],
 ) -> Result<(), AgentError> {
     for (file, content) in wanted
@@ -362,7 +362,7 @@ pub(crate) fn refuse_different_files(
                 file.path, file.flag, file.component
             );
             return Err(conflict(
-                doing,
+                context,
                 &text,
                 "move the file elsewhere; nothing was changed",
             ));
@@ -376,7 +376,7 @@ pub(crate) fn refuse_different_files(
 /// # Errors
 /// A file system operation fails.
 pub(crate) async fn write_missing_files(
-    doing: &str,
+    context: &str,
     config: &Config,
     wanted: &[ArgumentFile],
 ) -> Result<(), AgentError> {
@@ -402,12 +402,12 @@ pub(crate) async fn write_missing_files(
                 0o755
             };
             let created = files::ensure_dir(directory, Attributes::mode(mode)).await;
-            created.map_err(|error| host_refused(doing, &error))?;
+            created.map_err(|error| host_error(context, &error))?;
         }
         let owner = work::owner_of(file.component).await?;
         let attributes = Attributes::owned(if public { 0o644 } else { 0o600 }, owner);
         let written = files::write(path, content.to_vec(), attributes).await;
-        written.map_err(|error| host_refused(doing, &error))?;
+        written.map_err(|error| host_error(context, &error))?;
     }
     Ok(())
 }
@@ -433,14 +433,14 @@ fn is_public(content: &[u8]) -> bool {
 ///
 /// # Errors
 /// The file cannot be read.
-pub(crate) fn read_encryption(doing: &str, path: Option<&str>) -> Result<Secret, AgentError> {
+pub(crate) fn read_encryption(context: &str, path: Option<&str>) -> Result<Secret, AgentError> {
     let Some(path) = path.filter(|path| !path.is_empty()) else {
         return Ok(NO_ENCRYPTION.to_vec().into());
     };
     let path = Path::new("/").join(path);
     std::fs::read(&path)
         .map(Zeroizing::new)
-        .map_err(|error| io_refused(doing, &path, &error))
+        .map_err(|error| io_error(context, &path, &error))
 }
 
 /// The API server's encryption configuration at that path.
@@ -454,8 +454,8 @@ pub(crate) fn encryption_file(path: &str, content: Secret) -> ArgumentFile {
     (file, content)
 }
 
-fn conflict(doing: &str, wrong: &str, advice: &str) -> AgentError {
-    AgentError::new("KHA2527", doing, wrong, advice)
+fn conflict(context: &str, cause: &str, advice: &str) -> AgentError {
+    AgentError::new("KHA2527", context, cause, advice)
 }
 
 #[cfg(test)]

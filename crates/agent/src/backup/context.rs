@@ -11,17 +11,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::contents::{self, Contents};
-use super::refused;
+use super::backup_error;
 use crate::error::AgentError;
 use crate::pki::issue;
 
-const DOING: &str = "read the encryption keys";
+const CONTEXT: &str = "read the encryption keys";
 
 /// The context of a segment that ends now. Blocks.
 pub(super) fn of(state: &ClusterState, sealing: &SealingKey, spec: &ValidSpec) -> Context {
     let file = uses(spec).into_iter().find(FileUse::is_encryption_config);
     let path = file.map(|file| file.path);
-    let encryption = contents::read_encryption(DOING, path.as_deref())
+    let encryption = contents::read_encryption(CONTEXT, path.as_deref())
         .and_then(|operator| contents::effective_encryption(state, sealing, &operator));
     // A file that cannot be read also fails the next full backup, which reports it.
     let valid = encryption
@@ -55,9 +55,9 @@ pub(super) fn add_later_keys(
                 state.secrets.insert(READ_KEYS.to_owned(), secret);
             }
             Ok(_) => {}
-            Err(refused) => warnings.push(format!(
+            Err(error) => warnings.push(format!(
                 "an encryption key that was added after the full backup cannot be used: {}",
-                refused.wrong
+                error.cause
             )),
         }
     }
@@ -95,8 +95,8 @@ pub(super) fn undecryptable(
     let prefix = spec.and_then(storage_prefix);
     let prefix = prefix.as_deref().unwrap_or("/registry/").as_bytes();
     let mut stored = Stored::default();
-    for change in read_changes(changes).map_err(|error| refused(DOING, &error))? {
-        let change = change.map_err(|error| refused(DOING, &error))?;
+    for change in read_changes(changes).map_err(|error| backup_error(CONTEXT, &error))? {
+        let change = change.map_err(|error| backup_error(CONTEXT, &error))?;
         if let Some(key) = change.key.strip_prefix(prefix) {
             stored.add(key, &change.value);
         }

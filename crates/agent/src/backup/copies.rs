@@ -44,13 +44,13 @@ impl PeerCopies {
     }
 
     fn failed(&self, status: &Status) -> Error {
-        let refused = AgentError::of_call("", status);
-        let cause = format!("{}: {}", self.host, refused.wrong);
-        match refused.code.as_str() {
+        let error = AgentError::from_status("", status);
+        let cause = format!("{}: {}", self.host, error.cause);
+        match error.code.as_str() {
             Error::NOT_MOUNTED => Error::NotMounted { cause },
             // Version 0.2.0 reports a full disk with the general code.
             Error::TARGET_FULL | "KHA2511" => Error::TargetFull { cause },
-            _ => Error::target(&self.host, refused.wrong),
+            _ => Error::target(&self.host, error.cause),
         }
     }
 

@@ -13,14 +13,14 @@ use std::path::Path;
 use tokio::sync::mpsc;
 
 use super::contents::Contents;
-use super::{blocking, managed_spec, refused};
-use crate::error::{AgentError, host_refused};
+use super::{blocking, managed_spec, backup_error};
+use crate::error::{AgentError, host_error};
 use crate::pki::issue::LEASE_KEY;
 use crate::state::node::Node;
 use crate::state::{etcd_client, etcd_hashes};
 use crate::time;
 
-pub(crate) const DOING: &str = "take a backup";
+pub(crate) const CONTEXT: &str = "take a backup";
 /// Chunks of 32 KiB between etcd and the compressor.
 const CHUNKS_QUEUED: usize = 128;
 
@@ -38,8 +38,8 @@ pub(crate) struct CreatedArchive<W> {
 ///
 /// # Errors
 /// This host has no certificate for it yet.
-pub(crate) fn etcd(doing: &str, node: &Node) -> Result<EtcdClient, AgentError> {
-    etcd_without(doing, node, &BTreeSet::new())
+pub(crate) fn etcd(context: &str, node: &Node) -> Result<EtcdClient, AgentError> {
+    etcd_without(context, node, &BTreeSet::new())
 }
 
 /// The hosts whose etcd data must not be backed up, by this host's last comparison of the members' hashes.
@@ -53,12 +53,12 @@ pub(crate) fn suspects(node: &Node) -> BTreeSet<u64> {
 ///
 /// # Errors
 /// All members are suspect, or this host has no certificate for etcd yet.
-pub(crate) fn trusted_etcd(doing: &str, node: &Node) -> Result<EtcdClient, AgentError> {
-    etcd_without(doing, node, &suspects(node))
+pub(crate) fn trusted_etcd(context: &str, node: &Node) -> Result<EtcdClient, AgentError> {
+    etcd_without(context, node, &suspects(node))
 }
 
 fn etcd_without(
-    doing: &str,
+    context: &str,
     node: &Node,
     excluded: &BTreeSet<u64>,
 ) -> Result<EtcdClient, AgentError> {
@@ -68,10 +68,10 @@ fn etcd_without(
     let mut endpoints = etcd_client::voters(&state, node.member.host_id);
     endpoints.retain(|endpoint| !urls.contains(endpoint));
     if endpoints.is_empty() && !excluded.is_empty() {
-        let wrong = "etcd has a CORRUPT alarm or members with different data, and no majority shows which data is good";
-        return Err(AgentError::new("KHA2540", doing, wrong, NO_MAJORITY_ADVICE));
+        let cause = "etcd has a CORRUPT alarm or members with different data, and no majority shows which data is good";
+        return Err(AgentError::new("KHA2540", context, cause, NO_MAJORITY_ADVICE));
     }
-    etcd_client::connect(&node.config, &endpoints, doing)
+    etcd_client::connect(&node.config, &endpoints, context)
 }
 
 /// Compares the members. Returns a client of those that a snapshot may come from, and a warning if they differ.
@@ -90,7 +90,7 @@ async fn snapshot_source(node: &Node) -> Result<(EtcdClient, Option<String>), Ag
         let voters = found.voters.iter().map(|(id, _)| *id);
         excluded.extend(voters.filter(|id| !majority.contains(id)));
     }
-    Ok((etcd_without(DOING, node, &excluded)?, warning))
+    Ok((etcd_without(CONTEXT, node, &excluded)?, warning))
 }
 
 /// Identifies one history of revisions. A restore changes etcd's cluster ID. An in-place recovery does not, though it may reuse
@@ -116,7 +116,7 @@ pub(super) fn timeline(state: &ClusterState, etcd_cluster_id: u64) -> u64 {
 /// # Errors
 /// A key is not an age public key.
 pub(crate) fn recipients(keys: &[String]) -> Result<Recipients, AgentError> {
-    Recipients::parse(keys).map_err(|error| refused(DOING, &error))
+    Recipients::parse(keys).map_err(|error| backup_error(CONTEXT, &error))
 }
 
 /// Adds the cluster's own identities. Those of former sealing keys open older backups.
@@ -138,11 +138,11 @@ pub(crate) fn bundle_facts(spec: &ValidSpec) -> (String, String) {
 ///
 /// # Errors
 /// This host is a witness.
-pub(crate) fn require_control_plane(doing: &str, node: &Node) -> Result<(), AgentError> {
+pub(crate) fn require_control_plane(context: &str, node: &Node) -> Result<(), AgentError> {
     if node.host().is_some_and(|host| host.role == Role::Witness) {
         return Err(AgentError::new(
             "KHA2532",
-            doing,
+            context,
             "this host is a witness",
             "run the command on a control-plane host",
         ));
@@ -161,14 +161,14 @@ pub(crate) async fn take<W: Write + Send + 'static>(
     out: W,
     progress: &(dyn Fn(u64, u64) + Send + Sync),
 ) -> Result<CreatedArchive<W>, AgentError> {
-    let spec = managed_spec(DOING, &node.state())?;
-    require_control_plane(DOING, node)?;
+    let spec = managed_spec(CONTEXT, &node.state())?;
+    require_control_plane(CONTEXT, node)?;
     let (source, differs) = snapshot_source(node).await?;
-    let (contents, mut warnings) = Contents::gather(DOING, node, &spec).await?;
+    let (contents, mut warnings) = Contents::gather(CONTEXT, node, &spec).await?;
     warnings.extend(differs);
     let etcd_failed = |error| AgentError {
         advice: "`khactl status` shows whether etcd has a quorum".to_owned(),
-        ..host_refused(DOING, &error)
+        ..host_error(CONTEXT, &error)
     };
     let mut snapshot = source.snapshot().await.map_err(etcd_failed)?;
     let (bundle_digest, etcd) = bundle_facts(&spec);
@@ -222,7 +222,7 @@ pub(crate) async fn take<W: Write + Send + 'static>(
     };
     let (written, received) = tokio::join!(write, receive);
     received.map_err(etcd_failed)?;
-    let (out, manifest) = written.map_err(|error| refused(DOING, &error))?;
+    let (out, manifest) = written.map_err(|error| backup_error(CONTEXT, &error))?;
     Ok(CreatedArchive {
         out,
         manifest,

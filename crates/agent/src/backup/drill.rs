@@ -18,7 +18,7 @@ use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
 
-pub(crate) const DOING: &str = "run a backup drill";
+pub(crate) const CONTEXT: &str = "run a backup drill";
 pub(crate) const SKIPPED: &str = "KHA2531";
 const DISK_SHORT: &str = "KHA2511";
 const NO_BACKUP: &str = "KHA2509";
@@ -32,7 +32,7 @@ pub(super) async fn on_schedule(agent: &Agent, node: &Node, spec: &BackupSpec) {
     loop {
         time::pause(POLL_INTERVAL).await;
         if drill_is_due(spec, &node.state(), time::wall_ms())
-            && let Err(refused) = run(
+            && let Err(error) = run(
                 agent,
                 node,
                 &open_targets(node, spec),
@@ -40,7 +40,7 @@ pub(super) async fn on_schedule(agent: &Agent, node: &Node, spec: &BackupSpec) {
             )
             .await
         {
-            tracing::warn!(%refused, "the drill was not recorded");
+            tracing::warn!(refused = %error, "the drill was not recorded");
         }
     }
 }
@@ -59,37 +59,37 @@ pub(crate) async fn run(
     let (started_at_ms, began_ms) = (time::wall_ms(), time::boot_ms());
     let mut outcome = Err(AgentError::new(
         NO_BACKUP,
-        DOING,
+        CONTEXT,
         "this host cannot read any backup target",
         "",
     ));
     for target in targets.iter().filter(|target| target.readable) {
-        let named = |refused: AgentError| AgentError {
-            wrong: format!("target {}: {}", target.id, refused.wrong),
-            ..refused
+        let named = |error: AgentError| AgentError {
+            cause: format!("target {}: {}", target.id, error.cause),
+            ..error
         };
         let cluster_id = &node.member.cluster_id;
         let listed =
             target.with(|backend| async move { Catalog::read_fulls(&*backend, cluster_id).await });
         // An unavailable target is reported separately, and must not prevent testing the others.
-        if let Err(refused) = listed.await {
-            outcome = Err(named(refused));
+        if let Err(error) = listed.await {
+            outcome = Err(named(error));
             continue;
         }
         outcome = restore(agent, node, target, detail).await.map_err(named);
         if !outcome
             .as_ref()
-            .is_err_and(|refused| refused.code == NO_BACKUP)
+            .is_err_and(|error| error.code == NO_BACKUP)
         {
             break;
         }
     }
     let (result, text) = match outcome {
         Ok(text) => (DrillResult::Passed, text),
-        Err(refused) if [SKIPPED, DISK_SHORT].contains(&refused.code.as_str()) => {
-            (DrillResult::Skipped, refused.wrong)
+        Err(error) if [SKIPPED, DISK_SHORT].contains(&error.code.as_str()) => {
+            (DrillResult::Skipped, error.cause)
         }
-        Err(refused) => (DrillResult::Failed, refused.wrong),
+        Err(error) => (DrillResult::Failed, error.cause),
     };
     let record = DrillRecord {
         started_at_ms,
@@ -118,7 +118,7 @@ async fn restore(
     detail: &ProgressText,
 ) -> Result<String, AgentError> {
     require_memory(available_memory(), 0)?;
-    let spec = managed_spec(DOING, &node.state())?;
+    let spec = managed_spec(CONTEXT, &node.state())?;
     let wanted = Selection {
         cluster_id: Some(node.member.cluster_id.clone()),
         history: None,
@@ -155,11 +155,11 @@ async fn restore(
     .await?;
     let (namespaces, secrets) = throwaway.count().await?;
     if namespaces == 0 || secrets != rebuilt.secrets {
-        let wrong = format!(
+        let cause = format!(
             "the API server lists {namespaces} namespaces, and {secrets} of the {} stored Secrets",
             rebuilt.secrets
         );
-        return Err(AgentError::new("KHA2530", DOING, wrong, ""));
+        return Err(AgentError::new("KHA2530", CONTEXT, cause, ""));
     }
     Ok(format!(
         "restored revision {revision} of {} from target {}, and read {namespaces} namespaces and {secrets} Secrets",
@@ -181,12 +181,12 @@ fn require_memory(available: Option<u64>, database_bytes: u64) -> Result<(), Age
     match available.filter(|available| *available < needed) {
         None => Ok(()),
         Some(available) => {
-            let wrong = format!(
+            let cause = format!(
                 "{} MiB of memory are needed, and {} MiB are available",
                 needed >> 20,
                 available >> 20
             );
-            Err(AgentError::new(SKIPPED, DOING, wrong, ""))
+            Err(AgentError::new(SKIPPED, CONTEXT, cause, ""))
         }
     }
 }
@@ -198,11 +198,11 @@ mod tests {
     #[test]
     fn a_drill_is_skipped_where_it_would_take_the_control_planes_memory() {
         assert!(require_memory(Some(2 << 30), 200 << 20).is_ok());
-        let refused = require_memory(Some(2 << 30), 400 << 20).unwrap_err();
-        assert_eq!(refused.code, SKIPPED);
+        let error = require_memory(Some(2 << 30), 400 << 20).unwrap_err();
+        assert_eq!(error.code, SKIPPED);
         assert!(
-            refused.wrong.contains("2600 MiB") && refused.wrong.contains("2048 MiB"),
-            "{refused}"
+            error.cause.contains("2600 MiB") && error.cause.contains("2048 MiB"),
+            "{error}"
         );
     }
 }

@@ -18,16 +18,16 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use super::private_etcd::DATA;
-use super::rebuild::{Data, EtcdTools, SNAPSHOT, etcd_refused};
+use super::rebuild::{Data, EtcdTools, SNAPSHOT, etcd_error};
 use super::work::{self, WorkDir, require_space};
-use super::{ProgressText, blocking, io_refused, managed_spec};
+use super::{ProgressText, blocking, io_error, managed_spec};
 use crate::config::Config;
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "replace etcd's data";
+const CONTEXT: &str = "replace etcd's data";
 const MEMBER: &str = "member";
 const GENERATION: &str = "khactl-generation";
 /// The file that holds a [`RecoveryFact`].
@@ -108,7 +108,7 @@ pub(crate) async fn stage(
         work::owner_of(ComponentName::Etcd).await?,
     );
     let made = files::ensure_dir(&root, Attributes::owned(0o700, owner)).await;
-    made.map_err(|error| host_refused(DOING, &error))?;
+    made.map_err(|error| host_error(CONTEXT, &error))?;
     let (member, partial, staged) = (
         member.to_owned(),
         partial(config),
@@ -132,7 +132,7 @@ pub(crate) async fn stage(
     moved
         .await
         .and_then(|()| sync(&root))
-        .map_err(|error| io_refused(DOING, &root, &error))
+        .map_err(|error| io_error(CONTEXT, &root, &error))
 }
 
 /// Removes staged data that will not be used.
@@ -168,7 +168,7 @@ pub(crate) async fn switch(config: &Config, generation: u64) -> Result<(), Agent
     );
     let (path, unused) = (root.clone(), new_generation());
     let switched = blocking(move || switch_in(&path, generation, unused, owner)).await;
-    switched.map_err(|error| io_refused(DOING, &root, &error))
+    switched.map_err(|error| io_error(CONTEXT, &root, &error))
 }
 
 fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Result<()> {
@@ -218,7 +218,7 @@ fn switch_in(root: &Path, generation: u64, unused: u64, owner: Owner) -> io::Res
 /// # Errors
 /// A file system operation fails.
 pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Result<(), AgentError> {
-    let (config, spec) = (&*agent.config, &managed_spec(DOING, &node.state())?);
+    let (config, spec) = (&*agent.config, &managed_spec(CONTEXT, &node.state())?);
     let Some(host) = node.host() else {
         return Ok(());
     };
@@ -229,7 +229,7 @@ pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Resul
         })
         .expect("it has text keys alone");
         let written = files::write(member.join(RECOVERY), text, Attributes::mode(0o600)).await;
-        written.map_err(|error| host_refused(DOING, &error))
+        written.map_err(|error| host_error(CONTEXT, &error))
     };
     let prepare = async {
         let work = WorkDir::new(config)?;
@@ -250,9 +250,9 @@ pub(crate) async fn recover(agent: &Agent, node: &Node, operation: u64) -> Resul
     };
     match prepare.await {
         Ok(()) => replace(node, host.etcd.generation).await,
-        Err(refused) => {
-            tracing::warn!(%refused, "etcd's revision cannot be bumped; its data is recovered in place");
-            mark(&config.data("etcd").join(MEMBER), Some(refused.wrong)).await
+        Err(error) => {
+            tracing::warn!(refused = %error, "etcd's revision cannot be bumped; its data is recovered in place");
+            mark(&config.data("etcd").join(MEMBER), Some(error.cause)).await
         }
     }
 }
@@ -264,7 +264,7 @@ async fn snapshot_of_copy(
     tools: &EtcdTools,
 ) -> Result<Data, AgentError> {
     let size = tree_size(member);
-    require_space(DOING, &work.path(""), 2 * size)?;
+    require_space(CONTEXT, &work.path(""), 2 * size)?;
     let (copy, user) = (work.create_dir("copy", tools.user)?.join(DATA), tools.user);
     let from = member.to_owned();
     let copied = blocking(move || {
@@ -272,15 +272,15 @@ async fn snapshot_of_copy(
     });
     copied
         .await
-        .map_err(|error| io_refused(DOING, member, &error))?;
+        .map_err(|error| io_error(CONTEXT, member, &error))?;
     let etcd = tools
         .start(&work, "copy", size, "", &["--force-new-cluster"])
         .await?;
-    let mut snapshot = etcd.client.snapshot().await.map_err(etcd_refused)?;
+    let mut snapshot = etcd.client.snapshot().await.map_err(etcd_error)?;
     let mut file = work.create(SNAPSHOT, tools.user)?;
-    while let Some(chunk) = snapshot.next().await.map_err(etcd_refused)? {
+    while let Some(chunk) = snapshot.next().await.map_err(etcd_error)? {
         file.write_all(&chunk)
-            .map_err(|error| io_refused(DOING, &work.path(SNAPSHOT), &error))?;
+            .map_err(|error| io_error(CONTEXT, &work.path(SNAPSHOT), &error))?;
     }
     let (snapshot_revision, highest_revision) = (snapshot.before.revision, snapshot.revision_after);
     drop(snapshot);

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::ancestors;
-use super::create::{self, DOING};
+use super::create::{self, CONTEXT};
 use super::prune::{Newest, prune};
 use super::targets::BackupTarget;
 use super::work::{WorkDir, require_space};
@@ -73,12 +73,12 @@ pub(crate) async fn store(
         .collect();
     let lines: Vec<_> = failures
         .iter()
-        .map(|(id, failure)| format!("target {id}: {}", failure.wrong))
+        .map(|(id, failure)| format!("target {id}: {}", failure.cause))
         .collect();
     if let Some((_, first)) = failures.first().filter(|_| failures.len() == targets.len()) {
         return Err(AgentError::new(
             &first.code,
-            DOING,
+            CONTEXT,
             lines.join("\n"),
             first.advice.clone(),
         ));
@@ -111,11 +111,11 @@ pub(super) async fn start<'a>(
     ancestors::update(node).await;
     let work = Arc::new(WorkDir::new(&node.config)?);
     // The archive shares a disk with etcd, and may not compress at all.
-    let size = create::etcd(DOING, node)?
+    let size = create::etcd(CONTEXT, node)?
         .status()
         .await
         .map_or(0, |status| status.db_size);
-    require_space(DOING, &work.path(""), size)?;
+    require_space(CONTEXT, &work.path(""), size)?;
     let recipients = create::recipients(&spec.recipients)?;
     let taken = create::take(
         node,
@@ -153,9 +153,9 @@ pub(super) async fn start<'a>(
             let actor = format!("host:{}", node.member.host_name);
             match node.propose(&actor, Command::RecordBackup(record)).await {
                 Ok(_) => drop(node.barrier().await),
-                Err(refused) => warnings.push(format!(
+                Err(error) => warnings.push(format!(
                     "the backup is stored, but `status` will not show it: {}",
-                    refused.wrong
+                    error.cause
                 )),
             }
         }
@@ -184,7 +184,7 @@ async fn upload(
     } else {
         Err(AgentError::new(
             "KHA2552",
-            DOING,
+            CONTEXT,
             "it is still receiving an earlier backup",
             "check the target's speed, or take full backups less often",
         ))

@@ -13,7 +13,7 @@ use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
 
-pub(crate) const DOING: &str = "delete a foreign backup history";
+pub(crate) const CONTEXT: &str = "delete a foreign backup history";
 const REFUSED: &str = "KHA2516";
 /// A history written within this period counts as active. A running cluster writes segments far more often.
 const ACTIVE_MS: i64 = 120_000;
@@ -66,9 +66,9 @@ pub(crate) async fn delete(
     let (cluster_id, (ancestors, complete)) =
         (&node.member.cluster_id, ancestors::known(node).await);
     if !complete {
-        let wrong = "etcd does not answer, so this cluster's own history is not known for certain";
+        let cause = "etcd does not answer, so this cluster's own history is not known for certain";
         let advice = "run the command again once etcd serves; nothing was changed";
-        return Err(AgentError::new(REFUSED, DOING, wrong, advice));
+        return Err(AgentError::new(REFUSED, CONTEXT, cause, advice));
     }
     let (mut found, mut unlisted) = (Vec::new(), Vec::new());
     for target in targets {
@@ -78,16 +78,16 @@ pub(crate) async fn delete(
                 let part = deletable(&catalog, &ancestors, id, &target.id)?;
                 found.extend(part.map(|(history, objects)| (target, history, objects)));
             }
-            Err(refused) => unlisted.push(format!(
+            Err(error) => unlisted.push(format!(
                 "target {} cannot be listed: {}",
-                target.id, refused.wrong
+                target.id, error.cause
             )),
         }
     }
     if found.is_empty() {
         unlisted.insert(0, format!("no target has a foreign history {id:?}"));
         let advice = "`khactl backup list` shows the foreign histories; this cluster's own cannot be deleted";
-        return Err(AgentError::new(REFUSED, DOING, unlisted.join("; "), advice));
+        return Err(AgentError::new(REFUSED, CONTEXT, unlisted.join("; "), advice));
     }
     let lines = found
         .iter()
@@ -96,7 +96,7 @@ pub(crate) async fn delete(
     if !confirmed {
         let now_ms = time::wall_ms();
         let is_active = found.iter().any(|(_, h, _)| h.to_ms + ACTIVE_MS > now_ms);
-        let wrong = format!(
+        let cause = format!(
             "this would delete {}. They may be the only backups of the cluster that wrote them{}",
             lines.join(", and "),
             if is_active {
@@ -106,7 +106,7 @@ pub(crate) async fn delete(
             }
         );
         let advice = "run the command again with `--yes`; nothing was changed";
-        return Err(AgentError::new("KHA2520", DOING, wrong, advice));
+        return Err(AgentError::new("KHA2520", CONTEXT, cause, advice));
     }
     for (target, _, objects) in found {
         // Full backups last: `status` reports the history until they are gone.
@@ -137,9 +137,9 @@ fn deletable(
             history.id == id || fulls.any(|(full, _)| Some(full.timeline) == timeline)
         });
     if found.is_some() && catalog.own(ancestors).fulls.is_empty() {
-        let wrong = format!("target {target} would be left without a backup of this cluster");
+        let cause = format!("target {target} would be left without a backup of this cluster");
         let advice = "run `khactl backup create` first; nothing was changed";
-        return Err(AgentError::new(REFUSED, DOING, wrong, advice));
+        return Err(AgentError::new(REFUSED, CONTEXT, cause, advice));
     }
     Ok(found)
 }

@@ -10,7 +10,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::{Child, Command};
 
-use super::io_refused;
+use super::io_error;
 use super::work::WorkDir;
 use crate::error::{AgentError, chain};
 use crate::time;
@@ -65,7 +65,7 @@ impl PrivateProcess {
         let log_name = format!("{name}.log");
         super::work::remove(&work.path(&log_name));
         let log = work.create(&log_name, Owner::ROOT)?;
-        let failed = |error| io_refused(&format!("start {name}"), binary, &error);
+        let failed = |error| io_error(&format!("start {name}"), binary, &error);
         let mut command = std::process::Command::new(binary);
         command
             .args(arguments)

@@ -7,13 +7,13 @@ use std::fs::File;
 
 use super::targets::BackupTarget;
 use super::work::{WorkDir, require_space, usable_space};
-use super::{ancestors, blocking, create, io_refused, refused};
+use super::{ancestors, blocking, create, io_error, backup_error};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "prune a backup target";
+const CONTEXT: &str = "prune a backup target";
 /// Pruning pauses for this long after a restore on a clean host. The original cluster may still be running, which is only detectable
 /// once it writes again.
 const AFTER_RESTORE_MS: u64 = 5 * 60_000;
@@ -87,17 +87,17 @@ async fn verify(
     size: u64,
 ) -> Result<(), AgentError> {
     let work = WorkDir::new(&node.config)?;
-    require_space(DOING, &work.path(""), size)?;
+    require_space(CONTEXT, &work.path(""), size)?;
     let copy = &work.path("archive");
     target
         .with(|backend| async move { backend.get(path, copy, &|_| ()).await })
         .await?;
-    let input = File::open(copy).map_err(|error| io_refused(DOING, copy, &error))?;
+    let input = File::open(copy).map_err(|error| io_error(CONTEXT, copy, &error))?;
     let keys = create::with_cluster_keys(node, Keys::default());
     let read = blocking(move || read_archive(input, &keys, None, &mut std::io::sink(), u64::MAX));
     read.await.map(drop).map_err(|error| AgentError {
-        wrong: format!("the newest one, {path}, cannot be verified: {error}"),
+        cause: format!("the newest one, {path}, cannot be verified: {error}"),
         advice: "run `khactl backup create`; if the target has no room for it, move that file elsewhere first".to_owned(),
-        ..refused(DOING, &error)
+        ..backup_error(CONTEXT, &error)
     })
 }

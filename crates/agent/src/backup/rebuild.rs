@@ -15,11 +15,11 @@ pub(crate) use super::private_etcd::EtcdTools;
 use super::private_etcd::{DATA, PrivateEtcd};
 use super::private_process::PrivateProcess;
 use super::work::{self, WorkDir, require_space};
-use super::{ProgressText, blocking, io_refused, refused};
+use super::{ProgressText, blocking, io_error, backup_error};
 use crate::error::{AgentError, chain};
 use crate::time;
 
-const DOING: &str = "prepare etcd's data";
+const CONTEXT: &str = "prepare etcd's data";
 /// File names in the temporary directory. The changes file is optional.
 pub(crate) const SNAPSHOT: &str = "snapshot";
 pub(super) const CHANGES: &str = "changes";
@@ -74,8 +74,8 @@ impl Data {
     /// # Errors
     /// Disk space is insufficient.
     pub(crate) fn require_space(&self, destination: &Path) -> Result<(), AgentError> {
-        require_space(DOING, &self.work.path(""), self.size() + WAL_BYTES)?;
-        require_space(DOING, destination, self.size() + WAL_BYTES)
+        require_space(CONTEXT, &self.work.path(""), self.size() + WAL_BYTES)?;
+        require_space(CONTEXT, destination, self.size() + WAL_BYTES)
     }
 
     /// Makes the data directory for the member of that name and peer URL. The snapshot is deleted.
@@ -93,14 +93,14 @@ impl Data {
         if rebuilt.bytes < tools.quota {
             return Ok(rebuilt);
         }
-        let wrong = format!(
+        let cause = format!(
             "the defragmented database has {} MiB, and etcd's quota is {} MiB, so etcd would refuse every write",
             rebuilt.bytes.div_ceil(1 << 20),
             tools.quota >> 20
         );
         let advice = "raise quota-backend-bytes in `spec.controlPlane.etcd.extraArgs`, with `khactl config apply` or, on a \
                       clean host, with `--file`; nothing was changed";
-        Err(AgentError::new("KHA2571", DOING, wrong, advice))
+        Err(AgentError::new("KHA2571", CONTEXT, cause, advice))
     }
 
     /// [`Self::rebuild`] without the limit of the quota.
@@ -151,7 +151,7 @@ impl Data {
         let revision = client
             .delete_prefix(&format!("{prefix}masterleases/"))
             .await
-            .map_err(etcd_refused)?;
+            .map_err(etcd_error)?;
         let limit = tools.quota / 100 * DEFRAGMENT_PERCENT;
         let bytes = shrink(&etcd, work, revision, limit, note).await?;
         let nearly_full = (bytes >= limit).then(|| {
@@ -167,11 +167,11 @@ impl Data {
             nodes: client
                 .keys(&format!("{prefix}minions/"))
                 .await
-                .map_err(etcd_refused)?,
+                .map_err(etcd_error)?,
             secrets: client
                 .keys(&format!("{prefix}secrets/"))
                 .await
-                .map_err(etcd_refused)?
+                .map_err(etcd_error)?
                 .len(),
             warnings: nearly_full.into_iter().collect(),
         };
@@ -190,25 +190,25 @@ async fn shrink(
     note: &ProgressText,
 ) -> Result<u64, AgentError> {
     let client = etcd.maintenance_client();
-    let status = async || client.status().await.map_err(etcd_refused);
+    let status = async || client.status().await.map_err(etcd_error);
     let is_large = status().await?.db_size >= limit;
     client
         .compact(revision, is_large)
         .await
-        .map_err(etcd_refused)?;
+        .map_err(etcd_error)?;
     if is_large {
         note.send_replace("defragmenting the database".to_owned());
-        require_space(DOING, &work.path(""), status().await?.db_size_in_use)?;
-        client.defragment().await.map_err(etcd_refused)?;
+        require_space(CONTEXT, &work.path(""), status().await?.db_size_in_use)?;
+        client.defragment().await.map_err(etcd_error)?;
     }
     Ok(status().await?.db_size)
 }
 
 /// Verifies the snapshot's trailing hash as the file is now.
 async fn check_hash(path: PathBuf) -> Result<(), AgentError> {
-    let file = File::open(&path).map_err(|error| io_refused(DOING, &path, &error))?;
+    let file = File::open(&path).map_err(|error| io_error(CONTEXT, &path, &error))?;
     let checked = blocking(move || check_snapshot(file)).await;
-    checked.map(drop).map_err(|error| refused(DOING, &error))
+    checked.map(drop).map_err(|error| backup_error(CONTEXT, &error))
 }
 
 async fn replay(
@@ -219,19 +219,19 @@ async fn replay(
     let lease = client
         .grant_lease(LEASE_SECONDS)
         .await
-        .map_err(etcd_refused)?;
+        .map_err(etcd_error)?;
     let (mut batch, mut bytes) = (Vec::new(), 0);
     for (count, change) in read_changes(changes)
-        .map_err(|error| refused(DOING, &error))?
+        .map_err(|error| backup_error(CONTEXT, &error))?
         .enumerate()
     {
-        let change = change.map_err(|error| refused(DOING, &error))?;
+        let change = change.map_err(|error| backup_error(CONTEXT, &error))?;
         let size = change.key.len() + change.value.len();
         if batch.len() == BATCH_KEYS || (bytes + size > BATCH_BYTES && !batch.is_empty()) {
             client
                 .write(std::mem::take(&mut batch))
                 .await
-                .map_err(etcd_refused)?;
+                .map_err(etcd_error)?;
             bytes = 0;
             note.send_replace(format!("applied the changes of {count} keys"));
         }
@@ -243,14 +243,14 @@ async fn replay(
             lease: if change.leased { lease } else { 0 },
         });
     }
-    client.write(batch).await.map_err(etcd_refused)
+    client.write(batch).await.map_err(etcd_error)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-pub(super) fn etcd_refused(error: khactl_host::HostError) -> AgentError {
+pub(super) fn etcd_error(error: khactl_host::HostError) -> AgentError {
     AgentError::new(
         "KHA2528",
-        DOING,
+        CONTEXT,
         chain(&error),
         "check this host's memory and disk space; nothing was changed",
     )

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::ancestors;
 use super::contents::{Contents, DIGEST_DIGITS};
-use super::create::{self, DOING};
+use super::create::{self, CONTEXT};
 use super::full::{self, Uploads};
 use super::spool::Spool;
 use super::targets::BackupTarget;
@@ -100,7 +100,7 @@ async fn take_when_due<'a>(
         if time::boot_ms() >= inputs_due_ms || (retry.has_elapsed() && is_due(&inputs)) {
             inputs_due_ms = time::boot_ms() + INPUTS_EVERY_MS;
             // Unreadable files make a backup due, and its failure then reports the cause.
-            let gathered = Contents::gather(DOING, node, spec).await;
+            let gathered = Contents::gather(CONTEXT, node, spec).await;
             let warnings;
             (inputs, warnings) = gathered
                 .map(|(contents, warnings)| (contents.inputs(), warnings))
@@ -211,7 +211,7 @@ async fn needing_full(
     {
         return Vec::new();
     }
-    let position = async { create::etcd(DOING, node).ok()?.position().await.ok() };
+    let position = async { create::etcd(CONTEXT, node).ok()?.position().await.ok() };
     let Some(position) = position.await else {
         return Vec::new();
     };

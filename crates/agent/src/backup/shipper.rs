@@ -13,13 +13,13 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::schedule::report_failure;
 use super::spool::Spool;
 use super::targets::BackupTarget;
-use super::{ancestors, blocking, context, create, refused};
-use crate::error::{AgentError, host_refused};
+use super::{ancestors, blocking, context, create, backup_error};
+use crate::error::{AgentError, host_error};
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "back up etcd's changes";
+const CONTEXT: &str = "back up etcd's changes";
 /// Events carry no time, so the revision is noted this often. It is the resolution of `--to-time`.
 const MARK_EVERY: Duration = Duration::from_millis(500);
 const SEGMENT_MS: u64 = 3_000;
@@ -131,7 +131,7 @@ fn require_version(etcd: &str) -> Result<(), AgentError> {
     }
     Err(AgentError::new(
         khactl_plan::problem::BACKUP_FAILING,
-        DOING,
+        CONTEXT,
         format!("it requires etcd 3.5.16 or later, and the bundle has {etcd:?}"),
         "set spec.backup.continuous to false; full backups are still taken, but restoring one also requires that etcd \
          version",
@@ -141,9 +141,9 @@ fn require_version(etcd: &str) -> Result<(), AgentError> {
 impl Shipper<'_> {
     /// Follows one member until that fails. Returns without an error if the watch has to begin elsewhere.
     async fn follow(&mut self) -> Result<(), AgentError> {
-        let failed = |error| host_refused(DOING, &error);
+        let failed = |error| host_error(CONTEXT, &error);
         let suspects = create::suspects(self.node);
-        let (member, position) = create::trusted_etcd(DOING, self.node)?
+        let (member, position) = create::trusted_etcd(CONTEXT, self.node)?
             .current_member()
             .await
             .map_err(failed)?;
@@ -188,7 +188,7 @@ impl Shipper<'_> {
             if now_ms > current_ms + STALL_MS {
                 return Err(AgentError::new(
                     "KHA3061",
-                    DOING,
+                    CONTEXT,
                     "etcd's watch has stalled",
                     "see `khactl logs etcd`",
                 ));
@@ -277,7 +277,7 @@ impl Shipper<'_> {
         };
         builder
             .push(changes.collect())
-            .map_err(|error| refused(DOING, &error))
+            .map_err(|error| backup_error(CONTEXT, &error))
     }
 
     /// Records the current revision, and returns whether the watch has reached it. The clock is read after the revision, so a restore
@@ -286,7 +286,7 @@ impl Shipper<'_> {
         let position = member
             .position()
             .await
-            .map_err(|error| host_refused(DOING, &error))?;
+            .map_err(|error| host_error(CONTEXT, &error))?;
         let same_data = |building: &&mut Unshipped| {
             building.etcd_id == position.cluster_id
                 && position.revision - building.builder.revision() < LAG_MAX
@@ -324,7 +324,7 @@ impl Shipper<'_> {
                 segment.context = Some(context::of(&state, &sealing, &spec));
                 segment.seal(&recipients, &signer)
             });
-            let bytes = sealed.await.map_err(|error| refused(DOING, &error))?;
+            let bytes = sealed.await.map_err(|error| backup_error(CONTEXT, &error))?;
             self.spool.add(&path, bytes).await?;
         }
         *self.building = Some(building);

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use super::contents::Contents;
 use super::rebuild::{CHANGES, Data, SNAPSHOT};
 use super::work::{self, WorkDir, require_space};
-use super::{ProgressText, blocking, context, io_refused, refused};
+use super::{ProgressText, blocking, context, io_error, backup_error};
 use crate::config::Config;
 use crate::error::AgentError;
 
-const DOING: &str = "verify the backup";
+const CONTEXT: &str = "verify the backup";
 const DOWNLOAD: &str = "archive";
 /// The codes of an archive that is truncated, altered or no archive at all.
 const DAMAGED: [&str; 3] = ["KHA2502", "KHA2503", "KHA2505"];
@@ -73,7 +73,7 @@ pub(crate) async fn verify(
         Source::File(_) if wanted.point.is_some_and(|point| point != Point::Latest) => {
             Err(AgentError::new(
                 "KHA2508",
-                DOING,
+                CONTEXT,
                 "a single archive can be restored only to the time at which it was taken",
                 "specify the directory or bucket that contains the archive and its segments",
             ))
@@ -111,7 +111,7 @@ async fn verify_target(
     wanted: &Selection,
     note: &ProgressText,
 ) -> Result<Verified, AgentError> {
-    let failed = |error: khactl_backup::Error| refused(DOING, &error);
+    let failed = |error: khactl_backup::Error| backup_error(CONTEXT, &error);
     let cluster_id = cluster_in(target, wanted.cluster_id.as_deref()).await?;
     let all = Catalog::read(target, &cluster_id).await.map_err(failed)?;
     let catalog = match &wanted.history {
@@ -136,7 +136,7 @@ async fn verify_target(
                     || (damaged.is_empty() && UNREADABLE.contains(&refusal.code.as_str())) =>
             {
                 AgentError {
-                    wrong: format!("{}: {}", chain.full.path(&cluster_id), refusal.wrong),
+                    cause: format!("{}: {}", chain.full.path(&cluster_id), refusal.cause),
                     ..refusal
                 }
             }
@@ -145,7 +145,7 @@ async fn verify_target(
         let Some(earlier) = wanted.point.and_then(|_| catalog.fall_back(&chain)) else {
             return Err(with_damaged_backups(&damaged, refusal));
         };
-        damaged.push(refusal.wrong);
+        damaged.push(refusal.cause);
         chain = earlier;
     };
     let mut verified = Verified::archive(work, manifest, contents);
@@ -177,10 +177,10 @@ fn with_damaged_backups(damaged: &[String], refusal: AgentError) -> AgentError {
         return refusal;
     }
     AgentError {
-        wrong: format!(
+        cause: format!(
             "{}; the full backup before it cannot be used either: {}",
             damaged.join("; "),
-            refusal.wrong
+            refusal.cause
         ),
         ..refusal
     }
@@ -200,13 +200,13 @@ async fn fetch(
     if let Some(archive) = target.local_path(&path) {
         return unpack(work, &archive, wanted, note).await;
     }
-    require_space(DOING, &work.path(""), chain.size)?;
+    require_space(CONTEXT, &work.path(""), chain.size)?;
     let progress = |done: u64| {
         let text = format!("downloaded {} of {} MiB", done >> 20, chain.size >> 20);
         note.send_replace(text);
     };
     let copied = target.get(&path, &download, &progress).await;
-    copied.map_err(|error| refused(DOING, &error))?;
+    copied.map_err(|error| backup_error(CONTEXT, &error))?;
     let unpacked = unpack(work, &download, wanted, note).await;
     work::remove(&download);
     unpacked
@@ -226,7 +226,7 @@ async fn add_segments(
     let progress =
         |done, all| drop(note.send_replace(format!("verified {done} of {all} segments")));
     let folded = fold(target, chain, manifest, &wanted.keys, &changes, &progress).await;
-    let folded = folded.map_err(|error| refused(DOING, &error))?;
+    let folded = folded.map_err(|error| backup_error(CONTEXT, &error))?;
     (verified.revision, verified.at_ms) = (folded.revision, folded.at_ms);
     let state = Arc::make_mut(&mut contents.state);
     context::drop_spent_tokens(state, chain.point, is_newest, folded.tokens.as_ref());
@@ -244,7 +244,7 @@ async fn add_segments(
     );
     if !is_newest {
         let advice = "restore from another target, or choose a time before that key was added";
-        return Err(AgentError::new("KHA2503", DOING, text, advice));
+        return Err(AgentError::new("KHA2503", CONTEXT, text, advice));
     }
     verified
         .warnings
@@ -256,11 +256,11 @@ async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String,
     let found = target
         .clusters()
         .await
-        .map_err(|error| refused(DOING, &error))?;
+        .map_err(|error| backup_error(CONTEXT, &error))?;
     match (wanted, found.as_slice()) {
         (_, []) => Err(AgentError::new(
             "KHA2509",
-            DOING,
+            CONTEXT,
             "the source holds no backup",
             "check the path or URL, including its prefix",
         )),
@@ -269,7 +269,7 @@ async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String,
         (None, [only]) => Ok(only.clone()),
         (None, _) => Err(AgentError::new(
             "KHA2510",
-            DOING,
+            CONTEXT,
             format!(
                 "the source holds backups of several clusters: {}",
                 found.join(", ")
@@ -285,14 +285,14 @@ async fn unpack(
     wanted: &Selection,
     note: &ProgressText,
 ) -> Result<(Manifest, Contents), AgentError> {
-    let input = File::open(archive).map_err(|error| io_refused(DOING, archive, &error))?;
+    let input = File::open(archive).map_err(|error| io_error(CONTEXT, archive, &error))?;
     let mut snapshot = work.create(SNAPSHOT, work::owner_of(ComponentName::Etcd).await?)?;
     // etcd's data directory is made from a copy of the snapshot.
     let (usable_space, keys) = (work::usable_space(&work.path("")) / 2, wanted.keys.clone());
     note.send_replace("unpacking the archive".to_owned());
     let opened = blocking(move || read_archive(input, &keys, None, &mut snapshot, usable_space))
         .await
-        .map_err(|error| refused(DOING, &error))?;
+        .map_err(|error| backup_error(CONTEXT, &error))?;
     let manifest = opened.manifest;
     let description = &manifest.description;
     // Check the cluster first: the signer would differ too, but its error is less helpful.
@@ -318,7 +318,7 @@ async fn unpack(
     {
         return Err(AgentError::new(
             "KHA2506",
-            DOING,
+            CONTEXT,
             format!(
                 "the archive is signed by {}, and not by {signer}",
                 manifest.signer
@@ -327,13 +327,13 @@ async fn unpack(
              former one for a backup from before a rotation of the sealing key",
         ));
     }
-    Ok((manifest, Contents::parse(DOING, opened.entries)?))
+    Ok((manifest, Contents::parse(CONTEXT, opened.entries)?))
 }
 
 pub(crate) fn other_cluster(found: &str, wanted: &str) -> AgentError {
     AgentError::new(
         "KHA2521",
-        DOING,
+        CONTEXT,
         format!("the backup belongs to another cluster: {found}, not {wanted}"),
         "use a backup of this cluster, or restore the other one on a clean host; nothing was changed",
     )

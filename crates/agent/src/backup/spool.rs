@@ -14,14 +14,14 @@ use tokio::sync::watch;
 
 use super::targets::BackupTarget;
 use super::work::{remove, require_space};
-use super::{blocking, io_refused};
+use super::{blocking, io_error};
 use crate::config::{BACKUP_SPOOL, Config};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "spool a backup segment";
+const CONTEXT: &str = "spool a backup segment";
 /// Beyond this the oldest segments are dropped. The target then has a gap, and gets a full backup.
 const BYTES_MAX: u64 = 1 << 30;
 /// The limit while the disk is down to etcd's reserve: enough for a target that keeps up.
@@ -63,7 +63,7 @@ impl Spool {
     /// Queues the segment with that object path for every target. The queues share one hard-linked copy.
     pub(super) async fn add(&self, path: &str, bytes: Vec<u8>) -> Result<(), AgentError> {
         self.trim_backlog(bytes.len() as u64).await;
-        require_space(DOING, &self.root, bytes.len() as u64)?;
+        require_space(CONTEXT, &self.root, bytes.len() as u64)?;
         let name = path.rsplit('/').next().unwrap_or_default().to_owned();
         let (root, queues) = (self.root.clone(), self.queues.clone());
         let written = blocking(move || -> io::Result<()> {
@@ -91,7 +91,7 @@ impl Spool {
         });
         written
             .await
-            .map_err(|error| io_refused(DOING, &self.root, &error))?;
+            .map_err(|error| io_error(CONTEXT, &self.root, &error))?;
         self.added.send_replace(());
         Ok(())
     }

@@ -13,13 +13,13 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 use super::copies::PeerCopies;
-use super::refused;
+use super::backup_error;
 use crate::error::AgentError;
 use crate::pki::issue;
 use crate::state::backup::Activity;
 use crate::state::node::Node;
 
-const DOING: &str = "open a backup target";
+const CONTEXT: &str = "open a backup target";
 /// How long a bucket or another host may take to answer a probe. Longer than the limit of that host's own directory.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(35);
 
@@ -73,7 +73,7 @@ impl BackupTarget {
         let found = failure.filter(|_| retried).map(|failure| Problem {
             code: code.to_owned(),
             host: node.member.host_name.clone(),
-            text: format!("{what} target {}: {}", self.id, failure.wrong),
+            text: format!("{what} target {}: {}", self.id, failure.cause),
             advice: failure.advice.clone(),
         });
         node.backup.note(&self.id, activity, found);
@@ -91,7 +91,7 @@ impl BackupTarget {
         F: Future<Output = Result<T, khactl_backup::Error>>,
     {
         let done = call(self.backend.clone()?).await;
-        done.map_err(|error| refused(&format!("use backup target {}", self.id), &error))
+        done.map_err(|error| backup_error(&format!("use backup target {}", self.id), &error))
     }
 }
 
@@ -100,13 +100,13 @@ impl BackupTarget {
 /// # Errors
 /// The spec configures no backups.
 pub(crate) fn configured<'a>(
-    doing: &str,
+    context: &str,
     spec: &'a ValidSpec,
 ) -> Result<&'a BackupSpec, AgentError> {
     spec.backup.as_ref().ok_or_else(|| {
         AgentError::new(
             "KHA2525",
-            doing,
+            context,
             "the spec has no backup targets",
             "add `spec.backup` (docs/backup.md), or write a single archive with `khactl backup create --out FILE --recipient KEY`",
         )
@@ -214,7 +214,7 @@ pub(crate) fn credentials(
         let advice = format!("run `khactl backup credentials set {name} -f FILE`");
         return Err(AgentError::new(
             "KHA2526",
-            DOING,
+            CONTEXT,
             "it has no credentials",
             advice,
         ));
@@ -228,7 +228,7 @@ pub(crate) fn credentials(
 /// # Errors
 /// The text contains no credentials.
 pub(crate) fn parse_credentials(text: &str) -> Result<S3Credentials, AgentError> {
-    S3Credentials::parse(text).map_err(|error| refused("read S3 credentials", &error))
+    S3Credentials::parse(text).map_err(|error| backup_error("read S3 credentials", &error))
 }
 
 /// Opens an S3 bucket.
@@ -248,6 +248,6 @@ pub(crate) fn open_s3(
         credentials,
     };
     Ok(Arc::new(
-        S3::new(&options).map_err(|error| refused(DOING, &error))?,
+        S3::new(&options).map_err(|error| backup_error(CONTEXT, &error))?,
     ))
 }

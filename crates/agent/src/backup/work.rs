@@ -8,11 +8,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::io_refused;
+use super::io_error;
 use crate::config::{BACKUP_WORK, Config};
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 
-const DOING: &str = "use the temporary directory for backups";
+const CONTEXT: &str = "use the temporary directory for backups";
 /// Left free for the running etcd and the agent's store.
 const RESERVE_BYTES: u64 = 256 << 20;
 
@@ -37,12 +37,12 @@ pub(crate) fn usable_space(path: &Path) -> u64 {
 ///
 /// # Errors
 /// Disk space is insufficient.
-pub(crate) fn require_space(doing: &str, path: &Path, needed: u64) -> Result<(), AgentError> {
+pub(crate) fn require_space(context: &str, path: &Path, needed: u64) -> Result<(), AgentError> {
     let usable_space = usable_space(path);
     if needed <= usable_space {
         return Ok(());
     }
-    let wrong = format!(
+    let cause = format!(
         "{} MiB of disk space are needed in {}, and {} MiB are available",
         needed.div_ceil(1 << 20),
         path.display(),
@@ -50,8 +50,8 @@ pub(crate) fn require_space(doing: &str, path: &Path, needed: u64) -> Result<(),
     );
     Err(AgentError::new(
         "KHA2511",
-        doing,
-        wrong,
+        context,
+        cause,
         "free disk space there; nothing was changed",
     ))
 }
@@ -63,7 +63,7 @@ pub(crate) fn require_space(doing: &str, path: &Path, needed: u64) -> Result<(),
 pub(crate) async fn owner_of(component: ComponentName) -> Result<Owner, AgentError> {
     let user = users::ensure(component.user().unwrap_or_default()).await;
     user.map(|user| user.owner())
-        .map_err(|error| host_refused(DOING, &error))
+        .map_err(|error| host_error(CONTEXT, &error))
 }
 
 impl WorkDir {
@@ -76,7 +76,7 @@ impl WorkDir {
                 .mode(0o700)
                 .create(directory);
             made.and_then(|()| fs::set_permissions(directory, Permissions::from_mode(0o711)))
-                .map_err(|error| io_refused(DOING, directory, &error))?;
+                .map_err(|error| io_error(CONTEXT, directory, &error))?;
         }
         Ok(Self(path))
     }
@@ -98,7 +98,7 @@ impl WorkDir {
             .open(&path);
         created
             .and_then(|file| chown(&path, Some(owner.uid), Some(owner.gid)).map(|()| file))
-            .map_err(|error| io_refused(DOING, &path, &error))
+            .map_err(|error| io_error(CONTEXT, &path, &error))
     }
 
     /// Creates a directory that only `owner` can enter.
@@ -109,7 +109,7 @@ impl WorkDir {
         let path = self.path(name);
         let made = fs::DirBuilder::new().mode(0o700).create(&path);
         made.and_then(|()| chown(&path, Some(owner.uid), Some(owner.gid)))
-            .map_err(|error| io_refused(DOING, &path, &error))?;
+            .map_err(|error| io_error(CONTEXT, &path, &error))?;
         Ok(path)
     }
 }

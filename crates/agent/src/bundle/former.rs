@@ -5,7 +5,7 @@ use khactl_model::status::Problem;
 use khactl_plan::problem::UPGRADE_LEFTOVERS;
 use std::path::{Path, PathBuf};
 
-use super::{Wanted, fetched};
+use super::{RequiredBundle, fetched};
 use crate::config::Config;
 use crate::error::chain;
 use crate::state::local_store::SAFETY_BACKUP;
@@ -20,7 +20,7 @@ fn unused(state: &ClusterState) -> Vec<PathBuf> {
         .collect();
     former.retain(|bundle| bundle.is_dir());
     if !former.is_empty() {
-        let used = Wanted::all(state);
+        let used = RequiredBundle::all(state);
         former.retain(|bundle| used.iter().all(|wanted| wanted.directory != *bundle));
     }
     former

@@ -16,13 +16,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tonic::transport::Channel;
 
-use super::{IMPORT_HERE, Wanted, fetched, former, kept_out};
+use super::{IMPORT_LOCALLY_ADVICE, RequiredBundle, fetched, former, write_blocker};
 use crate::error::{AgentError, chain};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "fetch the bundle from the other hosts";
+const CONTEXT: &str = "fetch the bundle from the other hosts";
 /// A reachable member returns its manifest within milliseconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a download may stall.
@@ -63,7 +63,7 @@ async fn run(node: &Node, digests: &DigestCache) {
         let problem = outcome
             .and(check_manifest(&state, digests).await)
             .err()
-            .map(|refused| crate::error::problem(&node.member.host_name, &refused));
+            .map(|error| crate::error::problem(&node.member.host_name, &error));
         let pause = if problem.is_some() {
             RETRY_INTERVAL
         } else {
@@ -84,9 +84,9 @@ async fn ensure_bundles(
         let runs_it = |component| state.upgraded(node.member.host_id, component).is_some();
         upgrade.goal != Stage::Old || ComponentName::ALL.into_iter().any(runs_it)
     });
-    for wanted in Wanted::of_state(state)
+    for wanted in RequiredBundle::of_state(state)
         .into_iter()
-        .chain(upgrade.and(Wanted::of_upgrade(state)))
+        .chain(upgrade.and(RequiredBundle::of_upgrade(state)))
     {
         if wanted.manifest().await.is_none() {
             fetch(node, &wanted).await?;
@@ -97,7 +97,7 @@ async fn ensure_bundles(
     let Some(to) = upgrade.and(state.upgrade_target()) else {
         return Ok(String::new());
     };
-    let refused = |why: String| {
+    let to_error = |why: String| {
         let otherwise = if state.upgrade_is_reversible() {
             "`khactl upgrade rollback`"
         } else {
@@ -111,25 +111,25 @@ async fn ensure_bundles(
     };
     let bundle = Bundle::open(&to.bundle, digests)
         .await
-        .map_err(|error| refused(chain(&error)))?;
+        .map_err(|error| to_error(chain(&error)))?;
     let Manifest {
         kubernetes, etcd, ..
     } = bundle.manifest();
     if *kubernetes != to.kubernetes || *etcd != to.etcd {
-        return Err(refused(format!(
+        return Err(to_error(format!(
             "{} holds Kubernetes {kubernetes} and etcd {etcd}",
             to.bundle
         )));
     }
     match bundle.verify_all().await.first() {
-        Some(fault) => Err(refused(chain(fault))),
+        Some(fault) => Err(to_error(chain(fault))),
         None => Ok(to.bundle),
     }
 }
 
 /// Running components do not notice a damaged manifest, but none of them can be started again.
 async fn check_manifest(state: &ClusterState, digests: &DigestCache) -> Result<(), AgentError> {
-    let Some(Wanted { directory, .. }) = Wanted::of_state(state) else {
+    let Some(RequiredBundle { directory, .. }) = RequiredBundle::of_state(state) else {
         return Ok(());
     };
     let opened = Bundle::open(&directory, digests).await;
@@ -158,16 +158,16 @@ fn publish_problem(node: &Node, problem: Option<Problem>) {
 }
 
 /// Tries each member in turn, starting with the leader, which is the most likely to have the bundle.
-async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), AgentError> {
-    if let Some(why) = kept_out(&wanted.directory) {
-        let wrong = format!("{} does not exist, and {why}", wanted.directory.display());
-        return Err(AgentError::new("KHA3071", DOING, wrong, IMPORT_HERE));
+async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
+    if let Some(why) = write_blocker(&wanted.directory) {
+        let cause = format!("{} does not exist, and {why}", wanted.directory.display());
+        return Err(AgentError::new("KHA3071", CONTEXT, cause, IMPORT_LOCALLY_ADVICE));
     }
     // Fail early: the completed download would not be allowed to overwrite the existing files.
     if std::fs::read_dir(&wanted.directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(AgentError::new(
             "KHA3071",
-            DOING,
+            CONTEXT,
             format!("{} exists but has no manifest", wanted.directory.display()),
             "remove that directory; this host then fetches the bundle automatically",
         ));
@@ -175,12 +175,12 @@ async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), AgentError> {
     // Lock the store, because an import writes to the same staging files.
     let store = Store::new(wanted.directory.parent().unwrap_or(&wanted.directory));
     let reserved = blocking(move || store.reserve()).await;
-    let refused = |why: String| {
+    let to_error = |why: String| {
         let advice = "this host retries automatically every few seconds";
-        AgentError::new("KHA3071", DOING, why, advice)
+        AgentError::new("KHA3071", CONTEXT, why, advice)
     };
-    let Some(_lock) = reserved.map_err(refused)? else {
-        return Err(refused(format!(
+    let Some(_lock) = reserved.map_err(to_error)? else {
+        return Err(to_error(format!(
             "another bundle import is in progress next to {}",
             wanted.directory.display()
         )));
@@ -208,14 +208,14 @@ async fn fetch(node: &Node, wanted: &Wanted) -> Result<(), AgentError> {
     };
     Err(AgentError::new(
         "KHA3071",
-        DOING,
+        CONTEXT,
         format!("{} does not exist. {why}", wanted.directory.display()),
         "import the bundle on one host with `khactl bundle import`; the other hosts fetch it automatically",
     ))
 }
 
 /// Fetches the bundle from one member, resuming any partial download from another.
-async fn fetch_from(node: &Node, wanted: &Wanted, address: SocketAddr) -> Result<(), String> {
+async fn fetch_from(node: &Node, wanted: &RequiredBundle, address: SocketAddr) -> Result<(), String> {
     // Use a separate connection: a 130 MB binary would delay Raft heartbeats on the shared one.
     let channel = node.peers.dedicated_channel(address);
     let mut client = BundleClient::new(channel);
@@ -227,7 +227,7 @@ async fn fetch_from(node: &Node, wanted: &Wanted, address: SocketAddr) -> Result
             },
         ))
         .await
-        .map_err(|status| AgentError::of_call(DOING, &status).wrong)?
+        .map_err(|status| AgentError::from_status(CONTEXT, &status).cause)?
         .into_inner()
         .manifest;
     if text.is_empty() {
@@ -278,7 +278,7 @@ async fn pull(
     let response = tokio::time::timeout(CHUNK_TIMEOUT, client.pull(request)).await;
     let mut stream = response
         .map_err(|_| "it does not respond".to_owned())?
-        .map_err(|status| AgentError::of_call(DOING, &status).wrong)?
+        .map_err(|status| AgentError::from_status(CONTEXT, &status).cause)?
         .into_inner();
     while offset < size {
         let chunk = tokio::time::timeout(CHUNK_TIMEOUT, stream.message())

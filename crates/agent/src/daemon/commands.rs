@@ -39,11 +39,11 @@ pub(crate) async fn reset(config: Config, force: bool, logs: bool) -> anyhow::Re
     let kept = reset::kept(&config, logs);
     let result = match clean(&config, force, logs).await {
         Ok(()) => json!({ "kept": kept }),
-        Err(refused) => json!({ "refused": {
-            "code": refused.code,
-            "doing": refused.doing,
-            "wrong": refused.wrong,
-            "advice": refused.advice,
+        Err(error) => json!({ "refused": {
+            "code": error.code,
+            "doing": error.context,
+            "wrong": error.cause,
+            "advice": error.advice,
         } }),
     };
     writeln!(std::io::stdout(), "{result}").context("writing the result")

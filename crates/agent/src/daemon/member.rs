@@ -46,7 +46,7 @@ use crate::state::agent::{Agent, StartRequest};
 use crate::state::local_store::identity_lost;
 use crate::state::machine::ClusterMachine;
 use crate::state::member::Member;
-use crate::state::node::{Node, raft_refused};
+use crate::state::node::{Node, raft_error};
 use crate::time::{boot_ms, pause};
 use crate::vip::clients;
 use crate::vip::transfer::hand_leadership_over;
@@ -154,7 +154,7 @@ async fn adopt(agent: &Agent, cluster_id: &str) -> Result<(), AgentError> {
     let adopted = agent.processes.adopt_all(cluster_id).await;
     adopted
         .map(drop)
-        .map_err(|error| crate::error::host_refused("find running components", &error))
+        .map_err(|error| crate::error::host_error("find running components", &error))
 }
 
 /// Starts as a member or as a removed host, according to the local store. `configured` is `advertiseAddress`, if it is set.
@@ -214,12 +214,12 @@ async fn start_member(
     member: Member,
     moved: bool,
 ) -> Result<Arc<Node>, AgentError> {
-    let doing = "start as a member";
+    let context = "start as a member";
     let files = agent.store.tls().await?;
     let net = |error: crate::net::NetError| {
         AgentError::new(
             "KHA3040",
-            doing,
+            context,
             chain(&error),
             "fix the error above; if this host has a new address, set advertiseAddress in /etc/khactl/khad.yaml",
         )
@@ -261,7 +261,7 @@ async fn start_member(
     });
     let raft = Raft::start(config, &machine, dial).await.map_err(|error| {
         if !error.is_damage() {
-            return raft_refused(doing, &error);
+            return raft_error(context, &error);
         }
         let name = &member.host_name;
         let advice = format!(
@@ -269,7 +269,7 @@ async fn start_member(
              `khactl remove {name} --force` there, and only once that has succeeded, `khactl reset --force` and `khactl join` \
              here. Without another host, copy /var/lib/khactl/etcd to a safe place before you restore a backup"
         );
-        AgentError::new(STORE_DAMAGED, doing, chain(&error), advice)
+        AgentError::new(STORE_DAMAGED, context, chain(&error), advice)
     })?;
     // Record that the store exists before serving any peer: from then on it holds votes and entries that must not be lost.
     if is_first {
@@ -306,13 +306,13 @@ fn start_loops_when_caught_up(
     live: Arc<LiveCertificate>,
     moved: bool,
 ) {
-    let wrong = "this host is copying the Raft log after a repair";
+    let cause = "this host is copying the Raft log after a repair";
     let advice = if moved {
         "the leader knows only its previous address: restore that address, or remove the host, reset it and join it again"
     } else {
         "wait a moment"
     };
-    let rejoining = AgentError::new(REPAIRING, "start as a member", wrong, advice);
+    let rejoining = AgentError::new(REPAIRING, "start as a member", cause, advice);
     agent.damage.send_replace(Some(rejoining));
     let stopping = agent.tasks.stopping();
     let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));

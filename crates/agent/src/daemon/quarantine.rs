@@ -24,8 +24,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const REPORTS_PER_START: usize = 5;
 
 /// Whether the start failed because of what is on the disk.
-pub(super) fn is_damage(refused: &AgentError) -> bool {
-    refused.code == STORE_DAMAGED || IDENTITY_LOST.contains(&refused.code.as_str())
+pub(super) fn is_damage(error: &AgentError) -> bool {
+    error.code == STORE_DAMAGED || IDENTITY_LOST.contains(&error.code.as_str())
 }
 
 /// Keeps trying to start as a member.
@@ -52,7 +52,7 @@ async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: AgentEr
         let reporter = Reporter::new(agent).await;
         for _ in 0..REPORTS_PER_START {
             match reporter.as_ref().filter(|_| damage.code == STORE_DAMAGED) {
-                Some(reporter) if reporter.is_evicted(agent, &damage.wrong).await => {
+                Some(reporter) if reporter.is_evicted(agent, &damage.cause).await => {
                     match khactl_raft::set_aside(&agent.config.data("raft")) {
                         Ok(()) => break,
                         Err(error) => {
@@ -73,7 +73,7 @@ async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: AgentEr
                     .send_if_modified(|known| known.take_if(|known| *known == damage).is_some());
                 return;
             }
-            Err(refused) => damage = refused,
+            Err(error) => damage = error,
         }
         publish_damage(agent, &damage);
     }

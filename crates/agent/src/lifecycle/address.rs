@@ -20,14 +20,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{AgentError, host_refused, problem};
+use crate::error::{AgentError, host_error, problem};
 use crate::pki::issue::no_authority;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::state::{etcd_client, features};
 use crate::time;
 
-const DOING: &str = "change a host's address";
+const CONTEXT: &str = "change a host's address";
 const RETRY: Duration = Duration::from_millis(500);
 /// For a call that only shows whether an agent is there.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, started_on_new: bool) 
     if !started_on_new && !is_recorded_elsewhere {
         return;
     }
-    let waiting = AgentError::new("KHA3270", DOING, "the components are stopping", "wait");
+    let waiting = AgentError::new("KHA3270", CONTEXT, "the components are stopping", "wait");
     report(node, Some(&waiting));
     let stopping = agent.tasks.stopping();
     let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
@@ -72,21 +72,21 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, started_on_new: bool) 
 
 async fn complete(agent: &Agent, node: &Node) {
     tracing::info!(address = %node.member.address, "this host is moving to a new address");
-    while let Err(refused) = record(agent, node).await {
+    while let Err(error) = record(agent, node).await {
         if node.membership.removed().is_some() {
             return;
         }
-        report(node, Some(&refused));
+        report(node, Some(&error));
         time::pause(RETRY).await;
     }
     report(node, None);
     let mut logged = None;
-    while let Err(refused) = finish(agent, node).await {
+    while let Err(error) = finish(agent, node).await {
         if node.membership.removed().is_some() {
             return;
         }
-        if logged.replace(refused.wrong.clone()).as_ref() != Some(&refused.wrong) {
-            tracing::info!(%refused, "the address change is waiting for etcd");
+        if logged.replace(error.cause.clone()).as_ref() != Some(&error.cause) {
+            tracing::info!(refused = %error, "the address change is waiting for etcd");
         }
         time::pause(RETRY).await;
     }
@@ -94,12 +94,12 @@ async fn complete(agent: &Agent, node: &Node) {
 }
 
 /// Sets or clears the pending-move problem. The host loop starts no component while it is set.
-fn report(node: &Node, refused: Option<&AgentError>) {
-    let pending = refused.map(|refused| {
-        let mut pending = problem(&node.member.host_name, refused);
+fn report(node: &Node, error: Option<&AgentError>) {
+    let pending = error.map(|error| {
+        let mut pending = problem(&node.member.host_name, error);
         pending.text = format!(
             "the new address {} is not recorded yet: {}",
-            node.member.address, refused.wrong
+            node.member.address, error.cause
         );
         pending
     });
@@ -120,7 +120,7 @@ async fn record(agent: &Agent, node: &Node) -> Result<(), AgentError> {
     // The API server first, because it is slow to exit without etcd.
     for name in [ComponentName::KubeApiserver, ComponentName::Etcd] {
         let stopped = agent.processes.stop(name, STOP_GRACE).await;
-        stopped.map_err(|error| host_refused(DOING, &error))?;
+        stopped.map_err(|error| host_error(CONTEXT, &error))?;
     }
     let address = node.member.address;
     let is_recorded = || node.host().is_some_and(|host| host.address == address);
@@ -151,7 +151,7 @@ async fn record(agent: &Agent, node: &Node) -> Result<(), AgentError> {
         Some(r) => Err(AgentError::new(&r.code, r.doing, r.wrong, r.advice)),
         None => Err(AgentError::new(
             "KHA3270",
-            DOING,
+            CONTEXT,
             "no leader has confirmed it",
             "check that a majority of the hosts runs khad 0.2.0 or later; if the others are permanently lost, run `khactl \
              recover` on this host",
@@ -171,8 +171,8 @@ async fn finish(agent: &Agent, node: &Node) -> Result<(), AgentError> {
 
 async fn update_peer_url(node: &Node, host: &Host) -> Result<(), AgentError> {
     // This host's own member, because a recovery may still be replacing the data that the others had.
-    let etcd = etcd_client::connect(&node.config, &[host.etcd_client_url()], DOING)?;
-    let failed = |error| host_refused(DOING, &error);
+    let etcd = etcd_client::connect(&node.config, &[host.etcd_client_url()], CONTEXT)?;
+    let failed = |error| host_error(CONTEXT, &error);
     let members = etcd.member_list(true).await.map_err(failed)?;
     let url = host.etcd_peer_url();
     match members.iter().find(|member| member.name == host.name) {
@@ -205,11 +205,11 @@ pub(crate) async fn accept(
         host_id: host.id,
         address,
     };
-    features::require(node, DOING, requirement(&command)).await?;
-    let refused =
-        |wrong: String, advice: &str| Err(AgentError::new("KHA2365", DOING, wrong, advice));
+    features::require(node, CONTEXT, requirement(&command)).await?;
+    let to_error =
+        |cause: String, advice: &str| Err(AgentError::new("KHA2365", CONTEXT, cause, advice));
     if let Some(fault) = move_fault(&state, &spec, host, address) {
-        return refused(
+        return to_error(
             fault,
             "give the host another address, set advertiseAddress in /etc/khactl/khad.yaml, and restart khad",
         );
@@ -222,18 +222,18 @@ pub(crate) async fn accept(
         };
         match tokio::join!(answers(old), answers(new)) {
             (true, _) => {
-                let wrong = format!("{host_name} still responds at {old}");
-                return refused(
-                    wrong,
+                let cause = format!("{host_name} still responds at {old}");
+                return to_error(
+                    cause,
                     "if this machine is a copy of that host, run `khactl reset --force` on the copy",
                 );
             }
             (_, false) => {
-                let wrong = format!(
+                let cause = format!(
                     "{} cannot reach {host_name} at {new}",
                     node.member.host_name
                 );
-                return refused(wrong, "check the routes and firewalls for the new address");
+                return to_error(cause, "check the routes and firewalls for the new address");
             }
             _ => node.announced.insert(host.id, new),
         }

@@ -63,18 +63,18 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
 
 /// Rejects a call between the clusters from before and after a restore on a clean host. Only hosts of the earlier one get `REMOVED`.
 fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> AgentError {
-    let (doing, cluster) = (
+    let (context, cluster) = (
         "handle a request from another agent",
         &node.member.cluster_name,
     );
     let at = time::utc_text(restored_at_ms.max(node.restored_at_ms));
     if restored_at_ms < node.restored_at_ms {
-        let wrong = format!("cluster {cluster} was restored without {name} at {at}");
-        return AgentError::new(REMOVED, doing, wrong, AGAIN);
+        let cause = format!("cluster {cluster} was restored without {name} at {at}");
+        return AgentError::new(REMOVED, context, cause, AGAIN);
     }
-    let wrong =
+    let cause =
         format!("this host belonged to cluster {cluster} before the cluster was restored at {at}");
-    AgentError::new("KHA3020", doing, wrong, "shut down the former host")
+    AgentError::new("KHA3020", context, cause, "shut down the former host")
 }
 
 /// Determines whether this host was removed, from a quorum read or a peer's rejection.
@@ -90,7 +90,7 @@ pub(crate) async fn was_removed(node: &Node) -> Result<bool, AgentError> {
         }
         match answer {
             Ok(()) => return Ok(false),
-            Err(refused) if khactl_sys::clock::boottime() >= deadline => return Err(refused),
+            Err(error) if khactl_sys::clock::boottime() >= deadline => return Err(error),
             Err(_) => {
                 node.membership.doubt();
                 time::pause(RETRY_INTERVAL).await;

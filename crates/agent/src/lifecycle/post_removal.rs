@@ -14,8 +14,8 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio::process::Command;
 
-use crate::config::beside_khad;
-use crate::error::{AgentError, chain, host_refused};
+use crate::config::sibling_binary;
+use crate::error::{AgentError, chain, host_error};
 use crate::state::agent::Agent;
 use crate::state::removal::RemovalRecord;
 use crate::time;
@@ -35,12 +35,12 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// The host was removed, and has not been reset since.
-pub(crate) fn refuse(agent: &Agent, doing: &str) -> Result<(), AgentError> {
+pub(crate) fn refuse(agent: &Agent, context: &str) -> Result<(), AgentError> {
     match agent.post_removal.known() {
         None => Ok(()),
         Some(removal) => Err(AgentError::new(
             "KHA2092",
-            doing,
+            context,
             format!(
                 "this host was a member of cluster {} and still has data from it",
                 removal.cluster_name()
@@ -62,8 +62,8 @@ pub(crate) async fn clean_up(agent: &Agent, removal: RemovalRecord) {
                     cluster = removal.cluster_name(),
                     "all components on this host are stopped, and the cluster's keys are deleted"
                 ),
-                Err(refused) => {
-                    tracing::warn!(code = refused.code, "{refused}");
+                Err(error) => {
+                    tracing::warn!(code = error.code, "{error}");
                 }
             }
         }
@@ -90,7 +90,7 @@ async fn try_clean_up(agent: &Agent, removal: &RemovalRecord) -> Result<(), Agen
                 .processes
                 .stop(name, GRACE)
                 .await
-                .map_err(|error| host_refused("stop a removed host's component", &error))?;
+                .map_err(|error| host_error("stop a removed host's component", &error))?;
         }
     }
     if !agent.post_removal.is_concluded() {
@@ -107,7 +107,7 @@ async fn try_clean_up(agent: &Agent, removal: &RemovalRecord) -> Result<(), Agen
 /// # Errors
 /// Some of that state could not be removed.
 pub(crate) async fn clear_kernel(run_dir: &Path) -> Result<(), AgentError> {
-    remove_gate_when_unlocked(&beside_khad("khavip"), run_dir, LOCK_TIMEOUT).await
+    remove_gate_when_unlocked(&sibling_binary("khavip"), run_dir, LOCK_TIMEOUT).await
 }
 
 /// The lock can outlive khavip: `khavip release` takes it when khavip exits, and so does a `khavip gate remove` that a
@@ -121,7 +121,7 @@ async fn remove_gate_when_unlocked(
     loop {
         match remove_gate(khavip, run_dir).await {
             Err(error)
-                if error.wrong.contains(LOCK) && khactl_sys::clock::boottime() < deadline =>
+                if error.cause.contains(LOCK) && khactl_sys::clock::boottime() < deadline =>
             {
                 time::pause(LOCK_RETRY).await;
             }
@@ -131,11 +131,11 @@ async fn remove_gate_when_unlocked(
 }
 
 async fn remove_gate(khavip: &Path, run_dir: &Path) -> Result<(), AgentError> {
-    let failed = |wrong: String| {
+    let failed = |cause: String| {
         AgentError::new(
             "KHA3022",
             "remove khavip's kernel state",
-            wrong,
+            cause,
             "fix the error above; khad retries automatically. To clean up manually, run `khavip gate remove`",
         )
     };

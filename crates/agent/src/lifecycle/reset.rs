@@ -25,7 +25,7 @@ use crate::lifecycle::{copies, membership};
 use crate::state::agent::Agent;
 use crate::state::local_store::IDENTITY;
 
-const DOING: &str = "clean this host";
+const CONTEXT: &str = "clean this host";
 /// The marker of a reset in progress. It is written first and removed last.
 const MARKER: &str = "state/reset";
 /// The marker's content if the logs are to be deleted too.
@@ -69,7 +69,7 @@ pub(crate) async fn warning(agent: &Agent) -> Option<String> {
 /// # Errors
 /// Without `force`: the host is one of several in a cluster that is running or unreachable. A partitioned host cannot distinguish
 /// itself from the last surviving one.
-pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), AgentError> {
+pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> {
     let Some(node) = agent.node() else {
         if !force && agent.damage.borrow().is_some() {
             return Err(membership_unknown(
@@ -88,10 +88,10 @@ pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), AgentError> 
     {
         return Ok(());
     }
-    let removed = membership::was_removed(&node).await.map_err(|refused| {
+    let removed = membership::was_removed(&node).await.map_err(|error| {
         membership_unknown(&format!(
             "this host is a member of cluster {}, and a majority of its hosts does not respond ({})",
-            node.member.cluster_name, refused.wrong
+            node.member.cluster_name, error.cause
         ))
     })?;
     let state = node.state();
@@ -101,12 +101,12 @@ pub(crate) async fn judge(agent: &Agent, force: bool) -> Result<(), AgentError> 
     }
     if let Some(warning) = warning(agent).await {
         let advice = "keep this host's data: see docs/troubleshooting.md, A lost quorum. Use `--force` only to destroy the cluster";
-        return Err(AgentError::new("KHA2090", DOING, warning, advice));
+        return Err(AgentError::new("KHA2090", CONTEXT, warning, advice));
     }
     let (hosts, rest) = (state.hosts.len(), state.hosts.len() - 1);
     Err(AgentError::new(
         "KHA2090",
-        DOING,
+        CONTEXT,
         format!(
             "{name} is one of {hosts} hosts of the running cluster {}. After a reset it would remain an unreachable \
              member: the other {rest} could tolerate {} more host failures, and no host with its name could join",
@@ -143,7 +143,7 @@ pub(crate) async fn check_offline(config: &Config, force: bool) -> Result<(), Ag
 fn membership_unknown(why: &str) -> AgentError {
     AgentError::new(
         "KHA2091",
-        DOING,
+        CONTEXT,
         format!("{why}: cannot determine whether the other hosts need it for quorum"),
         "run `khactl leave` or `khactl reset` once khad is running and can reach them; or use `--force` if this host was \
          removed or the cluster is no longer needed. If the other hosts are lost, this one may have the last copy of the data",
@@ -253,7 +253,7 @@ fn single_files(config: &Config, logs: bool) -> Vec<PathBuf> {
 /// be a mount point, such as a dedicated disk for etcd: it is emptied.
 fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
     let unreadable =
-        |error| AgentError::new("KHA2093", DOING, error, "check that /proc is mounted");
+        |error| AgentError::new("KHA2093", CONTEXT, error, "check that /proc is mounted");
     let mut mounts = BTreeSet::new();
     for below in OWNED_DIRECTORIES.into_iter().chain(["state"]) {
         mounts.extend(tree::nested_mount(&config.data(below)).map_err(unreadable)?);
@@ -278,7 +278,7 @@ fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
     }
     Err(AgentError::new(
         "KHA2098",
-        DOING,
+        CONTEXT,
         format!(
             "a reset would delete files that may not be khactl's: {}",
             found.join("; ")
@@ -337,7 +337,7 @@ async fn remove(path: &Path) -> Result<(), AgentError> {
 fn failed(error: &HostError) -> AgentError {
     AgentError::new(
         "KHA2093",
-        DOING,
+        CONTEXT,
         chain(error),
         "fix the error above, then run the command again to resume",
     )

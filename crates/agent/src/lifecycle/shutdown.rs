@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time::pause;
@@ -101,9 +101,9 @@ pub(crate) async fn stop_components(processes: &Processes) -> Result<(), AgentEr
             .map(|name| processes.stop(name, grace));
         for stopped in join_all(stops).await {
             if let Err(error) = stopped {
-                let refused = host_refused("stop this host's components", &error);
-                tracing::warn!(code = refused.code, "{refused}");
-                outcome = Err(refused);
+                let error = host_error("stop this host's components", &error);
+                tracing::warn!(code = error.code, "{error}");
+                outcome = Err(error);
             }
         }
     }
@@ -126,7 +126,7 @@ pub(crate) mod tests {
     const TIMEOUT: Duration = Duration::from_mins(1);
 
     /// A fake component that appends its name to `exit_log` when it exits after SIGTERM.
-    pub(crate) fn stand_in(name: ComponentName, exit_log: &Path) -> ProcessSpec {
+    pub(crate) fn fake_component(name: ComponentName, exit_log: &Path) -> ProcessSpec {
         // The API server is slowest, so a component that did not wait for it would exit first.
         let delay = if name == ComponentName::KubeApiserver {
             "0.5"
@@ -169,7 +169,7 @@ pub(crate) mod tests {
         let processes = Processes::open(&state, &log).await.unwrap();
         processes.adopt_all("c").await.unwrap();
         for name in ComponentName::ALL {
-            processes.ensure(stand_in(name, &exit_log)).await.unwrap();
+            processes.ensure(fake_component(name, &exit_log)).await.unwrap();
             until_up(&log, name).await;
         }
 
@@ -191,11 +191,11 @@ pub(crate) mod tests {
         );
         assert!(processes.facts().values().all(|process| !process.running));
 
-        let refused = processes
-            .ensure(stand_in(ComponentName::Etcd, &exit_log))
+        let error = processes
+            .ensure(fake_component(ComponentName::Etcd, &exit_log))
             .await
             .unwrap_err();
-        assert!(matches!(refused, HostError::GoingDown { .. }), "{refused}");
+        assert!(matches!(error, HostError::GoingDown { .. }), "{error}");
         stop_components(&processes).await.unwrap();
     }
 

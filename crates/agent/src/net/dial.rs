@@ -122,7 +122,7 @@ fn handshake_error(address: SocketAddr, source: io::Error) -> DialError {
         .and_then(|inner| inner.downcast_ref::<rustls::Error>());
     match tls {
         Some(rustls::Error::InvalidMessage(_)) => DialError::NotTls { address },
-        Some(rustls::Error::InvalidCertificate(wrong)) => match wrong {
+        Some(rustls::Error::InvalidCertificate(cause)) => match cause {
             CertificateError::Expired
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet

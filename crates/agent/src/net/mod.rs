@@ -33,6 +33,6 @@ pub use listener::TlsListener;
 pub use loopback::LoopbackListener;
 pub use peers::Peers;
 pub use pinned::connect_pinned;
-pub use probe::{ProbeAnswer, probe_back};
+pub use probe::{ProbeResponder, probe_back};
 pub use refusal::{refusal, status};
 pub use unix::UnixSocket;

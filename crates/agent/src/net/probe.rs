@@ -66,12 +66,12 @@ impl ServerPolicy for KeyPinPolicy {
 
 /// The joining host's side of the probe. It completes handshakes with its key until closed or dropped, and serves no requests.
 #[derive(Debug)]
-pub struct ProbeAnswer {
+pub struct ProbeResponder {
     address: SocketAddr,
     tasks: JoinSet<()>,
 }
 
-impl ProbeAnswer {
+impl ProbeResponder {
     /// Listens at `address` with a temporary self-signed certificate of the key (PKCS#8 PEM).
     ///
     /// # Errors

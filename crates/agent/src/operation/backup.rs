@@ -36,10 +36,10 @@ pub(crate) async fn create(
     request: &v1::CreateBackupRequest,
     events: &EventSender,
 ) -> Result<(), AgentError> {
-    let doing = create::DOING;
+    let context = create::CONTEXT;
     // Prefer up-to-date keys and files, but continue on failure: a cluster without a leader still needs backups.
     let _ = node.barrier().await;
-    let spec = managed_spec(doing, &node.state())?;
+    let spec = managed_spec(context, &node.state())?;
     let reported_bytes = AtomicU64::new(0);
     let progress = |done_bytes: u64, total_bytes: u64| {
         if done_bytes == total_bytes
@@ -57,12 +57,12 @@ pub(crate) async fn create(
         if request.unencrypted || !request.recipients.is_empty() {
             return Err(AgentError::new(
                 "KHA2524",
-                doing,
+                context,
                 "backups in targets are encrypted to the spec's recipients",
                 "add `--out FILE`",
             ));
         }
-        let backup = configured(doing, &spec)?;
+        let backup = configured(context, &spec)?;
         let stored = full::store(
             node,
             backup,
@@ -85,7 +85,7 @@ pub(crate) async fn create(
             let advice = "specify an age public key with `--recipient`, or write an unencrypted local file with `--unencrypted`";
             return Err(AgentError::new(
                 "KHA2524",
-                doing,
+                context,
                 "a backup holds the cluster's keys, and needs a recipient",
                 advice,
             ));
@@ -144,10 +144,10 @@ impl Write for Streamed {
 /// # Errors
 /// The spec has no targets.
 pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, AgentError> {
-    let doing = "list the backups";
-    let spec = managed_spec(doing, &node.state())?;
+    let context = "list the backups";
+    let spec = managed_spec(context, &node.state())?;
     let (targets, id) = (
-        open_targets(node, configured(doing, &spec)?),
+        open_targets(node, configured(context, &spec)?),
         &node.member.cluster_id,
     );
     let (ancestors, mut reads) = (&ancestors::current(node).await, Vec::new());
@@ -157,11 +157,11 @@ pub(crate) async fn list(node: &Node) -> Result<Vec<Listing>, AgentError> {
                 Ok(backend) => {
                     Listing::read(&target.id, &target.location, &**backend, id, ancestors).await
                 }
-                Err(refused) => Listing::failed(
+                Err(error) => Listing::failed(
                     &target.id,
                     &target.location,
                     id,
-                    format!("{}; {}", refused.wrong, refused.advice),
+                    format!("{}; {}", error.cause, error.advice),
                 ),
             }
         });
@@ -180,9 +180,9 @@ pub(crate) async fn delete_history(
     // An outdated record of this cluster's timelines could make one of them look foreign.
     node.barrier()
         .await
-        .map_err(|refused| refused.while_doing(histories::DOING))?;
-    let spec = managed_spec(histories::DOING, &node.state())?;
-    let targets = open_targets(node, configured(histories::DOING, &spec)?);
+        .map_err(|error| error.with_context(histories::CONTEXT))?;
+    let spec = managed_spec(histories::CONTEXT, &node.state())?;
+    let targets = open_targets(node, configured(histories::CONTEXT, &spec)?);
     histories::delete(node, &targets, &request.id, request.confirmed).await
 }
 
@@ -196,15 +196,15 @@ pub(crate) async fn drill(
     name: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
-    let (doing, progress, detail) = (drill::DOING, Progress::new(sender), ProgressText::default());
-    let spec = managed_spec(doing, &node.state())?;
-    create::require_control_plane(doing, node)?;
-    let mut targets = open_targets(node, configured(doing, &spec)?);
+    let (context, progress, detail) = (drill::CONTEXT, Progress::new(sender), ProgressText::default());
+    let spec = managed_spec(context, &node.state())?;
+    create::require_control_plane(context, node)?;
+    let mut targets = open_targets(node, configured(context, &spec)?);
     targets.retain(|target| name.is_empty() || target.id.split('@').next() == Some(name));
     if targets.is_empty() {
         return Err(AgentError::new(
             "KHA2525",
-            doing,
+            context,
             format!("the spec has no target {name:?}"),
             "`khactl backup list` shows the targets",
         ));
@@ -222,13 +222,13 @@ pub(crate) async fn drill(
         }
         DrillResult::Failed => Err(AgentError::new(
             "KHA2530",
-            doing,
+            context,
             record.text,
             "fix the cause, run `khactl backup create`, and run the drill again",
         )),
         DrillResult::Skipped => Err(AgentError::new(
             drill::SKIPPED,
-            doing,
+            context,
             record.text,
             "free memory or disk space, or run the drill on another host",
         )),
@@ -244,20 +244,20 @@ pub(crate) async fn set_credentials(
     actor: &str,
     request: &v1::SetCredentialsRequest,
 ) -> Result<(), AgentError> {
-    let (doing, name, text) = (
+    let (context, name, text) = (
         "store the credentials of a backup target",
         &request.target,
         &request.credentials,
     );
-    let refuse = |wrong: String| {
+    let refuse = |cause: String| {
         Err(AgentError::new(
             "KHA2526",
-            doing,
-            wrong,
+            context,
+            cause,
             "use the name of an S3 target in `spec.backup.targets`",
         ))
     };
-    let spec = managed_spec(doing, &node.state())?;
+    let spec = managed_spec(context, &node.state())?;
     let known = spec
         .backup
         .as_ref()
@@ -272,7 +272,7 @@ pub(crate) async fn set_credentials(
         if text.len() > CREDENTIALS_BYTES_MAX {
             return Err(AgentError::new(
                 "KHA2526",
-                doing,
+                context,
                 "the credentials are larger than 16 KiB",
                 "use a file that contains only the credentials",
             ));
@@ -290,6 +290,6 @@ pub(crate) async fn set_credentials(
     }
     node.propose(actor, Command::SetSecret(secret))
         .await
-        .map_err(|refused| refused.while_doing(doing))?;
+        .map_err(|error| error.with_context(context))?;
     node.barrier().await
 }

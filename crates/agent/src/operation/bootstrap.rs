@@ -18,7 +18,7 @@ use crate::net::TlsFiles;
 use crate::pki::issue;
 use crate::state::agent::Agent;
 
-const DOING: &str = "create the CAs of a new cluster";
+const CONTEXT: &str = "create the CAs of a new cluster";
 const BYTES_MAX: u64 = 1 << 20;
 
 /// The parts of `CreateCluster` that must not change between attempts.
@@ -99,7 +99,7 @@ impl Bootstrap {
         if running.is_some() {
             return Err(AgentError::new(
                 "KHA2061",
-                DOING,
+                CONTEXT,
                 "an init or a restore with another source, spec, host name or address was started on this host and is not \
                  complete",
                 "run it again with the original settings, or start over with `khactl reset`",
@@ -130,7 +130,7 @@ impl Bootstrap {
         host_name: &str,
         address: IpAddr,
     ) -> Result<Self, AgentError> {
-        let pki = |error: khactl_pki::PkiError| issue::pki_refused(DOING, &error);
+        let pki = |error: khactl_pki::PkiError| issue::pki_error(CONTEXT, &error);
         let agents = seed.complete(spec)?;
         let restored_at_ms = seed.origin.as_ref().map(|origin| origin.restored_at_ms);
         let key = LeafKey::generate("agent").map_err(pki)?;
@@ -169,7 +169,7 @@ impl Bootstrap {
 fn disk_error(error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
         "KHA3042",
-        DOING,
+        CONTEXT,
         chain(error),
         "check that the disk has free space and that the directory is owned by root",
     )

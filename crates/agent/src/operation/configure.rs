@@ -16,13 +16,13 @@ use khactl_proto::v1::apply_config_request::Mode;
 use crate::backup::contents;
 use crate::error::AgentError;
 use crate::preflight::{
-    flags, health_check, parse_spec, rollout, spec_files, spec_refused, vip_change,
+    flags, health_check, parse_spec, rollout, spec_files, spec_error, vip_change,
 };
 use crate::state::current_spec::still_run_with;
 use crate::state::features;
 use crate::state::node::Node;
 
-const DOING: &str = "change the cluster's spec";
+const CONTEXT: &str = "change the cluster's spec";
 
 /// Returns the retained revisions, after a quorum read.
 ///
@@ -57,7 +57,7 @@ pub(crate) async fn apply(
 ) -> Result<v1::ApplyConfigResponse, AgentError> {
     let parse = |state: &ClusterState| {
         parse_spec(&request.spec_yaml, Some(state))
-            .map_err(|problems| spec_refused(&problems, &request.file, DOING))
+            .map_err(|problems| spec_error(&problems, &request.file, CONTEXT))
     };
     // Errors in the file are reported without a quorum too, but a missing prefix must come from the current state.
     parse(&node.state())?;
@@ -68,7 +68,7 @@ pub(crate) async fn apply(
     if request.based_on != 0 && request.based_on != revision {
         return Err(AgentError::new(
             "KHA2302",
-            DOING,
+            CONTEXT,
             format!(
                 "revision {revision} is active, but the spec is based on revision {}",
                 request.based_on
@@ -79,7 +79,7 @@ pub(crate) async fn apply(
     let encrypts = state.manages_encryption();
     let kept_on = encrypts && !next.security.encrypt_secrets;
     if encrypts {
-        contents::refuse_second_encryption(DOING, &next)?;
+        contents::refuse_second_encryption(CONTEXT, &next)?;
         let security = SecuritySpec {
             encrypt_secrets: true,
             ..next.security
@@ -104,21 +104,21 @@ pub(crate) async fn apply(
     notes.extend(workload_notes(&present, &next));
     if mode != Mode::Compare {
         refuse(&changes)?;
-        features::require(node, DOING, spec_requirement(&next.to_yaml())).await?;
+        features::require(node, CONTEXT, spec_requirement(&next.to_yaml())).await?;
         // Hosts that a rollout has not reached yet still run with older arguments.
         for running in still_run_with(&state) {
             refuse(&refuse_two_leaders(&running, &next))?;
         }
-        spec_files::refuse_faults(DOING, &node.config, Some(node), &next)?;
-        spec_files::refuse_overrides(DOING, &node.config, Some((node, &present)), &next)?;
-        vip_change::check(DOING, node, &state, &present, &next).await?;
-        flags::refuse_unknown(DOING, &next, &changes, digests).await?;
+        spec_files::refuse_faults(CONTEXT, &node.config, Some(node), &next)?;
+        spec_files::refuse_overrides(CONTEXT, &node.config, Some((node, &present)), &next)?;
+        vip_change::check(CONTEXT, node, &state, &present, &next).await?;
+        flags::refuse_unknown(CONTEXT, &next, &changes, digests).await?;
         if let Some(upgraded) = state.upgraded_spec(&next) {
-            flags::refuse_unknown(DOING, &upgraded, &changes, digests).await?;
+            flags::refuse_unknown(CONTEXT, &upgraded, &changes, digests).await?;
         }
-        health_check::refuse_blind(DOING, node, &state, &present, &next).await?;
+        health_check::refuse_blind(CONTEXT, node, &state, &present, &next).await?;
         if restarts {
-            notes.extend(rollout::check(DOING, node, &state, &next).await?);
+            notes.extend(rollout::check(CONTEXT, node, &state, &next).await?);
         }
     }
     let revision = if mode == Mode::Apply && !changes.is_empty() {
@@ -137,7 +137,7 @@ pub(crate) async fn apply(
         let number = node
             .propose(actor, command)
             .await
-            .map_err(|rejected| rejected.while_doing(DOING))?;
+            .map_err(|rejected| rejected.with_context(CONTEXT))?;
         let paths: Vec<_> = changes.iter().map(|change| change.path.as_str()).collect();
         tracing::info!(revision = number, actor, changed = ?paths, "the spec was changed");
         number
@@ -168,7 +168,7 @@ fn active_spec(state: &ClusterState) -> Result<(u64, ValidSpec), AgentError> {
         .ok_or_else(|| {
             AgentError::new(
                 "KHA2301",
-                DOING,
+                CONTEXT,
                 "this khad cannot read the active spec",
                 "upgrade khad on this host, or run the command on a host with a newer khad",
             )
@@ -199,7 +199,7 @@ fn refuse(changes: &[SpecChange]) -> Result<(), AgentError> {
         .collect();
     Err(AgentError::new(
         code,
-        DOING,
+        CONTEXT,
         lines.join("\n"),
         "set these fields to the values in `khactl config show`; nothing was changed",
     ))

@@ -14,7 +14,7 @@ use crate::status::cluster_status;
 
 /// Polling is needed because a host learns of its own removal without a log entry.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-const DOING: &str = "follow the operation";
+const CONTEXT: &str = "follow the operation";
 /// The leader has paused the operation for an operator.
 pub(super) const HALTED: &str = "KHA2705";
 
@@ -152,7 +152,7 @@ impl<'a> Follower<'a> {
                 );
                 return Err(AgentError::new(
                     HALTED,
-                    DOING,
+                    CONTEXT,
                     format!("it is paused: {}", record.note),
                     advice,
                 ));
@@ -184,7 +184,7 @@ impl<'a> Follower<'a> {
             .ok_or_else(|| {
                 AgentError::new(
                     "KHA2001",
-                    DOING,
+                    CONTEXT,
                     format!("operation {} is not in the journal", self.id),
                     "`khactl status` shows the state of the cluster",
                 )
@@ -225,7 +225,7 @@ fn aborted(record: &Operation) -> AgentError {
     let step = record.steps.iter().find(|step| step.name == ABORTED);
     AgentError::new(
         "KHA2086",
-        DOING,
+        CONTEXT,
         format!("it was aborted {}", step.map_or("", |step| &step.text)),
         "`khactl operation list` shows it; run the command again to start over",
     )
@@ -237,7 +237,7 @@ fn aborted(record: &Operation) -> AgentError {
 /// The state machine rejects the command, or see [`Follower::per_host_steps`].
 pub(super) async fn propose_and_follow(
     node: &Node,
-    doing: &str,
+    context: &str,
     actor: &str,
     command: Command,
     progress: &Progress<'_>,
@@ -246,12 +246,12 @@ pub(super) async fn propose_and_follow(
     let id = node
         .propose(actor, command)
         .await
-        .map_err(|r| r.while_doing(doing))?;
+        .map_err(|r| r.with_context(context))?;
     // The entry may have resumed the operation, so its mere presence is not enough.
-    super::caught_up(node, doing, super::LOG_TIMEOUT).await?;
+    super::caught_up(node, context, super::LOG_TIMEOUT).await?;
     let follower = Follower::new(node, progress, id, before.operations.contains_key(&id));
     follower
         .per_host_steps()
         .await
-        .map_err(|r| r.while_doing(doing))
+        .map_err(|r| r.with_context(context))
 }

@@ -20,13 +20,13 @@ use super::seed::{Prepared, Seed};
 use crate::backup::contents::{self, ArgumentFile};
 use crate::backup::rebuild::{Data, SNAPSHOT};
 use crate::backup::work::{self, WorkDir, require_space};
-use crate::backup::{blocking, io_refused, refused};
+use crate::backup::{blocking, io_error, backup_error};
 use crate::error::{AgentError, chain};
 use crate::preflight::argument_files;
 use crate::state::agent::Agent;
 use crate::time;
 
-const DOING: &str = "import a kubeadm cluster";
+const CONTEXT: &str = "import a kubeadm cluster";
 const VERIFY: &str = "verify";
 const MANIFEST: &str = "manifests/kube-apiserver.yaml";
 const KUBEADM_DIRECTORY: &str = "/etc/kubernetes";
@@ -113,7 +113,7 @@ impl Import {
         {
             return Err(AgentError::new(
                 "KHA2529",
-                DOING,
+                CONTEXT,
                 conflict,
                 "set spec.network.podCidr to match; nothing was changed",
             ));
@@ -136,7 +136,7 @@ impl Import {
             .map_err(|conflicts| {
                 AgentError::new(
                     "KHA2529",
-                    DOING,
+                    CONTEXT,
                     conflicts.join("\n"),
                     "make the spec match the cluster; nothing was changed",
                 )
@@ -174,13 +174,13 @@ impl Import {
             .filter(|(path, _)| *path == ENCRYPTION_FILE || !Path::new(path).exists())
             .map(|(path, content)| contents::encryption_file(path, content))
             .collect();
-        contents::refuse_different_files(DOING, &files)?;
+        contents::refuse_different_files(CONTEXT, &files)?;
         if files.is_empty() {
             let imported = self
                 .encryption
                 .as_deref()
                 .map_or(NO_ENCRYPTION, Vec::as_slice);
-            let live = contents::read_encryption(DOING, named.map(String::as_str))?;
+            let live = contents::read_encryption(CONTEXT, named.map(String::as_str))?;
             if contents::add_read_keys(&live, imported)?.1 {
                 self.seed.add_secret(READ_KEYS, "", imported)?;
             }
@@ -192,8 +192,8 @@ impl Import {
         }
         progress.finish(VERIFY).await;
         let prepared = Prepared::of(agent, &self.spec, data, &tools, progress).await?;
-        contents::write_missing_files(DOING, &agent.config, &files).await?;
-        argument_files::check_first_host(DOING, &agent.config, &self.spec).await?;
+        contents::write_missing_files(CONTEXT, &agent.config, &files).await?;
+        argument_files::check_first_host(CONTEXT, &agent.config, &self.spec).await?;
         Ok((self.seed, prepared))
     }
 }
@@ -202,9 +202,9 @@ async fn copy_snapshot(agent: &Agent, path: PathBuf) -> Result<Data, AgentError>
     let work = WorkDir::new(&agent.config)?;
     let size = path
         .metadata()
-        .map_err(|error| io_refused(DOING, &path, &error))?
+        .map_err(|error| io_error(CONTEXT, &path, &error))?
         .len();
-    require_space(DOING, &work.path(""), 2 * size)?;
+    require_space(CONTEXT, &work.path(""), 2 * size)?;
     let (mut copy, copy_path) = (
         work.create(SNAPSHOT, work::owner_of(ComponentName::Etcd).await?)?,
         work.path(SNAPSHOT),
@@ -214,11 +214,11 @@ async fn copy_snapshot(agent: &Agent, path: PathBuf) -> Result<Data, AgentError>
             File::open(&path).and_then(|file| std::io::copy(&mut file.take(size), &mut copy));
         let input = copied
             .and_then(|_| File::open(copy_path))
-            .map_err(|error| io_refused(DOING, &path, &error))?;
+            .map_err(|error| io_error(CONTEXT, &path, &error))?;
         check_snapshot(BufReader::new(input)).map_err(|error| AgentError {
             advice: "take the snapshot with `etcdctl snapshot save`; nothing was changed"
                 .to_owned(),
-            ..refused(DOING, &error)
+            ..backup_error(CONTEXT, &error)
         })
     });
     copied.await?;
@@ -268,7 +268,7 @@ fn text(directory: &Path, name: &str) -> Result<Zeroizing<String>, AgentError> {
     }
 }
 
-fn unusable(wrong: impl Display) -> AgentError {
+fn unusable(cause: impl Display) -> AgentError {
     let advice = "specify /etc/kubernetes of a control-plane node, or a complete copy of it; nothing was changed";
-    AgentError::new("KHA2529", DOING, wrong, advice)
+    AgentError::new("KHA2529", CONTEXT, cause, advice)
 }

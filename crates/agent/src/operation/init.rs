@@ -33,10 +33,10 @@ use crate::preflight;
 use crate::preflight::{argument_files, external, flags, spec_files};
 use crate::state::agent::Agent;
 use crate::state::member::{Member, RaftTimes};
-use crate::state::node::{Node, raft_refused};
+use crate::state::node::{Node, raft_error};
 use crate::state::{features, manifests};
 
-const DOING: &str = "initialize a cluster";
+const CONTEXT: &str = "initialize a cluster";
 /// A group of one elects itself within a second.
 pub(super) const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -52,8 +52,8 @@ pub(crate) async fn run(
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     progress.begin("check").await;
-    let guard = lock_membership(agent, &progress, DOING).await?;
-    post_removal::refuse(agent, DOING)?;
+    let guard = lock_membership(agent, &progress, CONTEXT).await?;
+    post_removal::refuse(agent, CONTEXT)?;
     let spec = parse(agent, &request.spec_yaml, &request.file)?;
     let params = Import::params(request).await;
     let import = Import::read(request, &params, &spec)?;
@@ -64,20 +64,20 @@ pub(crate) async fn run(
             resume_consensus(&node).await?;
             may_resume(&node.state(), &node, &spec, unreported)?;
             // The check above fails fast without a quorum. Repeat it on the up-to-date state.
-            caught_up(&node, DOING, LOG_TIMEOUT).await?;
+            caught_up(&node, CONTEXT, LOG_TIMEOUT).await?;
             may_resume(&node.state(), &node, &spec, unreported)?;
-            rerun::refuse_different(&node, DOING, &params)?;
+            rerun::refuse_different(&node, CONTEXT, &params)?;
             Some(node)
         }
         None => None,
     };
     let resumed = node.is_some();
     if node.is_none() {
-        spec_files::refuse_faults(DOING, &agent.config, None, &spec)?;
-        spec_files::refuse_overrides(DOING, &agent.config, None, &spec)?;
-        check_host(agent, &spec, &request.file, DOING).await?;
+        spec_files::refuse_faults(CONTEXT, &agent.config, None, &spec)?;
+        spec_files::refuse_overrides(CONTEXT, &agent.config, None, &spec)?;
+        check_host(agent, &spec, &request.file, CONTEXT).await?;
         if import.is_none() {
-            argument_files::check_first_host(DOING, &agent.config, &spec).await?;
+            argument_files::check_first_host(CONTEXT, &agent.config, &spec).await?;
         }
     }
     progress.finish("check").await;
@@ -103,7 +103,7 @@ pub(crate) async fn run(
 pub(super) async fn resume_consensus(node: &Node) -> Result<(), AgentError> {
     if node.member.is_founder() && node.state().cluster.is_none() {
         let initialized = node.raft.initialize(&me(node)).await;
-        initialized.map_err(|error| raft_refused("start Raft", &error))?;
+        initialized.map_err(|error| raft_error("start Raft", &error))?;
     }
     Ok(())
 }
@@ -113,10 +113,10 @@ pub(super) async fn check_host(
     agent: &Agent,
     spec: &ValidSpec,
     file: &str,
-    doing: &str,
+    context: &str,
 ) -> Result<(), AgentError> {
-    preflight::refuse_blocking(agent, Some(spec), file, doing).await?;
-    flags::refuse_unknown(doing, spec, &flags::all_of(spec), &agent.digests).await
+    preflight::refuse_blocking(agent, Some(spec), file, context).await?;
+    flags::refuse_unknown(context, spec, &flags::all_of(spec), &agent.digests).await
 }
 
 /// Follows the init operation from the cluster's creation until the API is available at the VIP.
@@ -133,7 +133,7 @@ pub(super) async fn follow(
         .store
         .set_unreported(Some(OperationKind::Init))
         .await?;
-    let id = own_operation(node, DOING, actor, OperationKind::Init).await?;
+    let id = own_operation(node, CONTEXT, actor, OperationKind::Init).await?;
     drop(guard);
     Follower::new(node, progress, id, resumed)
         .steps_from(INIT_ON_RECORD)
@@ -192,7 +192,7 @@ pub(super) fn me(node: &Node) -> Peer {
 fn parse(agent: &Agent, text: &str, file: &str) -> Result<ValidSpec, AgentError> {
     let state = agent.node().map(|node| node.state());
     preflight::parse_spec(text, state.as_deref())
-        .map_err(|problems| preflight::spec_refused(&problems, file, DOING))
+        .map_err(|problems| preflight::spec_error(&problems, file, CONTEXT))
 }
 
 fn may_resume(
@@ -204,7 +204,7 @@ fn may_resume(
     let member = |name: &str| {
         AgentError::new(
             "KHA2002",
-            DOING,
+            CONTEXT,
             format!("this host is already a member of cluster {name}"),
             "use `khactl status` to see it",
         )
@@ -239,7 +239,7 @@ fn may_resume(
     } else {
         Err(AgentError::new(
             "KHA2061",
-            DOING,
+            CONTEXT,
             format!(
                 "an init of cluster {} with another spec was started on this host and is not complete",
                 cluster.name
@@ -259,7 +259,7 @@ pub(super) async fn create_cluster(
     progress: &Progress<'_>,
 ) -> Result<Arc<Node>, AgentError> {
     let host_name = agent.config.host_name.clone();
-    let address = preflight::own_address(agent, DOING)?;
+    let address = preflight::own_address(agent, CONTEXT)?;
 
     progress.begin("authorities").await;
     let begun = running.as_ref().map(|node| node.member.cluster_id.as_str());
@@ -289,7 +289,7 @@ pub(super) async fn create_cluster(
     node.raft
         .initialize(&me(&node))
         .await
-        .map_err(|error| raft_refused("start Raft", &error))?;
+        .map_err(|error| raft_error("start Raft", &error))?;
     progress.finish("consensus").await;
 
     progress.begin(INIT_ON_RECORD).await;
@@ -306,7 +306,7 @@ pub(super) async fn create_cluster(
             node.propose(actor, init).await?;
         }
         if let Some(rotation) = &bootstrap.rotation {
-            caught_up(&node, DOING, LOG_TIMEOUT).await?;
+            caught_up(&node, CONTEXT, LOG_TIMEOUT).await?;
             for entry in rotation.entries(&node.state(), &bootstrap.next_keys, &host_name) {
                 node.propose(actor, entry).await?;
             }
@@ -336,7 +336,7 @@ pub(super) async fn create_cluster(
             }),
         )
         .await
-        .map_err(|r| r.while_doing(DOING))?;
+        .map_err(|r| r.with_context(CONTEXT))?;
     }
     Ok(node)
 }

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::error::{AgentError, chain};
 use crate::lifecycle::post_removal;
-use crate::net::{DialError, ProbeAnswer, TlsFiles, connect_pinned};
+use crate::net::{DialError, ProbeResponder, TlsFiles, connect_pinned};
 use crate::operation::ProgressSender;
 use crate::preflight;
 use crate::preflight::argument_files::JoinCheck;
@@ -33,7 +33,7 @@ use crate::state::member::{Contact, Member, RaftTimes};
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "join a cluster";
+const CONTEXT: &str = "join a cluster";
 
 /// Runs or resumes `join`.
 ///
@@ -47,12 +47,12 @@ pub(crate) async fn run(
     let actor = format!("root@{}", agent.config.host_name);
     let progress = Progress::new(sender);
     progress.begin("check").await;
-    let guard = lock_membership(agent, &progress, DOING).await?;
-    post_removal::refuse(agent, DOING)?;
+    let guard = lock_membership(agent, &progress, CONTEXT).await?;
+    post_removal::refuse(agent, CONTEXT)?;
     let token = JoinToken::parse(&request.token).map_err(|error| {
         AgentError::new(
             "KHA2065",
-            DOING,
+            CONTEXT,
             chain(&error),
             "copy the whole token as `khactl token create` printed it",
         )
@@ -62,12 +62,12 @@ pub(crate) async fn run(
     let node = if let Some(node) = agent.node() {
         may_resume(&node, unreported)?;
         // The check above fails fast without a quorum. Repeat it on the up-to-date state.
-        caught_up(&node, DOING, LOG_TIMEOUT).await?;
+        caught_up(&node, CONTEXT, LOG_TIMEOUT).await?;
         may_resume(&node, unreported)?;
         progress.finish("check").await;
         node
     } else {
-        preflight::refuse_blocking(agent, None, "", DOING).await?;
+        preflight::refuse_blocking(agent, None, "", CONTEXT).await?;
         progress.finish("check").await;
         enrol(agent, request, &token, &progress).await?
     };
@@ -80,11 +80,11 @@ pub(crate) async fn run(
 
     progress.begin("consensus").await;
     let id = node.member.host_id;
-    applied(&node, DOING, LOG_TIMEOUT, |state| {
+    applied(&node, CONTEXT, LOG_TIMEOUT, |state| {
         state.host_by_id(id).is_some()
     })
     .await?;
-    let operation = own_operation(&node, DOING, &actor, OperationKind::Join).await?;
+    let operation = own_operation(&node, CONTEXT, &actor, OperationKind::Join).await?;
     Follower::new(&node, &progress, operation, resumed)
         .steps_from("consensus")
         .await?;
@@ -124,7 +124,7 @@ fn may_resume(node: &Node, unreported: bool) -> Result<(), AgentError> {
     }
     Err(AgentError::new(
         "KHA2002",
-        DOING,
+        CONTEXT,
         format!(
             "this host is already a member of cluster {}",
             node.member.cluster_name
@@ -140,14 +140,14 @@ async fn enrol(
     token: &JoinToken,
     progress: &Progress<'_>,
 ) -> Result<Arc<Node>, AgentError> {
-    let address = preflight::own_address(agent, DOING)?;
+    let address = preflight::own_address(agent, CONTEXT)?;
     progress.begin("contact").await;
     let channel = connect_pinned(&request.endpoint, *token.pin().bytes())
         .await
         .map_err(|error| {
             AgentError::new(
                 dial_code(&error),
-                DOING,
+                CONTEXT,
                 chain(&error),
                 "check the address, that khad is running on that host, and that the token belongs to this cluster",
             )
@@ -178,12 +178,12 @@ async fn enrol(
     };
     // The leader connects back to this host's address before admitting it.
     let here = SocketAddr::new(address, khactl_model::AGENT_PORT);
-    let answer = ProbeAnswer::start(here, &key.pem())
+    let answer = ProbeResponder::start(here, &key.pem())
         .await
         .map_err(|error| {
             AgentError::new(
                 "KHA2066",
-                DOING,
+                CONTEXT,
                 chain(&error),
                 "fix the error above, then run the command again",
             )
@@ -192,25 +192,25 @@ async fn enrol(
         // A dry run performs all checks on both sides, including this host against the spec, before the token is consumed.
         let dry_run = admit(&mut client, &admission, true).await?;
         let spec = ClusterSpec::parse_in_force(&dry_run.spec_yaml)
-            .map_err(|problems| preflight::spec_refused(&problems, "the cluster's spec", DOING))?;
-        preflight::refuse_blocking_beside_agent_port(agent, &spec, &dry_run.bundle_arch, DOING)
+            .map_err(|problems| preflight::spec_error(&problems, "the cluster's spec", CONTEXT))?;
+        preflight::refuse_blocking_beside_agent_port(agent, &spec, &dry_run.bundle_arch, CONTEXT)
             .await?;
         let files: JoinCheck = serde_json::from_str(&dry_run.files_json).map_err(|error| {
             AgentError::new(
                 "KHA3011",
-                DOING,
+                CONTEXT,
                 error,
                 "run the same version of khad on all hosts",
             )
         })?;
-        if let Some(warning) = files.run(DOING, &agent.config).await? {
+        if let Some(warning) = files.run(CONTEXT, &agent.config).await? {
             progress.warn("admit", &warning).await;
         }
         admit(&mut client, &admission, false).await?
     };
     answer.close().await;
     let spec = ClusterSpec::parse_in_force(&admitted.spec_yaml)
-        .map_err(|problems| preflight::spec_refused(&problems, "the cluster's spec", DOING))?;
+        .map_err(|problems| preflight::spec_error(&problems, "the cluster's spec", CONTEXT))?;
     let sealing =
         khactl_pki::SealingKey::from_slice(&admitted.sealing_key).map_err(|e| key_error(&e))?;
     let tls = TlsFiles {
@@ -263,7 +263,7 @@ async fn admit(
         .admit(time::within(Duration::from_secs(30), admission))
         .await
         .map(tonic::Response::into_inner)
-        .map_err(|status| AgentError::of_call(DOING, &status))
+        .map_err(|status| AgentError::from_status(CONTEXT, &status))
 }
 
 fn dial_code(error: &DialError) -> &'static str {
@@ -280,7 +280,7 @@ fn dial_code(error: &DialError) -> &'static str {
 fn key_error(error: &khactl_pki::PkiError) -> AgentError {
     AgentError::new(
         "KHA3044",
-        DOING,
+        CONTEXT,
         chain(error),
         "report this as a bug if it persists",
     )

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::follow::Follower;
 use super::progress::{Progress, StepDeadline};
-use super::remove::Ask;
+use super::remove::RemovalRequest;
 use super::{LOG_TIMEOUT, applied};
 use crate::error::AgentError;
 use crate::lifecycle::membership;
@@ -24,7 +24,7 @@ use crate::state::node::Node;
 use crate::state::removal::RemovalRecord;
 use crate::time;
 
-const DOING: &str = "leave the cluster";
+const CONTEXT: &str = "leave the cluster";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Leaves the cluster, or follows a removal that is in progress or complete.
@@ -43,13 +43,13 @@ pub(crate) async fn run(
         let node = agent.node().ok_or_else(|| {
             AgentError::new(
                 "KHA3050",
-                DOING,
+                CONTEXT,
                 "this host is not a member of a cluster",
                 "nothing to do",
             )
         })?;
         let removed = membership::was_removed(&node).await;
-        if !removed.map_err(|refused| refused.while_doing(DOING))? {
+        if !removed.map_err(|error| error.with_context(CONTEXT))? {
             let resumed = node.host().is_some_and(|host| host.removal.is_some());
             let operation = begin(&node, actor, request.force).await?;
             // This host may learn of its removal before the operation reaches its log.
@@ -70,18 +70,18 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, AgentError>
     if node.state().staying().all(|host| host.name == *name) && node.state().hosts.len() == 1 {
         return Err(AgentError::new(
             "KHA2080",
-            DOING,
+            CONTEXT,
             format!("{name} is the last host of the cluster"),
             "join another host first; or run `khactl reset` to destroy the cluster and its data",
         ));
     }
-    let removal = Ask {
+    let removal = RemovalRequest {
         host_name: name.clone(),
         force,
         leaves: true,
     };
     let operation = removal.submit(node, actor).await?;
-    applied(node, DOING, LOG_TIMEOUT, |state| {
+    applied(node, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&operation) || node.membership.removed().is_some()
     })
     .await?;

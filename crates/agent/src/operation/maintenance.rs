@@ -9,7 +9,7 @@ use khactl_proto::v1::{self, begin_maintenance_request::Work};
 use super::follow::Follower;
 use super::progress::Progress;
 use super::{LEADER_TIMEOUT, LOG_TIMEOUT, ProgressSender, applied, caught_up, no_host, on_leader};
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 use crate::reconcile::leader_loop;
 use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
@@ -39,12 +39,12 @@ pub(crate) async fn run(
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    let (doing, kind, host) = describe(work);
+    let (context, kind, host) = describe(work);
     // The damaged host may have been the leader.
-    caught_up(node, doing, LEADER_TIMEOUT).await?;
+    caught_up(node, context, LEADER_TIMEOUT).await?;
     // Also checked here, because an older leader does not implement the call.
     let feature = format!("the operation `{}`", kind.as_str());
-    features::require(node, doing, Some(Requirement { level: 1, feature })).await?;
+    features::require(node, context, Some(Requirement { level: 1, feature })).await?;
     let earlier = node.state().running(kind).map(|(id, _)| id);
     let message = v1::BeginMaintenanceRequest {
         actor: actor.to_owned(),
@@ -52,7 +52,7 @@ pub(crate) async fn run(
     };
     let id = on_leader(
         node,
-        doing,
+        context,
         || begin(node, actor, work),
         &message,
         |mut leader, call| async move {
@@ -60,7 +60,7 @@ pub(crate) async fn run(
         },
     )
     .await?;
-    applied(node, doing, LOG_TIMEOUT, |state| {
+    applied(node, context, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&id)
     })
     .await?;
@@ -96,7 +96,7 @@ pub(crate) async fn run(
 /// # Errors
 /// It is refused, or this host does not lead.
 pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, AgentError> {
-    let (doing, kind, name) = describe(work);
+    let (context, kind, name) = describe(work);
     heard_from_hosts(node).await;
     let state = node.state();
     if let Some((id, _)) = state
@@ -108,53 +108,53 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
     let host = state.hosts.get(name);
     let unsafe_error = |why: String| {
         let advice = "nothing was changed; resolve that, then run the command again";
-        AgentError::new("KHA2601", doing, why, advice)
+        AgentError::new("KHA2601", context, why, advice)
     };
     let command = match (work, host) {
         (Work::Repair(request), Some(host)) => {
             etcd_hashes::compare_briefly(node).await;
-            let verdict = leader_loop::judge(node, doing, |cx| {
+            let verdict = leader_loop::judge(node, context, |cx| {
                 plan::begin_repair(cx, host, request.force)
             })?;
             verdict.map_err(|refusal| match refusal {
                 RepairRefusal::Unsafe(why) => unsafe_error(why),
                 RepairRefusal::NoDamage => AgentError::new(
                     "KHA2600",
-                    doing,
+                    context,
                     format!("no damage was found on {name}"),
                     "`khactl status` shows other problems; `--force` rebuilds the host's etcd member anyway",
                 ),
             })?
         }
         (Work::Defragment(request), _) if host.is_some() || name.is_empty() => {
-            require_etcd(node, doing)?;
+            require_etcd(node, context)?;
             let evaluate = |cx: &khactl_plan::ClusterCx<'_>| {
                 (plan::judge_defrag(cx), plan::begin_defrag(cx, name, None))
             };
-            match leader_loop::judge(node, doing, evaluate)? {
+            match leader_loop::judge(node, context, evaluate)? {
                 (RestartVerdict::Unsafe(why), _) => return Err(unsafe_error(why)),
                 (RestartVerdict::Interrupts(why), _) if !request.accept_interruption => {
                     let advice = "run the command again with `--yes`";
-                    return Err(AgentError::new("KHA2353", doing, why, advice));
+                    return Err(AgentError::new("KHA2353", context, why, advice));
                 }
                 (_, command) => command,
             }
         }
-        _ => return Err(no_host(doing, name)),
+        _ => return Err(no_host(context, name)),
     };
     let begun = node.propose_here(actor, command).await;
-    begun.map_err(|r| r.while_doing(doing))
+    begun.map_err(|r| r.with_context(context))
 }
 
-fn require_etcd(node: &Node, doing: &str) -> Result<(), AgentError> {
+fn require_etcd(node: &Node, context: &str) -> Result<(), AgentError> {
     if node.state().runs_etcd() {
         return Ok(());
     }
-    let wrong = "khactl does not run etcd in external mode";
+    let cause = "khactl does not run etcd in external mode";
     Err(AgentError::new(
         "KHA2602",
-        doing,
-        wrong,
+        context,
+        cause,
         "use the tools that manage this cluster's etcd",
     ))
 }
@@ -168,11 +168,11 @@ pub(crate) async fn disarm(node: &Node) -> Result<(), AgentError> {
     let endpoints = etcd_client::voters(&node.state(), node.member.host_id);
     let client = etcd_client::connect(&node.config, &endpoints, DISARMING)?;
     let disarmed = client.disarm_alarms(None).await;
-    disarmed.map_err(|error| host_refused(DISARMING, &error))
+    disarmed.map_err(|error| host_error(DISARMING, &error))
 }
 
 /// Handles a host's report of a damaged store. Returns whether it may set the store aside now, which only the leader can decide.
-pub(crate) async fn hear_quarantined(node: &Node, host_name: &str, cause: &str) -> bool {
+pub(crate) async fn handle_quarantine_report(node: &Node, host_name: &str, cause: &str) -> bool {
     if !node.raft.is_leader() {
         return false;
     }

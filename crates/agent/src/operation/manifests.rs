@@ -29,7 +29,7 @@ pub(crate) async fn apply(
     let package = tokio::task::spawn_blocking(move || Package::verify(bytes))
         .await
         .unwrap_or_else(|error| Err(PackageError::Invalid(error.to_string())))
-        .map_err(|error| package_refused(APPLY, &error))?;
+        .map_err(|error| package_error(APPLY, &error))?;
     let nonce = issue::entropy()?;
     let stored = manifests::store(
         node,
@@ -39,7 +39,7 @@ pub(crate) async fn apply(
         request.prune_protected,
         nonce,
     );
-    stored.await.map_err(|r| r.while_doing(APPLY))
+    stored.await.map_err(|r| r.with_context(APPLY))
 }
 
 /// Empties a set. It disappears with its last object.
@@ -65,42 +65,42 @@ pub(crate) async fn delete(
         request.prune_protected,
         nonce,
     );
-    stored.await.map_err(|r| r.while_doing(DELETE))
+    stored.await.map_err(|r| r.with_context(DELETE))
 }
 
 /// Reads the current state, and refuses a cluster in which khactl cannot manage Kubernetes objects.
-pub(super) async fn require_api(node: &Node, doing: &str, feature: &str) -> Result<(), AgentError> {
-    node.barrier().await.map_err(|r| r.while_doing(doing))?;
+pub(super) async fn require_api(node: &Node, context: &str, feature: &str) -> Result<(), AgentError> {
+    node.barrier().await.map_err(|r| r.with_context(context))?;
     if !node.state().runs_etcd() {
         return Err(AgentError::new(
             "KHA2406",
-            doing,
+            context,
             "the cluster is in external mode, so khactl has no access to its API",
             "use kubectl, or the tool that runs the control plane",
         ));
     }
     let feature = feature.to_owned();
-    features::require(node, doing, Some(Requirement { level: 1, feature })).await
+    features::require(node, context, Some(Requirement { level: 1, feature })).await
 }
 
-fn package_refused(doing: &str, error: &PackageError) -> AgentError {
+fn package_error(context: &str, error: &PackageError) -> AgentError {
     match error {
         PackageError::TooLarge(_) => {
-            AgentError::new("KHA2402", doing, error, "split it into several sets")
+            AgentError::new("KHA2402", context, error, "split it into several sets")
         }
         _ => AgentError::new(
             "KHA2401",
-            doing,
+            context,
             error,
             "use the same version of khactl as khad; nothing was changed",
         ),
     }
 }
 
-fn check_name(doing: &str, name: &str) -> Result<(), AgentError> {
+fn check_name(context: &str, name: &str) -> Result<(), AgentError> {
     let allowed =
         |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
-    let (wrong, advice) = if name.starts_with(RESERVED_PREFIX) {
+    let (cause, advice) = if name.starts_with(RESERVED_PREFIX) {
         (
             format!("names that begin with {RESERVED_PREFIX} are reserved for khactl's own sets"),
             "choose another name; add-ons are configured and disabled under spec.addons",
@@ -116,5 +116,5 @@ fn check_name(doing: &str, name: &str) -> Result<(), AgentError> {
     } else {
         return Ok(());
     };
-    Err(AgentError::new("KHA2400", doing, wrong, advice))
+    Err(AgentError::new("KHA2400", context, cause, advice))
 }

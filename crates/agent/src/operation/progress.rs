@@ -142,7 +142,7 @@ impl<'a> StepDeadline<'a> {
                 reason,
                 "fix the cause above; the operation resumes automatically, and you can run the same command to follow it",
             )
-            .late());
+            .timed_out());
         }
         progress.waiting(self.step, reason).await;
         Ok(())

@@ -36,10 +36,10 @@ use crate::pki::issue::LEASE_KEY;
 use crate::preflight;
 use crate::state::agent::Agent;
 use crate::state::etcd_client;
-use crate::state::node::{Node, raft_refused};
+use crate::state::node::{Node, raft_error};
 use crate::time;
 
-const DOING: &str = "recover the cluster from this host";
+const CONTEXT: &str = "recover the cluster from this host";
 /// Short, because no other host is involved.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// A running host accepts a connection much faster.
@@ -61,12 +61,12 @@ pub(crate) async fn run(
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    let guard = lock_membership(agent, &progress, DOING).await?;
-    post_removal::refuse(agent, DOING)?;
+    let guard = lock_membership(agent, &progress, CONTEXT).await?;
+    post_removal::refuse(agent, CONTEXT)?;
     let node = agent.node().ok_or_else(|| {
         AgentError::new(
             "KHA3050",
-            DOING,
+            CONTEXT,
             "this host is not a member of a cluster",
             "run the command on a host that was a member of the cluster and still has its data",
         )
@@ -142,7 +142,7 @@ async fn become_sole_member(
     let better = better_host(&copies, &node.member.host_name);
     dry_run.map_err(|r| {
         let advice = better.map_or(r.advice, recover_on);
-        AgentError::new(r.code, DOING, r.wrong, advice)
+        AgentError::new(r.code, CONTEXT, r.wrong, advice)
     })?;
     check_data(node, &copies)?;
     require_lost_majority(node).await?;
@@ -171,12 +171,12 @@ async fn become_sole_member(
     node.raft
         .go_on_alone(&me(node), entry::encode(&entry))
         .await
-        .map_err(|error| raft_refused(DOING, &error))?;
-    applied(node, DOING, LOG_TIMEOUT, |state| state.hosts.len() == 1).await?;
+        .map_err(|error| raft_error(CONTEXT, &error))?;
+    applied(node, CONTEXT, LOG_TIMEOUT, |state| state.hosts.len() == 1).await?;
     resumable(&node.state(), node, OperationKind::Recover, true).ok_or_else(|| {
         AgentError::new(
             "KHA2064",
-            DOING,
+            CONTEXT,
             "it is not in the journal",
             "run the command again",
         )
@@ -208,10 +208,10 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
     let better = better_host(copies, name).map(recover_on);
     let mut others = copies.iter().filter(|(host, _)| *host != name);
     if let Some((other, _)) = others.find(|(_, copy)| **copy == DataCopy::Disputed) {
-        let wrong = format!(
+        let cause = format!(
             "the etcd members have different data, and no majority shows whether that of {name} or {other} is good"
         );
-        return Err(AgentError::new("KHA2540", DOING, wrong, NO_MAJORITY_ADVICE));
+        return Err(AgentError::new("KHA2540", CONTEXT, cause, NO_MAJORITY_ADVICE));
     }
     match (copies.get(name), better) {
         (Some(DataCopy::Unusable(why) | DataCopy::Failing(why)), better) => {
@@ -222,14 +222,14 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
                  any host. See docs/troubleshooting.md, A lost quorum; nothing was changed"
                     .to_owned()
             });
-            let wrong = format!("the etcd data on {name} cannot be used: {why}");
-            Err(AgentError::new("KHA2541", DOING, wrong, advice))
+            let cause = format!("the etcd data on {name} cannot be used: {why}");
+            Err(AgentError::new("KHA2541", CONTEXT, cause, advice))
         }
         (Some(_), Some(advice)) => {
-            let wrong = format!(
+            let cause = format!(
                 "the etcd member on {name} is behind that of another host, or is not running"
             );
-            Err(AgentError::new("KHA2542", DOING, wrong, advice))
+            Err(AgentError::new("KHA2542", CONTEXT, cause, advice))
         }
         _ => Ok(()),
     }
@@ -240,7 +240,7 @@ async fn require_lost_majority(node: &Node) -> Result<(), AgentError> {
     if node.barrier().await.is_ok() {
         return Err(AgentError::new(
             "KHA2094",
-            DOING,
+            CONTEXT,
             format!("cluster {} has a majority", node.member.cluster_name),
             format!(
                 "remove individual hosts with `khactl remove HOST`. If that fails or never finishes because etcd or the lease \
@@ -269,11 +269,11 @@ async fn refuse_if_reachable(node: &Node, reachable: &[String]) -> Result<(), Ag
         return Ok(());
     }
     let last = node.raft.last_entry().await;
-    let (term, index) = last.map_err(|error| raft_refused(DOING, &error))?;
+    let (term, index) = last.map_err(|error| raft_error(CONTEXT, &error))?;
     let etcd = own_etcd(node).await;
     Err(AgentError::new(
         "KHA2095",
-        DOING,
+        CONTEXT,
         format!(
             "{}: this host would miss any changes made there. The last entry in this host's log has term {term}, index \
              {index}{etcd}",
@@ -294,7 +294,7 @@ async fn own_etcd(node: &Node) -> String {
             .host()
             .filter(|_| node.state().runs_etcd())?
             .etcd_client_url();
-        etcd_client::connect(&node.config, &[endpoint], DOING)
+        etcd_client::connect(&node.config, &[endpoint], CONTEXT)
             .ok()?
             .status()
             .await

@@ -27,7 +27,7 @@ use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "remove a host";
+const CONTEXT: &str = "remove a host";
 const LEAVING: &str = "leave the cluster";
 
 /// Removes a host, or follows a removal in progress.
@@ -46,7 +46,7 @@ pub(crate) async fn run(
     let node = agent.node().ok_or_else(|| {
         AgentError::new(
             "KHA3050",
-            DOING,
+            CONTEXT,
             "this host is not a member of a cluster",
             "run the command on a host that remains in the cluster",
         )
@@ -54,15 +54,15 @@ pub(crate) async fn run(
     if *name == node.member.host_name {
         return Err(AgentError::new(
             "KHA2083",
-            DOING,
+            CONTEXT,
             format!("{name} is the local host"),
             "run the command on a host that remains in the cluster, or run `khactl leave` on this host",
         ));
     }
-    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
     let state = node.state();
     let (operation, resumed) = if let Some(host) = state.hosts.get(name) {
-        let removal = Ask {
+        let removal = RemovalRequest {
             host_name: name.clone(),
             force: request.force,
             leaves: false,
@@ -70,11 +70,11 @@ pub(crate) async fn run(
         (removal.submit(&node, actor).await?, host.removal.is_some())
     } else {
         (
-            removed_earlier(&state, name).ok_or_else(|| no_host(DOING, name))?,
+            removed_earlier(&state, name).ok_or_else(|| no_host(CONTEXT, name))?,
             true,
         )
     };
-    applied(&node, DOING, LOG_TIMEOUT, |state| {
+    applied(&node, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&operation)
     })
     .await?;
@@ -93,7 +93,7 @@ pub(crate) async fn run(
 ///
 /// # Errors
 /// The removal is refused, or this host does not lead.
-pub(crate) async fn begin(node: &Node, actor: &str, removal: &Ask) -> Result<u64, AgentError> {
+pub(crate) async fn begin(node: &Node, actor: &str, removal: &RemovalRequest) -> Result<u64, AgentError> {
     let host_name = &removal.host_name;
     heard_from_hosts(node).await;
     let _guard = node.removing.lock().await;
@@ -101,7 +101,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, removal: &Ask) -> Result<u64
     let host = state
         .hosts
         .get(host_name)
-        .ok_or_else(|| no_host(DOING, host_name))?;
+        .ok_or_else(|| no_host(CONTEXT, host_name))?;
     if host.removal.is_none() {
         removal.refuse(leader_loop::judge(node, "validate a removal", |cx| {
             judge_removal(cx, host.id)
@@ -116,7 +116,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, removal: &Ask) -> Result<u64
     let operation = node
         .propose_here(actor, command)
         .await
-        .map_err(|r| r.while_doing(removal.doing()))?;
+        .map_err(|r| r.with_context(removal.context()))?;
     node.cluster_changed.notify_one();
     Ok(operation)
 }
@@ -125,7 +125,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, removal: &Ask) -> Result<u64
 async fn refuse_loss_of_good_data(
     node: &Node,
     host: &Host,
-    removal: &Ask,
+    removal: &RemovalRequest,
 ) -> Result<(), AgentError> {
     let reports = node.reports().aged(time::boot_ms());
     let answers =
@@ -133,17 +133,17 @@ async fn refuse_loss_of_good_data(
     if reports.get(&host.id).is_some_and(answers) {
         etcd_hashes::compare(node).await;
     }
-    let blocker = leader_loop::judge(node, removal.doing(), |cx| {
+    let blocker = leader_loop::judge(node, removal.context(), |cx| {
         blocks_removal(cx, host, removal.force)
     })?;
     blocker.map_or(Ok(()), |(why, advice)| {
-        Err(AgentError::new("KHA2543", removal.doing(), why, advice))
+        Err(AgentError::new("KHA2543", removal.context(), why, advice))
     })
 }
 
 /// A request to remove a host.
 #[derive(Debug, Clone)]
-pub(crate) struct Ask {
+pub(crate) struct RemovalRequest {
     pub host_name: String,
     /// Proceed even if the removal reduces fault tolerance.
     pub force: bool,
@@ -151,9 +151,9 @@ pub(crate) struct Ask {
     pub leaves: bool,
 }
 
-impl Ask {
-    fn doing(&self) -> &'static str {
-        if self.leaves { LEAVING } else { DOING }
+impl RemovalRequest {
+    fn context(&self) -> &'static str {
+        if self.leaves { LEAVING } else { CONTEXT }
     }
 
     fn refuse(&self, verdict: Verdict) -> Result<(), AgentError> {
@@ -163,13 +163,13 @@ impl Ask {
             Verdict::BearsLess(_) if self.force => Ok(()),
             Verdict::BearsLess(numbers) => Err(AgentError::new(
                 "KHA2085",
-                self.doing(),
+                self.context(),
                 format!("removing {host_name} reduces fault tolerance: {numbers}"),
                 "join another host first, or use `--force` to proceed anyway",
             )),
             Verdict::Stops(numbers) => Err(AgentError::new(
                 "KHA2084",
-                self.doing(),
+                self.context(),
                 format!("without {host_name}, {numbers}"),
                 "start the other hosts first, or join another one. If etcd has permanently lost its majority, see \
                  docs/troubleshooting.md, A lost quorum",
@@ -190,7 +190,7 @@ impl Ask {
         };
         on_leader(
             node,
-            self.doing(),
+            self.context(),
             || begin(node, actor, self),
             &message,
             |mut leader, mut call| async move {

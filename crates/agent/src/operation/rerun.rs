@@ -28,7 +28,7 @@ const SAMPLE_BYTES: u64 = 1 << 16;
 /// The parameters differ; the error lists each difference.
 pub(super) fn refuse_different(
     node: &Node,
-    doing: &str,
+    context: &str,
     requested: &Params,
 ) -> Result<(), AgentError> {
     let state = node.state();
@@ -42,7 +42,7 @@ pub(super) fn refuse_different(
     }
     Err(AgentError::new(
         "KHA2580",
-        doing,
+        context,
         format!(
             "operation {id}, an init, import or restore with other settings, is not complete on this host:\n{}",
             lines.join("\n")

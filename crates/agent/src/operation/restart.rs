@@ -15,7 +15,7 @@ use crate::state::features;
 use crate::state::new_leader::heard_from_hosts;
 use crate::state::node::Node;
 
-pub(crate) const DOING: &str = "restart a component";
+pub(crate) const CONTEXT: &str = "restart a component";
 
 /// Runs a restart, or follows an identical one in progress.
 ///
@@ -29,11 +29,11 @@ pub(crate) async fn run(
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     let component = component_of(request)?;
-    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
     // Also checked here, because an older leader does not implement the call.
     features::require(
         node,
-        DOING,
+        CONTEXT,
         requirement(&begin_restart(component, &request.host)),
     )
     .await?;
@@ -48,7 +48,7 @@ pub(crate) async fn run(
     let id =
         on_leader(
             node,
-            DOING,
+            CONTEXT,
             || begin(node, actor, request),
             &message,
             |mut leader, call| async move {
@@ -56,7 +56,7 @@ pub(crate) async fn run(
             },
         )
         .await?;
-    applied(node, DOING, LOG_TIMEOUT, |state| {
+    applied(node, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&id)
     })
     .await?;
@@ -87,22 +87,22 @@ pub(crate) async fn begin(
     heard_from_hosts(node).await;
     let state = node.state();
     if !request.host.is_empty() && !state.hosts.contains_key(&request.host) {
-        return Err(no_host(DOING, &request.host));
+        return Err(no_host(CONTEXT, &request.host));
     }
     // A running restart was validated when it began, and the state machine rejects a second one.
     if state.running(OperationKind::Restart).is_none() {
-        match leader_loop::judge(node, DOING, |cx| {
+        match leader_loop::judge(node, CONTEXT, |cx| {
             judge_restart(cx, component, &request.host)
         })? {
             RestartVerdict::Unsafe(why) => {
                 let advice = "nothing was restarted; wait until `khactl status` shows all hosts ready and no operation, or select a \
                  single host with `--host`";
-                return Err(AgentError::new("KHA2351", DOING, why, advice));
+                return Err(AgentError::new("KHA2351", CONTEXT, why, advice));
             }
             RestartVerdict::Interrupts(why) if !request.accept_interruption => {
                 return Err(AgentError::new(
                     "KHA2353",
-                    DOING,
+                    CONTEXT,
                     why,
                     "run the command again with `--yes`",
                 ));
@@ -113,7 +113,7 @@ pub(crate) async fn begin(
     let begun = node
         .propose_here(actor, begin_restart(component, &request.host))
         .await;
-    begun.map_err(|r| r.while_doing(DOING))
+    begun.map_err(|r| r.with_context(CONTEXT))
 }
 
 fn component_of(request: &v1::RestartRequest) -> Result<ComponentName, AgentError> {
@@ -121,7 +121,7 @@ fn component_of(request: &v1::RestartRequest) -> Result<ComponentName, AgentErro
         let known = ComponentName::ALL.map(ComponentName::as_str).join(", ");
         AgentError::new(
             "KHA2350",
-            DOING,
+            CONTEXT,
             format!("there is no component {:?}", request.component),
             format!("use one of {known}"),
         )

@@ -21,14 +21,14 @@ use std::sync::Arc;
 use super::progress::Progress;
 use super::{ProgressSender, caught_up, init, lock_membership};
 use crate::backup::source::{self, Selection, Source, Verified};
-use crate::backup::{ProgressText, io_refused, refused, targets};
+use crate::backup::{ProgressText, io_error, backup_error, targets};
 use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "restore a backup";
+const CONTEXT: &str = "restore a backup";
 const VERIFY: &str = "verify";
 
 /// Runs a restore, or follows the one in progress. A `rehearsal` makes a copy; see [`khactl_model::rehearsal`].
@@ -43,8 +43,8 @@ pub(crate) async fn run(
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    let guard = lock_membership(agent, &progress, DOING).await?;
-    post_removal::refuse(agent, DOING)?;
+    let guard = lock_membership(agent, &progress, CONTEXT).await?;
+    post_removal::refuse(agent, CONTEXT)?;
     let Some(node) = agent.node() else {
         return clean::run(agent, actor, request, rehearsal, guard, &progress).await;
     };
@@ -53,10 +53,10 @@ pub(crate) async fn run(
     if rehearsal && node.state().cluster.is_some() && !is_being_created(&node) {
         return Err(not_clean(&node));
     }
-    caught_up(&node, DOING, init::LOG_TIMEOUT).await.map_err(|refused| AgentError {
+    caught_up(&node, CONTEXT, init::LOG_TIMEOUT).await.map_err(|error| AgentError {
         advice: "bring a majority of the hosts back, or run `khactl recover` first. If no host has usable etcd data, power them \
                  off, keep their disks, and restore on a clean host; see docs/disaster-recovery.md".to_owned(),
-        ..refused
+        ..error
     })?;
     if is_being_created(&node) {
         return clean::run(agent, actor, request, rehearsal, guard, &progress).await;
@@ -73,7 +73,7 @@ pub(crate) async fn run(
 
 fn not_clean(node: &Node) -> AgentError {
     let name = &node.member.cluster_name;
-    let (wrong, advice) = if is_rehearsal(&node.state()) {
+    let (cause, advice) = if is_rehearsal(&node.state()) {
         (
             format!("this host is already a rehearsal copy of cluster {name}"),
             "use `khactl status` to see it; for another rehearsal, run `khactl reset` on this host first",
@@ -86,7 +86,7 @@ fn not_clean(node: &Node) -> AgentError {
             "run the command on a host that is in no cluster, or test the backups here with `khactl backup drill`; nothing was changed",
         )
     };
-    AgentError::new("KHA2581", DOING, wrong, advice)
+    AgentError::new("KHA2581", CONTEXT, cause, advice)
 }
 
 /// Whether a clean-host restore was interrupted on this host.
@@ -109,7 +109,7 @@ async fn verify(
 ) -> Result<Verified, AgentError> {
     let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     let keys = match (given(&request.identities), running) {
-        (Some(text), _) => Keys::parse(&text).map_err(|error| refused(DOING, &error))?,
+        (Some(text), _) => Keys::parse(&text).map_err(|error| backup_error(CONTEXT, &error))?,
         (None, _) => Keys::default(),
     };
     let mut wanted = Selection {
@@ -159,14 +159,14 @@ fn open(running: Option<&Node>, request: &v1::RestoreRequest) -> Result<Source, 
     let path = Path::new("/").join(&request.source);
     let found = path
         .metadata()
-        .map_err(|error| io_refused(DOING, &path, &error))?;
+        .map_err(|error| io_error(CONTEXT, &path, &error))?;
     if found.is_dir() {
         Ok(Source::Target(Arc::new(Directory::new(path))))
     } else if found.is_file() {
         Ok(Source::File(path))
     } else {
-        Err(io_refused(
-            DOING,
+        Err(io_error(
+            CONTEXT,
             &path,
             &std::io::Error::other("it is neither a regular file nor a directory"),
         ))
@@ -208,7 +208,7 @@ fn bucket(
             let advice = "specify a credentials file with `--s3-credentials FILE`";
             return Err(AgentError::new(
                 "KHA2526",
-                DOING,
+                CONTEXT,
                 "the bucket needs credentials",
                 advice,
             ));
@@ -237,34 +237,34 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Agent
         .zip(spec.control_plane.kubernetes_version)
         && !(theirs.minor..=theirs.minor + 1).contains(&ours.minor)
     {
-        let wrong = format!(
+        let cause = format!(
             "the backup is from Kubernetes {theirs}, whose data {ours} may not be able to read"
         );
         return Err(AgentError::new(
             "KHA2523",
-            DOING,
-            wrong,
+            CONTEXT,
+            cause,
             "restore it on a clean host with a bundle of its minor version",
         ));
     }
     if (then.network.pod_cidr, then.network.service_cidr)
         != (spec.network.pod_cidr, spec.network.service_cidr)
     {
-        let wrong =
+        let cause =
             "the backup's Nodes and Services have addresses from other networks than the spec's";
         return Err(AgentError::new(
             "KHA2527",
-            DOING,
-            wrong,
+            CONTEXT,
+            cause,
             "keep `spec.network` as it was",
         ));
     }
     if storage_prefix(&then) != storage_prefix(spec) {
-        let wrong = "the backup was taken with other values of --etcd-prefix or --etcd-servers";
+        let cause = "the backup was taken with other values of --etcd-prefix or --etcd-servers";
         return Err(AgentError::new(
             "KHA2527",
-            DOING,
-            wrong,
+            CONTEXT,
+            cause,
             "restore it on a clean host with its own spec",
         ));
     }
@@ -284,7 +284,7 @@ fn described(verified: &Verified) -> String {
 fn unconfirmed(what: String) -> AgentError {
     AgentError::new(
         "KHA2520",
-        DOING,
+        CONTEXT,
         what,
         "run the command again with `--yes`; nothing was changed",
     )

@@ -21,7 +21,7 @@ use crate::state::node::Node;
 use crate::status::cluster_status;
 use crate::time;
 
-pub(crate) const DOING: &str = "rotate keys";
+pub(crate) const CONTEXT: &str = "rotate keys";
 
 /// Rotates the named keys, or follows their rotation. See [`stages`].
 ///
@@ -35,8 +35,8 @@ pub(crate) async fn run(
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
-    features::require(node, DOING, requirement(&Command::Keys(KeyCommand::Renew))).await?;
+    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
+    features::require(node, CONTEXT, requirement(&Command::Keys(KeyCommand::Renew))).await?;
     let state = node.state();
     let spec = state
         .readable_spec()
@@ -69,7 +69,7 @@ pub(crate) async fn run(
             let next = generate(agent, node, &spec, keys).await?;
             propose_and_follow(
                 node,
-                DOING,
+                CONTEXT,
                 actor,
                 Command::Keys(KeyCommand::Begin { next }),
                 &progress,
@@ -78,16 +78,16 @@ pub(crate) async fn run(
         }
         Ok(())
     };
-    let outcome = outcome.await.map_err(|mut refused: AgentError| {
+    let outcome = outcome.await.map_err(|mut error: AgentError| {
         let left = requested::remaining(&node.state());
         if !left.is_empty() {
-            refused.advice = format!(
+            error.advice = format!(
                 "{}. The remaining keys are not rotated automatically: afterwards, run `{}`",
-                refused.advice,
+                error.advice,
                 requested::command(&left)
             );
         }
-        refused
+        error
     });
     if state.runs_etcd() && node.state().sealing_fingerprint() != state.sealing_fingerprint() {
         let signer = khactl_backup::Signer::derive(node.sealing().bytes()).fingerprint();
@@ -124,7 +124,7 @@ async fn record_request(node: &Node, actor: &str, stages: &[Vec<Key>]) -> Result
         )?
     };
     let stored = node.propose(actor, Command::SetSecret(secret)).await;
-    stored.map(drop).map_err(|r| r.while_doing(DOING))
+    stored.map(drop).map_err(|r| r.with_context(CONTEXT))
 }
 
 async fn generate(
@@ -154,12 +154,12 @@ pub(crate) async fn resume(
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
     let state = node.state();
     let (operation, record) = state.running(OperationKind::Rotate).ok_or_else(|| {
         AgentError::new(
             "KHA2713",
-            DOING,
+            CONTEXT,
             "no rotation is in progress",
             "start one with `khactl certs rotate-ca NAME`",
         )
@@ -176,7 +176,7 @@ pub(crate) async fn resume(
             operation,
             paused: false,
         };
-        propose_and_follow(node, DOING, actor, command, &progress).await
+        propose_and_follow(node, CONTEXT, actor, command, &progress).await
     } else {
         Follower::new(node, &progress, operation, true)
             .per_host_steps()
@@ -194,8 +194,8 @@ pub(crate) async fn renew(
     actor: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
-    let (doing, progress) = ("renew the certificates", Progress::new(sender));
-    node.barrier().await.map_err(|r| r.while_doing(doing))?;
+    let (context, progress) = ("renew the certificates", Progress::new(sender));
+    node.barrier().await.map_err(|r| r.with_context(context))?;
     match node
         .state()
         .running(OperationKind::Rotate)
@@ -209,7 +209,7 @@ pub(crate) async fn renew(
         None => {
             propose_and_follow(
                 node,
-                doing,
+                context,
                 actor,
                 Command::Keys(KeyCommand::Renew),
                 &progress,
@@ -239,7 +239,7 @@ async fn report_outcome(
                 .is_some_and(|step| [CONFIRM_SWITCH, CONFIRM_DROP].contains(&step.name.as_str()))
         });
     let text = match (outcome, paused) {
-        (Err(refused), Some(record)) if refused.code == HALTED => {
+        (Err(error), Some(record)) if error.code == HALTED => {
             format!(
                 "the rotation is paused: {}. Then run `{}`",
                 record.note,
@@ -277,7 +277,7 @@ fn named(
         };
         return Err(AgentError::new(
             "KHA2710",
-            DOING,
+            CONTEXT,
             format!("the cluster has no key {name:?}"),
             advice,
         ));
@@ -305,18 +305,18 @@ async fn check(
     if !found.is_empty() {
         let advice =
             "fix that first, and remove any host that is permanently lost; nothing was changed";
-        return Err(AgentError::new("KHA2711", DOING, found.join("\n"), advice));
+        return Err(AgentError::new("KHA2711", CONTEXT, found.join("\n"), advice));
     }
     let outsiders = state.outsiders_with_sealing_key();
     if !outsiders.is_empty() && !keys.contains(&Key::Sealing) {
-        let wrong = format!(
+        let cause = format!(
             "the new keys would be sealed with a key that former hosts have had: {}",
             outsiders.join(", ")
         );
         return Err(AgentError::new(
             "KHA2712",
-            DOING,
-            wrong,
+            CONTEXT,
+            cause,
             "run `khactl certs rotate-ca sealing-key` first; nothing was changed",
         ));
     }
@@ -330,11 +330,11 @@ async fn check(
             && (servers < 2 || (*key == Key::Etcd && state.hosts.len() < 3))
     };
     if keys.iter().any(interrupts) && !accept_interruption {
-        let wrong = "the API is unavailable during the restarts of this rotation, because the cluster has too few hosts";
+        let cause = "the API is unavailable during the restarts of this rotation, because the cluster has too few hosts";
         return Err(AgentError::new(
             "KHA2353",
-            DOING,
-            wrong,
+            CONTEXT,
+            cause,
             "run the command again with `--yes`",
         ));
     }

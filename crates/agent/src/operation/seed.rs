@@ -18,7 +18,7 @@ use crate::preflight;
 use crate::state::agent::Agent;
 use crate::time::now_s;
 
-const DOING: &str = "create the CAs of a new cluster";
+const CONTEXT: &str = "create the CAs of a new cluster";
 const PREPARE: &str = "prepare";
 
 /// The identity and the keys.
@@ -87,7 +87,7 @@ impl Seed {
 
     /// Generates the missing keys, and returns the agents' CA. The lease key is always new, to exclude former hosts.
     pub(super) fn complete(&mut self, spec: &ValidSpec) -> Result<Authority, AgentError> {
-        let pki = |error: khactl_pki::PkiError| issue::pki_refused(DOING, &error);
+        let pki = |error: khactl_pki::PkiError| issue::pki_error(CONTEXT, &error);
         let managed = spec.control_plane.mode == Mode::Managed;
         for name in AuthorityName::ALL {
             if (managed || name == AuthorityName::Agents)
@@ -104,7 +104,7 @@ impl Seed {
             } else if !self.secrets.contains_key(&file.secret_name()) {
                 let fault =
                     format!("spec.files.{name}: the backup has no content with this sha256");
-                preflight::spec_files::refuse(DOING, &[fault])?;
+                preflight::spec_files::refuse(CONTEXT, &[fault])?;
             }
         }
         // Earlier revisions do not carry over, so nothing refers to their files.
@@ -159,7 +159,7 @@ impl Seed {
             let secret = self
                 .sealing
                 .unseal(&self.cluster_id, &key.name, &key.sealed)
-                .map_err(|error| issue::pki_refused(DOING, &error))?;
+                .map_err(|error| issue::pki_error(CONTEXT, &error))?;
             self.add_secret(&slot, &key.public_pem, &secret)?;
         }
         Ok(())

@@ -17,8 +17,8 @@ use super::ProgressSender;
 use super::follow::propose_and_follow;
 use super::progress::Progress;
 use crate::backup::targets::open_targets;
-use crate::backup::{ProgressText, blocking, create, full, io_refused};
-use crate::error::{AgentError, host_refused};
+use crate::backup::{ProgressText, blocking, create, full, io_error};
+use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
 use crate::state::local_store::SAFETY_BACKUP;
 use crate::state::node::Node;
@@ -26,7 +26,7 @@ use crate::status::cluster_status;
 
 pub(crate) use checks::plan;
 
-pub(crate) const DOING: &str = "upgrade the cluster";
+pub(crate) const CONTEXT: &str = "upgrade the cluster";
 const CHECK: &str = "check";
 const BACKUP: &str = "backup";
 const SAFETY_FILE: &str = "before-upgrade.tar.zst";
@@ -94,7 +94,7 @@ async fn replace_bundle(node: &Node, actor: &str, to: &Release) -> Result<(), Ag
     ))?;
     for command in replacement::commands(&state, to) {
         let proposed = node.propose(actor, command).await;
-        proposed.map_err(|r| r.while_doing(DOING))?;
+        proposed.map_err(|r| r.with_context(CONTEXT))?;
     }
     Ok(())
 }
@@ -108,15 +108,15 @@ pub(crate) async fn roll_back(
     actor: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
-    let (doing, progress) = ("roll back the upgrade", Progress::new(sender));
-    node.barrier().await.map_err(|r| r.while_doing(doing))?;
+    let (context, progress) = ("roll back the upgrade", Progress::new(sender));
+    node.barrier().await.map_err(|r| r.with_context(context))?;
     let state = node.state();
     let upgrade = state.upgrades.current.as_ref();
-    if let Some(warning) = refuse_newer_kubelets(node, doing).await? {
+    if let Some(warning) = refuse_newer_kubelets(node, context).await? {
         progress.warn(CHECK, &warning).await;
     }
     let command = Command::Upgrade(UpgradeCommand::RollBack { why: String::new() });
-    let outcome = propose_and_follow(node, doing, actor, command, &progress).await;
+    let outcome = propose_and_follow(node, context, actor, command, &progress).await;
     // A rollback that the leader began ends as a failed upgrade.
     if upgrade.is_none() || node.state().upgrades.current.is_some() {
         outcome?;
@@ -139,7 +139,7 @@ pub(crate) async fn roll_back(
 /// A kubelet is newer than the version that a rollback leads to.
 pub(crate) async fn refuse_newer_kubelets(
     node: &Node,
-    doing: &str,
+    context: &str,
 ) -> Result<Option<String>, AgentError> {
     let state = node.state();
     let upgrade = state.upgrades.current.as_ref();
@@ -155,7 +155,7 @@ pub(crate) async fn refuse_newer_kubelets(
     {
         Ok(Some(skew)) => Err(AgentError::new(
             "KHA2703",
-            doing,
+            context,
             skew,
             "downgrade or delete those Nodes, or finalize the upgrade",
         )),
@@ -173,7 +173,7 @@ pub(crate) async fn finalize(
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
-    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
     let upgrade = node.state().upgrades.current.clone();
     if upgrade
         .as_ref()
@@ -194,7 +194,7 @@ fn refuse(blockers: &[String]) -> Result<(), AgentError> {
     }
     Err(AgentError::new(
         "KHA2704",
-        DOING,
+        CONTEXT,
         blockers.join("\n"),
         "fix that first; nothing was changed",
     ))
@@ -207,23 +207,23 @@ async fn follow(
     bundle: &str,
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
-    let outcome = propose_and_follow(node, DOING, actor, Command::Upgrade(command), progress).await;
+    let outcome = propose_and_follow(node, CONTEXT, actor, Command::Upgrade(command), progress).await;
     let state = node.state();
     let rolled_back = |why: &str| {
         let advice =
             "the cluster runs the previous binaries; fix the cause, then run the command again";
         AgentError::new(
             "KHA2706",
-            DOING,
+            CONTEXT,
             format!("it was rolled back {why}"),
             advice,
         )
     };
-    outcome.map_err(|refused| match &state.upgrades.last_failure {
-        why if refused.code == "KHA2086" && !why.is_empty() => {
+    outcome.map_err(|error| match &state.upgrades.last_failure {
+        why if error.code == "KHA2086" && !why.is_empty() => {
             rolled_back(&format!("because {why}"))
         }
-        _ => refused,
+        _ => error,
     })?;
     let plane = state.readable_spec().map(|spec| spec.control_plane.clone());
     let reached = plane.filter(|plane| plane.bundle.as_deref() == Some(bundle));
@@ -280,12 +280,12 @@ async fn safety_backup(
     let _guard = node.backup.full.lock().await;
     let directory = node.config.data(SAFETY_BACKUP);
     let (partial, path) = (directory.join("partial"), directory.join(SAFETY_FILE));
-    let failed = |error| host_refused(create::DOING, &error);
+    let failed = |error| host_error(create::CONTEXT, &error);
     files::ensure_dir(&directory, Attributes::mode(0o700))
         .await
         .map_err(failed)?;
     let written = async {
-        let failed = |error| io_refused(create::DOING, &partial, &error);
+        let failed = |error| io_error(create::CONTEXT, &partial, &error);
         let file = File::options()
             .write(true)
             .create(true)

@@ -54,7 +54,7 @@ pub(crate) async fn create(
     let ca = ca.and_then(|ca| LeafFacts::from_pem(&ca.certificate_pem).ok());
     let pin = ca.ok_or_else(|| no_authority("kubernetes"))?.pin.to_hex();
     let stored = builtin::store(node, actor, KUBEADM, &spec, 0).await;
-    stored.map_err(|r| r.while_doing(CREATE))?;
+    stored.map_err(|r| r.with_context(CREATE))?;
     let kept = await_objects(node).await?;
 
     let api = api(node).await?;
@@ -63,7 +63,7 @@ pub(crate) async fn create(
     token
         .create(&api, expires_at_ms, actor)
         .await
-        .map_err(|error| api_refused(CREATE, &error))?;
+        .map_err(|error| api_error(CREATE, &error))?;
     tracing::info!(
         actor,
         id = token.id(),
@@ -130,7 +130,7 @@ async fn await_objects(node: &Node) -> Result<Option<Problem>, AgentError> {
                 )
             }
             Ok(_) => ("the leader's response cannot be read".to_owned(), true),
-            Err(refused) => (refused.wrong.clone(), false),
+            Err(error) => (error.cause.clone(), false),
         };
         if is_final || time::boot_ms() >= deadline {
             return Err(AgentError::new(
@@ -155,7 +155,7 @@ pub(crate) async fn add_to_list(node: &Node, list: &mut v1::ListTokensResponse) 
         return;
     }
     let read = async {
-        let api = api(node).await.map_err(|refused| refused.wrong)?;
+        let api = api(node).await.map_err(|error| error.cause)?;
         token::list(&api).await.map_err(|error| error.to_string())
     };
     let read = tokio::time::timeout(LIST_TIMEOUT, read).await;
@@ -180,7 +180,7 @@ pub(crate) async fn add_to_list(node: &Node, list: &mut v1::ListTokensResponse) 
 /// # Errors
 /// The API does not answer.
 pub(crate) async fn revoke(node: &Node, actor: &str, id: &str) -> Result<bool, AgentError> {
-    let doing = "revoke a token";
+    let context = "revoke a token";
     // A join token that was just created on another host must not be looked for in the API.
     let _ = node.barrier().await;
     let state = node.state();
@@ -189,15 +189,15 @@ pub(crate) async fn revoke(node: &Node, actor: &str, id: &str) -> Result<bool, A
     }
     let revoked = token::revoke(&api(node).await?, id)
         .await
-        .map_err(|error| api_refused(doing, &error))?;
+        .map_err(|error| api_error(context, &error))?;
     if revoked {
         tracing::info!(actor, id, "a worker token was revoked");
     }
     Ok(revoked)
 }
 
-fn api_refused(doing: &str, error: &ApiError) -> AgentError {
+fn api_error(context: &str, error: &ApiError) -> AgentError {
     let advice =
         "worker tokens are stored in Kubernetes; see `khactl status`, then run the command again";
-    AgentError::new("KHA2045", doing, error, advice)
+    AgentError::new("KHA2045", context, error, advice)
 }

@@ -12,7 +12,7 @@ use crate::pki::kubeconfig::{self, MASTERS};
 use crate::state::node::Node;
 use crate::time::now_s;
 
-const DOING: &str = "connect to the Kubernetes API";
+const CONTEXT: &str = "connect to the Kubernetes API";
 /// The certificate is replaced after this many seconds, and when the clock goes back.
 const REPLACE_AFTER_S: i64 = 3_600;
 
@@ -46,7 +46,7 @@ pub(crate) async fn api_at(node: &Node, address: SocketAddr) -> Result<Api, Agen
         life: LEAF_LIFE,
     };
     let issued = kubeconfig::issue(node, &format!("https://{address}"), &client);
-    let (yaml, _) = issued.map_err(|refused| refused.while_doing(DOING))?;
+    let (yaml, _) = issued.map_err(|error| error.with_context(CONTEXT))?;
     let api = Api::from_kubeconfig(&yaml).await;
-    api.map_err(|error| AgentError::new("KHA3044", DOING, error, "report this as a bug"))
+    api.map_err(|error| AgentError::new("KHA3044", CONTEXT, error, "report this as a bug"))
 }

@@ -4,7 +4,7 @@ use khactl_pki::{AuthorityName, CheckedRequest, LeafFacts, LeafKey, LeafProfile,
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-use super::issue::{load_ca, pki_refused, serial};
+use super::issue::{load_ca, pki_error, serial};
 use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::time::now_s;
@@ -36,9 +36,9 @@ pub(crate) fn issue(
     node: &Node,
     issuer: AuthorityName,
     client: &Client<'_>,
-    doing: &str,
+    context: &str,
 ) -> Result<Issued, AgentError> {
-    let refused = |error: PkiError| pki_refused(doing, &error);
+    let to_error = |error: PkiError| pki_error(context, &error);
     let ca = load_ca(&node.state(), &node.sealing(), issuer)?;
     let profile = LeafProfile {
         issuer,
@@ -48,14 +48,14 @@ pub(crate) fn issue(
         server: false,
         client: true,
     };
-    let key = LeafKey::generate(client.user).map_err(refused)?;
+    let key = LeafKey::generate(client.user).map_err(to_error)?;
     let request =
-        CheckedRequest::from_pem(&key.request(client.user).map_err(refused)?).map_err(refused)?;
+        CheckedRequest::from_pem(&key.request(client.user).map_err(to_error)?).map_err(to_error)?;
     let certificate = ca
         .sign_for(client.life, &request, &profile, now_s(), serial()?)
-        .map_err(refused)?;
+        .map_err(to_error)?;
     Ok(Issued {
-        facts: LeafFacts::from_pem(&certificate).map_err(refused)?,
+        facts: LeafFacts::from_pem(&certificate).map_err(to_error)?,
         key: key.pem(),
         certificate,
     })

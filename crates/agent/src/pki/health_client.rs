@@ -40,6 +40,6 @@ pub(crate) fn issue(node: &Node) -> Result<Zeroizing<String>, AgentError> {
         group: None,
         life: LEAF_LIFE,
     };
-    let doing = "issue the client certificate for health checks";
-    Ok(clients::issue(node, AuthorityName::Kubernetes, &client, doing)?.pem())
+    let context = "issue the client certificate for health checks";
+    Ok(clients::issue(node, AuthorityName::Kubernetes, &client, context)?.pem())
 }

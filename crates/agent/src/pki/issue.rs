@@ -69,7 +69,7 @@ pub(crate) fn agent_pin(state: &ClusterState) -> Result<Pin, AgentError> {
 pub(crate) fn key_pin(csr_pem: &str) -> Result<String, AgentError> {
     CheckedRequest::from_pem(csr_pem)
         .map(|request| request.pin().to_hex())
-        .map_err(|error| pki_refused("read a certificate request", &error))
+        .map_err(|error| pki_error("read a certificate request", &error))
 }
 
 /// Signs a certificate request of `host` with the given CA. For `restored_at_ms`, see [`restored_name`].
@@ -103,7 +103,7 @@ fn sign_for(
     let by_network = spec.network.first_service_address();
     extra_sans
         .extend((by_network != spec.kubernetes_service_address()).then(|| by_network.to_string()));
-    let doing = format!("sign a certificate `{}` for host {host_name}", kind.name());
+    let context = format!("sign a certificate `{}` for host {host_name}", kind.name());
     let vips: Vec<IpAddr> = spec.vip.addresses.iter().map(|v| v.address()).collect();
     let subject = Subject {
         host_name,
@@ -113,8 +113,8 @@ fn sign_for(
         cluster_domain: &spec.network.cluster_domain,
         extra_sans: &extra_sans,
     };
-    let refused = |error: PkiError| pki_refused(&doing, &error);
-    let request = CheckedRequest::from_pem(csr_pem).map_err(refused)?;
+    let to_error = |error: PkiError| pki_error(&context, &error);
+    let request = CheckedRequest::from_pem(csr_pem).map_err(to_error)?;
     let mut profile = profile(kind, &subject);
     profile.sans.extend(
         restored_at_ms
@@ -122,7 +122,7 @@ fn sign_for(
             .map(restored_name),
     );
     ca.sign(&request, &profile, now_s(), serial()?)
-        .map_err(refused)
+        .map_err(to_error)
 }
 
 /// Signs a host's request if the host is entitled to that kind of certificate. Only the request's public key is used.
@@ -136,11 +136,11 @@ pub(crate) fn sign(
     cert_kind: &str,
     csr_pem: &str,
 ) -> Result<String, AgentError> {
-    let doing = format!("sign a certificate `{cert_kind}` for host {host_name}");
+    let context = format!("sign a certificate `{cert_kind}` for host {host_name}");
     let kind: LeafKind = cert_kind.parse().map_err(|_| {
         AgentError::new(
             "KHA3046",
-            &doing,
+            &context,
             "there is no such certificate type",
             "run the same version of khad on all hosts",
         )
@@ -148,7 +148,7 @@ pub(crate) fn sign(
     let host = state.hosts.get(host_name).ok_or_else(|| {
         AgentError::new(
             "KHA2020",
-            &doing,
+            &context,
             "there is no such host",
             "join the host to the cluster first",
         )
@@ -159,7 +159,7 @@ pub(crate) fn sign(
     if !entitled {
         return Err(AgentError::new(
             "KHA3049",
-            &doing,
+            &context,
             format!(
                 "a {} host of this cluster is not entitled to it",
                 host.role.as_str()
@@ -172,7 +172,7 @@ pub(crate) fn sign(
     if kind == LeafKind::Agent && key_pin(csr_pem)? != host.key_pin {
         return Err(AgentError::new(
             "KHA3049",
-            &doing,
+            &context,
             "the request uses a different key than the one that the host joined with",
             "no action is needed: khad never sends this request",
         ));
@@ -223,7 +223,7 @@ pub(crate) async fn request_certificate(
         .await
         .map(|answer| answer.into_inner().certificate_pem)
         .map_err(|status| {
-            AgentError::of_call(&format!("request the certificate `{cert_kind}`"), &status)
+            AgentError::from_status(&format!("request the certificate `{cert_kind}`"), &status)
         })
 }
 
@@ -238,7 +238,7 @@ pub(super) fn load_ca(
         .ok_or_else(|| no_authority(name.as_str()))?;
     let key = authority_key(state, sealing, name.as_str())?;
     Authority::load(name, &known.certificate_pem, &key)
-        .map_err(|error| pki_refused("load a CA", &error))
+        .map_err(|error| pki_error("load a CA", &error))
 }
 
 /// A CA's private key, unsealed.
@@ -296,7 +296,7 @@ pub(crate) fn seal(
     let sealed = sealing.seal(cluster_id, name, entropy()?, secret);
     Ok(SealedSecret {
         name: name.to_owned(),
-        sealed: sealed.map_err(|error| pki_refused(&format!("seal the secret {name}"), &error))?,
+        sealed: sealed.map_err(|error| pki_error(&format!("seal the secret {name}"), &error))?,
         public_pem: String::new(),
     })
 }
@@ -310,13 +310,13 @@ pub(crate) fn unseal(
     let cluster = state.cluster.as_ref().ok_or_else(|| no_authority(name))?;
     sealing
         .unseal(&cluster.id, name, sealed)
-        .map_err(|error| pki_refused(&format!("open the sealed secret {name}"), &error))
+        .map_err(|error| pki_error(&format!("open the sealed secret {name}"), &error))
 }
 
-pub(crate) fn pki_refused(doing: &str, error: &PkiError) -> AgentError {
+pub(crate) fn pki_error(context: &str, error: &PkiError) -> AgentError {
     AgentError::new(
         "KHA3044",
-        doing,
+        context,
         chain(error),
         "run the same version of khad on all hosts; if they already match, report this as a bug",
     )

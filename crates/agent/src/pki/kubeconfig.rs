@@ -12,7 +12,7 @@ use super::issue::no_authority;
 use crate::error::AgentError;
 use crate::state::node::Node;
 
-pub(crate) const DOING: &str = "create a kubeconfig";
+pub(crate) const CONTEXT: &str = "create a kubeconfig";
 /// The group that RBAC cannot restrict.
 pub(super) const MASTERS: &str = "system:masters";
 const ADMIN: &str = "kubernetes-admin";
@@ -36,7 +36,7 @@ pub(crate) fn for_user(
     if spec.control_plane.mode == Mode::External {
         return Err(AgentError::new(
             "KHA2051",
-            DOING,
+            CONTEXT,
             "khactl does not run this cluster's API servers, so it has neither their CA nor a user",
             format!(
                 "use the kubeconfig of the tool that runs them (kubeadm: /etc/kubernetes/admin.conf) and set \"server: \
@@ -86,7 +86,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
             ADMIN => Ok(None),
             _ => Err(AgentError::new(
                 "KHA2050",
-                DOING,
+                CONTEXT,
                 format!("there is no user `{user}`"),
                 advice,
             )),
@@ -101,7 +101,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
         );
         return Err(AgentError::new(
             "KHA2052",
-            DOING,
+            CONTEXT,
             "the name of the user or the group is invalid",
             advice,
         ));
@@ -114,7 +114,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
     if !(Duration::from_secs(1)..=LEAF_LIFE).contains(&life) {
         return Err(AgentError::new(
             "KHA2052",
-            DOING,
+            CONTEXT,
             "the lifetime is out of range",
             "set `--ttl` to between 1s and 8760h",
         ));
@@ -133,7 +133,7 @@ pub(super) fn issue(
     server: &str,
     client: &Client<'_>,
 ) -> Result<(Zeroizing<String>, i64), AgentError> {
-    let issued = clients::issue(node, AuthorityName::Kubernetes, client, DOING)?;
+    let issued = clients::issue(node, AuthorityName::Kubernetes, client, CONTEXT)?;
     let yaml = render(node, server, client.user, &issued.certificate, &issued.key)?;
     Ok((yaml, issued.facts.not_after_s))
 }
@@ -166,7 +166,7 @@ fn read(node: &Node, file: &str) -> Result<String, AgentError> {
     std::fs::read_to_string(&path).map_err(|error| {
         AgentError::new(
             "KHA3047",
-            DOING,
+            CONTEXT,
             format!("{}: {error}", path.display()),
             "run the command on a control-plane host; a witness has no administrator certificate",
         )
@@ -187,7 +187,7 @@ mod tests {
             group: group.into(),
             ttl_ms,
         };
-        let client = requested(&request).map_err(|refused| refused.code)?;
+        let client = requested(&request).map_err(|error| error.code)?;
         Ok(client.map(|client| {
             (
                 client.group.unwrap_or_default().to_owned(),

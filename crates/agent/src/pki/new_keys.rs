@@ -4,7 +4,7 @@ use khactl_model::spec::{ClusterSpec, KeyType};
 use khactl_model::state::{Key, SealedSecret};
 use khactl_pki::{Authority, PkiError, SealingKey, ServiceAccountKeys};
 
-use super::issue::{entropy, pki_refused, seal, serial};
+use super::issue::{entropy, pki_error, seal, serial};
 use crate::error::AgentError;
 use crate::time::now_s;
 
@@ -18,8 +18,8 @@ pub(crate) fn generate(
     sealing: &SealingKey,
     cluster_id: &str,
 ) -> Result<SealedSecret, AgentError> {
-    let refused =
-        |error: PkiError| pki_refused(&format!("generate the key {}", key.name()), &error);
+    let to_error =
+        |error: PkiError| pki_error(&format!("generate the key {}", key.name()), &error);
     let sealed = |public_pem: &str, secret: &[u8]| {
         Ok(SealedSecret {
             public_pem: public_pem.to_owned(),
@@ -38,12 +38,12 @@ pub(crate) fn generate(
                 KeyType::Ecdsa => ServiceAccountKeys::generate(),
                 KeyType::Rsa => ServiceAccountKeys::generate_rsa(),
             };
-            let pair = pair.map_err(refused)?;
+            let pair = pair.map_err(to_error)?;
             sealed(&pair.public_pem, pair.private_pem.as_bytes())
         }
         _ => {
-            let name = key.name().parse().map_err(refused)?;
-            let ca = Authority::generate(name, &spec.name, now_s(), serial()?).map_err(refused)?;
+            let name = key.name().parse().map_err(to_error)?;
+            let ca = Authority::generate(name, &spec.name, now_s(), serial()?).map_err(to_error)?;
             sealed(ca.certificate_pem(), ca.key_pem().as_bytes())
         }
     }

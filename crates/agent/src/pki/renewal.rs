@@ -29,7 +29,7 @@ use crate::state::views::AgentCertificate;
 use crate::time;
 use crate::time::now_s;
 
-const DOING: &str = "renew the agent's own certificate";
+const CONTEXT: &str = "renew the agent's own certificate";
 /// How often a valid certificate is checked. A wall clock step triggers an extra check.
 const CHECK_INTERVAL: Duration = Duration::from_mins(1);
 /// How often the wall clock is compared with the boot clock.
@@ -161,11 +161,11 @@ async fn renew_if_due(
     node.leaf
         .send_modify(|known| known.not_after_s = Some(facts.not_after_s));
     let key = LeafKey::from_pem("agent", &files.key_pem)
-        .map_err(|error| issue::pki_refused(DOING, &error))?;
+        .map_err(|error| issue::pki_error(CONTEXT, &error))?;
     let host_name = &node.member.host_name;
     let csr_pem = key
         .request(host_name)
-        .map_err(|error| issue::pki_refused(DOING, &error))?;
+        .map_err(|error| issue::pki_error(CONTEXT, &error))?;
     let cert = LeafKind::Agent.name();
     let certificate_pem = match need {
         Need::LocalReissue => {
@@ -179,7 +179,7 @@ async fn renew_if_due(
         _ if node.raft.leader().is_none() => {
             return Err(AgentError::new(
                 "KHA3014",
-                DOING,
+                CONTEXT,
                 "the agents have no leader to sign it",
                 "run `khactl status` to check the agents",
             ));
@@ -214,9 +214,9 @@ async fn install(
 ) -> Result<i64, AgentError> {
     let new = facts_of(certificate_pem)?;
     if new.pin != key {
-        return Err(validity_error(DOING, &new, now_s));
+        return Err(validity_error(CONTEXT, &new, now_s));
     }
-    require_fresh(DOING, &new, host_id, now_s)?;
+    require_fresh(CONTEXT, &new, host_id, now_s)?;
     let files = TlsFiles {
         cert_pem: format!("{certificate_pem}{}", files.ca_pem),
         ..files
@@ -226,7 +226,7 @@ async fn install(
     live.replace(&files).map_err(|error| {
         AgentError::new(
             "KHA3040",
-            DOING,
+            CONTEXT,
             chain(&error),
             "report this as a bug if it persists",
         )
@@ -239,7 +239,7 @@ async fn install(
 /// # Errors
 /// The clock of this host or of the signer is wrong.
 pub(crate) fn require_fresh(
-    doing: &str,
+    context: &str,
     new: &LeafFacts,
     host_id: u64,
     now_s: i64,
@@ -247,13 +247,13 @@ pub(crate) fn require_fresh(
     if Need::of(new, host_id, now_s) == Need::Nothing {
         return Ok(());
     }
-    Err(validity_error(doing, new, now_s))
+    Err(validity_error(context, new, now_s))
 }
 
-fn validity_error(doing: &str, new: &LeafFacts, now_s: i64) -> AgentError {
+fn validity_error(context: &str, new: &LeafFacts, now_s: i64) -> AgentError {
     AgentError::new(
         "KHA3064",
-        doing,
+        context,
         format!(
             "the new certificate is valid from {} to {}, but this host's time is {}",
             time::wall_text(new.not_before_s * 1000),
@@ -265,7 +265,7 @@ fn validity_error(doing: &str, new: &LeafFacts, now_s: i64) -> AgentError {
 }
 
 fn facts_of(pem: &str) -> Result<LeafFacts, AgentError> {
-    LeafFacts::from_pem(pem).map_err(|error| issue::pki_refused(DOING, &error))
+    LeafFacts::from_pem(pem).map_err(|error| issue::pki_error(CONTEXT, &error))
 }
 
 /// Rejects a clock that predates the cluster's CA. Otherwise a valid certificate would be replaced by one that every host, including
@@ -276,7 +276,7 @@ fn require_clock_after_ca_start(ca: &LeafFacts, now_s: i64) -> Result<(), AgentE
     }
     Err(AgentError::new(
         "KHA3064",
-        DOING,
+        CONTEXT,
         format!(
             "this host's time is {}, but the cluster's CA is valid only from {}",
             time::wall_text(now_s * 1000),
@@ -295,9 +295,9 @@ fn publish(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>)
                 problem: None,
                 keys_revision: revision.unwrap_or(0),
             },
-            Err(refused) => AgentCertificate {
+            Err(error) => AgentCertificate {
                 not_after_s: known.not_after_s,
-                problem: Some(problem(&node.member.host_name, &refused)),
+                problem: Some(problem(&node.member.host_name, &error)),
                 keys_revision: 0,
             },
         };
@@ -313,18 +313,18 @@ fn publish(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>)
     });
 }
 
-fn problem(host: &str, refused: &AgentError) -> Problem {
-    if refused.code == trust::NO_SEALING_KEY {
-        return crate::error::problem(host, refused);
+fn problem(host: &str, error: &AgentError) -> Problem {
+    if error.code == trust::NO_SEALING_KEY {
+        return crate::error::problem(host, error);
     }
     Problem {
         code: "KHA3063".to_owned(),
         host: host.to_owned(),
         text: format!(
             "the agent's own certificate is due for renewal, but has not been renewed: {} ({})",
-            refused.wrong, refused.code
+            error.cause, error.code
         ),
-        advice: refused.advice.clone(),
+        advice: error.advice.clone(),
     }
 }
 
@@ -483,8 +483,8 @@ mod tests {
         let ca = Authority::generate(AuthorityName::Agents, "prod", NOW_S, serial).unwrap();
         let ca = facts_of(ca.certificate_pem()).unwrap();
         for unset_s in [0, NOW_S - 3 * DAY_S] {
-            let refused = require_clock_after_ca_start(&ca, unset_s).unwrap_err();
-            assert_eq!(refused.code, "KHA3064");
+            let error = require_clock_after_ca_start(&ca, unset_s).unwrap_err();
+            assert_eq!(error.code, "KHA3064");
         }
         for now_s in [NOW_S, NOW_S + 4 * 366 * DAY_S] {
             assert_eq!(require_clock_after_ca_start(&ca, now_s), Ok(()));
@@ -493,8 +493,8 @@ mod tests {
 
     #[test]
     fn problem_includes_its_cause() {
-        let refused = AgentError::new("KHA3014", DOING, "there is no leader", "wait");
-        let problem = problem("cp1", &refused);
+        let error = AgentError::new("KHA3014", CONTEXT, "there is no leader", "wait");
+        let problem = problem("cp1", &error);
         assert_eq!(
             (problem.code.as_str(), problem.advice.as_str()),
             ("KHA3063", "wait")

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use super::blocking;
-use crate::config::beside_khad;
+use crate::config::sibling_binary;
 
 /// The probe itself takes a third of a second.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Returns the MAC addresses of other machines that use `address`. `None` if probing is impossible: the address is outside this host's
 /// networks, or khavip lacks the privilege (which the gate check reports).
 pub(super) async fn other_owners(address: IpAddr) -> Option<Vec<String>> {
-    let probe = Command::new(beside_khad("khavip"))
+    let probe = Command::new(sibling_binary("khavip"))
         .args(["who-has", &address.to_string()])
         .stdin(Stdio::null())
         .stderr(Stdio::null())

@@ -65,7 +65,7 @@ impl Survey {
     /// Every such host and path.
     pub(crate) fn refuse_faults(
         &self,
-        doing: &str,
+        context: &str,
         wanted: &BTreeSet<FileUse>,
     ) -> Result<(), AgentError> {
         let hosts = self.hosts.iter();
@@ -73,7 +73,7 @@ impl Survey {
             .flat_map(|(host, found)| faults(wanted, host, found))
             .collect();
         lines.extend(disagreements(wanted, &self.hosts));
-        refuse(doing, &lines)
+        refuse(context, &lines)
     }
 
     /// A warning about the hosts that could not be checked.
@@ -160,7 +160,7 @@ async fn inspect_new_host(config: &Config, mut files: BTreeSet<FileUse>) -> Insp
 /// # Errors
 /// Every path that a component could not use.
 pub(crate) async fn check_first_host(
-    doing: &str,
+    context: &str,
     config: &Config,
     spec: &ValidSpec,
 ) -> Result<(), AgentError> {
@@ -177,10 +177,10 @@ pub(crate) async fn check_first_host(
     let replaced: Vec<_> = replaced
         .map(|file| format!("{} has the keys of the restored or imported data, and spec.files has other content", file.path))
         .collect();
-    super::spec_files::refuse(doing, &replaced)?;
+    super::spec_files::refuse(context, &replaced)?;
     wanted.retain(|file| !spec_files::is_managed(file));
     let found = inspect_new_host(config, wanted.clone()).await;
-    refuse(doing, &faults(&wanted, &config.host_name, &found))
+    refuse(context, &faults(&wanted, &config.host_name, &found))
 }
 
 /// What a joining host needs to check its files: the leader sends it before the token is used.
@@ -214,7 +214,7 @@ impl JoinCheck {
     /// A component could not use a path, a file differs from the members', or no member can confirm the encryption keys.
     pub(crate) async fn run(
         mut self,
-        doing: &str,
+        context: &str,
         config: &Config,
     ) -> Result<Option<String>, AgentError> {
         let found = inspect_new_host(config, self.wanted.clone()).await;
@@ -235,18 +235,18 @@ impl JoinCheck {
         }
         self.members.hosts.insert(config.host_name.clone(), found);
         lines.extend(disagreements(&self.wanted, &self.members.hosts));
-        refuse(doing, &lines)?;
+        refuse(context, &lines)?;
         Ok(self.members.warning())
     }
 }
 
-fn refuse(doing: &str, lines: &[String]) -> Result<(), AgentError> {
+fn refuse(context: &str, lines: &[String]) -> Result<(), AgentError> {
     if lines.is_empty() {
         return Ok(());
     }
     Err(AgentError::new(
         "KHA2333",
-        doing,
+        context,
         lines.join("\n"),
         "put each file on the named hosts, accessible to the component's user or one of its groups, or put it into spec.files, then run the \
          command again; nothing was changed",

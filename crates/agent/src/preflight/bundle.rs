@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{blocking, passed, to_proto};
-use crate::bundle::{IMPORT_HERE, kept_out, will_come};
+use crate::bundle::{IMPORT_LOCALLY_ADVICE, write_blocker, is_fetchable};
 use crate::error::chain;
 
 /// The bundle cannot be opened.
@@ -29,9 +29,9 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 /// On a joining host, replaces the finding of a missing bundle if it can be fetched from a member with architecture `member_arch`.
 pub(super) async fn allow_fetchable(findings: &mut [Finding], spec: &ValidSpec, member_arch: &str) {
     if let Some(directory) = &spec.control_plane.bundle
-        && will_come(spec, member_arch).await
+        && is_fetchable(spec, member_arch).await
     {
-        let why = kept_out(Path::new(directory));
+        let why = write_blocker(Path::new(directory));
         let noexec = noexec(directory, Path::new(directory)).await;
         let noexec = noexec.filter(|_| why.is_none());
         for finding in findings.iter_mut().filter(|f| f.code == MISSING) {
@@ -43,10 +43,10 @@ pub(super) async fn allow_fetchable(findings: &mut [Finding], spec: &ValidSpec, 
 }
 
 /// The finding for a bundle that is still to be fetched. It blocks only if khad cannot store the bundle.
-fn fetch_finding(directory: &str, kept_out: Option<&str>) -> Finding {
-    if let Some(why) = kept_out {
+fn fetch_finding(directory: &str, write_blocker: Option<&str>) -> Finding {
+    if let Some(why) = write_blocker {
         let finding = format!("the bundle {directory} is not on this host, and {why}");
-        return blocking("bundle", NOT_WRITABLE, finding, IMPORT_HERE);
+        return blocking("bundle", NOT_WRITABLE, finding, IMPORT_LOCALLY_ADVICE);
     }
     Finding {
         level: Level::Info.into(),

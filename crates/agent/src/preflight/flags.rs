@@ -24,7 +24,7 @@ const NOBODY: &str = "nobody";
 /// # Errors
 /// Lists each rejected argument with its path in the spec and the binary's message.
 pub(crate) async fn refuse_unknown(
-    doing: &str,
+    context: &str,
     next: &ValidSpec,
     changes: &[SpecChange],
     digests: &DigestCache,
@@ -76,7 +76,7 @@ pub(crate) async fn refuse_unknown(
     }
     Err(AgentError::new(
         "KHA2331",
-        doing,
+        context,
         rejected.join("\n"),
         "correct or remove these arguments; nothing was changed",
     ))

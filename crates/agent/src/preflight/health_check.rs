@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// # Errors
 /// Lists each API server's response.
 pub(crate) async fn refuse_blind(
-    doing: &str,
+    context: &str,
     node: &Node,
     state: &ClusterState,
     current: &ValidSpec,
@@ -45,7 +45,7 @@ pub(crate) async fn refuse_blind(
         {
             return Err(AgentError::new(
                 "KHA2332",
-                doing,
+                context,
                 format!(
                     "no API server passes the new check in spec.balancer.health, but {address} passes the current one\n{}",
                     failures.join("\n")
@@ -73,7 +73,7 @@ async fn check_backend(
         "" => ca,
         path => health_ca::read(path)?,
     };
-    let identity = health_client::issue(node).map_err(|refused| refused.wrong)?;
+    let identity = health_client::issue(node).map_err(|error| error.cause)?;
     let material = TlsMaterial {
         ca_pem: ca_pem.into_bytes(),
         identity: Some((identity.as_bytes().to_vec(), identity.as_bytes().to_vec())),

@@ -24,19 +24,19 @@ impl TryFrom<PreflightRequest> for Options {
     type Error = AgentError;
 
     fn try_from(request: PreflightRequest) -> Result<Self, AgentError> {
-        let refused = |wrong: String| {
+        let to_error = |cause: String| {
             let advice = format!("specify the IP addresses of at most {PEERS_MAX} hosts");
-            AgentError::new("KHA1118", "check this host", wrong, advice)
+            AgentError::new("KHA1118", "check this host", cause, advice)
         };
         if request.peers.len() > PEERS_MAX {
-            return Err(refused(format!(
+            return Err(to_error(format!(
                 "too many hosts to check: {}",
                 request.peers.len()
             )));
         }
         let peers = request.peers.iter().map(|peer| {
             let address = peer.parse::<IpAddr>();
-            address.map_err(|_| refused(format!("{peer:?} is not an IP address")))
+            address.map_err(|_| to_error(format!("{peer:?} is not an IP address")))
         });
         Ok(Self {
             peers: peers.collect::<Result<_, _>>()?,
@@ -64,11 +64,11 @@ mod tests {
         let options = of(&["10.77.0.12", "fd00::12"]).unwrap();
         assert_eq!(options.peers.len(), 2);
         assert!(options.joins);
-        let refused = of(&["cp2"]).unwrap_err();
-        assert_eq!(refused.code, "KHA1118");
-        assert!(refused.wrong.contains("cp2"), "{refused}");
+        let error = of(&["cp2"]).unwrap_err();
+        assert_eq!(error.code, "KHA1118");
+        assert!(error.cause.contains("cp2"), "{error}");
         assert!(of(&["10.77.0.12"; PEERS_MAX]).is_ok());
-        let refused = of(&["10.77.0.12"; PEERS_MAX + 1]).unwrap_err();
-        assert_eq!(refused.code, "KHA1118");
+        let error = of(&["10.77.0.12"; PEERS_MAX + 1]).unwrap_err();
+        assert_eq!(error.code, "KHA1118");
     }
 }

@@ -101,7 +101,7 @@ async fn probe_from_peer(node: &Node, host: &Host) -> Result<Vec<PathFacts>, Str
     let answer = node.peer(host.agent_address()).try_paths(request).await;
     let json = answer
         .map_err(|status| {
-            AgentError::of_call("check network paths from another host", &status).wrong
+            AgentError::from_status("check network paths from another host", &status).cause
         })?
         .into_inner()
         .json;

@@ -10,7 +10,7 @@ use khactl_plan::features::hosts_below;
 use khactl_plan::{restarted_components, storage_flag_changed};
 use std::collections::BTreeSet;
 
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 use crate::pki::issue;
 use crate::preflight::argument_files::Survey;
 use crate::preflight::spec_files;
@@ -25,7 +25,7 @@ use crate::time;
 /// # Errors
 /// A file is unusable, a host cannot be checked for a change to encryption, or data would become unreadable.
 pub(crate) async fn check(
-    doing: &str,
+    context: &str,
     node: &Node,
     state: &ClusterState,
     next: &ValidSpec,
@@ -42,7 +42,7 @@ pub(crate) async fn check(
         inspected.extend(running.iter().filter_map(encryption_file));
     }
     let survey = Survey::of(node, state, &inspected).await;
-    survey.refuse_faults(doing, &wanted)?;
+    survey.refuse_faults(context, &wanted)?;
     let mut warnings = Vec::from_iter(survey.warning());
     if let Some(flag) = running
         .iter()
@@ -63,14 +63,14 @@ pub(crate) async fn check(
     if !survey.unchecked.is_empty()
         && active.is_none_or(|active| encryption::differs(&active, next))
     {
-        return Err(unchecked(doing, &survey.unchecked.join(", ")));
+        return Err(unchecked(context, &survey.unchecked.join(", ")));
     }
     let mut before = Vec::new();
     for spec in &running {
-        before.extend(configs(doing, node, spec, &survey)?);
+        before.extend(configs(context, node, spec, &survey)?);
     }
     // All hosts have the same config. There is none if no host that runs an API server responded.
-    let Some(after) = configs(doing, node, next, &survey)?.pop() else {
+    let Some(after) = configs(context, node, next, &survey)?.pop() else {
         return Ok(warnings);
     };
     let stored = count_stored(node, state).await;
@@ -81,7 +81,7 @@ pub(crate) async fn check(
         let advice =
             "give the key a name that the restored backup does not use; nothing was changed";
         encryption::with_read_keys(&own, restored)
-            .map_err(|why| AgentError::new("KHA2527", doing, why, advice))?;
+            .map_err(|why| AgentError::new("KHA2527", context, why, advice))?;
     }
     let after = match read_keys.and_then(|text| EncryptionConfig::parse(&text)) {
         Some(restored) => {
@@ -104,7 +104,7 @@ pub(crate) async fn check(
         .push(message);
     }
     if !lost.is_empty() {
-        return Err(unreadable(doing, &lost));
+        return Err(unreadable(context, &lost));
     }
     if encryption::writes_ahead(&before, &after) {
         warnings.push(
@@ -153,7 +153,7 @@ fn encryption_file(spec: &ValidSpec) -> Option<FileUse> {
 
 /// The encryption configurations that the hosts have for a spec.
 fn configs(
-    doing: &str,
+    context: &str,
     node: &Node,
     spec: &ValidSpec,
     survey: &Survey,
@@ -164,7 +164,7 @@ fn configs(
     if let Some(entry) = khactl_plan::spec_files::at(spec, file.component, &file.path) {
         let content = spec_files::content(Some(node), entry);
         let config = content.and_then(|content| EncryptionConfig::parse(&content));
-        let unknown = || unreadable(doing, &[format!("the keys in {} are unknown", file.path)]);
+        let unknown = || unreadable(context, &[format!("the keys in {} are unknown", file.path)]);
         return Ok(vec![config.ok_or_else(unknown)?]);
     }
     let found: Vec<_> = states(&file, &survey.hosts).collect();
@@ -175,7 +175,7 @@ fn configs(
     if configs.is_empty() && !found.is_empty() {
         return Err(AgentError::new(
             "KHA2335",
-            doing,
+            context,
             format!(
                 "no host has a usable {}, so the keys that the running API servers use are unknown",
                 file.path
@@ -188,34 +188,34 @@ fn configs(
 
 /// Reads every object in etcd. The error is a user-facing message.
 async fn count_stored(node: &Node, state: &ClusterState) -> Result<Stored, String> {
-    let doing = "read the stored objects";
+    let context = "read the stored objects";
     let prefix = state
         .readable_spec()
         .and_then(|spec| encryption::storage_prefix(&spec));
     let prefix = prefix.ok_or("the API servers keep data in an etcd that khactl does not run")?;
     let endpoints = etcd_client::voters(state, node.member.host_id);
-    let client = etcd_client::connect(&node.config, &endpoints, doing).map_err(|r| r.wrong)?;
+    let client = etcd_client::connect(&node.config, &endpoints, context).map_err(|r| r.cause)?;
     let mut stored = Stored::default();
     client
         .scan(prefix.as_bytes(), |key, value| stored.add(key, value))
         .await
-        .map_err(|error| host_refused(doing, &error).wrong)?;
+        .map_err(|error| host_error(context, &error).cause)?;
     Ok(stored)
 }
 
-fn unchecked(doing: &str, hosts: &str) -> AgentError {
+fn unchecked(context: &str, hosts: &str) -> AgentError {
     AgentError::new(
         "KHA2334",
-        doing,
+        context,
         format!("a change to encryption must be checked on every host, and cannot be on {hosts}"),
         "upgrade and start khad there, or remove any host that is permanently lost; nothing was changed",
     )
 }
 
-fn unreadable(doing: &str, lost: &[String]) -> AgentError {
+fn unreadable(context: &str, lost: &[String]) -> AgentError {
     AgentError::new(
         "KHA2335",
-        doing,
+        context,
         format!(
             "the API servers would lose an encryption provider or key that is still in use:\n{}",
             lost.join("\n")

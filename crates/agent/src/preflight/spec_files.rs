@@ -64,12 +64,12 @@ pub(crate) fn read(
 /// # Errors
 /// Every such file and argument.
 pub(crate) fn refuse_faults(
-    doing: &str,
+    context: &str,
     config: &Config,
     node: Option<&Node>,
     spec: &ValidSpec,
 ) -> Result<(), AgentError> {
-    check_files(doing, config, spec, |file| content(node, file))
+    check_files(context, config, spec, |file| content(node, file))
 }
 
 /// The checks of [`refuse_faults`] and [`refuse_overrides`] for a spec that replaces the one in a backup.
@@ -77,12 +77,12 @@ pub(crate) fn refuse_faults(
 /// # Errors
 /// The errors of those two functions.
 pub(crate) fn refuse_in_restore(
-    doing: &str,
+    context: &str,
     config: &Config,
     backup: &Backup,
     next: &ValidSpec,
 ) -> Result<(), AgentError> {
-    check_files(doing, config, next, |file| content_in(backup, file))?;
+    check_files(context, config, next, |file| content_in(backup, file))?;
     // The restore writes the backup's files where this host has none.
     let found = |component, path: &str| match spec_files::at(next, component, path) {
         Some(file) => content_in(backup, file),
@@ -93,11 +93,11 @@ pub(crate) fn refuse_in_restore(
     };
     let present = backup.state.readable_spec();
     let cluster = Some(backup.state).zip(present.as_ref());
-    check_overrides(doing, config, cluster, next, found)
+    check_overrides(context, config, cluster, next, found)
 }
 
 fn check_files(
-    doing: &str,
+    context: &str,
     config: &Config,
     spec: &ValidSpec,
     content_of: impl Fn(&FileSpec) -> Option<Zeroizing<Vec<u8>>>,
@@ -108,20 +108,20 @@ fn check_files(
         .collect();
     let data_dir = config.data_dir.to_string_lossy();
     refuse(
-        doing,
+        context,
         &spec_files::faults(spec, data_dir.trim_end_matches('/'), &contents),
     )
 }
 
 /// # Errors
 /// `lines` is not empty. The error lists them all.
-pub(crate) fn refuse(doing: &str, lines: &[String]) -> Result<(), AgentError> {
+pub(crate) fn refuse(context: &str, lines: &[String]) -> Result<(), AgentError> {
     if lines.is_empty() {
         return Ok(());
     }
     let advice =
         "correct spec.files or the argument, and give each file its `content`; nothing was changed";
-    Err(AgentError::new("KHA2361", doing, lines.join("\n"), advice))
+    Err(AgentError::new("KHA2361", context, lines.join("\n"), advice))
 }
 
 /// Refuses changed arguments that would break khactl. `running` is the member and its active spec, and `None` at `init`.
@@ -129,7 +129,7 @@ pub(crate) fn refuse(doing: &str, lines: &[String]) -> Result<(), AgentError> {
 /// # Errors
 /// Every such argument, by name.
 pub(crate) fn refuse_overrides(
-    doing: &str,
+    context: &str,
     config: &Config,
     running: Option<(&Node, &ValidSpec)>,
     next: &ValidSpec,
@@ -137,12 +137,12 @@ pub(crate) fn refuse_overrides(
     let (node, present) = running.unzip();
     let state = node.map(Node::state);
     let found = |component, path: &str| read(node, next, component, path);
-    check_overrides(doing, config, state.as_deref().zip(present), next, found)
+    check_overrides(context, config, state.as_deref().zip(present), next, found)
 }
 
 /// `found` returns the content that a component will find at a path.
 fn check_overrides(
-    doing: &str,
+    context: &str,
     config: &Config,
     cluster: Option<(&ClusterState, &ValidSpec)>,
     next: &ValidSpec,
@@ -168,7 +168,7 @@ fn check_overrides(
         return Ok(());
     }
     let advice = "correct these entries of extraArgs, or remove them; nothing was changed";
-    Err(AgentError::new("KHA2360", doing, lines.join("\n"), advice))
+    Err(AgentError::new("KHA2360", context, lines.join("\n"), advice))
 }
 
 fn public_pem(state: &ClusterState, anchor: Anchor) -> Option<String> {

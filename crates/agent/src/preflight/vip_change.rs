@@ -21,7 +21,7 @@ const HOST_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// Every such host and address.
 pub(crate) async fn check(
-    doing: &str,
+    context: &str,
     node: &Node,
     state: &ClusterState,
     present: &ValidSpec,
@@ -56,7 +56,7 @@ pub(crate) async fn check(
     }
     let advice = "choose a free address in the hosts' network, and start, upgrade or remove hosts that do not respond; nothing was \
      changed";
-    Err(AgentError::new("KHA2311", doing, lines.join("\n"), advice))
+    Err(AgentError::new("KHA2311", context, lines.join("\n"), advice))
 }
 
 async fn faults_on(node: &Node, host: &Host, next: &ValidSpec) -> Vec<String> {

@@ -159,7 +159,7 @@ impl Context<'_> {
             own.as_slice(),
             "read the API servers' leases",
         )
-        .map_err(|refused| refused.wrong)?;
+        .map_err(|error| error.cause)?;
         let leases = etcd
             .keys(&self.lease_prefix)
             .await
@@ -196,7 +196,7 @@ impl Context<'_> {
         let server = SocketAddr::new(server.unwrap_or(self.node.member.address), self.port);
         let api = api_at(self.node, server)
             .await
-            .map_err(|refused| refused.wrong)?;
+            .map_err(|error| error.cause)?;
         match khactl_kube::endpoints::withdraw(&api, address, allowed).await {
             Ok(true) => Ok(()),
             Ok(false) => Err("it is the last endpoint".to_owned()),

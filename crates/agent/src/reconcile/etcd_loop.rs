@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::etcd_client;
@@ -178,7 +178,7 @@ async fn defragment_loop(agent: &Agent, node: &Node) {
         });
         if let Some((operation, defrag)) = turn {
             let outcome = defragment(node, defrag.params.contains_key(COMPACT)).await;
-            let error = outcome.err().map(|refused| refused.wrong);
+            let error = outcome.err().map(|failure| failure.cause);
             tracing::info!(operation, ?error, "etcd's defragmentation has finished");
             done = Some(operation);
             let result = Some(Defragmented { operation, error });
@@ -208,5 +208,5 @@ async fn defragment(node: &Node, compact: bool) -> Result<(), AgentError> {
         client.defragment().await
     };
     work.await
-        .map_err(|error| host_refused("defragment etcd", &error))
+        .map_err(|error| host_error("defragment etcd", &error))
 }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::backup::{contents, etcd_data};
-use crate::config::beside_khad;
-use crate::error::{AgentError, host_refused, problem};
+use crate::config::sibling_binary;
+use crate::error::{AgentError, host_error, problem};
 use crate::pki::{issue, renewal};
 use crate::state::agent::Agent;
 use crate::state::node::Node;
@@ -39,8 +39,8 @@ impl EffectExecutor {
                 match attributes {
                     Ok(attributes) => files::ensure_dir(path, attributes)
                         .await
-                        .map_err(|error| host_refused("create a directory", &error)),
-                    Err(refused) => Err(refused),
+                        .map_err(|error| host_error("create a directory", &error)),
+                    Err(error) => Err(error),
                 }
             }
             Effect::WriteFile {
@@ -51,7 +51,7 @@ impl EffectExecutor {
             } => self.write(path, mode, owner, &content).await,
             Effect::RemoveFile { path } => files::remove(path)
                 .await
-                .map_err(|error| host_refused("delete a file", &error)),
+                .map_err(|error| host_error("delete a file", &error)),
             Effect::IssueCertificate {
                 leaf,
                 cert,
@@ -69,7 +69,7 @@ impl EffectExecutor {
                 .processes
                 .stop(name, Duration::from_millis(grace_ms))
                 .await
-                .map_err(|error| host_refused("stop a component", &error)),
+                .map_err(|error| host_error("stop a component", &error)),
             Effect::EndHung {
                 name,
                 pid,
@@ -80,7 +80,7 @@ impl EffectExecutor {
                 .processes
                 .end_hung(name, pid, Duration::from_millis(grace_ms), &why)
                 .await
-                .map_err(|error| host_refused("kill a hung component", &error)),
+                .map_err(|error| host_error("kill a hung component", &error)),
             Effect::SwitchEtcdData { generation } => {
                 etcd_data::replace(&self.node, generation).await
             }
@@ -103,7 +103,7 @@ impl EffectExecutor {
             | Effect::EtcdDisarm { .. }
             | Effect::EtcdRemove { .. } => Ok(()),
         };
-        outcome.map_err(|refused| problem(&self.node.member.host_name, &refused))
+        outcome.map_err(|error| problem(&self.node.member.host_name, &error))
     }
 
     async fn owner(&self, user: Option<&str>) -> Result<Owner, AgentError> {
@@ -112,7 +112,7 @@ impl EffectExecutor {
             Some(name) => users::ensure(name)
                 .await
                 .map(|user| user.owner())
-                .map_err(|error| host_refused("create a component's user", &error)),
+                .map_err(|error| host_error("create a component's user", &error)),
         }
     }
 
@@ -151,7 +151,7 @@ impl EffectExecutor {
         };
         files::write(path, bytes, self.attributes(mode, owner).await?)
             .await
-            .map_err(|error| host_refused("write a file", &error))
+            .map_err(|error| host_error("write a file", &error))
     }
 
     /// Generates a key, which never leaves this host, and has the leader sign a certificate for it.
@@ -162,16 +162,16 @@ impl EffectExecutor {
         key_path: String,
         owner: Option<&'static str>,
     ) -> Result<(), AgentError> {
-        let doing = format!("request the certificate `{leaf}`");
-        let key = LeafKey::generate(leaf).map_err(|e| issue::pki_refused(&doing, &e))?;
+        let context = format!("request the certificate `{leaf}`");
+        let key = LeafKey::generate(leaf).map_err(|e| issue::pki_error(&context, &e))?;
         let csr_pem = key
             .request(&self.node.member.host_name)
-            .map_err(|e| issue::pki_refused(&doing, &e))?;
+            .map_err(|e| issue::pki_error(&context, &e))?;
         let certificate = issue::request_certificate(&self.node, leaf, csr_pem).await?;
         let facts =
-            LeafFacts::from_pem(&certificate).map_err(|e| issue::pki_refused(&doing, &e))?;
+            LeafFacts::from_pem(&certificate).map_err(|e| issue::pki_error(&context, &e))?;
         renewal::require_fresh(
-            &doing,
+            &context,
             &facts,
             self.node.member.host_id,
             time::wall_ms() / 1000,
@@ -185,13 +185,13 @@ impl EffectExecutor {
             let attributes = self.attributes(*mode, owner).await?;
             files::write(staging_path(path), bytes.clone(), attributes)
                 .await
-                .map_err(|error| host_refused(&doing, &error))?;
+                .map_err(|error| host_error(&context, &error))?;
         }
         // Neither path is ever missing: an API server that finds one gone stops watching both for a minute.
         for (path, ..) in &pair {
             files::rename(staging_path(path), path)
                 .await
-                .map_err(|error| host_refused(&doing, &error))?;
+                .map_err(|error| host_error(&context, &error))?;
         }
         Ok(())
     }
@@ -204,25 +204,25 @@ async fn ensure(
     digests: &DigestCache,
     spec: ProcessSpec,
 ) -> Result<(), AgentError> {
-    let doing = format!("start {}", spec.name);
+    let context = format!("start {}", spec.name);
     let program = match &spec.bundle {
         Some(directory) => {
             let bundle = Bundle::open(directory, digests)
                 .await
-                .map_err(|error| host_refused(&doing, &error))?;
+                .map_err(|error| host_error(&context, &error))?;
             bundle
                 .verify(&spec.program)
                 .await
-                .map_err(|error| host_refused(&doing, &error))?
+                .map_err(|error| host_error(&context, &error))?
                 .path
         }
-        None => beside_khad(&spec.program),
+        None => sibling_binary(&spec.program),
     };
     // Create the user before stopping the running process, because the replacement cannot start without it.
     if let Some(user) = &spec.user {
         users::ensure(user)
             .await
-            .map_err(|error| host_refused("create a component's user", &error))?;
+            .map_err(|error| host_error("create a component's user", &error))?;
     }
     processes
         .ensure(khactl_host::process::ProcessSpec {
@@ -235,7 +235,7 @@ async fn ensure(
         })
         .await
         .map(drop)
-        .map_err(|error| host_refused(&doing, &error))
+        .map_err(|error| host_error(&context, &error))
 }
 
 /// The temporary name of a file until its counterpart is written too.
@@ -315,12 +315,12 @@ mod tests {
         assert!(running.running);
 
         put(&program, ALTERED);
-        let altered = |refused: AgentError| {
-            assert_eq!(refused.code, "KHA3061");
-            assert_eq!(refused.doing, "start etcd");
+        let altered = |error: AgentError| {
+            assert_eq!(error.code, "KHA3061");
+            assert_eq!(error.context, "start etcd");
             for text in [SCRIPT, ALTERED] {
                 let digest = digest::of_bytes(text.as_bytes());
-                assert!(refused.wrong.contains(&digest), "{}", refused.wrong);
+                assert!(error.cause.contains(&digest), "{}", error.cause);
             }
         };
         // Fails for both the same and a changed process spec, and leaves the running process alone.

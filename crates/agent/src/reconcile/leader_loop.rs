@@ -12,11 +12,11 @@ use khactl_raft::Peer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{AgentError, host_refused, problem};
+use crate::error::{AgentError, host_error, problem};
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::etcd_client;
-use crate::state::node::{Node, raft_refused};
+use crate::state::node::{Node, raft_error};
 use crate::state::views::LeaderView;
 use crate::time;
 use crate::vip::transfer::hand_leadership_over;
@@ -186,12 +186,12 @@ impl LeaderLoop {
             let description = format!("{effect:?}");
             match self.execute(effect).await {
                 Ok(()) => tracing::info!(effect = description, "the leader made a change"),
-                Err(refused) => {
-                    waiting = format!("{}: {}", refused.doing, refused.wrong);
+                Err(error) => {
+                    waiting = format!("{}: {}", error.context, error.cause);
                     if self.node.leader_view.borrow().waiting != waiting {
-                        tracing::info!(%refused, "a change is waiting");
+                        tracing::info!(refused = %error, "a change is waiting");
                     }
-                    problems.push(problem("", &refused));
+                    problems.push(problem("", &error));
                     for why in operations.values_mut() {
                         *why = format!("{why} ({waiting})");
                     }
@@ -253,72 +253,72 @@ impl LeaderLoop {
                 .raft
                 .add_learner(&self.peer(host_id)?)
                 .await
-                .map_err(|e| raft_refused("add an agent as a learner", &e)),
+                .map_err(|e| raft_error("add an agent as a learner", &e)),
             Effect::RaftPromote { host_id } => self
                 .node
                 .raft
                 .promote(host_id)
                 .await
-                .map_err(|e| raft_refused("promote an agent to voter", &e)),
+                .map_err(|e| raft_error("promote an agent to voter", &e)),
             Effect::RaftRemove { host_id } => self
                 .node
                 .raft
                 .remove(host_id)
                 .await
-                .map_err(|e| raft_refused("remove an agent from Raft", &e)),
+                .map_err(|e| raft_error("remove an agent from Raft", &e)),
             Effect::RaftTransfer { host_id } => self
                 .node
                 .raft
                 .transfer_leader(host_id)
                 .await
-                .map_err(|e| raft_refused("transfer leadership", &e)),
+                .map_err(|e| raft_error("transfer leadership", &e)),
             Effect::EtcdRemove {
                 host_name,
                 member_id,
             } => {
-                let doing = format!("remove the etcd member of {host_name}");
-                self.etcd(&doing)?
+                let context = format!("remove the etcd member of {host_name}");
+                self.etcd(&context)?
                     .member_remove(member_id)
                     .await
-                    .map_err(|e| host_refused(&doing, &e))
+                    .map_err(|e| host_error(&context, &e))
             }
             Effect::EtcdAddLearner {
                 host_name,
                 peer_url,
             } => {
-                let doing = format!("add the etcd member of {host_name}");
-                self.etcd(&doing)?
+                let context = format!("add the etcd member of {host_name}");
+                self.etcd(&context)?
                     .member_add(&[peer_url], true)
                     .await
                     .map(drop)
-                    .map_err(|e| host_refused(&doing, &e))
+                    .map_err(|e| host_error(&context, &e))
             }
             Effect::EtcdPromote {
                 host_name,
                 member_id,
             } => {
-                let doing = format!("promote the etcd member of {host_name}");
-                self.etcd(&doing)?
+                let context = format!("promote the etcd member of {host_name}");
+                self.etcd(&context)?
                     .member_promote(member_id)
                     .await
-                    .map_err(|e| host_refused(&doing, &e))
+                    .map_err(|e| host_error(&context, &e))
             }
             Effect::EtcdMoveLeader {
                 leader_url,
                 member_id,
             } => {
-                let doing = "move etcd's leadership";
-                etcd_client::connect(&self.node.config, &[leader_url], doing)?
+                let context = "move etcd's leadership";
+                etcd_client::connect(&self.node.config, &[leader_url], context)?
                     .move_leader(member_id)
                     .await
-                    .map_err(|e| host_refused(doing, &e))
+                    .map_err(|e| host_error(context, &e))
             }
             Effect::EtcdDisarm { kind } => {
-                let doing = format!("disarm etcd's {kind} alarm");
-                self.etcd(&doing)?
+                let context = format!("disarm etcd's {kind} alarm");
+                self.etcd(&context)?
                     .disarm_alarms(Some(kind))
                     .await
-                    .map_err(|e| host_refused(&doing, &e))
+                    .map_err(|e| host_error(&context, &e))
             }
             // Never forward the command: another leader must not rely on this leader's observations (M2).
             Effect::Propose(command) => {
@@ -340,18 +340,18 @@ impl LeaderLoop {
     }
 
     /// The client of this host's own member.
-    fn etcd(&mut self, doing: &str) -> Result<&EtcdClient, AgentError> {
+    fn etcd(&mut self, context: &str) -> Result<&EtcdClient, AgentError> {
         let state = self.node.state();
         let wanted = (
             etcd_client::voters(&state, self.node.member.host_id),
             state.keys.revision,
         );
         if self.etcd.as_ref().is_none_or(|(known, _)| *known != wanted) {
-            let client = etcd_client::connect(&self.node.config, &wanted.0, doing)?;
+            let client = etcd_client::connect(&self.node.config, &wanted.0, context)?;
             self.etcd = Some((wanted, client));
         }
         self.etcd.as_ref().map(|(_, client)| client).ok_or_else(|| {
-            AgentError::new("KHA3062", doing, "no etcd client is available", "try again")
+            AgentError::new("KHA3062", context, "no etcd client is available", "try again")
         })
     }
 
@@ -385,7 +385,7 @@ impl LeaderLoop {
 /// This host does not lead, or it cannot read the spec.
 pub(crate) fn judge<T>(
     node: &Node,
-    doing: &str,
+    context: &str,
     verdict: impl FnOnce(&ClusterCx<'_>) -> T,
 ) -> Result<T, AgentError> {
     let status = node.raft.status().borrow().clone();
@@ -393,13 +393,13 @@ pub(crate) fn judge<T>(
         let error = khactl_raft::Error::NotLeader {
             leader: status.leader,
         };
-        return Err(raft_refused(doing, &error));
+        return Err(raft_error(context, &error));
     }
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| {
         AgentError::new(
             "KHA3048",
-            doing,
+            context,
             "the cluster state has no spec yet",
             "wait until this host has caught up with the others, then try again",
         )

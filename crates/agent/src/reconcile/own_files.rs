@@ -4,7 +4,7 @@ use khactl_host::files::{self, Attributes};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 use crate::net::LiveCertificate;
 use crate::state::agent::Agent;
 use crate::state::local_store::own_user;
@@ -39,8 +39,8 @@ async fn run(agent: &Agent, node: &Node) {
     let (mut applied, mut last_error) = (node.raft.applied(), None);
     while node.membership.removed().is_none() {
         let error = check_and_repair(agent, node).await.err();
-        if let Some(refused) = error.as_ref().filter(|_| error != last_error) {
-            tracing::warn!(%refused, "the agent's files were not checked");
+        if let Some(failure) = error.as_ref().filter(|_| error != last_error) {
+            tracing::warn!(refused = %failure, "the agent's files were not checked");
         }
         last_error = error;
         // A new host has to reach the copy soon, but a busy log must not keep this loop busy.
@@ -55,7 +55,7 @@ async fn check_and_repair(agent: &Agent, node: &Node) -> Result<(), AgentError> 
     let raft = agent.config.data("raft");
     if raft.is_dir() {
         let private = files::ensure_dir(raft, Attributes::owned(0o700, own_user())).await;
-        private.map_err(|error| host_refused("protect the Raft store", &error))?;
+        private.map_err(|error| host_error("protect the Raft store", &error))?;
     }
     // An agent of level 0 would leave the copy behind when it resets the host.
     if state.feature_level == 0 || node.host().is_none() {

@@ -96,7 +96,7 @@ impl PlacementLoop {
                 );
             }
             Ok(false) => tracing::info!(from = wanted.from, "the VIP has already moved"),
-            Err(refused) => tracing::warn!(%refused, "the VIP transfer failed"),
+            Err(error) => tracing::warn!(refused = %error, "the VIP transfer failed"),
         }
     }
 }

@@ -63,9 +63,9 @@ async fn run(node: &Node) {
         };
         node.rotation_task.send_replace(String::new());
         if let Some(command) = command
-            && let Err(refused) = node.propose_here(&actor, command).await
+            && let Err(error) = node.propose_here(&actor, command).await
         {
-            tracing::info!(%refused, "a step of a rotation was not recorded");
+            tracing::info!(refused = %error, "a step of a rotation was not recorded");
         }
     }
 }
@@ -133,7 +133,7 @@ async fn run_with_retries(
             RotationTask::Reseal => reseal(node, actor)
                 .await
                 .map(|()| None)
-                .map_err(|refused| refused.wrong),
+                .map_err(|error| error.cause),
             RotationTask::Reencrypt => reencrypt(node, actor).await.map(|()| None),
             RotationTask::ListTokens => list_tokens(node, record).await.map(Some),
             RotationTask::Unpublish => unpublish(node).await.map(|()| None),
@@ -239,7 +239,7 @@ async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
         let scanned = encryption::scan(node, |name, key| {
             stale.extend((Some(&key) != active.as_ref()).then(|| (name.to_owned(), key)));
         });
-        scanned.await.map_err(|refused| refused.wrong)?;
+        scanned.await.map_err(|error| error.cause)?;
         match stale.first() {
             None => return forget_read_keys(node, actor, &before_scan).await,
             Some((secret, key)) if stale == before => {
@@ -249,7 +249,7 @@ async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
             Some(_) => before.clone_from(&stale),
         }
         let (api, total) = (
-            &api(node).await.map_err(|refused| refused.wrong)?,
+            &api(node).await.map_err(|error| error.cause)?,
             stale.len(),
         );
         let rewrite = |(secret, key): (String, String)| async move {
@@ -293,14 +293,14 @@ async fn forget_read_keys(node: &Node, actor: &str, scanned: &ClusterState) -> R
     if keys.is_some_and(|keys| khactl_plan::encryption::is_for_secrets_alone(&keys)) {
         node.propose_here(actor, delete_secret(READ_KEYS))
             .await
-            .map_err(|refused| refused.wrong)?;
+            .map_err(|error| error.cause)?;
     }
     Ok(())
 }
 
 /// Returns what the operator has to do before the old key is dropped.
 async fn list_tokens(node: &Node, record: &Operation) -> Result<String, String> {
-    let api = api(node).await.map_err(|refused| refused.wrong)?;
+    let api = api(node).await.map_err(|error| error.cause)?;
     let mut secrets = rotation::token_secrets(&api)
         .await
         .map_err(|error| error.to_string())?;
@@ -325,7 +325,7 @@ async fn unpublish(node: &Node) -> Result<(), String> {
         .into_iter()
         .filter_map(|(flag, key)| Some((flag, state.trusted_pem(key)?)))
         .collect();
-    let api = api(node).await.map_err(|refused| refused.wrong)?;
+    let api = api(node).await.map_err(|error| error.cause)?;
     rotation::publish_cas(&api, &bundles)
         .await
         .map_err(|error| error.to_string())

@@ -24,7 +24,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
-use crate::config::beside_khad;
+use crate::config::sibling_binary;
 use crate::error::{AgentError, chain, problem};
 use crate::pki::health_client::HealthClient;
 use crate::pki::issue;
@@ -98,7 +98,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, paths: Paths, jitter: 
         jitter,
         health_ca: HealthCa::default(),
         health_client: HealthClient::default(),
-        exit_cleanup: ExitCleanup::new(beside_khad("khavip"), agent.config.run_dir.clone()),
+        exit_cleanup: ExitCleanup::new(sibling_binary("khavip"), agent.config.run_dir.clone()),
         spare: SpareSockets::default(),
         silence: Silence::default(),
         release: None,
@@ -278,7 +278,7 @@ impl VipLoop {
                 Effect::FeedVip(config) => self
                     .push_config(&state, &config)
                     .await
-                    .map_err(|refused| problem(&host.name, &refused)),
+                    .map_err(|error| problem(&host.name, &error)),
                 effect => self.executor.execute(effect).await,
             };
             if let Err(problem) = outcome {
@@ -447,7 +447,7 @@ fn is_outdated(pid: u32, version: &str) -> bool {
     };
     version != env!("CARGO_PKG_VERSION")
         && inode(format!("/proc/{pid}/exe").into())
-            .zip(inode(crate::config::beside_khad("khavip")))
+            .zip(inode(crate::config::sibling_binary("khavip")))
             .is_some_and(|(running, installed)| running != installed)
 }
 

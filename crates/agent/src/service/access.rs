@@ -167,7 +167,7 @@ async fn check(agent: &Agent, caller: &Caller, call: &str, level: Level) -> Resu
     if outcome.is_ok() && !caller.local && level == Level::Role(Admin) {
         node.barrier()
             .await
-            .map_err(|refused| refused.while_doing("confirm the caller's admin role"))?;
+            .map_err(|error| error.with_context("confirm the caller's admin role"))?;
         outcome = require(agent, caller, level);
     }
     if caller.identity.user().is_some() && (outcome.is_err() || level > Level::Role(Reader)) {

@@ -37,16 +37,16 @@ impl AdminService {
         Self { agent }
     }
 
-    pub(super) fn node(&self, doing: &str) -> Result<Arc<Node>, AgentError> {
-        self.agent.refuse_if_damaged(doing)?;
+    pub(super) fn node(&self, context: &str) -> Result<Arc<Node>, AgentError> {
+        self.agent.refuse_if_damaged(context)?;
         self.agent.node().ok_or_else(|| {
             if let Some(removal) = self.agent.post_removal.known() {
                 let problem = removal.problem();
-                return AgentError::new(&problem.code, doing, problem.text, problem.advice);
+                return AgentError::new(&problem.code, context, problem.text, problem.advice);
             }
             AgentError::new(
                 "KHA3050",
-                doing,
+                context,
                 "this host is not a member of a cluster",
                 "create a cluster with `khactl init --vip ADDRESS`, or join one with the command that `khactl token create --print-join-command` prints on a member",
             )
@@ -67,9 +67,9 @@ impl AdminService {
         let stopping = self.agent.tasks.stopping();
         self.agent.tasks.spawn(name, async move {
             tokio::select! {
-                outcome = run => if let Err(refused) = outcome {
-                    tracing::warn!(%refused, "{name} failed");
-                    let _ = sender.send(Err(refused.into())).await;
+                outcome = run => if let Err(error) = outcome {
+                    tracing::warn!(refused = %error, "{name} failed");
+                    let _ = sender.send(Err(error.into())).await;
                 },
                 () = stopping => {}
             }
@@ -187,7 +187,7 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::ResetResponse>, Status> {
         let actor = self.actor(&request);
         let v1::ResetRequest { force, logs } = request.into_inner();
-        reset::judge(&self.agent, force).await?;
+        reset::check(&self.agent, force).await?;
         tracing::info!(actor, force, logs, "a reset of this host was requested");
         let kept = reset::begin(&self.agent, logs).await?;
         Ok(Response::new(v1::ResetResponse { kept }))
@@ -221,9 +221,9 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::ReadJournalRequest>,
     ) -> Result<Response<v1::ReadJournalResponse>, Status> {
-        let doing = "read the journal";
-        let node = self.node(doing)?;
-        node.barrier().await.map_err(|r| r.while_doing(doing))?;
+        let context = "read the journal";
+        let node = self.node(context)?;
+        node.barrier().await.map_err(|r| r.with_context(context))?;
         let operations = node.state().operations.clone();
         let entries: Vec<JournalEntry> = operations
             .into_iter()
@@ -231,7 +231,7 @@ impl Admin for AdminService {
             .map(|(id, operation)| JournalEntry { id, operation })
             .collect();
         let json = serde_json::to_string(&entries)
-            .map_err(|error| AgentError::new("KHA3051", doing, error, "report this as a bug"))?;
+            .map_err(|error| AgentError::new("KHA3051", context, error, "report this as a bug"))?;
         let json = self.redacted_json(&request, json);
         Ok(Response::new(v1::ReadJournalResponse { json }))
     }
@@ -240,18 +240,18 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::AbortOperationRequest>,
     ) -> Result<Response<v1::AbortOperationResponse>, Status> {
-        let doing = "abort an operation";
+        let context = "abort an operation";
         let actor = self.actor(&request);
         let operation = request.into_inner().operation;
-        let node = self.node(doing)?;
-        node.barrier().await.map_err(|r| r.while_doing(doing))?;
+        let node = self.node(context)?;
+        node.barrier().await.map_err(|r| r.with_context(context))?;
         let abort = khactl_plan::operation::abort(&node.state(), operation, &actor);
         if matches!(abort, Command::Upgrade(_)) {
-            upgrade::refuse_newer_kubelets(&node, doing).await?;
+            upgrade::refuse_newer_kubelets(&node, context).await?;
         }
         node.propose(&actor, abort)
             .await
-            .map_err(|r| r.while_doing(doing))?;
+            .map_err(|r| r.with_context(context))?;
         Ok(Response::new(v1::AbortOperationResponse {}))
     }
 
@@ -259,15 +259,15 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::PauseOperationRequest>,
     ) -> Result<Response<v1::PauseOperationResponse>, Status> {
-        let doing = "pause or resume an operation";
+        let context = "pause or resume an operation";
         let actor = self.actor(&request);
         let v1::PauseOperationRequest { operation, paused } = request.into_inner();
-        let node = self.node(doing)?;
-        node.barrier().await.map_err(|r| r.while_doing(doing))?;
+        let node = self.node(context)?;
+        node.barrier().await.map_err(|r| r.with_context(context))?;
         let command = Command::PauseOperation { operation, paused };
         node.propose(&actor, command)
             .await
-            .map_err(|r| r.while_doing(doing))?;
+            .map_err(|r| r.with_context(context))?;
         Ok(Response::new(v1::PauseOperationResponse {}))
     }
 
@@ -278,7 +278,7 @@ impl Admin for AdminService {
         request: Request<v1::RestartRequest>,
     ) -> Result<Response<Self::RestartStream>, Status> {
         let actor = self.actor(&request);
-        let (caller, node) = (net::caller(&request), self.node(restart::DOING)?);
+        let (caller, node) = (net::caller(&request), self.node(restart::CONTEXT)?);
         let request = request.into_inner();
         Ok(
             self.spawn_operation_for(&caller, "restart", |_, sender| async move {
@@ -360,7 +360,7 @@ impl Admin for AdminService {
         request: Request<v1::KubeconfigRequest>,
     ) -> Result<Response<v1::KubeconfigResponse>, Status> {
         let actor = self.actor(&request);
-        let node = self.node(kubeconfig::DOING)?;
+        let node = self.node(kubeconfig::CONTEXT)?;
         Ok(Response::new(kubeconfig::for_user(
             &node,
             &actor,
@@ -467,7 +467,7 @@ mod tests {
 
     use super::*;
     use crate::config::Config;
-    use crate::lifecycle::shutdown::tests::{stand_in, until, until_up};
+    use crate::lifecycle::shutdown::tests::{fake_component, until, until_up};
     use crate::net::{Caller, Identity};
 
     #[tokio::test]
@@ -478,7 +478,7 @@ mod tests {
         let processes = Processes::open(&below("state"), &log).await.unwrap();
         processes.adopt_all("c").await.unwrap();
         for name in [ComponentName::KubeApiserver, ComponentName::Etcd] {
-            processes.ensure(stand_in(name, &stop_order)).await.unwrap();
+            processes.ensure(fake_component(name, &stop_order)).await.unwrap();
             until_up(&log, name).await;
         }
         let config = Config {

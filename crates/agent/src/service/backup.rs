@@ -25,14 +25,14 @@ impl Backups for AdminService {
     ) -> Result<Response<Self::CreateStream>, Status> {
         let actor = self.actor(&request);
         access::check_backup(&self.agent, &net::caller(&request), request.get_ref()).await?;
-        let (node, request) = (self.node(create::DOING)?, request.into_inner());
+        let (node, request) = (self.node(create::CONTEXT)?, request.into_inner());
         tracing::info!(actor, request.stream, request.unencrypted, recipients = ?request.recipients, "a backup was requested");
         let (sender, events) = mpsc::channel(EVENTS_QUEUED);
         let stopping = self.agent.tasks.stopping();
         self.agent.tasks.spawn("take a backup", async move {
             tokio::select! {
-                outcome = backup::create(&node, &request, &sender) => if let Err(refused) = outcome {
-                    let _ = sender.send(Err(refused.into())).await;
+                outcome = backup::create(&node, &request, &sender) => if let Err(error) = outcome {
+                    let _ = sender.send(Err(error.into())).await;
                 },
                 () = stopping => {}
             }
@@ -82,7 +82,7 @@ impl Backups for AdminService {
         request: Request<v1::DrillRequest>,
     ) -> Result<Response<Self::DrillStream>, Status> {
         let caller = net::caller(&request);
-        let (node, target) = (self.node(drill::DOING)?, request.into_inner().target);
+        let (node, target) = (self.node(drill::CONTEXT)?, request.into_inner().target);
         Ok(
             self.spawn_operation_for(&caller, "drill", |agent: Arc<_>, sender| async move {
                 backup::drill(&agent, &node, &target, &sender).await
@@ -94,7 +94,7 @@ impl Backups for AdminService {
         &self,
         request: Request<v1::DeleteHistoryRequest>,
     ) -> Result<Response<v1::DeleteHistoryResponse>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(histories::DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(histories::CONTEXT)?);
         let lines = backup::delete_history(&node, request.get_ref()).await?;
         tracing::info!(actor, ?lines, "a foreign backup history was deleted");
         Ok(Response::new(v1::DeleteHistoryResponse { lines }))

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::backup::refused;
+use crate::backup::backup_error;
 use crate::backup::targets::open_directory;
 use crate::error::AgentError;
 use crate::state::node::Node;
 
-const DOING: &str = "keep a copy of a backup";
+const CONTEXT: &str = "keep a copy of a backup";
 const CHUNKS_QUEUED: usize = 4;
 const NAMES_PER_PAGE: usize = 5_000;
 const STALL: Duration = Duration::from_mins(1);
@@ -49,11 +49,11 @@ impl BackupCopiesService {
                 Ok(open_directory(&self.node, &target.directory, None))
             }
             _ => {
-                let wrong = format!("this host's spec has no target {name:?} on all hosts");
+                let cause = format!("this host's spec has no target {name:?} on all hosts");
                 Err(AgentError::new(
                     "KHA2525",
-                    DOING,
-                    wrong,
+                    CONTEXT,
+                    cause,
                     "wait until this host has caught up",
                 )
                 .into())
@@ -77,7 +77,7 @@ impl BackupCopies for BackupCopiesService {
         let listed = directory
             .list(&request.directory, &request.after, &mut visit)
             .await;
-        listed.map_err(|error| refused(DOING, &error))?;
+        listed.map_err(|error| backup_error(CONTEXT, &error))?;
         let pages = found.chunks(NAMES_PER_PAGE).map(|page| {
             let sizes = page.iter().cloned().collect();
             Ok(v1::CopyNames { sizes })
@@ -106,7 +106,7 @@ impl BackupCopies for BackupCopiesService {
             stored = directory.put_chunks(&first.path, first.size, received) => stored,
             Err(status) = receive => return Err(status),
         };
-        stored.map_err(|error| refused(DOING, &error))?;
+        stored.map_err(|error| backup_error(CONTEXT, &error))?;
         Ok(Response::new(v1::PutCopyResponse {}))
     }
 
@@ -122,7 +122,7 @@ impl BackupCopies for BackupCopiesService {
         } else {
             directory.delete(&request.paths).await
         };
-        deleted.map_err(|error| refused(DOING, &error))?;
+        deleted.map_err(|error| backup_error(CONTEXT, &error))?;
         Ok(Response::new(v1::DeleteCopiesResponse {}))
     }
 }

@@ -12,12 +12,12 @@ use tokio::io::{AsyncReadExt as _, AsyncSeekExt as _};
 use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
-use crate::bundle::Wanted;
+use crate::bundle::RequiredBundle;
 use crate::error::{AgentError, chain};
 use crate::lifecycle::membership::require_member;
 use crate::state::node::Node;
 
-const DOING: &str = "send a bundle to another host";
+const CONTEXT: &str = "send a bundle to another host";
 /// Well below the message size limit. A binary takes a few hundred chunks.
 const CHUNK: usize = 256 * 1024;
 
@@ -32,8 +32,8 @@ impl BundleService {
     }
 
     /// The first bundle that fits, with its manifest.
-    async fn find(&self, fits: impl Fn(&Wanted, &[u8]) -> bool) -> Option<(Wanted, Vec<u8>)> {
-        for wanted in Wanted::all(&self.node.state()) {
+    async fn find(&self, fits: impl Fn(&RequiredBundle, &[u8]) -> bool) -> Option<(RequiredBundle, Vec<u8>)> {
+        for wanted in RequiredBundle::all(&self.node.state()) {
             let text = wanted.manifest().await.unwrap_or_default();
             if fits(&wanted, &text) {
                 return Some((wanted, text));
@@ -119,7 +119,7 @@ fn chunks(file: File) -> impl Stream<Item = Result<v1::ProgramChunk, Status>> + 
 fn unavailable(cause: impl std::fmt::Display) -> AgentError {
     AgentError::new(
         "KHA3070",
-        DOING,
+        CONTEXT,
         cause,
         "the requesting host tries another host automatically",
     )

@@ -19,7 +19,7 @@ use crate::preflight::argument_files::JoinCheck;
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "admit a host";
+const CONTEXT: &str = "admit a host";
 /// The maximum clock skew that leases and certificates tolerate.
 const CLOCK_SKEW_MAX_MS: u64 = 2_000;
 
@@ -38,7 +38,7 @@ impl EnrolService {
         let address: IpAddr = request.address.parse().map_err(|_| {
             AgentError::new(
                 "KHA2030",
-                DOING,
+                CONTEXT,
                 format!("`{}` is not an IP address", request.address),
                 "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
             )
@@ -46,7 +46,7 @@ impl EnrolService {
         if !is_dns_label(&request.host_name) {
             return Err(AgentError::new(
                 "KHA2034",
-                DOING,
+                CONTEXT,
                 "the host's name is not a DNS label",
                 "set hostName in its /etc/khactl/khad.yaml, using lowercase letters, digits and hyphens",
             ));
@@ -59,17 +59,17 @@ impl EnrolService {
         if !token_valid {
             return Err(AgentError::new(
                 "KHA2010",
-                DOING,
+                CONTEXT,
                 "the token is not known to this cluster",
                 "create a new token on a member with `khactl token create`",
             ));
         }
-        refuse_in_rehearsal(DOING, &state)?;
+        refuse_in_rehearsal(CONTEXT, &state)?;
         // This also keeps out a host that does not support the cluster's feature level.
         if request.version != env!("CARGO_PKG_VERSION") {
             return Err(AgentError::new(
                 "KHA2031",
-                DOING,
+                CONTEXT,
                 format!(
                     "the host runs khad {}, but the cluster runs {}",
                     request.version,
@@ -81,7 +81,7 @@ impl EnrolService {
         if request.clock_ms.abs_diff(received_ms) > CLOCK_SKEW_MAX_MS {
             return Err(AgentError::new(
                 "KHA2032",
-                DOING,
+                CONTEXT,
                 format!(
                     "the clocks differ: {} on the joining host, {} on this member",
                     time::wall_text(request.clock_ms),
@@ -105,13 +105,13 @@ impl EnrolService {
                 at_ms: received_ms,
                 command: Command::AdmitHost(command.clone()),
             })
-            .map_err(|r| AgentError::new(r.code, DOING, r.wrong, r.advice))?;
+            .map_err(|r| AgentError::new(r.code, CONTEXT, r.wrong, r.advice))?;
         let back = SocketAddr::new(address, khactl_model::AGENT_PORT);
         if !state.hosts.contains_key(&request.host_name) {
             net::probe_back(back, &key_pin).await.map_err(|error| {
                 AgentError::new(
                     "KHA2033",
-                    DOING,
+                    CONTEXT,
                     format!(
                         "the joining host is not reachable at its advertised address {back}: {}",
                         crate::error::chain(&error)
@@ -136,7 +136,7 @@ impl EnrolService {
             .node
             .propose(&actor, Command::AdmitHost(command))
             .await
-            .map_err(|r| r.while_doing(DOING))?;
+            .map_err(|r| r.with_context(CONTEXT))?;
         // An earlier host of this name may have left a join in the journal.
         let is_new = !state.hosts.contains_key(&request.host_name);
         let state = self.node.state();
@@ -195,13 +195,13 @@ impl EnrolService {
 ///
 /// # Errors
 /// The cluster is a rehearsal copy.
-pub(super) fn refuse_in_rehearsal(doing: &str, state: &ClusterState) -> Result<(), AgentError> {
+pub(super) fn refuse_in_rehearsal(context: &str, state: &ClusterState) -> Result<(), AgentError> {
     if !is_rehearsal(state) {
         return Ok(());
     }
     Err(AgentError::new(
         "KHA2582",
-        doing,
+        context,
         "the cluster is a rehearsal copy, which accepts no joins",
         "use a host of the original cluster; if that cluster is lost, restore it on a clean host without `--rehearsal`",
     ))

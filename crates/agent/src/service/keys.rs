@@ -4,7 +4,7 @@ use khactl_proto::v1::{self, keys_server::Keys};
 use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, ProgressStream};
-use crate::operation::rotate::{self, DOING};
+use crate::operation::rotate::{self, CONTEXT};
 use crate::status::encryption;
 
 #[tonic::async_trait]
@@ -15,7 +15,7 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::RotateRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
         Ok(self.spawn_operation("rotate", |agent, sender| async move {
             rotate::run(&agent, &node, &actor, request.get_ref(), &sender).await
         }))
@@ -27,7 +27,7 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::ResumeRotationRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
         Ok(self.spawn_operation("resume", |_, sender| async move {
             rotate::resume(&node, &actor, request.get_ref().drop, &sender).await
         }))
@@ -39,7 +39,7 @@ impl Keys for AdminService {
         &self,
         request: Request<v1::RenewRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
         Ok(self.spawn_operation_for(
             &crate::net::caller(&request),
             "renew",
@@ -52,7 +52,7 @@ impl Keys for AdminService {
         _request: Request<v1::EncryptionRequest>,
     ) -> Result<Response<v1::EncryptionResponse>, Status> {
         Ok(Response::new(
-            encryption::describe(&*self.node(encryption::DOING)?).await?,
+            encryption::describe(&*self.node(encryption::CONTEXT)?).await?,
         ))
     }
 }

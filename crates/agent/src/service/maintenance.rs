@@ -11,8 +11,8 @@ use crate::operation::maintenance;
 
 impl AdminService {
     fn maintain(&self, caller: &Caller, work: Work) -> Result<Response<ProgressStream>, Status> {
-        let (doing, kind, _) = maintenance::describe(&work);
-        let (actor, node) = (access::actor(&self.agent, caller), self.node(doing)?);
+        let (context, kind, _) = maintenance::describe(&work);
+        let (actor, node) = (access::actor(&self.agent, caller), self.node(context)?);
         Ok(
             self.spawn_operation_for(caller, kind.as_str(), |_, sender| async move {
                 maintenance::run(&node, &actor, &work, &sender).await

@@ -161,7 +161,7 @@ async fn component(State(endpoint): State<Arc<Endpoint>>, Path(name): Path<Strin
             )
             .await
         }
-        Err(refused) => Err(refused.into()),
+        Err(error) => Err(error.into()),
     };
     match scraped {
         Ok(text) => (TEXT_FORMAT, text).into_response(),

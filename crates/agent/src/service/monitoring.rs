@@ -63,10 +63,10 @@ impl AdminService {
                 ..progress
             }),
             Err(status) => {
-                let refused = AgentError::of_call(name, &status);
+                let error = AgentError::from_status(name, &status);
                 Err(AgentError {
-                    wrong: redactor.text(&refused.wrong),
-                    ..refused
+                    cause: redactor.text(&error.cause),
+                    ..error
                 }
                 .into())
             }
@@ -79,15 +79,15 @@ impl AdminService {
         &self,
         mut request: v1::LogsRequest,
     ) -> Result<LogStream, AgentError> {
-        let doing = "read a component's log";
+        let context = "read a component's log";
         if request.host.is_empty() || request.host == self.agent.config.host_name {
             return logs::read(&self.agent.config, &request).await;
         }
-        let node = self.node(doing)?;
+        let node = self.node(context)?;
         let Some(host) = node.state().hosts.get(&request.host).cloned() else {
             return Err(AgentError::new(
                 "KHA2020",
-                doing,
+                context,
                 format!("there is no host {}", request.host),
                 "`khactl status` lists the hosts",
             ));
@@ -96,7 +96,7 @@ impl AdminService {
         let stream = node.peer(host.agent_address()).logs(request).await;
         Ok(Box::pin(
             stream
-                .map_err(|status| AgentError::of_call(doing, &status))?
+                .map_err(|status| AgentError::from_status(context, &status))?
                 .into_inner(),
         ))
     }

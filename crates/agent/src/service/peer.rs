@@ -20,7 +20,7 @@ use crate::pki::issue;
 use crate::preflight;
 use crate::preflight::{argument_files, rollout, vip_change};
 use crate::state::features;
-use crate::state::node::{Node, raft_refused};
+use crate::state::node::{Node, raft_error};
 use crate::status::{cluster_status, events, logs, support, workloads};
 use crate::time;
 use crate::vip::client::VipClient;
@@ -67,11 +67,11 @@ impl Peer for PeerService {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeResponse>, Status> {
-        let doing = "forward a change to the leader";
+        let context = "forward a change to the leader";
         let caller = self.caller(&request)?;
         let mut entry = entry::decode(&request.into_inner().entry)
-            .map_err(|error| AgentError::new("KHA3011", doing, error, "upgrade khad"))?;
-        features::check(&self.node, doing, &entry.command).await?;
+            .map_err(|error| AgentError::new("KHA3011", context, error, "upgrade khad"))?;
+        features::check(&self.node, context, &entry.command).await?;
         rollout::check_forwarded(&self.node, &caller, &entry.command)?;
         entry.actor = actor_of(&caller, entry.actor);
         entry.at_ms = time::wall_ms();
@@ -80,7 +80,7 @@ impl Peer for PeerService {
             .raft
             .propose(entry::encode(&entry))
             .await
-            .map_err(|error| self.node.not_proposed(doing, &error))?;
+            .map_err(|error| self.node.not_proposed(context, &error))?;
         Ok(Response::new(v1::ProposeResponse {
             answer: answer.into(),
         }))
@@ -96,7 +96,7 @@ impl Peer for PeerService {
             .raft
             .linearizable()
             .await
-            .map_err(|error| raft_refused("confirm a read", &error))?;
+            .map_err(|error| raft_error("confirm a read", &error))?;
         Ok(Response::new(v1::BarrierResponse { index }))
     }
 
@@ -155,7 +155,7 @@ impl Peer for PeerService {
         let caller = self.caller(&request)?;
         let request = request.into_inner();
         let actor = actor_of(&caller, request.actor);
-        let ask = remove::Ask {
+        let ask = remove::RemovalRequest {
             host_name: request.host_name,
             force: request.force,
             leaves: request.leaves,
@@ -193,7 +193,7 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::QuarantineResponse>, Status> {
         let caller = self.caller(&request)?;
         let cause = &request.get_ref().cause;
-        let evicted = maintenance::hear_quarantined(&self.node, &caller, cause).await;
+        let evicted = maintenance::handle_quarantine_report(&self.node, &caller, cause).await;
         let leader = self.node.leader_address();
         let leader = leader
             .map(|address| address.to_string())
@@ -285,7 +285,7 @@ impl Peer for PeerService {
         request: Request<v1::CheckBundleRequest>,
     ) -> Result<Response<v1::CheckBundleResponse>, Status> {
         self.caller(&request)?;
-        let fault = bundle::obstacle(request.get_ref())
+        let fault = bundle::fetch_blocker(request.get_ref())
             .await
             .unwrap_or_default();
         Ok(Response::new(v1::CheckBundleResponse {

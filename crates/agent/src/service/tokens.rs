@@ -72,7 +72,7 @@ pub(super) async fn create(
         }),
     )
     .await
-    .map_err(|r| r.while_doing(CREATE))?;
+    .map_err(|r| r.with_context(CREATE))?;
     Ok(v1::CreateTokenResponse {
         id: token.id().to_owned(),
         token: token.text().to_string(),
@@ -112,7 +112,7 @@ pub(super) async fn revoke(node: &Node, actor: &str, id: String) -> Result<(), A
     if !worker_token::revoke(node, actor, &id).await? {
         node.propose(actor, Command::DropToken { id })
             .await
-            .map_err(|r| r.while_doing(REVOKE))?;
+            .map_err(|r| r.with_context(REVOKE))?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use khactl_proto::v1::{self, upgrades_server::Upgrades};
 use tonic::{Request, Response, Status};
 
 use super::admin::{AdminService, ProgressStream};
-use crate::operation::upgrade::{self, DOING};
+use crate::operation::upgrade::{self, CONTEXT};
 
 #[tonic::async_trait]
 impl Upgrades for AdminService {
@@ -12,7 +12,7 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<v1::UpgradePlanResponse>, Status> {
-        let plan = upgrade::plan(&self.agent, &*self.node(DOING)?, request.get_ref()).await?;
+        let plan = upgrade::plan(&self.agent, &*self.node(CONTEXT)?, request.get_ref()).await?;
         let json = serde_json::to_string(&plan).expect("a plan has text keys alone");
         Ok(Response::new(v1::UpgradePlanResponse { json }))
     }
@@ -23,7 +23,7 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::UpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
         Ok(self.spawn_operation("apply", |agent, sender| async move {
             Box::pin(upgrade::apply(
                 &agent,
@@ -42,7 +42,7 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::RollBackUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
         Ok(self.spawn_operation("roll_back", |_, sender| async move {
             upgrade::roll_back(&node, &actor, &sender).await
         }))
@@ -54,7 +54,7 @@ impl Upgrades for AdminService {
         &self,
         request: Request<v1::FinalizeUpgradeRequest>,
     ) -> Result<Response<ProgressStream>, Status> {
-        let (actor, node) = (self.actor(&request), self.node(DOING)?);
+        let (actor, node) = (self.actor(&request), self.node(CONTEXT)?);
         Ok(self.spawn_operation("finalize", |_, sender| async move {
             upgrade::finalize(&node, &actor, &sender).await
         }))

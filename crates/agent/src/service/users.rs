@@ -66,7 +66,7 @@ impl Users for AdminService {
         };
         node.propose(&actor, Command::AddUser(user))
             .await
-            .map_err(|refused| refused.while_doing(ADD))?;
+            .map_err(|error| error.with_context(ADD))?;
         // Catch up so that the identity works on this host immediately. Ignore errors: the user is stored, so the identity must be
         // returned.
         let _behind = node.barrier().await;
@@ -85,11 +85,11 @@ impl Users for AdminService {
         &self,
         _request: Request<v1::ListUsersRequest>,
     ) -> Result<Response<v1::ListUsersResponse>, Status> {
-        let doing = "list the users";
-        let node = self.node(doing)?;
+        let context = "list the users";
+        let node = self.node(context)?;
         node.barrier()
             .await
-            .map_err(|refused| refused.while_doing(doing))?;
+            .map_err(|error| error.with_context(context))?;
         let json = serde_json::to_string(&node.state().users.values().collect::<Vec<_>>())
             .expect("it has only text keys");
         Ok(Response::new(v1::ListUsersResponse { json }))
@@ -99,13 +99,13 @@ impl Users for AdminService {
         &self,
         request: Request<v1::RevokeUserRequest>,
     ) -> Result<Response<v1::RevokeUserResponse>, Status> {
-        let doing = "revoke a user";
-        let (actor, node) = (self.actor(&request), self.node(doing)?);
+        let context = "revoke a user";
+        let (actor, node) = (self.actor(&request), self.node(context)?);
         let mut name = request.into_inner().name;
         name.truncate(name.floor_char_boundary(NAME_BYTES_MAX + 1));
         node.propose(&actor, Command::RevokeUser { name })
             .await
-            .map_err(|refused| refused.while_doing(doing))?;
+            .map_err(|error| error.with_context(context))?;
         let _behind = node.barrier().await;
         Ok(Response::new(v1::RevokeUserResponse {}))
     }

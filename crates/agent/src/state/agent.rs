@@ -94,9 +94,9 @@ impl Agent {
     ///
     /// # Errors
     /// The member's local state is damaged.
-    pub fn refuse_if_damaged(&self, doing: &str) -> Result<(), AgentError> {
+    pub fn refuse_if_damaged(&self, context: &str) -> Result<(), AgentError> {
         let damage = self.damage.borrow().clone();
-        damage.map_or(Ok(()), |damage| Err(damage.while_doing(doing)))
+        damage.map_or(Ok(()), |damage| Err(damage.with_context(context)))
     }
 
     /// Has the daemon start consensus, the loops and the agents' port.

@@ -6,7 +6,7 @@ use khactl_model::state::{ClusterState, EtcdStage, Host};
 use std::time::Duration;
 
 use crate::config::Config;
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 
 /// The timeout of one etcd call.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,9 +29,9 @@ pub(crate) fn voters(state: &ClusterState, own_id: u64) -> Vec<String> {
 pub(crate) fn connect(
     config: &Config,
     endpoints: &[String],
-    doing: &str,
+    context: &str,
 ) -> Result<EtcdClient, AgentError> {
-    connect_within(config, endpoints, doing, TIMEOUT)
+    connect_within(config, endpoints, context, TIMEOUT)
 }
 
 /// Like `connect`, with a custom timeout for each call.
@@ -41,7 +41,7 @@ pub(crate) fn connect(
 pub(crate) fn connect_within(
     config: &Config,
     endpoints: &[String],
-    doing: &str,
+    context: &str,
     timeout: Duration,
 ) -> Result<EtcdClient, AgentError> {
     let read = |file: &str| {
@@ -49,7 +49,7 @@ pub(crate) fn connect_within(
         std::fs::read(&path).map_err(|error| {
             AgentError::new(
                 "KHA3062",
-                doing,
+                context,
                 format!("{}: {error}", path.display()),
                 "wait until this host's certificates are issued",
             )
@@ -61,6 +61,6 @@ pub(crate) fn connect_within(
     };
     let tls = material
         .client_config("querying etcd", Alpn::H2)
-        .map_err(|error| host_refused(doing, &error))?;
-    EtcdClient::new(endpoints, &tls, timeout).map_err(|error| host_refused(doing, &error))
+        .map_err(|error| host_error(context, &error))?;
+    EtcdClient::new(endpoints, &tls, timeout).map_err(|error| host_error(context, &error))
 }

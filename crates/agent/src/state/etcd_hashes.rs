@@ -72,8 +72,8 @@ pub(crate) async fn compare_briefly(node: &Node) {
 
 async fn member(node: &Node, host: &Host) -> Option<Member> {
     let endpoint = [host.etcd_client_url()];
-    let doing = "compare etcd's members";
-    let client = etcd_client::connect_within(&node.config, &endpoint, doing, HASH_TIMEOUT).ok()?;
+    let context = "compare etcd's members";
+    let client = etcd_client::connect_within(&node.config, &endpoint, context, HASH_TIMEOUT).ok()?;
     let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await;
     Some(Member {
         host_id: host.id,

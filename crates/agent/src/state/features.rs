@@ -19,10 +19,10 @@ const RAISE: &str = "raise the cluster's feature level";
 ///
 /// # Errors
 /// The command needs a higher level than the cluster has, or raises the level above what a host supports.
-pub(crate) async fn check(node: &Node, doing: &str, command: &Command) -> Result<(), AgentError> {
+pub(crate) async fn check(node: &Node, context: &str, command: &Command) -> Result<(), AgentError> {
     match command {
         Command::RaiseFeatureLevel { level, .. } => check_hosts(node, *level).await,
-        command => require(node, doing, requirement(command)).await,
+        command => require(node, context, requirement(command)).await,
     }
 }
 
@@ -32,7 +32,7 @@ pub(crate) async fn check(node: &Node, doing: &str, command: &Command) -> Result
 /// The feature, the hosts to upgrade and the command to run.
 pub(crate) async fn require(
     node: &Node,
-    doing: &str,
+    context: &str,
     requirement: Option<Requirement>,
 ) -> Result<(), AgentError> {
     let present = node.state().feature_level;
@@ -42,7 +42,7 @@ pub(crate) async fn require(
     };
     Err(AgentError::new(
         "KHA2340",
-        doing,
+        context,
         format!("{feature} requires feature level {level}, and the cluster is at level {present}"),
         steps_to(&host_levels(node).await, level),
     ))
@@ -107,7 +107,7 @@ pub(crate) async fn upgrade(
     actor: &str,
     dry_run: bool,
 ) -> Result<v1::UpgradeFeaturesResponse, AgentError> {
-    node.barrier().await.map_err(|r| r.while_doing(RAISE))?;
+    node.barrier().await.map_err(|r| r.with_context(RAISE))?;
     let previous_level = node.state().feature_level;
     if dry_run {
         check_hosts(node, SUPPORTED_LEVEL).await?;
@@ -130,5 +130,5 @@ pub(crate) async fn raise(node: &Node, actor: &str) -> Result<(), AgentError> {
         host_ids: node.state().hosts.values().map(|host| host.id).collect(),
     };
     let raised = node.propose(actor, command).await;
-    raised.map(drop).map_err(|r| r.while_doing(RAISE))
+    raised.map(drop).map_err(|r| r.with_context(RAISE))
 }

@@ -89,11 +89,11 @@ impl LocalStore {
     /// # Errors
     /// The file cannot be read, or is damaged.
     pub async fn member(&self) -> Result<Option<Member>, AgentError> {
-        let doing = "read this host's membership";
+        let context = "read this host's membership";
         let path = self.at("state/member.json");
         let Some(bytes) = files::read(&path, BYTES_MAX)
             .await
-            .map_err(|error| store_error(doing, &error))?
+            .map_err(|error| store_error(context, &error))?
         else {
             // Only a member has a store.
             let was_member = self.has_store().await? || self.at("raft/CURRENT").exists();
@@ -106,7 +106,7 @@ impl LocalStore {
         serde_json::from_slice(&bytes).map(Some).map_err(|error| {
             AgentError::new(
                 IDENTITY_LOST[0],
-                doing,
+                context,
                 format!("{} is damaged: {error}", path.display()),
                 REJOIN_ADVICE,
             )
@@ -193,8 +193,8 @@ impl LocalStore {
         let _writing = self.writing.lock().await;
         for relative in [IDENTITY, "pki", SAFETY_BACKUP] {
             let removed = files::remove_tree(self.at(relative)).await;
-            let doing = "remove the keys of a cluster that this host has left";
-            removed.map_err(|error| store_error(doing, &error))?;
+            let context = "remove the keys of a cluster that this host has left";
+            removed.map_err(|error| store_error(context, &error))?;
         }
         Ok(())
     }
@@ -390,10 +390,10 @@ pub(crate) fn own_user() -> Owner {
     }
 }
 
-fn store_error(doing: &str, error: &khactl_host::HostError) -> AgentError {
+fn store_error(context: &str, error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
         "KHA3042",
-        doing,
+        context,
         chain(error),
         "check that the disk has free space and that the directory is owned by root",
     )

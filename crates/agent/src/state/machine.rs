@@ -190,8 +190,8 @@ mod tests {
 
         let text = String::from_utf8(machine.snapshot()).unwrap();
         let newer = text.replace("\"version\":1", "\"version\":3");
-        let refused = other.restore(newer.as_bytes()).unwrap_err();
-        assert!(refused.contains("version 3"), "{refused}");
+        let error = other.restore(newer.as_bytes()).unwrap_err();
+        assert!(error.contains("version 3"), "{error}");
         assert_eq!(other.state(), machine.state());
     }
 

@@ -11,7 +11,7 @@ use khactl_proto::v1::ChangeManifestsResponse;
 use crate::error::{AgentError, chain};
 use crate::state::node::Node;
 
-const DOING: &str = "store manifests";
+const CONTEXT: &str = "store manifests";
 
 /// Makes a package the content of a set, unless it is already. An empty package deletes the set. `nonce` is random.
 ///
@@ -83,7 +83,7 @@ pub(crate) async fn reseal(
         return Ok(false);
     }
     let bytes = open(node, name, set)
-        .map_err(|why| AgentError::new("KHA3044", DOING, why, "apply the set again"))?;
+        .map_err(|why| AgentError::new("KHA3044", CONTEXT, why, "apply the set again"))?;
     let resealed = ManifestSet {
         payload: seal(node, name, nonce, &bytes)?.as_str().into(),
         ..set.clone()
@@ -102,7 +102,7 @@ fn seal(
         .sealing()
         .seal(&node.member.cluster_id, &sealed_name(name), nonce, bytes);
     let sealed = sealed.map_err(|error| {
-        AgentError::new("KHA3044", DOING, chain(&error), "report this as a bug")
+        AgentError::new("KHA3044", CONTEXT, chain(&error), "report this as a bug")
     })?;
     Ok(STANDARD.encode(sealed))
 }
@@ -116,7 +116,7 @@ async fn activate(
 ) -> Result<u64, AgentError> {
     let propose = async |command| {
         let proposed = node.propose(actor, Command::Manifests(command)).await;
-        proposed.map_err(|refused| refused.while_doing(DOING))
+        proposed.map_err(|error| error.with_context(CONTEXT))
     };
     let mut rest = set.payload.as_str();
     // The payload begins with its random nonce, so a repeated call resumes the same upload.

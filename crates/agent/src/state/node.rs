@@ -255,8 +255,8 @@ impl Node {
     /// # Errors
     /// The state machine rejects the command, or there is no quorum.
     pub async fn propose(&self, actor: &str, command: Command) -> Result<u64, AgentError> {
-        let doing = "change the cluster's state";
-        features::check(self, doing, &command).await?;
+        let context = "change the cluster's state";
+        features::check(self, context, &command).await?;
         // These commands are idempotent, so they can be retried if the response is lost along with the leader.
         let idempotent = matches!(
             command,
@@ -297,11 +297,11 @@ impl Node {
                     .map_err(|s| {
                         // The other agent is not the leader any more, or was not reached at all.
                         let not_accepted = s.code() == tonic::Code::Aborted;
-                        (not_accepted, AgentError::of_call(doing, &s))
+                        (not_accepted, AgentError::from_status(context, &s))
                     }),
                 None => self.raft.propose(bytes.clone()).await.map_err(|error| {
                     let not_accepted = matches!(error, khactl_raft::Error::NotLeader { .. });
-                    (not_accepted, self.not_proposed(doing, &error))
+                    (not_accepted, self.not_proposed(context, &error))
                 }),
             };
             match outcome {
@@ -309,10 +309,10 @@ impl Node {
                 Err((not_accepted, _)) if !late && (not_accepted || idempotent) => {
                     time::pause(Duration::from_millis(50)).await;
                 }
-                Err((_, refused)) => return Err(refused),
+                Err((_, error)) => return Err(error),
             }
         };
-        decode_result(doing, &answer)
+        decode_result(context, &answer)
     }
 
     /// Like `propose`, but without forwarding or retries.
@@ -320,8 +320,8 @@ impl Node {
     /// # Errors
     /// The state machine rejects the command, this host is not the leader, or there is no quorum.
     pub async fn propose_here(&self, actor: &str, command: Command) -> Result<u64, AgentError> {
-        let doing = "change the cluster's state";
-        features::check(self, doing, &command).await?;
+        let context = "change the cluster's state";
+        features::check(self, context, &command).await?;
         let bytes = entry::encode(&Entry {
             actor: actor.to_owned(),
             at_ms: time::wall_ms(),
@@ -331,20 +331,20 @@ impl Node {
             .raft
             .propose(bytes)
             .await
-            .map_err(|error| self.not_proposed(doing, &error))?;
-        decode_result(doing, &answer)
+            .map_err(|error| self.not_proposed(context, &error))?;
+        decode_result(context, &answer)
     }
 
     /// Converts the error of a proposal that failed on this host.
-    pub fn not_proposed(&self, doing: &str, error: &khactl_raft::Error) -> AgentError {
-        let refused = raft_refused(doing, error);
+    pub fn not_proposed(&self, context: &str, error: &khactl_raft::Error) -> AgentError {
+        let failure = raft_error(context, error);
         match error {
             // Name this host, or the user would check the disk of the host that forwarded the request.
             khactl_raft::Error::DiskFull { .. } => AgentError {
-                wrong: format!("on {}: {}", self.member.host_name, refused.wrong),
-                ..refused
+                cause: format!("on {}: {}", self.member.host_name, failure.cause),
+                ..failure
             },
-            _ => refused,
+            _ => failure,
         }
     }
 
@@ -353,13 +353,13 @@ impl Node {
     /// # Errors
     /// No quorum answered.
     pub async fn barrier(&self) -> Result<(), AgentError> {
-        let doing = "read the cluster's state";
+        let context = "read the cluster's state";
         let index = match self.leader_address() {
             Some(address) => {
                 self.peer(address)
                     .barrier(time::within(Duration::from_secs(3), v1::BarrierRequest {}))
                     .await
-                    .map_err(|s| AgentError::of_call(doing, &s))?
+                    .map_err(|s| AgentError::from_status(context, &s))?
                     .into_inner()
                     .index
             }
@@ -367,7 +367,7 @@ impl Node {
                 .raft
                 .linearizable()
                 .await
-                .map_err(|error| raft_refused(doing, &error))?,
+                .map_err(|error| raft_error(context, &error))?,
         };
         let mut applied = self.raft.applied();
         tokio::time::timeout(Duration::from_secs(3), applied.wait_for(|at| *at >= index))
@@ -377,28 +377,28 @@ impl Node {
             .map_err(|()| {
                 AgentError::new(
                     "KHA3012",
-                    doing,
+                    context,
                     "this host is behind the others",
                     "wait until it has caught up",
                 )
-                .late()
+                .timed_out()
             })
     }
 }
 
 /// Decodes the result of applying an entry.
-fn decode_result(doing: &str, answer: &[u8]) -> Result<u64, AgentError> {
+fn decode_result(context: &str, answer: &[u8]) -> Result<u64, AgentError> {
     match entry::decode_answer(answer) {
         Ok(Ok(number)) => Ok(number),
         Ok(Err(rejected)) => Err(AgentError::new(
             &rejected.code,
-            doing,
+            context,
             rejected.wrong,
             rejected.advice,
         )),
         Err(error) => Err(AgentError::new(
             "KHA3011",
-            doing,
+            context,
             chain(&error),
             "run the same version of khad on all hosts",
         )),
@@ -406,7 +406,7 @@ fn decode_result(doing: &str, answer: &[u8]) -> Result<u64, AgentError> {
 }
 
 /// Maps a Raft error to an error code and a gRPC status code.
-pub(crate) fn raft_refused(doing: &str, error: &khactl_raft::Error) -> AgentError {
+pub(crate) fn raft_error(context: &str, error: &khactl_raft::Error) -> AgentError {
     use khactl_raft::Error;
     let (kind, code) = match error {
         Error::NotLeader { .. } => (tonic::Code::Aborted, "KHA3013"),
@@ -415,12 +415,12 @@ pub(crate) fn raft_refused(doing: &str, error: &khactl_raft::Error) -> AgentErro
         Error::DiskFull { .. } => (tonic::Code::ResourceExhausted, "KHA3016"),
         _ => (tonic::Code::Internal, "KHA3017"),
     };
-    let mut refused = AgentError::new(
+    let mut failure = AgentError::new(
         code,
-        doing,
+        context,
         chain(error),
         "run `khactl status` to check the agents",
     );
-    refused.kind = kind;
-    refused
+    failure.kind = kind;
+    failure
 }

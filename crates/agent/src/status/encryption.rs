@@ -5,11 +5,11 @@ use khactl_plan::encryption::{FLAG, key_of, storage_prefix};
 use khactl_proto::v1;
 use std::collections::HashMap;
 
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 use crate::state::etcd_client;
 use crate::state::node::Node;
 
-pub(crate) const DOING: &str = "check the encryption of Secrets";
+pub(crate) const CONTEXT: &str = "check the encryption of Secrets";
 
 /// Calls `visit` with each Secret's `NAMESPACE/NAME` and key name. Reads etcd directly, because the API does not expose the key.
 ///
@@ -25,7 +25,7 @@ pub(crate) async fn scan(
         let cause = "the API servers keep their data in an etcd that khactl does not run";
         AgentError::new(
             "KHA2715",
-            DOING,
+            CONTEXT,
             cause,
             "use an encryption configuration of your own; see docs/encryption.md",
         )
@@ -33,13 +33,13 @@ pub(crate) async fn scan(
     let client = etcd_client::connect(
         &node.config,
         &etcd_client::voters(&state, node.member.host_id),
-        DOING,
+        CONTEXT,
     )?;
     let visit = |name: &[u8], value: &[u8]| visit(&String::from_utf8_lossy(name), key_of(value));
     let scanned = client
         .scan(format!("{prefix}secrets/").as_bytes(), visit)
         .await;
-    scanned.map_err(|error| host_refused(DOING, &error))
+    scanned.map_err(|error| host_error(CONTEXT, &error))
 }
 
 /// What `khactl encryption status` shows.
@@ -47,7 +47,7 @@ pub(crate) async fn scan(
 /// # Errors
 /// As [`scan`].
 pub(crate) async fn describe(node: &Node) -> Result<v1::EncryptionResponse, AgentError> {
-    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
     let mut secrets = HashMap::new();
     let state = node.state();
     scan(node, |_, key| *secrets.entry(key).or_default() += 1).await?;

@@ -14,7 +14,7 @@ use crate::error::{AgentError, chain};
 /// A stream of a log's bytes.
 pub(crate) type LogStream = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;
 
-const DOING: &str = "read a component's log";
+const CONTEXT: &str = "read a component's log";
 /// The number of lines if the request sets no limit.
 const LINES_DEFAULT: usize = 100;
 /// The maximum size of one message.
@@ -31,7 +31,7 @@ pub(crate) async fn read(
     let Some(component) = ComponentName::parse(&request.component) else {
         return Err(AgentError::new(
             "KHA3030",
-            DOING,
+            CONTEXT,
             format!("there is no component `{}`", request.component),
             format!(
                 "use one of {}",
@@ -90,7 +90,7 @@ fn following(follow: logs::Follow) -> impl Stream<Item = Result<v1::LogChunk, St
 fn unreadable(error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
         "KHA3031",
-        DOING,
+        CONTEXT,
         chain(error),
         "a component that has never been started here has no log",
     )

@@ -11,7 +11,7 @@ use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::time;
 
-const DOING: &str = "list the manifests";
+const CONTEXT: &str = "list the manifests";
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The leader's list of all sets, or of the named one with its objects.
@@ -33,7 +33,7 @@ pub(crate) async fn list(node: &Node, name: &str) -> Result<v1::ListManifestsRes
         Ok(answer) => Ok(answer.into_inner()),
         // An older leader means feature level 0, where there are no sets.
         Err(status) if status.code() == tonic::Code::Unimplemented => list_here(node, name).await,
-        Err(status) => Err(AgentError::of_call(DOING, &status)),
+        Err(status) => Err(AgentError::from_status(CONTEXT, &status)),
     }
 }
 
@@ -45,7 +45,7 @@ pub(crate) async fn list_here(
     node: &Node,
     name: &str,
 ) -> Result<v1::ListManifestsResponse, AgentError> {
-    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
     let state = node.state();
     let view = node.workloads.leader.borrow();
     let sets: Vec<SetStatus> = if name.is_empty() {
@@ -56,21 +56,21 @@ pub(crate) async fn list_here(
         state.manifests.sets.iter().map(summary).collect()
     } else {
         match (state.manifests.sets.get(name), view.sets.get(name)) {
-            (None, None) => return Err(no_such_set(DOING, name)),
+            (None, None) => return Err(no_such_set(CONTEXT, name)),
             (set, seen) => vec![set_status(name, set, seen)],
         }
     };
     let json = serde_json::to_string(&sets)
-        .map_err(|error| AgentError::new("KHA3051", DOING, error, "report this as a bug"))?;
+        .map_err(|error| AgentError::new("KHA3051", CONTEXT, error, "report this as a bug"))?;
     Ok(v1::ListManifestsResponse { json })
 }
 
 /// The error for a name that no set has.
-pub(crate) fn no_such_set(doing: &str, name: &str) -> AgentError {
+pub(crate) fn no_such_set(context: &str, name: &str) -> AgentError {
     let cause = format!("there is no manifest set {name}");
     AgentError::new(
         "KHA2405",
-        doing,
+        context,
         cause,
         "`khactl manifests list` shows the sets",
     )

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::error::{AgentError, chain};
-use crate::state::node::{Node, raft_refused};
+use crate::state::node::{Node, raft_error};
 use crate::time;
 use crate::vip::client::VipClient;
 
@@ -134,7 +134,7 @@ fn not_acquired(target: &Host) -> AgentError {
         ),
         "`khactl status` shows which host holds the VIP, and why the target does not",
     )
-    .late()
+    .timed_out()
 }
 
 /// The local khavip's status.
@@ -142,11 +142,11 @@ pub(crate) async fn own_view(node: &Node) -> Option<VipFact> {
     VipClient::new(&node.config.vip_socket()).status().await
 }
 
-fn target(state: &ClusterState, host_name: &str, doing: &str) -> Result<Host, AgentError> {
+fn target(state: &ClusterState, host_name: &str, context: &str) -> Result<Host, AgentError> {
     state.hosts.get(host_name).cloned().ok_or_else(|| {
         AgentError::new(
             "KHA2020",
-            doing,
+            context,
             format!("there is no host {host_name}"),
             "`khactl status` lists the hosts",
         )
@@ -251,7 +251,7 @@ pub(crate) async fn hand_over(
         ))
         .await
         .map(|answer| answer.into_inner().held)
-        .map_err(|status| AgentError::of_call(VIP, &status))
+        .map_err(|status| AgentError::from_status(VIP, &status))
 }
 
 /// Has this host's khavip hand the VIP over; true if it held it.
@@ -292,7 +292,7 @@ pub(crate) async fn leader(
             ))
             .await
             .map(tonic::Response::into_inner)
-            .map_err(|status| AgentError::of_call(LEADER, &status)),
+            .map_err(|status| AgentError::from_status(LEADER, &status)),
     }
 }
 
@@ -331,8 +331,8 @@ pub(crate) async fn leader_here(
             &error,
             "check the current leader with `khactl status`, then try again",
         )
-        .late()),
-        Err(error) => Err(raft_refused(LEADER, &error)),
+        .timed_out()),
+        Err(error) => Err(raft_error(LEADER, &error)),
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use khactl_agent::net::{
-    DialError, Identity, LiveCertificate, NetError, Peers, ProbeAnswer, TlsFiles, TlsListener,
+    DialError, Identity, LiveCertificate, NetError, Peers, ProbeResponder, TlsFiles, TlsListener,
     UnixSocket, connect_pinned, denied, identity, probe_back, refusal, require_host,
 };
 use khactl_proto::v1::vip_client::VipClient;
@@ -440,7 +440,7 @@ async fn key_of_another_certificate_is_not_taken_into_service() {
 #[tokio::test]
 async fn probe_back_requires_the_key_from_the_join_request() {
     let key = KeyPair::generate().unwrap();
-    let answer = ProbeAnswer::start("127.0.0.1:0".parse().unwrap(), &key.serialize_pem())
+    let answer = ProbeResponder::start("127.0.0.1:0".parse().unwrap(), &key.serialize_pem())
         .await
         .unwrap();
     let address = answer.address();
@@ -451,7 +451,7 @@ async fn probe_back_requires_the_key_from_the_join_request() {
     let error = probe_back(address, &other).await.unwrap_err();
     assert!(matches!(error, DialError::WrongKey { .. }), "{error}");
 
-    let taken = ProbeAnswer::start(address, &key.serialize_pem())
+    let taken = ProbeResponder::start(address, &key.serialize_pem())
         .await
         .unwrap_err();
     assert!(matches!(taken, NetError::PortTaken { .. }), "{taken}");

@@ -16,11 +16,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
-use super::DOING;
+use super::CONTEXT;
 use crate::backup::private_process::{PrivateProcess, binary};
 use crate::backup::rebuild::{ETCD, EtcdTools};
 use crate::backup::work::{self, WorkDir};
-use crate::backup::{blocking, io_refused};
+use crate::backup::{blocking, io_error};
 use crate::error::{AgentError, chain};
 use crate::pki::issue;
 use crate::time;
@@ -58,7 +58,7 @@ impl ControlPlane {
         digests: &DigestCache,
         encryption: &[u8],
     ) -> Result<Self, AgentError> {
-        let pki = |error| issue::pki_refused(DOING, &error);
+        let pki = |error| issue::pki_error(CONTEXT, &error);
         let ca = Authority::generate(
             AuthorityName::Kubernetes,
             "drill",
@@ -92,7 +92,7 @@ impl ControlPlane {
         let mut arguments = arguments(spec);
         for (flag, content) in files {
             let written = work.create(flag, user)?.write_all(content);
-            written.map_err(|error| io_refused(DOING, &work.path(flag), &error))?;
+            written.map_err(|error| io_error(CONTEXT, &work.path(flag), &error))?;
             arguments.push(format!("--{flag}={}", work.path(flag).display()));
         }
         let kubeconfig = Kubeconfig {
@@ -212,6 +212,6 @@ async fn count(api: &Api, resource: &str) -> Result<usize, AgentError> {
     }
 }
 
-fn failed(wrong: &str) -> AgentError {
-    AgentError::new("KHA2530", DOING, wrong, "")
+fn failed(cause: &str) -> AgentError {
+    AgentError::new("KHA2530", CONTEXT, cause, "")
 }

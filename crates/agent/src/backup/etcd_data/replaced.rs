@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 use zeroize::Zeroizing;
 
-use super::{DOING, MEMBER, REPLACED, generation_of, may_have_log, set_aside, snapshot_of_copy};
+use super::{CONTEXT, MEMBER, REPLACED, generation_of, may_have_log, set_aside, snapshot_of_copy};
 use crate::backup::rebuild::{Data, EtcdTools};
 use crate::backup::work::WorkDir;
 use crate::backup::{contents, managed_spec};
 use crate::config::Config;
-use crate::error::{AgentError, host_refused};
+use crate::error::{AgentError, host_error};
 use crate::pki::issue;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
@@ -63,7 +63,7 @@ pub(crate) fn find(config: &Config, source: &str) -> Option<PathBuf> {
 pub(super) async fn note_keys(node: &Node) {
     let member = node.config.data("etcd").join(MEMBER);
     let write = async {
-        let spec = managed_spec(DOING, &node.state())?;
+        let spec = managed_spec(CONTEXT, &node.state())?;
         let keys = current_encryption(node, &spec)?;
         let sealed = issue::seal(&node.sealing(), &node.member.cluster_id, KEYS, &keys)?;
         let version = spec.control_plane.kubernetes_version;
@@ -73,12 +73,12 @@ pub(super) async fn note_keys(node: &Node) {
         };
         let text = serde_json::to_vec(&content).expect("it has text keys alone");
         let written = files::write(member.join(KEYS), text, Attributes::mode(0o600)).await;
-        written.map_err(|error| host_refused(DOING, &error))
+        written.map_err(|error| host_error(CONTEXT, &error))
     };
     if may_have_log(&member)
-        && let Err(refused) = write.await
+        && let Err(error) = write.await
     {
-        tracing::warn!(%refused, "etcd's data is set aside without its encryption keys");
+        tracing::warn!(refused = %error, "etcd's data is set aside without its encryption keys");
     }
 }
 
@@ -138,7 +138,7 @@ async fn read_note(
 /// The configuration that the API servers run with, including the read keys of the last restore.
 fn current_encryption(node: &Node, spec: &ValidSpec) -> Result<Zeroizing<Vec<u8>>, AgentError> {
     let named = spec.control_plane.api_server.extra_args.get(FLAG);
-    let operator = contents::read_encryption(DOING, named.map(String::as_str))?;
+    let operator = contents::read_encryption(CONTEXT, named.map(String::as_str))?;
     contents::effective_encryption(&node.state(), &node.sealing(), &operator)
 }
 

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio::sync::MutexGuard;
 use zeroize::Zeroizing;
 
-use super::{DOING, VERIFY, described, point, require_compatible, unconfirmed, verify};
+use super::{CONTEXT, VERIFY, described, point, require_compatible, unconfirmed, verify};
 use crate::backup::ancestors;
 use crate::backup::contents::{self, ArgumentFile, Contents};
 use crate::backup::source::Verified;
@@ -48,7 +48,7 @@ pub(super) async fn run(
 ) -> Result<(), AgentError> {
     let requested = params(request, rehearsal).await;
     if let Some(node) = agent.node() {
-        rerun::refuse_different(&node, DOING, &requested)?;
+        rerun::refuse_different(&node, CONTEXT, &requested)?;
     }
     let recorded = agent.node().filter(|node| node.state().cluster.is_some());
     let resumed = recorded.is_some();
@@ -144,22 +144,22 @@ async fn create(
         progress.warn(VERIFY, &text).await;
     }
     let (backup, manifest) = (&verified.contents, &verified.manifest);
-    let own_address = preflight::own_address(agent, DOING)?;
+    let own_address = preflight::own_address(agent, CONTEXT)?;
     let (mut spec, file) = spec_of(request, &backup.state)?;
     if rehearsal {
         spec = spec.for_rehearsal(own_address);
     }
     require_compatible(&verified, &spec)?;
     if !request.spec_yaml.is_empty() {
-        preflight::spec_files::refuse_in_restore(DOING, &agent.config, &files_in(backup), &spec)?;
+        preflight::spec_files::refuse_in_restore(CONTEXT, &agent.config, &files_in(backup), &spec)?;
     }
     let tools = Prepared::check(agent, &spec, &verified.data).await?;
     refuse_if_reachable(&backup.state, own_address, rehearsal).await?;
     if agent.node().is_none() {
-        init::check_host(agent, &spec, file, DOING).await?;
+        init::check_host(agent, &spec, file, CONTEXT).await?;
     }
     let files = backup.files_for(&spec);
-    contents::refuse_different_files(DOING, &files)?;
+    contents::refuse_different_files(CONTEXT, &files)?;
     let cluster_id = &manifest.description.cluster_id;
     params.extend([
         (CLUSTER.to_owned(), cluster_id.clone()),
@@ -185,8 +185,8 @@ async fn create(
     progress.finish(VERIFY).await;
 
     let data = Prepared::of(agent, &spec, verified.data, &tools, progress).await?;
-    contents::write_missing_files(DOING, &agent.config, &files).await?;
-    argument_files::check_first_host(DOING, &agent.config, &spec).await?;
+    contents::write_missing_files(CONTEXT, &agent.config, &files).await?;
+    argument_files::check_first_host(CONTEXT, &agent.config, &spec).await?;
     let (seed, running) = ((seed, Some(data)), agent.node());
     init::create_cluster(agent, actor, &spec, seed, running, progress).await
 }
@@ -250,7 +250,7 @@ fn live_encryption(
     files: &[ArgumentFile],
 ) -> Result<Zeroizing<Vec<u8>>, AgentError> {
     if let Some(managed) = contents::managed_encryption(&backup.state, &backup.sealing)? {
-        contents::refuse_second_encryption(DOING, spec)?;
+        contents::refuse_second_encryption(CONTEXT, spec)?;
         return Ok(managed);
     }
     if let Some((_, content)) = files.iter().find(|(file, _)| file.is_encryption_config()) {
@@ -261,7 +261,7 @@ fn live_encryption(
     let entry = named.and_then(|path| spec_files::at(spec, ComponentName::KubeApiserver, path));
     let content =
         entry.and_then(|entry| preflight::spec_files::content_in(&files_in(backup), entry));
-    content.map_or_else(|| contents::read_encryption(DOING, named), Ok)
+    content.map_or_else(|| contents::read_encryption(CONTEXT, named), Ok)
 }
 
 fn files_in(backup: &Contents) -> preflight::spec_files::Backup<'_> {
@@ -294,11 +294,11 @@ fn spec_of<'a>(
             request.spec_file.as_str(),
         )
     };
-    let spec = parsed.map_err(|problems| preflight::spec_refused(&problems, file, DOING))?;
+    let spec = parsed.map_err(|problems| preflight::spec_error(&problems, file, CONTEXT))?;
     if spec.control_plane.mode != Mode::Managed {
         return Err(AgentError::new(
             "KHA2532",
-            DOING,
+            CONTEXT,
             "the spec is in external mode",
             "use a spec in managed mode",
         ));
@@ -327,7 +327,7 @@ async fn refuse_if_reachable(
     };
     Err(AgentError::new(
         "KHA2522",
-        DOING,
+        CONTEXT,
         format!(
             "some of the cluster's former hosts are still running: {}",
             reachable.join(", ")

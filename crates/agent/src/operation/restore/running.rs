@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::sync::MutexGuard;
 
-use super::{DOING, VERIFY, point, unconfirmed};
+use super::{CONTEXT, VERIFY, point, unconfirmed};
 use crate::backup::etcd_data::{self, replaced};
 use crate::backup::{contents, create, managed_spec};
 use crate::error::AgentError;
@@ -51,7 +51,7 @@ pub(super) async fn run(
         let advice = "omit `--file`, and change the spec with `khactl config apply`";
         return Err(AgentError::new(
             "KHA2527",
-            DOING,
+            CONTEXT,
             "a restore on a running cluster keeps its spec",
             advice,
         ));
@@ -106,7 +106,7 @@ async fn request_params(request: &v1::RestoreRequest) -> Params {
 fn admit(node: &Node, params: &Params) -> Result<Admission, AgentError> {
     match restore::admit(&node.state(), params, time::wall_ms()) {
         Admission::Refuse { cause, advice } => {
-            Err(AgentError::new("KHA2352", DOING, cause, advice))
+            Err(AgentError::new("KHA2352", CONTEXT, cause, advice))
         }
         admitted => Ok(admitted),
     }
@@ -127,9 +127,9 @@ async fn begin(
         host_name: host_name.clone(),
         params,
     };
-    features::require(node, DOING, requirement(&command(Params::new()))).await?;
-    let spec = managed_spec(DOING, &node.state())?;
-    create::require_control_plane(DOING, node)?;
+    features::require(node, CONTEXT, requirement(&command(Params::new()))).await?;
+    let spec = managed_spec(CONTEXT, &node.state())?;
+    create::require_control_plane(CONTEXT, node)?;
     let input = input::load(agent, node, &spec, request, progress).await?;
     let read_keys = read_keys(node, &spec, &input.encryption)?;
     let tools = Prepared::check(agent, &spec, &input.data).await?;
@@ -177,14 +177,14 @@ async fn begin(
         node.propose(actor, read_keys).await?;
         node.propose(actor, command(params)).await
     };
-    let id = begun.await.map_err(|refused| {
+    let id = begun.await.map_err(|error| {
         // Where the outcome is unknown, the operation may have begun and need the data.
-        if refused.kind == tonic::Code::FailedPrecondition {
+        if error.kind == tonic::Code::FailedPrecondition {
             etcd_data::unstage(&agent.config, generation);
         }
-        refused.while_doing(DOING)
+        error.with_context(CONTEXT)
     })?;
-    applied(node, DOING, LOG_TIMEOUT, |state| {
+    applied(node, CONTEXT, LOG_TIMEOUT, |state| {
         state.operations.contains_key(&id)
     })
     .await?;
@@ -200,7 +200,7 @@ async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, Agen
     }
     Err(AgentError::new(
         "KHA2511",
-        DOING,
+        CONTEXT,
         check.short.join("\n"),
         "free or add space on the file system of etcd's data there; nothing was changed",
     ))
@@ -217,7 +217,7 @@ fn read_keys(node: &Node, spec: &ValidSpec, restored: &[u8]) -> Result<Command, 
     let state = node.state();
     let live = match contents::managed_encryption(&state, &node.sealing())? {
         Some(managed) => managed,
-        None => contents::read_encryption(DOING, named.map(String::as_str))?,
+        None => contents::read_encryption(CONTEXT, named.map(String::as_str))?,
     };
     // A rotation may be about to drop a key that the backup needs.
     let rotates = state.second_key(Key::Encryption).is_some();
@@ -258,7 +258,7 @@ async fn warn_of_newer_nodes(
     progress: &Progress<'_>,
 ) {
     let live = async {
-        create::etcd(DOING, node)
+        create::etcd(CONTEXT, node)
             .ok()?
             .keys(&format!("{}minions/", storage_prefix(spec)?))
             .await

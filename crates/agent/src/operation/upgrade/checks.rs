@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use super::DOING;
+use super::CONTEXT;
 use crate::backup::{create, work};
 use crate::error::{AgentError, chain};
 use crate::pki::api_client::{api, api_at};
@@ -26,9 +26,9 @@ use crate::time;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn unusable(wrong: impl std::fmt::Display) -> AgentError {
+fn unusable(cause: impl std::fmt::Display) -> AgentError {
     let advice = "import the bundle on this host with `khactl bundle import`, and specify the directory that it prints";
-    AgentError::new("KHA2700", DOING, wrong, advice)
+    AgentError::new("KHA2700", CONTEXT, cause, advice)
 }
 
 /// The active spec, and the requested bundle's directory in its normal form.
@@ -36,7 +36,7 @@ pub(super) async fn prepare(
     node: &Node,
     request: &v1::UpgradeRequest,
 ) -> Result<(ValidSpec, String), AgentError> {
-    node.barrier().await.map_err(|r| r.while_doing(DOING))?;
+    node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
     let state = node.state();
     let spec = state
         .readable_spec()
@@ -44,18 +44,18 @@ pub(super) async fn prepare(
         .ok_or_else(|| {
             AgentError::new(
                 "KHA2700",
-                DOING,
+                CONTEXT,
                 "the cluster is in external mode",
                 "use the tool that runs its control plane",
             )
         })?;
     features::require(
         node,
-        DOING,
+        CONTEXT,
         requirement(&Command::Upgrade(UpgradeCommand::Finalize)),
     )
     .await?;
-    create::require_control_plane(DOING, node)?;
+    create::require_control_plane(CONTEXT, node)?;
     let path = Path::new(&request.bundle);
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(unusable(format!(
@@ -130,11 +130,11 @@ pub(crate) async fn plan(
         .iter()
         .flat_map(|member| &member.health)
         .map(|health| health.db_bytes);
-    let space_check = work::require_space(DOING, &node.config.data_dir, sizes.max().unwrap_or(0));
+    let space_check = work::require_space(CONTEXT, &node.config.data_dir, sizes.max().unwrap_or(0));
     plan.blockers.extend(
         space_check
             .err()
-            .map(|refused| format!("for the backup, {}", refused.wrong)),
+            .map(|error| format!("for the backup, {}", error.cause)),
     );
     check_binaries(agent, &spec, &mut plan).await;
     Ok(plan)
@@ -160,7 +160,7 @@ async fn check_binaries(agent: &Agent, spec: &ValidSpec, plan: &mut UpgradePlan)
     let next = &spec.clone().with_bundle(&plan.to.bundle, version);
     if let Err(problems) = ClusterSpec::parse(&next.to_yaml()) {
         plan.blockers
-            .push(preflight::spec_refused(&problems, "the spec after the upgrade", DOING).wrong);
+            .push(preflight::spec_error(&problems, "the spec after the upgrade", CONTEXT).cause);
     }
     for finding in preflight::bundle::findings(next, &agent.digests).await {
         match finding.level() {
@@ -171,12 +171,12 @@ async fn check_binaries(agent: &Agent, spec: &ValidSpec, plan: &mut UpgradePlan)
             _ => {}
         }
     }
-    if let Err(refused) =
-        flags::refuse_unknown(DOING, next, &flags::all_of(next), &agent.digests).await
+    if let Err(error) =
+        flags::refuse_unknown(CONTEXT, next, &flags::all_of(next), &agent.digests).await
     {
         plan.blockers.extend(
-            refused
-                .wrong
+            error
+                .cause
                 .lines()
                 .map(|line| format!("the new version rejects {line}")),
         );
@@ -186,7 +186,7 @@ async fn check_binaries(agent: &Agent, spec: &ValidSpec, plan: &mut UpgradePlan)
 /// Each Node's name and kubelet version.
 pub(super) async fn kubelets(node: &Node) -> Result<Vec<(String, String)>, String> {
     let failed = |why: String| format!("the kubelets' versions cannot be checked: {why}");
-    let api = api(node).await.map_err(|refused| failed(refused.wrong))?;
+    let api = api(node).await.map_err(|error| failed(error.cause))?;
     let nodes = khactl_kube::node::list(&api)
         .await
         .map_err(|error| failed(error.to_string()))?;
@@ -210,7 +210,7 @@ async fn metrics(node: &Node, spec: &ValidSpec) -> Result<String, String> {
             SocketAddr::new(host.address, spec.control_plane.api_server.port),
         )
         .await;
-        let api = api.map_err(|refused| failed(refused.wrong))?;
+        let api = api.map_err(|error| failed(error.cause))?;
         api.text("/metrics")
             .await
             .map_err(|error| failed(error.to_string()))
@@ -255,7 +255,7 @@ async fn other_hosts(
                         .to_owned()
                 }
                 Ok(answer) => answer.into_inner().fault,
-                Err(status) => AgentError::of_call(DOING, &status).wrong,
+                Err(status) => AgentError::from_status(CONTEXT, &status).cause,
             };
             (!fault.is_empty()).then(|| format!("host {}: {fault}", host.name))
         });

@@ -63,11 +63,11 @@ async fn store_all(node: &Node, spec: &ClusterSpec, nodes: Option<usize>) -> boo
         }
         match store(node, &actor(node), name, spec, nodes.unwrap_or(0)).await {
             Ok(advisory) => advisories.extend(advisory),
-            Err(refused) => problems.push(Problem {
+            Err(error) => problems.push(Problem {
                 code: "KHA3205".to_owned(),
                 host: String::new(),
-                text: format!("the set {name} is not stored: {}", refused.wrong),
-                advice: refused.advice,
+                text: format!("the set {name} is not stored: {}", error.cause),
+                advice: error.advice,
             }),
         }
     }

@@ -61,8 +61,8 @@ async fn keep_applied(node: &Node, name: String) -> String {
                 drift_at_ms = time::boot_ms() + DRIFT_MS;
             }
             let mut delay_ms = drift_at_ms.saturating_sub(time::boot_ms());
-            if let Err(refused) = &settled {
-                tracing::debug!(set = name, %refused, "a manifest set was not reconciled");
+            if let Err(error) = &settled {
+                tracing::debug!(set = name, refused = %error, "a manifest set was not reconciled");
             }
             if settled == Ok(true) {
                 retry_ms = RETRY_MS;

@@ -5,7 +5,7 @@ use khactl_proto::v1;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-use super::super::{DOING, VERIFY, described, require_compatible, verify};
+use super::super::{CONTEXT, VERIFY, described, require_compatible, verify};
 use crate::backup::ProgressText;
 use crate::backup::etcd_data::replaced;
 use crate::backup::rebuild::Data;
@@ -36,7 +36,7 @@ pub(super) async fn load(
         if request.point.is_some() {
             return Err(AgentError::new(
                 "KHA2508",
-                DOING,
+                CONTEXT,
                 "replaced data can be restored only to the time at which it was replaced",
                 "omit `--to-time` and `--to-revision`",
             ));
@@ -68,7 +68,7 @@ async fn load_replaced(
     {
         return Err(AgentError::new(
             "KHA2523",
-            DOING,
+            CONTEXT,
             format!("the data is from Kubernetes {theirs}, and {ours} may not be able to read it"),
             "restore a backup of that time on a clean host, with a bundle of its minor version",
         ));
