@@ -76,8 +76,8 @@ async fn run(config: Config, configured: Option<std::net::IpAddr>) -> anyhow::Re
     let reset = tokio::select! {
         _ = terminate.recv() => false,
         _ = interrupt.recv() => false,
-        () = agent.reset_asked.notified() => true,
-        () = agent.restart_asked.notified() => {
+        () = agent.reset_requested.notified() => true,
+        () = agent.restart_requested.notified() => {
             member::stop(&agent).await;
             match commands::re_exec()? {}
         }

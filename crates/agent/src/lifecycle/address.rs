@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::error::{AgentError, host_error, problem};
-use crate::pki::issue::no_authority;
+use crate::pki::issue::missing_from_state;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::state::{etcd_client, features};
@@ -193,11 +193,11 @@ pub(crate) async fn accept(
     address: IpAddr,
 ) -> Result<(), AgentError> {
     let state = node.state();
-    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
     let host = state
         .hosts
         .get(host_name)
-        .ok_or_else(|| no_authority("host"))?;
+        .ok_or_else(|| missing_from_state("host"))?;
     if host.address == address {
         return Ok(());
     }

@@ -18,7 +18,7 @@ use crate::lifecycle::post_removal;
 use crate::net;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
-use crate::state::removal::{AGAIN, REMOVED, RemovalRecord};
+use crate::state::removal::{REJOIN_ADVICE, REMOVED, RemovalRecord};
 use crate::time;
 
 /// How often a host that has lost contact probes one of its peers.
@@ -55,7 +55,7 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
                 node.member.cluster_name,
                 crate::time::wall_text(host.at_ms)
             ),
-            AGAIN,
+            REJOIN_ADVICE,
         )
         .into()),
     }
@@ -70,7 +70,7 @@ fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> Agent
     let at = time::utc_text(restored_at_ms.max(node.restored_at_ms));
     if restored_at_ms < node.restored_at_ms {
         let cause = format!("cluster {cluster} was restored without {name} at {at}");
-        return AgentError::new(REMOVED, context, cause, AGAIN);
+        return AgentError::new(REMOVED, context, cause, REJOIN_ADVICE);
     }
     let cause =
         format!("this host belonged to cluster {cluster} before the cluster was restored at {at}");
@@ -92,7 +92,7 @@ pub(crate) async fn was_removed(node: &Node) -> Result<bool, AgentError> {
             Ok(()) => return Ok(false),
             Err(error) if khactl_sys::clock::boottime() >= deadline => return Err(error),
             Err(_) => {
-                node.membership.doubt();
+                node.membership.request_check();
                 time::pause(RETRY_INTERVAL).await;
             }
         }
@@ -131,7 +131,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
 
 /// A host that was removed from the Raft group sees no leader.
 fn may_be_removed(node: &Node) -> bool {
-    !node.membership.is_in_touch()
+    !node.membership.has_leader_contact()
         || node.raft.leader().is_none()
         || node.host().is_none_or(|host| host.removal.is_some())
 }
@@ -153,6 +153,6 @@ async fn probe_peer(node: &Node, round: usize) {
     };
     let call = time::within(PROBE_TIMEOUT, v1::BarrierRequest {});
     if let Err(status) = node.peer(*address).barrier(call).await {
-        node.membership.missed(&status);
+        node.membership.record_failure(&status);
     }
 }

@@ -56,7 +56,7 @@ pub(crate) async fn clean_up(agent: &Agent, removal: RemovalRecord) {
     agent.post_removal.set(removal.clone());
     loop {
         let outcome = try_clean_up(agent, &removal).await;
-        if agent.post_removal.tried(&outcome) {
+        if agent.post_removal.record_attempt(&outcome) {
             match &outcome {
                 Ok(()) => tracing::info!(
                     cluster = removal.cluster_name(),
@@ -73,7 +73,7 @@ pub(crate) async fn clean_up(agent: &Agent, removal: RemovalRecord) {
 
 async fn try_clean_up(agent: &Agent, removal: &RemovalRecord) -> Result<(), AgentError> {
     // Saving fails on a full disk, but the components must be stopped regardless, so the error is returned later.
-    let saved = if agent.post_removal.is_concluded() {
+    let saved = if agent.post_removal.is_complete() {
         Ok(())
     } else {
         agent.store.save_removal(removal).await
@@ -93,7 +93,7 @@ async fn try_clean_up(agent: &Agent, removal: &RemovalRecord) -> Result<(), Agen
                 .map_err(|error| host_error("stop a removed host's component", &error))?;
         }
     }
-    if !agent.post_removal.is_concluded() {
+    if !agent.post_removal.is_complete() {
         clear_kernel(&agent.config.run_dir).await?;
         // Delete the keys only once the record is saved, or the next start would try to load them.
         saved?;

@@ -84,7 +84,7 @@ pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> 
     let alone = node.state().hosts.len() < 2;
     // A host that has just joined has no hosts in its state yet, but is not alone.
     if alone
-        && (node.member.is_founder() || node.state().hosts.contains_key(&node.member.host_name))
+        && (node.member.is_bootstrap_host() || node.state().hosts.contains_key(&node.member.host_name))
     {
         return Ok(());
     }
@@ -157,7 +157,7 @@ fn membership_unknown(why: &str) -> AgentError {
 pub(crate) async fn begin(agent: &Agent, logs: bool) -> Result<Vec<String>, AgentError> {
     mark(&agent.config, logs).await?;
     let kept = kept(&agent.config, logs);
-    agent.reset_asked.notify_one();
+    agent.reset_requested.notify_one();
     Ok(kept)
 }
 

@@ -83,7 +83,7 @@ impl Bootstrap {
         let stored_ca = agent.store.tls().await.ok().map(|tls| tls.ca_pem);
         let matches_identity = |saved: &Self| {
             saved.authorities.iter().any(|a| {
-                a.name == issue::AGENT_AUTHORITY && Some(&a.certificate_pem) == stored_ca.as_ref()
+                a.name == issue::AGENT_CA && Some(&a.certificate_pem) == stored_ca.as_ref()
             })
         };
         if let Some(saved) = saved

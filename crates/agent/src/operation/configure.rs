@@ -18,7 +18,7 @@ use crate::error::AgentError;
 use crate::preflight::{
     flags, health_check, parse_spec, rollout, spec_files, spec_error, vip_change,
 };
-use crate::state::current_spec::still_run_with;
+use crate::state::current_spec::older_specs_in_use;
 use crate::state::features;
 use crate::state::node::Node;
 
@@ -106,7 +106,7 @@ pub(crate) async fn apply(
         refuse(&changes)?;
         features::require(node, CONTEXT, spec_requirement(&next.to_yaml())).await?;
         // Hosts that a rollout has not reached yet still run with older arguments.
-        for running in still_run_with(&state) {
+        for running in older_specs_in_use(&state) {
             refuse(&refuse_two_leaders(&running, &next))?;
         }
         spec_files::refuse_faults(CONTEXT, &node.config, Some(node), &next)?;
@@ -116,7 +116,7 @@ pub(crate) async fn apply(
         if let Some(upgraded) = state.upgraded_spec(&next) {
             flags::refuse_unknown(CONTEXT, &upgraded, &changes, digests).await?;
         }
-        health_check::refuse_blind(CONTEXT, node, &state, &present, &next).await?;
+        health_check::validate_change(CONTEXT, node, &state, &present, &next).await?;
         if restarts {
             notes.extend(rollout::check(CONTEXT, node, &state, &next).await?);
         }

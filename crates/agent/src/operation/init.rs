@@ -32,7 +32,7 @@ use crate::operation::bootstrap::Bootstrap;
 use crate::preflight;
 use crate::preflight::{argument_files, external, flags, spec_files};
 use crate::state::agent::Agent;
-use crate::state::member::{Member, RaftTimes};
+use crate::state::member::{Member, RaftTiming};
 use crate::state::node::{Node, raft_error};
 use crate::state::{features, manifests};
 
@@ -101,7 +101,7 @@ pub(crate) async fn run(
 
 /// The first entry may be in the log and not applied yet. Once it is, the group may have grown, and must not be created again.
 pub(super) async fn resume_consensus(node: &Node) -> Result<(), AgentError> {
-    if node.member.is_founder() && node.state().cluster.is_none() {
+    if node.member.is_bootstrap_host() && node.state().cluster.is_none() {
         let initialized = node.raft.initialize(&me(node)).await;
         initialized.map_err(|error| raft_error("start Raft", &error))?;
     }
@@ -144,7 +144,7 @@ pub(super) async fn follow(
 /// In external mode the API servers' certificates may not be valid for the VIP.
 pub(super) async fn warn_of_certificate(progress: &Progress<'_>, spec: &ValidSpec) {
     if spec.control_plane.mode == Mode::External
-        && let Some(warning) = external::doubt(spec).await
+        && let Some(warning) = external::vip_certificate_warning(spec).await
     {
         progress.warn(API_AT_VIP, &warning).await;
     }
@@ -211,7 +211,7 @@ fn may_resume(
     };
     let Some(cluster) = &state.cluster else {
         // A joining host also has no cluster state until it receives the log.
-        return if node.member.is_founder() {
+        return if node.member.is_bootstrap_host() {
             Ok(())
         } else {
             Err(member(&node.member.cluster_name))
@@ -280,7 +280,7 @@ pub(super) async fn create_cluster(
             host_id: 1,
             host_name: host_name.clone(),
             address,
-            raft: RaftTimes::of(spec),
+            raft: RaftTiming::of(spec),
             contacts: Vec::new(),
         };
         agent.store.save_member(&member).await?;

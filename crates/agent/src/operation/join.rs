@@ -29,7 +29,7 @@ use crate::operation::ProgressSender;
 use crate::preflight;
 use crate::preflight::argument_files::JoinCheck;
 use crate::state::agent::Agent;
-use crate::state::member::{Contact, Member, RaftTimes};
+use crate::state::member::{Contact, Member, RaftTiming};
 use crate::state::node::Node;
 use crate::time;
 
@@ -227,7 +227,7 @@ async fn enrol(
         host_id: admitted.host_id,
         host_name: agent.config.host_name.clone(),
         address,
-        raft: RaftTimes::of(&spec),
+        raft: RaftTiming::of(&spec),
         contacts: admitted
             .members
             .into_iter()

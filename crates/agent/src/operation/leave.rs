@@ -92,10 +92,10 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, AgentError>
 async fn await_cleanup(agent: &Agent, progress: &Progress<'_>) -> Result<(), AgentError> {
     progress.begin("keys").await;
     let mut deadline = StepDeadline::new("keys");
-    while !agent.post_removal.is_concluded() {
+    while !agent.post_removal.is_complete() {
         if deadline.is_due() {
             deadline
-                .report(progress, &agent.post_removal.hindered())
+                .report(progress, &agent.post_removal.blocker())
                 .await?;
         }
         time::pause(POLL_INTERVAL).await;

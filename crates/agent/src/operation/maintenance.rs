@@ -11,7 +11,7 @@ use super::progress::Progress;
 use super::{LEADER_TIMEOUT, LOG_TIMEOUT, ProgressSender, applied, caught_up, no_host, on_leader};
 use crate::error::{AgentError, host_error};
 use crate::reconcile::leader_loop;
-use crate::state::new_leader::heard_from_hosts;
+use crate::state::new_leader::wait_for_reports;
 use crate::state::node::Node;
 use crate::state::{etcd_client, etcd_hashes, features};
 use crate::time;
@@ -97,7 +97,7 @@ pub(crate) async fn run(
 /// It is refused, or this host does not lead.
 pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, AgentError> {
     let (context, kind, name) = describe(work);
-    heard_from_hosts(node).await;
+    wait_for_reports(node).await;
     let state = node.state();
     if let Some((id, _)) = state
         .running(kind)
@@ -113,7 +113,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
     let command = match (work, host) {
         (Work::Repair(request), Some(host)) => {
             etcd_hashes::compare_briefly(node).await;
-            let verdict = leader_loop::judge(node, context, |cx| {
+            let verdict = leader_loop::with_cluster_cx(node, context, |cx| {
                 plan::begin_repair(cx, host, request.force)
             })?;
             verdict.map_err(|refusal| match refusal {
@@ -131,7 +131,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
             let evaluate = |cx: &khactl_plan::ClusterCx<'_>| {
                 (plan::judge_defrag(cx), plan::begin_defrag(cx, name, None))
             };
-            match leader_loop::judge(node, context, evaluate)? {
+            match leader_loop::with_cluster_cx(node, context, evaluate)? {
                 (RestartVerdict::Unsafe(why), _) => return Err(unsafe_error(why)),
                 (RestartVerdict::Interrupts(why), _) if !request.accept_interruption => {
                     let advice = "run the command again with `--yes`";
@@ -180,7 +180,7 @@ pub(crate) async fn handle_quarantine_report(node: &Node, host_name: &str, cause
     let Some(host) = node.state().hosts.get(host_name).cloned() else {
         return false;
     };
-    let verdict = leader_loop::judge(node, "repair a host", |cx| plan::is_evicted(cx, &host));
+    let verdict = leader_loop::with_cluster_cx(node, "repair a host", |cx| plan::is_evicted(cx, &host));
     let evicted = confirmed && verdict.unwrap_or(false);
     let cause = (!evicted).then(|| cause.chars().take(CAUSE_CHARS_MAX).collect());
     node.reports().quarantine(host.id, cause, time::boot_ms());

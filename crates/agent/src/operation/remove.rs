@@ -23,7 +23,7 @@ use crate::operation::ProgressSender;
 use crate::reconcile::leader_loop;
 use crate::state::agent::Agent;
 use crate::state::etcd_hashes;
-use crate::state::new_leader::heard_from_hosts;
+use crate::state::new_leader::wait_for_reports;
 use crate::state::node::Node;
 use crate::time;
 
@@ -95,7 +95,7 @@ pub(crate) async fn run(
 /// The removal is refused, or this host does not lead.
 pub(crate) async fn begin(node: &Node, actor: &str, removal: &RemovalRequest) -> Result<u64, AgentError> {
     let host_name = &removal.host_name;
-    heard_from_hosts(node).await;
+    wait_for_reports(node).await;
     let _guard = node.removing.lock().await;
     let state = node.state();
     let host = state
@@ -103,7 +103,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, removal: &RemovalRequest) ->
         .get(host_name)
         .ok_or_else(|| no_host(CONTEXT, host_name))?;
     if host.removal.is_none() {
-        removal.refuse(leader_loop::judge(node, "validate a removal", |cx| {
+        removal.refuse(leader_loop::with_cluster_cx(node, "validate a removal", |cx| {
             judge_removal(cx, host.id)
         })?)?;
         refuse_loss_of_good_data(node, host, removal).await?;
@@ -133,7 +133,7 @@ async fn refuse_loss_of_good_data(
     if reports.get(&host.id).is_some_and(answers) {
         etcd_hashes::compare(node).await;
     }
-    let blocker = leader_loop::judge(node, removal.context(), |cx| {
+    let blocker = leader_loop::with_cluster_cx(node, removal.context(), |cx| {
         blocks_removal(cx, host, removal.force)
     })?;
     blocker.map_or(Ok(()), |(why, advice)| {

@@ -12,7 +12,7 @@ use super::{LOG_TIMEOUT, ProgressSender, applied, no_host, on_leader};
 use crate::error::AgentError;
 use crate::reconcile::leader_loop;
 use crate::state::features;
-use crate::state::new_leader::heard_from_hosts;
+use crate::state::new_leader::wait_for_reports;
 use crate::state::node::Node;
 
 pub(crate) const CONTEXT: &str = "restart a component";
@@ -84,14 +84,14 @@ pub(crate) async fn begin(
     request: &v1::RestartRequest,
 ) -> Result<u64, AgentError> {
     let component = component_of(request)?;
-    heard_from_hosts(node).await;
+    wait_for_reports(node).await;
     let state = node.state();
     if !request.host.is_empty() && !state.hosts.contains_key(&request.host) {
         return Err(no_host(CONTEXT, &request.host));
     }
     // A running restart was validated when it began, and the state machine rejects a second one.
     if state.running(OperationKind::Restart).is_none() {
-        match leader_loop::judge(node, CONTEXT, |cx| {
+        match leader_loop::with_cluster_cx(node, CONTEXT, |cx| {
             judge_restart(cx, component, &request.host)
         })? {
             RestartVerdict::Unsafe(why) => {

@@ -96,7 +96,7 @@ fn is_being_created(node: &Node) -> bool {
     let unfinished = init.map_or(state.operations.is_empty(), |(_, init)| {
         init.state == OperationState::Running
     });
-    node.member.is_founder()
+    node.member.is_bootstrap_host()
         && (state.cluster.is_none() || (state.backups.origin.is_some() && unfinished))
 }
 

@@ -40,7 +40,7 @@ pub(crate) async fn run(
     let state = node.state();
     let spec = state
         .readable_spec()
-        .ok_or_else(|| issue::no_authority("spec"))?;
+        .ok_or_else(|| issue::missing_from_state("spec"))?;
     let mut stages = stages(&named(&state, &spec, &request.names)?);
     let running = state.running(OperationKind::Rotate);
     let resumed = running.and_then(|(id, record)| {

@@ -126,7 +126,7 @@ impl Seed {
             let made = new_keys::generate(key, spec, &self.sealing, &self.cluster_id)?;
             self.secrets.insert(made.name.clone(), made);
         }
-        let agents = &self.authorities[issue::AGENT_AUTHORITY];
+        let agents = &self.authorities[issue::AGENT_CA];
         Authority::unseal(
             AuthorityName::Agents,
             &agents.certificate_pem,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::manifests::require_api;
 use crate::error::AgentError;
 use crate::pki::api_client::api;
-use crate::pki::issue::{self, no_authority};
+use crate::pki::issue::{self, missing_from_state};
 use crate::reconcile::workloads::builtin;
 use crate::state::node::Node;
 use crate::status::workloads;
@@ -49,10 +49,10 @@ pub(crate) async fn create(
     }
     require_api(node, CREATE, "a worker token").await?;
     let state = node.state();
-    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
     let ca = state.authorities.get(AuthorityName::Kubernetes.as_str());
     let ca = ca.and_then(|ca| LeafFacts::from_pem(&ca.certificate_pem).ok());
-    let pin = ca.ok_or_else(|| no_authority("kubernetes"))?.pin.to_hex();
+    let pin = ca.ok_or_else(|| missing_from_state("kubernetes"))?.pin.to_hex();
     let stored = builtin::store(node, actor, KUBEADM, &spec, 0).await;
     stored.map_err(|r| r.with_context(CREATE))?;
     let kept = await_objects(node).await?;

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::error::AgentError;
 use crate::pki::clients::Client;
-use crate::pki::issue::no_authority;
+use crate::pki::issue::missing_from_state;
 use crate::pki::kubeconfig::{self, MASTERS};
 use crate::state::node::Node;
 use crate::time::now_s;
@@ -29,7 +29,7 @@ pub(crate) async fn api(node: &Node) -> Result<Api, AgentError> {
     {
         return Ok(api.clone());
     }
-    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
     let api = api_at(node, (Ipv4Addr::LOCALHOST, spec.balancer.port).into()).await?;
     *client = Some((now_s, state.keys.revision, api.clone()));
     Ok(api)

@@ -20,7 +20,7 @@ use crate::time::now_s;
 /// Short, because the leader signs without waiting for anything.
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The name of the agents' CA.
-pub(crate) const AGENT_AUTHORITY: &str = "khactl-ca";
+pub(crate) const AGENT_CA: &str = "khactl-ca";
 /// The lease's shared key in the replicated secrets.
 pub(crate) const LEASE_KEY: &str = "lease-key";
 
@@ -56,10 +56,10 @@ pub(crate) fn serial() -> Result<Serial, AgentError> {
 pub(crate) fn agent_pin(state: &ClusterState) -> Result<Pin, AgentError> {
     state
         .authorities
-        .get(AGENT_AUTHORITY)
+        .get(AGENT_CA)
         .and_then(|a| LeafFacts::from_pem(&a.certificate_pem).ok())
         .map(|facts| facts.pin)
-        .ok_or_else(|| no_authority(AGENT_AUTHORITY))
+        .ok_or_else(|| missing_from_state(AGENT_CA))
 }
 
 /// SHA-256 of a request's public key.
@@ -167,7 +167,7 @@ pub(crate) fn sign(
             "no action is needed: khad never sends this request",
         ));
     }
-    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
     // The agent's key must not change, because the other hosts identify the host by it.
     if kind == LeafKind::Agent && key_pin(csr_pem)? != host.key_pin {
         return Err(AgentError::new(
@@ -235,8 +235,8 @@ pub(super) fn load_ca(
     let known = state
         .authorities
         .get(name.as_str())
-        .ok_or_else(|| no_authority(name.as_str()))?;
-    let key = authority_key(state, sealing, name.as_str())?;
+        .ok_or_else(|| missing_from_state(name.as_str()))?;
+    let key = unseal_ca_key(state, sealing, name.as_str())?;
     Authority::load(name, &known.certificate_pem, &key)
         .map_err(|error| pki_error("load a CA", &error))
 }
@@ -245,7 +245,7 @@ pub(super) fn load_ca(
 ///
 /// # Errors
 /// The CA is missing, or the sealing key is wrong.
-pub fn authority_key(
+pub fn unseal_ca_key(
     state: &ClusterState,
     sealing: &SealingKey,
     name: &str,
@@ -253,11 +253,11 @@ pub fn authority_key(
     let known = state
         .authorities
         .get(name)
-        .ok_or_else(|| no_authority(name))?;
+        .ok_or_else(|| missing_from_state(name))?;
     let bytes = unseal(state, sealing, name, &known.sealed_key)?;
     String::from_utf8(bytes.to_vec())
         .map(Zeroizing::new)
-        .map_err(|_| no_authority(name))
+        .map_err(|_| missing_from_state(name))
 }
 
 /// A secret of the replicated state, unsealed.
@@ -269,7 +269,7 @@ pub fn secret(
     sealing: &SealingKey,
     name: &str,
 ) -> Result<Zeroizing<Vec<u8>>, AgentError> {
-    let known = state.secrets.get(name).ok_or_else(|| no_authority(name))?;
+    let known = state.secrets.get(name).ok_or_else(|| missing_from_state(name))?;
     unseal(state, sealing, name, &known.sealed)
 }
 
@@ -307,7 +307,7 @@ pub(crate) fn unseal(
     name: &str,
     sealed: &[u8],
 ) -> Result<Zeroizing<Vec<u8>>, AgentError> {
-    let cluster = state.cluster.as_ref().ok_or_else(|| no_authority(name))?;
+    let cluster = state.cluster.as_ref().ok_or_else(|| missing_from_state(name))?;
     sealing
         .unseal(&cluster.id, name, sealed)
         .map_err(|error| pki_error(&format!("open the sealed secret {name}"), &error))
@@ -323,7 +323,7 @@ pub(crate) fn pki_error(context: &str, error: &PkiError) -> AgentError {
 }
 
 /// The error for a cluster state that lacks a CA, a secret or the spec.
-pub(crate) fn no_authority(name: &str) -> AgentError {
+pub(crate) fn missing_from_state(name: &str) -> AgentError {
     AgentError::new(
         "KHA3048",
         "use the cluster's CAs",
@@ -362,7 +362,7 @@ mod tests {
             address: [10, 77, 0, 11].into(),
             key_pin: key.pin().to_hex(),
             authorities: vec![SealedAuthority {
-                name: AGENT_AUTHORITY.to_owned(),
+                name: AGENT_CA.to_owned(),
                 certificate_pem: ca.certificate_pem().to_owned(),
                 sealed_key: sealed_key.unwrap(),
             }],

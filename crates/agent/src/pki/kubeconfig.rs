@@ -8,7 +8,7 @@ use std::time::Duration;
 use zeroize::Zeroizing;
 
 use super::clients::{self, Client};
-use super::issue::no_authority;
+use super::issue::missing_from_state;
 use crate::error::AgentError;
 use crate::state::node::Node;
 
@@ -31,7 +31,7 @@ pub(crate) fn for_user(
 ) -> Result<v1::KubeconfigResponse, AgentError> {
     let client = requested(request)?;
     let state = node.state();
-    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
     let server = format!("https://{}", spec.api_endpoint());
     if spec.control_plane.mode == Mode::External {
         return Err(AgentError::new(
@@ -146,10 +146,10 @@ fn render(
     key_pem: &str,
 ) -> Result<Zeroizing<String>, AgentError> {
     let state = node.state();
-    let spec = state.readable_spec().ok_or_else(|| no_authority("spec"))?;
+    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
     let trusted = state
         .trusted_pem(Key::Kubernetes)
-        .ok_or_else(|| no_authority("kubernetes"))?;
+        .ok_or_else(|| missing_from_state("kubernetes"))?;
     let kubeconfig = Kubeconfig {
         cluster: &spec.name,
         server,

@@ -147,7 +147,7 @@ fn at_vip(spec: &ValidSpec) -> impl Iterator<Item = SocketAddr> {
 }
 
 /// Warns if the API server's certificate does not cover the VIP, because clients verify it against the address that they connect to.
-pub(crate) async fn doubt(spec: &ValidSpec) -> Option<String> {
+pub(crate) async fn vip_certificate_warning(spec: &ValidSpec) -> Option<String> {
     let health = &spec.balancer.health;
     let pem = health_ca::read(&health.ca_file).ok()?;
     for address in at_vip(spec) {

@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// Lists each API server's response.
-pub(crate) async fn refuse_blind(
+pub(crate) async fn validate_change(
     context: &str,
     node: &Node,
     state: &ClusterState,

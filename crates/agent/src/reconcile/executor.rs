@@ -130,7 +130,7 @@ impl EffectExecutor {
         let bytes = match content {
             Content::Text(text) => text.clone().into_bytes(),
             Content::AuthorityKey(name) => {
-                issue::authority_key(&self.node.state(), &self.node.sealing(), name)?
+                issue::unseal_ca_key(&self.node.state(), &self.node.sealing(), name)?
                     .as_bytes()
                     .to_vec()
             }

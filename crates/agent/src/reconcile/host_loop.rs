@@ -369,7 +369,7 @@ impl HostLoop {
                         self.node.membership.record_contact();
                     }
                     Err(error) => {
-                        self.node.membership.missed(&error);
+                        self.node.membership.record_failure(&error);
                         tracing::debug!(%error, "the leader did not accept this host's report");
                     }
                 }

@@ -383,7 +383,7 @@ impl LeaderLoop {
 ///
 /// # Errors
 /// This host does not lead, or it cannot read the spec.
-pub(crate) fn judge<T>(
+pub(crate) fn with_cluster_cx<T>(
     node: &Node,
     context: &str,
     verdict: impl FnOnce(&ClusterCx<'_>) -> T,

@@ -277,7 +277,7 @@ impl Observer {
             }
             let wanted = match content {
                 Content::AuthorityKey(name) => {
-                    issue::authority_key(inputs.state, inputs.sealing, name)
+                    issue::unseal_ca_key(inputs.state, inputs.sealing, name)
                         .map(|key| khactl_plan::sha256_hex(key.as_bytes()))
                 }
                 Content::Secret(name) => issue::secret(inputs.state, inputs.sealing, name)

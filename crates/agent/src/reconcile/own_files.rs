@@ -32,7 +32,7 @@ pub(crate) async fn await_store_loss(agent: &Agent) {
         time::pause(CHECK_INTERVAL / 2).await;
     }
     tracing::error!("the Raft store is lost or rolled back; khad restarts without it");
-    agent.restart_asked.notify_one();
+    agent.restart_requested.notify_one();
 }
 
 async fn run(agent: &Agent, node: &Node) {

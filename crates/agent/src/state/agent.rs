@@ -38,9 +38,9 @@ pub struct Agent {
     /// Whether this host left its cluster.
     pub post_removal: PostRemoval,
     /// Signals an accepted `khactl reset`: khad stops, cleans the host and restarts.
-    pub reset_asked: Notify,
+    pub reset_requested: Notify,
     /// The Raft store cannot be used any more: khad executes itself again, and starts in quarantine.
-    pub restart_asked: Notify,
+    pub restart_requested: Notify,
     /// The damage that keeps this member from starting.
     pub damage: watch::Sender<Option<AgentError>>,
     /// The host is shutting down, so its API server must get no new connections.
@@ -68,8 +68,8 @@ impl Agent {
             digests: DigestCache::default(),
             tasks: Tasks::default(),
             post_removal: PostRemoval::default(),
-            reset_asked: Notify::new(),
-            restart_asked: Notify::new(),
+            reset_requested: Notify::new(),
+            restart_requested: Notify::new(),
             damage: watch::Sender::default(),
             shutting_down: AtomicBool::new(false),
             operation: Mutex::default(),

@@ -22,7 +22,7 @@ pub(crate) struct CurrentSpec {
 type Revision = (u64, Arc<ValidSpec>);
 
 /// The earlier specs whose arguments may still be in use, because a rollout updates one host at a time.
-pub(crate) fn still_run_with(state: &ClusterState) -> impl Iterator<Item = ValidSpec> {
+pub(crate) fn older_specs_in_use(state: &ClusterState) -> impl Iterator<Item = ValidSpec> {
     let revisions = state.arguments.revisions();
     revisions
         .filter_map(|revision| state.specs.iter().find(|spec| spec.revision == revision))
@@ -31,7 +31,7 @@ pub(crate) fn still_run_with(state: &ClusterState) -> impl Iterator<Item = Valid
 
 /// Every spec whose arguments a host runs with or is about to: the active one and those of a rollout in progress.
 pub(crate) fn running_specs(state: &ClusterState) -> Vec<ValidSpec> {
-    still_run_with(state).chain(state.readable_spec()).collect()
+    older_specs_in_use(state).chain(state.readable_spec()).collect()
 }
 
 impl CurrentSpec {

@@ -8,7 +8,7 @@ use khactl_proto::v1;
 
 use crate::error::AgentError;
 use crate::state::leader_status;
-use crate::state::new_leader::heard_from_hosts;
+use crate::state::new_leader::wait_for_reports;
 use crate::state::node::Node;
 use crate::time;
 
@@ -73,7 +73,7 @@ async fn check_hosts(node: &Node, level: u32) -> Result<(), AgentError> {
 
 /// A status with at least the hosts' versions and levels: the leader's, or one made of the reports that this host has.
 async fn host_levels(node: &Node) -> ClusterStatus {
-    heard_from_hosts(node).await;
+    wait_for_reports(node).await;
     if let Some(status) = leader_status::read(node).await {
         return status;
     }

@@ -16,14 +16,14 @@ pub struct Member {
     /// This host's own address.
     pub address: IpAddr,
     /// The Raft timing from the spec at the time this host became a member.
-    pub raft: RaftTimes,
+    pub raft: RaftTiming,
     /// Members to contact until the Raft log has reached this host.
     pub contacts: Vec<Contact>,
 }
 
 impl Member {
     /// Whether this host bootstrapped its cluster, and therefore has no contacts.
-    pub fn is_founder(&self) -> bool {
+    pub fn is_bootstrap_host(&self) -> bool {
         self.host_id == 1 && self.contacts.is_empty()
     }
 }
@@ -35,7 +35,7 @@ impl Member {
 )]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct RaftTimes {
+pub struct RaftTiming {
     /// The leader's heartbeat interval.
     pub heartbeat_ms: u64,
     /// The minimum election timeout.
@@ -54,7 +54,7 @@ pub struct Contact {
     pub address: SocketAddr,
 }
 
-impl RaftTimes {
+impl RaftTiming {
     pub fn of(spec: &khactl_model::spec::ClusterSpec) -> Self {
         Self {
             heartbeat_ms: spec.raft.heartbeat_ms.into(),

@@ -9,7 +9,7 @@ use crate::time;
 pub(crate) const COLLECT_MS: u64 = 2_000;
 
 /// Waits until every live host has had time to report to a new leader, which would otherwise consider them dead.
-pub(crate) async fn heard_from_hosts(node: &Node) {
+pub(crate) async fn wait_for_reports(node: &Node) {
     let collected = || {
         let now_ms = time::boot_ms();
         let since_ms = node.reports_of_this_term(now_ms).leading_since_ms();

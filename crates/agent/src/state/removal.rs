@@ -13,14 +13,14 @@ use crate::state::member::Member;
 /// The error code that a removed host receives from its peers and shows in its status.
 pub(crate) const REMOVED: &str = "KHA3021";
 /// Advice on adding a removed host again.
-pub(crate) const AGAIN: &str = "to add the host again, run `khactl reset` on it, then join it with a new token. If a recovery or a restore removed it, it may \
+pub(crate) const REJOIN_ADVICE: &str = "to add the host again, run `khactl reset` on it, then join it with a new token. If a recovery or a restore removed it, it may \
      have newer data than the cluster: first copy /var/lib/khactl/etcd to a safe place";
 
 /// Whether this host is still a member, according to its peers' responses.
 #[derive(Debug, Default)]
 pub struct MembershipStatus {
     /// The leader accepted this host's last report.
-    in_touch: AtomicBool,
+    leader_contact: AtomicBool,
     /// The removal message from a peer.
     removed: OnceLock<String>,
 }
@@ -33,22 +33,22 @@ impl MembershipStatus {
 
     /// Records that the leader accepted this host's report, or that this host is the leader.
     pub fn record_contact(&self) {
-        self.in_touch.store(true, Ordering::Relaxed);
+        self.leader_contact.store(true, Ordering::Relaxed);
     }
 
     /// Whether the leader accepted this host's last report.
-    pub fn is_in_touch(&self) -> bool {
-        self.in_touch.load(Ordering::Relaxed)
+    pub fn has_leader_contact(&self) -> bool {
+        self.leader_contact.load(Ordering::Relaxed)
     }
 
     /// Triggers a membership check with a peer.
-    pub fn doubt(&self) {
-        self.in_touch.store(false, Ordering::Relaxed);
+    pub fn request_check(&self) {
+        self.leader_contact.store(false, Ordering::Relaxed);
     }
 
     /// Records that a peer rejected a call or did not respond.
-    pub fn missed(&self, status: &Status) {
-        self.in_touch.store(false, Ordering::Relaxed);
+    pub fn record_failure(&self, status: &Status) {
+        self.leader_contact.store(false, Ordering::Relaxed);
         let Some(refusal) = net::refusal(status).filter(|refusal| refusal.code == REMOVED) else {
             return;
         };
@@ -82,7 +82,7 @@ pub struct PostRemoval(Mutex<State>);
 struct State {
     removal: Option<RemovalRecord>,
     complete: bool,
-    hindered: String,
+    blocker: String,
 }
 
 impl RemovalRecord {
@@ -109,7 +109,7 @@ impl RemovalRecord {
             code: REMOVED.to_owned(),
             host: self.host_name.clone(),
             text: self.why.clone(),
-            advice: AGAIN.to_owned(),
+            advice: REJOIN_ADVICE.to_owned(),
         }
     }
 
@@ -141,27 +141,27 @@ impl PostRemoval {
     }
 
     /// Whether all components have stopped and the cluster's keys are deleted.
-    pub fn is_concluded(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.state().complete
     }
 
     /// A user-facing description of what blocks the cleanup.
-    pub fn hindered(&self) -> String {
+    pub fn blocker(&self) -> String {
         let state = self.state();
-        if state.hindered.is_empty() {
+        if state.blocker.is_empty() {
             return "the components are stopping".to_owned();
         }
-        state.hindered.clone()
+        state.blocker.clone()
     }
 
     /// Records the outcome of a cleanup attempt. Returns whether it differs from the previous one.
-    pub fn tried(&self, outcome: &Result<(), AgentError>) -> bool {
+    pub fn record_attempt(&self, outcome: &Result<(), AgentError>) -> bool {
         let mut state = self.state();
         let text = outcome.as_ref().err().map(ToString::to_string);
         let text = text.unwrap_or_default();
-        let changed = state.complete != outcome.is_ok() || state.hindered != text;
+        let changed = state.complete != outcome.is_ok() || state.blocker != text;
         state.complete = outcome.is_ok();
-        state.hindered = text;
+        state.blocker = text;
         changed
     }
 }
@@ -173,14 +173,14 @@ mod tests {
     #[test]
     fn blocker_is_reported_once_and_cleared_by_success() {
         let post_removal = PostRemoval::default();
-        assert_eq!(post_removal.hindered(), "the components are stopping");
+        assert_eq!(post_removal.blocker(), "the components are stopping");
         let failed = || Err(AgentError::new("KHA3022", "try", "it is stuck", "wait"));
-        assert!(post_removal.tried(&failed()));
-        assert!(!post_removal.tried(&failed()));
-        assert!(post_removal.hindered().contains("it is stuck"));
-        assert!(!post_removal.is_concluded());
-        assert!(post_removal.tried(&Ok(())));
-        assert!(post_removal.is_concluded());
-        assert!(!post_removal.tried(&Ok(())));
+        assert!(post_removal.record_attempt(&failed()));
+        assert!(!post_removal.record_attempt(&failed()));
+        assert!(post_removal.blocker().contains("it is stuck"));
+        assert!(!post_removal.is_complete());
+        assert!(post_removal.record_attempt(&Ok(())));
+        assert!(post_removal.is_complete());
+        assert!(!post_removal.record_attempt(&Ok(())));
     }
 }

@@ -71,7 +71,7 @@ fn seconds(ms: i64) -> f64 {
 /// A follower can keep the name of a leader that is gone.
 fn has_leader(node: &Node) -> bool {
     let raft = node.raft_view();
-    raft.leading || (raft.leader.is_some() && node.membership.is_in_touch())
+    raft.leading || (raft.leader.is_some() && node.membership.has_leader_contact())
 }
 
 /// Why `/readyz` fails; `None` if it does not.

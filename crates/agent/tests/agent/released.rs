@@ -157,7 +157,7 @@ fn assert_unseals(state: &ClusterState, sealing: &SealingKey) {
         }
     }
     for name in state.authorities.keys() {
-        khactl_agent::authority_key(state, &sealing, name).unwrap();
+        khactl_agent::unseal_ca_key(state, &sealing, name).unwrap();
     }
 }
 

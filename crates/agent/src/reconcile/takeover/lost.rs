@@ -17,7 +17,7 @@ use std::time::Duration;
 use super::watched_lease::WatchedLease;
 use crate::error::chain;
 use crate::state::agent::Agent;
-use crate::state::current_spec::{CurrentSpec, still_run_with};
+use crate::state::current_spec::{CurrentSpec, older_specs_in_use};
 use crate::state::node::Node;
 use crate::time;
 use crate::vip::client::VipClient;
@@ -164,7 +164,7 @@ impl Watch {
             asked_ms,
             told_ms,
         };
-        let older: Vec<ValidSpec> = still_run_with(&state).collect();
+        let older: Vec<ValidSpec> = older_specs_in_use(&state).collect();
         let inputs = Inputs {
             spec: &spec,
             older: &older,

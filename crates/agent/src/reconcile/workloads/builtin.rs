@@ -93,7 +93,7 @@ pub(crate) async fn store(
     let state = node.state();
     let ca_pem = &state
         .trusted_pem(Key::Kubernetes)
-        .ok_or_else(|| issue::no_authority("kubernetes"))?;
+        .ok_or_else(|| issue::missing_from_state("kubernetes"))?;
     let rendered = render(
         name,
         &Inputs {
