@@ -124,8 +124,8 @@ impl Balancer {
     /// Stops serving addresses that are about to leave the host, until the returned guard is dropped. Closes their listeners and resets
     /// their clients. A balancer thread calls `gone` after the last connection has closed; it is never called if the balancer exits
     /// first.
-    pub fn part(&self, addresses: Vec<IpAddr>, gone: impl FnOnce() + Send + 'static) -> Parting {
-        Parting::begin(self.shared.clone(), addresses, OnClosed::new(gone))
+    pub fn suspend(&self, addresses: Vec<IpAddr>, gone: impl FnOnce() + Send + 'static) -> Suspension {
+        Suspension::begin(self.shared.clone(), addresses, OnClosed::new(gone))
     }
 
     /// Closes all but the loopback listeners and waits up to `grace` for open connections to finish. The task then closes the remaining
@@ -154,19 +154,19 @@ impl Balancer {
 /// Keeps addresses suspended until it is dropped.
 #[must_use = "the addresses are served again as soon as it is dropped"]
 #[derive(Debug)]
-pub struct Parting {
+pub struct Suspension {
     shared: Arc<Shared>,
     addresses: Vec<IpAddr>,
 }
 
-impl Parting {
+impl Suspension {
     fn begin(shared: Arc<Shared>, addresses: Vec<IpAddr>, gone: OnClosed) -> Self {
         shared.suspensions.begin(&addresses, gone);
         Self { shared, addresses }
     }
 }
 
-impl Drop for Parting {
+impl Drop for Suspension {
     fn drop(&mut self) {
         self.shared.suspensions.end(&self.addresses);
     }

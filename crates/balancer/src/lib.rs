@@ -35,7 +35,7 @@ mod tls;
 mod worker;
 
 pub use backend::BackendStatus;
-pub use balancer::{Balancer, BalancerStatus, Parting};
+pub use balancer::{Balancer, BalancerStatus, Suspension};
 pub use config::{BackendConfig, BalancerConfig, HealthConfig, Identity, Limits, Method, Scheme};
 pub use error::BalancerError;
 pub use health::Health;

@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
-use khactl_balancer::{Balancer, Parting};
+use khactl_balancer::{Balancer, Suspension};
 use khactl_proto::v1;
 use khactl_sys::clock::boottime;
 use khactl_sys::realtime::uninterrupted;
@@ -73,7 +73,7 @@ struct State {
     /// All processes that an earlier fence may have armed are dead.
     disarmed: bool,
     /// Blocks the local controllers from the API servers while they are not fenced.
-    unguarded: Option<Parting>,
+    unguarded: Option<Suspension>,
     /// Problems from the last reconciliation.
     problems: Vec<Problem>,
     /// What keeps this host from serving; empty if it is fit.
@@ -161,7 +161,7 @@ impl Control {
     /// `None`, an earlier hold-off stays active.
     pub async fn hand_over(&self, successor: Option<u64>, hold_off: Option<Duration>) -> bool {
         // The balancer refuses VIP clients until this function returns.
-        let parting = {
+        let suspension = {
             let mut state = self.state.lock().await;
             if let Some(hold_off) = hold_off {
                 state.hold_off_until = boottime() + hold_off.min(HOLD_OFF_MAX);
@@ -172,10 +172,10 @@ impl Control {
                 // Avoid preemption between the calls: the first starts refusing clients, but only the second starts the handover's
                 // timer.
                 uninterrupted(|| {
-                    let parting = held.then(|| self.part(instance));
+                    let suspension = held.then(|| self.suspend(instance));
                     // This also cancels an acquisition in progress.
                     instance.hand_over(successor);
-                    parting
+                    suspension
                 })
             })
         };
@@ -184,7 +184,7 @@ impl Control {
                 sleep(Duration::from_millis(2)).await;
             }
         };
-        let held = parting.is_some();
+        let held = suspension.is_some();
         if held && tokio::time::timeout(HANDOVER_TIMEOUT, gone).await.is_err() {
             tracing::warn!("the VIP is still configured after the handover");
         }
@@ -373,7 +373,7 @@ impl Control {
 
     /// Hands over the VIP, if held, and stops the instance's threads.
     async fn stop_instance(&self, instance: Instance) {
-        let _parting = instance.is_address_wanted().then(|| self.part(&instance));
+        let _suspension = instance.is_address_wanted().then(|| self.suspend(&instance));
         let ended = tokio::task::spawn_blocking(|| instance.shutdown()).await;
         if let Err(error) = ended {
             tracing::error!(%error, "stopping the lease thread failed");
@@ -382,20 +382,20 @@ impl Control {
 
     /// Resets the VIP's clients before the handover, after which no reset could be sent. The lease thread waits briefly for this. New
     /// clients are refused until the returned guard is dropped.
-    fn part(&self, instance: &Instance) -> Parting {
+    fn suspend(&self, instance: &Instance) -> Suspension {
         let client_reset = instance.client_reset();
         self.balancer
-            .part(instance.spec.addresses(), move || drop(client_reset))
+            .suspend(instance.spec.addresses(), move || drop(client_reset))
     }
 
     /// Refuses loopback clients, and returns once all their connections are closed.
-    async fn block_local_clients(&self) -> Parting {
+    async fn block_local_clients(&self) -> Suspension {
         let own = vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
         let (gone, all_gone) = oneshot::channel::<()>();
-        let parting = self.balancer.part(own, move || drop(gone));
+        let suspension = self.balancer.suspend(own, move || drop(gone));
         // The sender signals by being dropped, which also happens if the balancer has exited.
         let _closed = all_gone.await;
-        parting
+        suspension
     }
 
     /// Closes the connections of clients that can no longer be reached from the VIP.

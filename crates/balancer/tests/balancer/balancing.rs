@@ -317,7 +317,7 @@ async fn a_suspended_address_has_no_clients_until_it_is_resumed() {
     assert_eq!(who(&mut answered).await.expect("name"), "a");
     let mut silent = connect_to([127, 0, 0, 2], port).await;
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    let suspension = balancer.part(vec![[127, 0, 0, 2].into()], move || {
+    let suspension = balancer.suspend(vec![[127, 0, 0, 2].into()], move || {
         sender.send(()).expect("somebody listens");
     });
     timeout(TIMEOUT, receiver)
