@@ -12,7 +12,7 @@ use tar::{Archive, EntryType};
 use crate::access::Access;
 use crate::archive;
 use crate::digest;
-use crate::download::{Downloads, Patience, Progress};
+use crate::download::{Downloads, BackoffPolicy, Progress};
 use crate::elf;
 use crate::error::BundleError;
 use crate::manifest::{BINARY_BYTES_MAX, BinaryEntry, MANIFEST, Manifest};
@@ -21,7 +21,7 @@ use crate::staging::make_directory;
 
 /// The bundle to create.
 #[derive(Debug, Clone)]
-pub struct Order {
+pub struct BundleOptions {
     /// Version of Kubernetes, with or without the `v`.
     pub kubernetes: String,
     /// Version of etcd, with or without the `v`.
@@ -33,7 +33,7 @@ pub struct Order {
     /// The archive to write. If this is a directory, the file name is generated and includes the digest. For [`crate::install`], the
     /// bundle's directory.
     pub out: PathBuf,
-    pub patience: Patience,
+    pub backoff: BackoffPolicy,
 }
 
 /// A newly created archive.
@@ -53,27 +53,27 @@ pub struct Created {
 /// # Errors
 /// A binary is missing, altered or for another architecture; the source is unreachable; an I/O error.
 pub fn create(
-    order: &Order,
+    options: &BundleOptions,
     on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<Created, BundleError> {
-    let (kubernetes, etcd, arch) = order.release()?;
-    let into_directory = order.out.is_dir();
+    let (kubernetes, etcd, arch) = options.release()?;
+    let into_directory = options.out.is_dir();
     let stem = format!("khactl-bundle-{kubernetes}-etcd-{etcd}-{arch}");
     let begun = if into_directory {
-        order.out.join(&stem)
+        options.out.join(&stem)
     } else {
-        order.out.clone()
+        options.out.clone()
     };
     let parts = with_suffix(&begun, ".parts");
 
-    let (directory, manifest) = gather(order, &parts, on_progress)?;
+    let (directory, manifest) = gather(options, &parts, on_progress)?;
     on_progress(Progress::Packing);
     let text = manifest.bytes();
     let digest = digest::of_bytes(&text);
     let out = if into_directory {
-        order.out.join(format!("{stem}-{}.tar.gz", &digest[..12]))
+        options.out.join(format!("{stem}-{}.tar.gz", &digest[..12]))
     } else {
-        order.out.clone()
+        options.out.clone()
     };
     let partial = with_suffix(&out, ".partial");
     archive::pack(&manifest, |binary| directory.join(binary), &partial)?;
@@ -90,7 +90,7 @@ pub fn create(
     })
 }
 
-impl Order {
+impl BundleOptions {
     /// The Kubernetes version, the etcd version and the architecture, validated and spelled as in a manifest.
     fn release(&self) -> Result<(String, String, String), BundleError> {
         let kubernetes = source::version("the Kubernetes version", &self.kubernetes)?;
@@ -101,21 +101,21 @@ impl Order {
 
 /// Returns the directory with the verified binaries, and their manifest. Downloads go to `parts`.
 pub(crate) fn gather(
-    order: &Order,
+    options: &BundleOptions,
     parts: &Path,
     on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<(PathBuf, Manifest), BundleError> {
-    let (kubernetes, etcd, arch) = order.release()?;
+    let (kubernetes, etcd, arch) = options.release()?;
     let wanted = Wanted {
         kubernetes: &kubernetes,
         etcd: &etcd,
         arch: &arch,
     };
-    let directory = match &order.source {
+    let directory = match &options.source {
         Source::Directory(directory) => directory.clone(),
         site => {
             make_directory(parts)?;
-            let mut downloads = Downloads::new(&order.access, order.patience, on_progress);
+            let mut downloads = Downloads::new(&options.access, options.backoff, on_progress);
             fetch(site, &wanted, parts, &mut downloads)?;
             parts.to_owned()
         }

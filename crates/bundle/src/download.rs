@@ -26,7 +26,7 @@ const LIST_BYTES_MAX: u64 = 1 << 20;
 
 /// Timeouts and retries for a download that makes no progress.
 #[derive(Debug, Clone, Copy)]
-pub struct Patience {
+pub struct BackoffPolicy {
     /// Retry after this long without data. A slow transfer has no overall limit.
     pub idle_timeout: Duration,
     /// The maximum number of consecutive attempts without progress.
@@ -35,7 +35,7 @@ pub struct Patience {
     pub pause: Duration,
 }
 
-impl Default for Patience {
+impl Default for BackoffPolicy {
     fn default() -> Self {
         Self {
             idle_timeout: Duration::from_secs(30),
@@ -49,7 +49,7 @@ impl Default for Patience {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Progress<'a> {
     /// A download starts or resumes.
-    Begins {
+    Started {
         file: &'a str,
         /// Bytes that are there already.
         done: u64,
@@ -57,12 +57,12 @@ pub enum Progress<'a> {
         total: Option<u64>,
     },
     /// More data arrived.
-    Grows {
+    Advanced {
         /// Bytes that are there.
         done: u64,
     },
     /// The download was interrupted and will be retried.
-    BrokenOff { file: &'a str, reason: &'a str },
+    Interrupted { file: &'a str, reason: &'a str },
     /// The file is complete and matches its checksum.
     Verified {
         file: &'a str,
@@ -75,7 +75,7 @@ pub enum Progress<'a> {
 
 pub(crate) struct Downloads<'a> {
     agent: Agent,
-    patience: Patience,
+    backoff: BackoffPolicy,
     on_progress: &'a mut dyn FnMut(Progress<'_>),
 }
 
@@ -88,7 +88,7 @@ enum Attempt {
 impl<'a> Downloads<'a> {
     pub(crate) fn new(
         access: &Access,
-        patience: Patience,
+        backoff: BackoffPolicy,
         on_progress: &'a mut dyn FnMut(Progress<'_>),
     ) -> Self {
         let roots: Vec<_> = access
@@ -107,15 +107,15 @@ impl<'a> Downloads<'a> {
             .tls_config(tls)
             .proxy(access.proxy.clone())
             .http_status_as_error(false)
-            .timeout_connect(Some(patience.idle_timeout))
-            .timeout_recv_response(Some(patience.idle_timeout))
-            .timeout_per_read(Some(patience.idle_timeout))
+            .timeout_connect(Some(backoff.idle_timeout))
+            .timeout_recv_response(Some(backoff.idle_timeout))
+            .timeout_per_read(Some(backoff.idle_timeout))
             .user_agent(concat!("khactl/", env!("CARGO_PKG_VERSION")))
             .build()
             .new_agent();
         Self {
             agent,
-            patience,
+            backoff,
             on_progress,
         }
     }
@@ -206,7 +206,7 @@ impl<'a> Downloads<'a> {
             match self.attempt(url, name, partial, tag)? {
                 Attempt::Complete => return Ok(()),
                 Attempt::Broken(reason) => {
-                    (self.on_progress)(Progress::BrokenOff {
+                    (self.on_progress)(Progress::Interrupted {
                         file: name,
                         reason: &reason,
                     });
@@ -262,7 +262,7 @@ impl<'a> Downloads<'a> {
             keep_tag(response.headers(), tag)?;
         }
         let total = length(response.headers()).map(|length| begin + length);
-        (self.on_progress)(Progress::Begins {
+        (self.on_progress)(Progress::Started {
             file: name,
             done: begin,
             total,
@@ -287,7 +287,7 @@ impl<'a> Downloads<'a> {
                     file.write_all(&buffer[..count])
                         .map_err(BundleError::file("write", partial))?;
                     done += count as u64;
-                    (self.on_progress)(Progress::Grows { done });
+                    (self.on_progress)(Progress::Advanced { done });
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Ok(Attempt::Broken(error.to_string())),
@@ -309,13 +309,13 @@ impl<'a> Downloads<'a> {
     /// Backs off, or fails once the attempts are used up.
     fn wait(&self, url: &str, idle: &mut u32, reason: String) -> Result<(), BundleError> {
         *idle += 1;
-        if *idle >= self.patience.attempts {
+        if *idle >= self.backoff.attempts {
             return Err(BundleError::Download {
                 url: url.to_owned(),
                 reason,
             });
         }
-        std::thread::sleep(self.patience.pause * 2u32.saturating_pow(*idle - 1));
+        std::thread::sleep(self.backoff.pause * 2u32.saturating_pow(*idle - 1));
         Ok(())
     }
 }

@@ -22,8 +22,8 @@ mod staging;
 mod store;
 
 pub use access::Access;
-pub use create::{Created, Order, create};
-pub use download::{Patience, Progress};
+pub use create::{Created, BundleOptions, create};
+pub use download::{BackoffPolicy, Progress};
 pub use error::BundleError;
 pub use manifest::{BinaryEntry, MANIFEST, MANIFEST_BYTES_MAX, Manifest, host_arch};
 pub use source::Source;

@@ -8,7 +8,7 @@ use rustix::fs::{FlockOperation, flock};
 use serde::Serialize;
 
 use crate::archive;
-use crate::create::{Order, gather};
+use crate::create::{BundleOptions, gather};
 use crate::digest;
 use crate::download::Progress;
 use crate::error::BundleError;
@@ -188,22 +188,22 @@ impl Store {
     }
 }
 
-/// Creates the bundle directory `order.out` as creating and importing an archive would, but without the archive. Downloads stay in
+/// Creates the bundle directory `options.out` as creating and importing an archive would, but without the archive. Downloads stay in
 /// the store until the bundle is complete, so that another run resumes them.
 ///
 /// # Errors
 /// Those of [`crate::create()`]; the directory is not empty. No bundle is installed then.
 pub fn install(
-    order: &Order,
+    options: &BundleOptions,
     on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Result<(), BundleError> {
-    let target = &order.out;
+    let target = &options.out;
     let store = Store::new(target.parent().unwrap_or(target));
     let guard = store.lock(FlockOperation::LockExclusive)?;
     if fs::symlink_metadata(target).is_ok() && fs::remove_dir(target).is_err() {
         return Err(taken(target));
     }
-    let (directory, manifest) = gather(order, &store.0.join(DOWNLOAD), on_progress)?;
+    let (directory, manifest) = gather(options, &store.0.join(DOWNLOAD), on_progress)?;
     let staging = Staging::begin(target, &manifest.bytes())?;
     mark_operator_owned(&staging.path(""))?;
     for binary in manifest.programs.keys() {

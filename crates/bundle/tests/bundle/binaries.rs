@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use khactl_bundle::{Access, Created, Order, Patience, Source, create, digest, host_arch};
+use khactl_bundle::{Access, Created, BundleOptions, BackoffPolicy, Source, create, digest, host_arch};
 
 use crate::upstream::Upstream;
 
@@ -85,18 +85,18 @@ pub(crate) fn tar_gz(files: impl IntoIterator<Item = (String, Vec<u8>)>) -> Vec<
     zip.finish().unwrap()
 }
 
-pub(crate) fn order(source: Source, out: PathBuf) -> Order {
-    Order {
+pub(crate) fn options(source: Source, out: PathBuf) -> BundleOptions {
+    BundleOptions {
         kubernetes: "1.30.1".to_owned(),
         etcd: "v3.5.16".to_owned(),
         arch: host_arch().to_owned(),
         source,
         access: Access::default(),
         out,
-        patience: Patience {
+        backoff: BackoffPolicy {
             attempts: 3,
             pause: Duration::from_millis(1),
-            ..Patience::default()
+            ..BackoffPolicy::default()
         },
     }
 }
@@ -109,7 +109,7 @@ pub(crate) fn bundle(dir: &Path) -> Created {
         std::fs::write(directory.join(name), binary(name, host_arch())).unwrap();
     }
     create(
-        &order(Source::Directory(directory), dir.join("bundle.tar.gz")),
+        &options(Source::Directory(directory), dir.join("bundle.tar.gz")),
         &mut |_| {},
     )
     .unwrap()

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use khactl_bundle::{BundleError, Progress, Source, create, digest, host_arch};
 
-use crate::binaries::{self, ETCD_RELEASE, KUBERNETES, SIZE, binary, order, path, site};
+use crate::binaries::{self, ETCD_RELEASE, KUBERNETES, SIZE, binary, options, path, site};
 use crate::upstream::{Fault, Upstream};
 
 fn mirror(site: &Upstream) -> Source {
@@ -15,7 +15,7 @@ fn mirror(site: &Upstream) -> Source {
 fn refused(site: &Upstream) -> BundleError {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("b.tar.gz");
-    let error = create(&order(mirror(site), out.clone()), &mut |_| {}).unwrap_err();
+    let error = create(&options(mirror(site), out.clone()), &mut |_| {}).unwrap_err();
     assert!(!out.exists(), "nothing has the name of a bundle");
     error
 }
@@ -25,7 +25,7 @@ fn a_mirror_and_a_directory_produce_identical_archives() {
     let dir = tempfile::tempdir().unwrap();
     let site = site(host_arch());
     let fetched = create(
-        &order(mirror(&site), dir.path().join("f.tar.gz")),
+        &options(mirror(&site), dir.path().join("f.tar.gz")),
         &mut |_| {},
     )
     .unwrap();
@@ -41,7 +41,7 @@ fn a_mirror_and_a_directory_produce_identical_archives() {
     );
     assert!(!dir.path().join("f.tar.gz.parts").exists());
 
-    let into = create(&order(mirror(&site), dir.path().to_owned()), &mut |_| {}).unwrap();
+    let into = create(&options(mirror(&site), dir.path().to_owned()), &mut |_| {}).unwrap();
     let name = into
         .path
         .file_name()
@@ -69,9 +69,9 @@ fn an_interrupted_download_resumes() {
         ],
     );
     let mut broken = 0;
-    let order = order(mirror(&site), dir.path().join("b.tar.gz"));
-    create(&order, &mut |progress| {
-        broken += u32::from(matches!(progress, Progress::BrokenOff { .. }));
+    let options = options(mirror(&site), dir.path().join("b.tar.gz"));
+    create(&options, &mut |progress| {
+        broken += u32::from(matches!(progress, Progress::Interrupted { .. }));
     })
     .unwrap();
     let ranges: Vec<_> = site
@@ -97,18 +97,18 @@ fn an_interrupted_download_resumes() {
 fn the_next_run_resumes_a_failed_download() {
     let dir = tempfile::tempdir().unwrap();
     let site = site(host_arch());
-    let order = order(mirror(&site), dir.path().join("b.tar.gz"));
+    let options = options(mirror(&site), dir.path().join("b.tar.gz"));
     let scheduler = path("kube-scheduler", host_arch());
     site.fail(
         &scheduler,
         &[Fault::Disconnect(300_000), Fault::AlwaysDisconnect(0)],
     );
-    let error = create(&order, &mut |_| {}).unwrap_err();
+    let error = create(&options, &mut |_| {}).unwrap_err();
     assert_eq!(error.code(), "KHA1202", "{error}");
     site.take_requests();
 
     site.fail(&scheduler, &[]);
-    create(&order, &mut |_| {}).unwrap();
+    create(&options, &mut |_| {}).unwrap();
     let asked = site.take_requests();
     let of = |path: &str| {
         asked
@@ -139,14 +139,14 @@ fn a_site_without_ranges_and_a_file_that_changed_meanwhile_are_fetched_from_the_
         &[Fault::Disconnect(100_000), Fault::NoRanges(SIZE * 2)],
     );
     // Half of another file, with that file's tag, as an earlier run may have left them.
-    let order = order(mirror(&site), dir.path().join("b.tar.gz"));
+    let options = options(mirror(&site), dir.path().join("b.tar.gz"));
     let parts = dir.path().join("b.tar.gz.parts");
     fs::create_dir(&parts).unwrap();
     fs::write(parts.join("kube-scheduler.partial"), vec![7; 1000]).unwrap();
     fs::write(parts.join("kube-scheduler.etag"), "\"another\"").unwrap();
     // Without an ETag, only the checksum detects stale partial contents.
     fs::write(parts.join("kube-apiserver.partial"), vec![7; 1000]).unwrap();
-    create(&order, &mut |_| {}).unwrap();
+    create(&options, &mut |_| {}).unwrap();
     let asked = site.take_requests();
     let count = |path: &str| asked.iter().filter(|asked| asked.path == path).count();
     assert_eq!(count(&kubectl), 2);
@@ -165,9 +165,9 @@ fn a_slow_download_completes_and_a_stalled_one_is_retried() {
     // The total time exceeds the idle timeout.
     site.fail(&slow, &[Fault::Slow(Duration::from_millis(120))]);
     site.fail(&stalled, &[Fault::Stall(100_000)]);
-    let mut order = order(mirror(&site), dir.path().join("b.tar.gz"));
-    order.patience.idle_timeout = Duration::from_secs(1);
-    create(&order, &mut |_| {}).unwrap();
+    let mut options = options(mirror(&site), dir.path().join("b.tar.gz"));
+    options.backoff.idle_timeout = Duration::from_secs(1);
+    create(&options, &mut |_| {}).unwrap();
     let asked = site.take_requests();
     let ranges = |path: &str| -> Vec<Option<String>> {
         let of_path = asked.iter().filter(|asked| asked.path == path);
@@ -181,17 +181,17 @@ fn a_slow_download_completes_and_a_stalled_one_is_retried() {
 fn failed_restarts_keep_the_longest_partial_download() {
     let dir = tempfile::tempdir().unwrap();
     let site = site(host_arch());
-    let order = order(mirror(&site), dir.path().join("b.tar.gz"));
+    let options = options(mirror(&site), dir.path().join("b.tar.gz"));
     let kubectl = path("kubectl", host_arch());
     // Every other response is longer than the previous one, but never longer than the first.
     let faults = [Fault::NoRanges(100_000), Fault::NoRanges(50_000)].repeat(10);
     site.fail(&kubectl, &faults);
-    let error = create(&order, &mut |_| {}).unwrap_err();
+    let error = create(&options, &mut |_| {}).unwrap_err();
     assert_eq!(error.code(), "KHA1202", "{error}");
     site.take_requests();
 
     site.fail(&kubectl, &[]);
-    create(&order, &mut |_| {}).unwrap();
+    create(&options, &mut |_| {}).unwrap();
     let asked = site.take_requests().into_iter();
     let ranges: Vec<_> = asked
         .filter(|asked| asked.path == kubectl)
@@ -269,8 +269,8 @@ fn a_directory_with_conflicting_metadata_or_a_missing_binary_is_refused() {
     let directory = dir.path().join("programs");
     let source = Source::Directory(directory.clone());
     let refused = || {
-        let order = order(source.clone(), dir.path().join("again.tar.gz"));
-        create(&order, &mut |_| {}).unwrap_err().code()
+        let options = options(source.clone(), dir.path().join("again.tar.gz"));
+        create(&options, &mut |_| {}).unwrap_err().code()
     };
     let sum = directory.join("kubectl.sha256");
     fs::write(&sum, format!("{}  kubectl\n", "0".repeat(64))).unwrap();

@@ -4,14 +4,14 @@ use std::fs;
 
 use khactl_bundle::{Source, Store, host_arch, install};
 
-use crate::binaries::{self, binary, order, path, site};
+use crate::binaries::{self, binary, options, path, site};
 
 #[test]
 fn an_interrupted_install_resumes_and_leaves_only_the_bundle() {
     let dir = tempfile::tempdir().unwrap();
     let store = dir.path().join("store");
     let site = site(host_arch());
-    let wanted = order(Source::of(Some(&site.url())), store.join("v1.30.1"));
+    let wanted = options(Source::of(Some(&site.url())), store.join("v1.30.1"));
     let last = path("kubectl", host_arch());
 
     site.remove(&last);

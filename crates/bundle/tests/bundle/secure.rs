@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use khactl_bundle::{Access, BundleError, Created, Order, Source, create, digest, host_arch};
+use khactl_bundle::{Access, BundleError, Created, BundleOptions, Source, create, digest, host_arch};
 
-use crate::binaries::{self, KUBERNETES, SIZE, binary, order, path, site};
+use crate::binaries::{self, KUBERNETES, SIZE, binary, options, path, site};
 use crate::front::{Ca, Close, serve_tls};
 use crate::proxy::Proxy;
 use crate::upstream::{Fault, Upstream};
@@ -14,11 +14,11 @@ const LATER: i32 = 4000;
 const HERE: &str = "127.0.0.1";
 
 fn made(from: &str, access: Access, out: PathBuf) -> Result<Created, BundleError> {
-    let order = Order {
+    let options = BundleOptions {
         access,
-        ..order(Source::of(Some(from)), out)
+        ..options(Source::of(Some(from)), out)
     };
-    create(&order, &mut |_| {})
+    create(&options, &mut |_| {})
 }
 
 fn refused(from: &str, access: Access) -> BundleError {

@@ -3,7 +3,7 @@
 mod bar;
 
 use khactl_bundle::{
-    Access, BundleError, Imported, Order, Patience, Source, Store, create, host_arch, install,
+    Access, BundleError, Imported, BundleOptions, BackoffPolicy, Source, Store, create, host_arch, install,
 };
 
 use crate::cli::{BundleCommand, BundleCreateArgs, BundleImportArgs};
@@ -27,17 +27,17 @@ pub(super) fn run(command: &BundleCommand, output: Output) -> Result<(), Failure
 
 fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
     let source = Source::of(args.from.as_deref());
-    let order = Order {
+    let options = BundleOptions {
         kubernetes: args.kubernetes.clone(),
         etcd: args.etcd.clone(),
         arch: args.arch.clone(),
         access: Access::to(&source).map_err(failed("create a bundle"))?,
         source,
         out: args.out.clone(),
-        patience: Patience::default(),
+        backoff: BackoffPolicy::default(),
     };
     let mut bar = Bar::new(output);
-    let made = create(&order, &mut |progress| bar.show(progress));
+    let made = create(&options, &mut |progress| bar.show(progress));
     drop(bar);
     let made = made.map_err(failed("create a bundle"))?;
     output.show(&made, || {
@@ -61,17 +61,17 @@ pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> R
     let mirror = mirror.as_deref().filter(|mirror| !mirror.is_empty());
     let from = from.or(mirror);
     let (source, upstream) = (Source::of(from), from.is_none());
-    let order = Order {
+    let options = BundleOptions {
         kubernetes: bundle.kubernetes.clone(),
         etcd: bundle.etcd.clone(),
         arch: host_arch().to_owned(),
         access: Access::to(&source).map_err(failed(DOING))?,
         source,
         out: bundle.path.clone(),
-        patience: Patience::default(),
+        backoff: BackoffPolicy::default(),
     };
     let mut bar = Bar::new(output);
-    install(&order, &mut |progress| bar.show(progress)).map_err(|error| {
+    install(&options, &mut |progress| bar.show(progress)).map_err(|error| {
         let advice = if upstream && matches!(error, BundleError::Download { .. }) {
             "rerun the command to resume; without Internet access, set KHACTL_MIRROR or pass --bundle DIR"
         } else {

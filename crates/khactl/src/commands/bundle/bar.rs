@@ -27,12 +27,12 @@ impl Bar {
 
     pub(super) fn show(&mut self, progress: Progress<'_>) {
         match progress {
-            Progress::Begins { file, done, total } if self.live => {
+            Progress::Started { file, done, total } if self.live => {
                 let bar = self.current.get_or_insert_with(|| bytes_bar(file));
                 bar.set_length(total.unwrap_or(done));
                 bar.set_position(done);
             }
-            Progress::Grows { done } => {
+            Progress::Advanced { done } => {
                 if let Some(bar) = &self.current {
                     bar.set_position(done);
                 }
@@ -67,16 +67,16 @@ impl Drop for Bar {
 /// The same fixed format as the steps of other commands: `bundle: kubectl: finished (36 MiB)`.
 fn text(progress: &Progress<'_>) -> Option<String> {
     Some(match progress {
-        Progress::Begins { file, done: 0, .. } => format!("bundle: {file}: started"),
-        Progress::Begins { file, done, .. } => {
+        Progress::Started { file, done: 0, .. } => format!("bundle: {file}: started"),
+        Progress::Started { file, done, .. } => {
             format!("bundle: {file}: resuming at {} MiB", done >> 20)
         }
-        Progress::BrokenOff { file, reason } => format!("bundle: {file}: waiting: {reason}"),
+        Progress::Interrupted { file, reason } => format!("bundle: {file}: waiting: {reason}"),
         Progress::Verified { file, size } => {
             format!("bundle: {file}: finished ({} MiB)", size >> 20)
         }
         Progress::Packing => "bundle: pack: started".to_owned(),
-        Progress::Grows { .. } => return None,
+        Progress::Advanced { .. } => return None,
     })
 }
 
@@ -87,7 +87,7 @@ mod tests {
     #[test]
     fn plain_lines_have_the_form_of_other_commands_steps() {
         let file = "kubectl";
-        let begins = |done| Progress::Begins {
+        let begins = |done| Progress::Started {
             file,
             done,
             total: None,
@@ -105,6 +105,6 @@ mod tests {
                 "bundle: kubectl: finished (36 MiB)"
             ]
         );
-        assert_eq!(text(&Progress::Grows { done: 1 }), None);
+        assert_eq!(text(&Progress::Advanced { done: 1 }), None);
     }
 }
