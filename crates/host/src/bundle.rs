@@ -134,7 +134,7 @@ impl Bundle {
             }
             let found = cache.digest(&path).map_err(HostError::read(&path))?;
             if found != expected.sha256 {
-                return Err(HostError::ProgramAltered {
+                return Err(HostError::BinaryAltered {
                     binary,
                     path,
                     expected: expected.sha256,
@@ -152,7 +152,7 @@ impl Bundle {
 
     /// Returns the first ancestor directory or binary that lacks execute permission for other users. Components need that permission
     /// because they run as their own users.
-    pub async fn closed_to_others(&self) -> Option<PathBuf> {
+    pub async fn first_inaccessible_path(&self) -> Option<PathBuf> {
         let directory = self.directory.clone();
         let files: Vec<_> = self
             .manifest
@@ -285,10 +285,10 @@ mod tests {
         allow(&inside, 0o755);
         allow(&binary, 0o644);
         for path in [directory.path(), binary.as_path()] {
-            assert_eq!(bundle.closed_to_others().await.as_deref(), Some(path));
+            assert_eq!(bundle.first_inaccessible_path().await.as_deref(), Some(path));
             allow(path, 0o755);
         }
-        assert_eq!(bundle.closed_to_others().await, None);
+        assert_eq!(bundle.first_inaccessible_path().await, None);
     }
 
     #[tokio::test]

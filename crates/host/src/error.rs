@@ -74,7 +74,7 @@ pub enum HostError {
         "the binary {binary} was altered: {} has SHA-256 {found}, the manifest says {expected}; import or create the bundle again, and find out who changed it",
         path.display()
     )]
-    ProgramAltered {
+    BinaryAltered {
         binary: String,
         path: PathBuf,
         /// The manifest's digest.
@@ -99,7 +99,7 @@ pub enum HostError {
     },
     /// No process is started during host shutdown.
     #[error("{component} was not started: this host is shutting down; if it is not, restart khad")]
-    GoingDown { component: String },
+    ShuttingDown { component: String },
     /// A process could not be watched or signalled.
     #[error(
         "cannot monitor or signal {component}'s process {pid}; if it is still running, stop it manually"

@@ -82,7 +82,7 @@ impl LeaseClient {
     }
 
     /// Reads the Lease from the API server's cache, without etcd. The result may be stale.
-    pub async fn recall(&mut self) -> Result<Option<ReadLease>, HostError> {
+    pub async fn read_cached(&mut self) -> Result<Option<ReadLease>, HostError> {
         self.read_as("?resourceVersion=0").await
     }
 

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 pub use disk_sync::disk_sync;
 pub use names::names;
-pub use paths::{Tried, path};
+pub use paths::{PathTarget, path};
 
 use crate::offload::offload;
 use crate::procfs;
@@ -29,7 +29,7 @@ const TEXT_BYTES_MAX: u64 = 1 << 20;
 
 /// Facts gathered from a machine's files and processes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct MachineFacts {
     /// The kernel's release.
     pub kernel: String,
     /// The cgroup support available to components.
@@ -44,8 +44,8 @@ pub struct Seen {
 }
 
 /// Inspects the file system rooted at `machine`, which is `/` except in tests. Process and kernel facts always come from the real host.
-pub async fn look(machine: PathBuf) -> Seen {
-    offload(move || Seen {
+pub async fn inspect(machine: PathBuf) -> MachineFacts {
+    offload(move || MachineFacts {
         kernel: kernel_release(),
         cgroups: cgroups::facts(&machine),
         swap: swap::areas(&machine),
@@ -94,7 +94,7 @@ mod tests {
     #[tokio::test]
     async fn an_empty_machine_reports_only_the_kernel() {
         let machine = tempfile::tempdir().unwrap();
-        let seen = look(machine.path().to_owned()).await;
+        let seen = inspect(machine.path().to_owned()).await;
         assert_eq!(seen.cgroups, CgroupFacts::default());
         assert!(seen.swap.is_empty());
         assert_eq!(seen.clock.chrony_slew_ppm, None);

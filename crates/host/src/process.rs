@@ -163,7 +163,7 @@ impl Processes {
         let slot = self.slot(name);
         let _guard = slot.transition.lock().await;
         if self.is_closed() {
-            return Err(HostError::GoingDown {
+            return Err(HostError::ShuttingDown {
                 component: name.to_string(),
             });
         }
@@ -242,7 +242,7 @@ impl Processes {
 
     /// Like `stop`, for a hung process; `why` is recorded as the reason. Counts as an unexpected exit. Does nothing unless `pid` is the
     /// component's current process.
-    pub async fn end_hung(
+    pub async fn stop_hung(
         &self,
         name: ComponentName,
         pid: u32,
@@ -260,7 +260,7 @@ impl Processes {
     }
 
     /// Marks process `pid` as serving, which raises its CPU weight from the startup value.
-    pub async fn serves(&self, name: ComponentName, pid: u32) {
+    pub async fn mark_serving(&self, name: ComponentName, pid: u32) {
         // Do not wait for a stop or replacement that is in progress.
         let Ok(_guard) = self.slot(name).transition.try_lock() else {
             return;
@@ -274,12 +274,12 @@ impl Processes {
             state.unproven = None;
         }
         let launcher = self.0.launcher.clone();
-        offload(move || launcher.serves(name, pid)).await;
+        offload(move || launcher.mark_serving(name, pid)).await;
     }
 
     /// Records that khavip fenced the component at `killed_at_ms` (CLOCK_BOOTTIME) because this host was partitioned, so that the exit
     /// does not count as a crash. Call it repeatedly for a while, since the exit may not be recorded yet.
-    pub async fn excuse(&self, name: ComponentName, killed_at_ms: u64) {
+    pub async fn record_fenced(&self, name: ComponentName, killed_at_ms: u64) {
         // A start that is in progress is about to replace the record.
         let Ok(_guard) = self.slot(name).transition.try_lock() else {
             return;
@@ -287,7 +287,7 @@ impl Processes {
         let excused = {
             let mut state = self.slot(name).state();
             let record = state.record.as_mut();
-            record.and_then(|record| record.excuse(killed_at_ms).then(|| record.clone()))
+            record.and_then(|record| record.record_fenced(killed_at_ms).then(|| record.clone()))
         };
         let Some(record) = excused else { return };
         let launcher = self.0.launcher.clone();
@@ -298,9 +298,9 @@ impl Processes {
     }
 
     /// Removes the components' cgroups if they are empty.
-    pub async fn forget_cgroups(&self) {
+    pub async fn remove_cgroups(&self) {
         let launcher = self.0.launcher.clone();
-        offload(move || launcher.forget_cgroups()).await;
+        offload(move || launcher.remove_cgroups()).await;
     }
 
     /// Returns the state of every component that was ever started.

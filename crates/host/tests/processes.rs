@@ -299,12 +299,12 @@ async fn hung_process_is_killed_and_counts_as_a_failure() {
     }
     let grace = Duration::from_millis(100);
     processes
-        .end_hung(ETCD, pid + 1, grace, "no answer")
+        .stop_hung(ETCD, pid + 1, grace, "no answer")
         .await
         .unwrap();
     assert!(fact(&processes).running, "another process is meant");
     processes
-        .end_hung(ETCD, pid, grace, "no answer")
+        .stop_hung(ETCD, pid, grace, "no answer")
         .await
         .unwrap();
     let ended = fact(&processes);

@@ -211,7 +211,7 @@ pub(crate) async fn clean(config: &Config, processes: &Processes) -> Result<(), 
             .await
             .map_err(|error| failed(&error))?;
     }
-    processes.forget_cgroups().await;
+    processes.remove_cgroups().await;
     clear_kernel(&config.run_dir).await?;
     for path in single_files(config, logs) {
         remove(&path).await?;

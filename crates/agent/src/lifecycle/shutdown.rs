@@ -195,7 +195,7 @@ pub(crate) mod tests {
             .ensure(fake_component(ComponentName::Etcd, &exit_log))
             .await
             .unwrap_err();
-        assert!(matches!(error, HostError::GoingDown { .. }), "{error}");
+        assert!(matches!(error, HostError::ShuttingDown { .. }), "{error}");
         stop_components(&processes).await.unwrap();
     }
 

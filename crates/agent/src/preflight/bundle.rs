@@ -94,13 +94,13 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         .iter()
         .map(|error| {
             let code = match error {
-                HostError::ProgramAltered { .. } => "KHA1109",
+                HostError::BinaryAltered { .. } => "KHA1109",
                 _ => "KHA1108",
             };
             invalid(code, chain(error))
         })
         .collect();
-    if let Some(path) = bundle.closed_to_others().await {
+    if let Some(path) = bundle.first_inaccessible_path().await {
         let path = path.display();
         findings.push(blocking(
             "bundle",

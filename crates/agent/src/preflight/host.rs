@@ -2,7 +2,7 @@
 //! them.
 
 use khactl_host::network;
-use khactl_host::preflight::{self as gather, Seen};
+use khactl_host::preflight::{self as gather, MachineFacts};
 use khactl_model::spec::ValidSpec;
 use khactl_plan::preflight::{cgroups, clock, disk_sync, kernel, leftovers, names, swap, users};
 use khactl_proto::v1::{Finding, finding::Level};
@@ -16,14 +16,14 @@ use crate::state::agent::Agent;
 
 /// The checks that need no measurement.
 pub(super) async fn quick_checks(agent: &Agent, spec: Option<&ValidSpec>) -> Vec<Finding> {
-    let Seen {
+    let MachineFacts {
         kernel: release,
         cgroups: groups,
         swap: areas,
         clock: clock_facts,
         leftovers: left,
         users: accounts,
-    } = gather::look(PathBuf::from("/")).await;
+    } = gather::inspect(PathBuf::from("/")).await;
     let active = active_spec(agent);
     let spec = spec.or(active.as_ref());
     let vips: Vec<IpAddr> = spec

@@ -2,7 +2,7 @@
 //! exists, this host probes the peers in the request.
 
 use futures::future::join_all;
-use khactl_host::preflight::{Tried, path};
+use khactl_host::preflight::{PathTarget, path};
 use khactl_model::AGENT_PORT;
 use khactl_model::preflight::PathFacts;
 use khactl_model::spec::{API_PORT, Mode, ValidSpec};
@@ -58,7 +58,7 @@ pub(crate) async fn probe_from_here(node: &Node) -> Vec<PathFacts> {
     let state = node.state();
     let own_id = node.member.host_id;
     let target = others(&state, own_id).into_iter().map(|host| {
-        let target = Tried {
+        let target = PathTarget {
             from: node.member.host_name.clone(),
             to: host.name.clone(),
             address: host.address,
@@ -127,7 +127,7 @@ async fn to_peers(agent: &Agent, spec: Option<&ValidSpec>, peers: &[IpAddr]) -> 
     let target = peers
         .iter()
         .filter(|peer| Some(**peer) != own)
-        .map(|peer| Tried {
+        .map(|peer| PathTarget {
             from: agent.config.host_name.clone(),
             to: peer.to_string(),
             address: *peer,

@@ -78,7 +78,7 @@ impl EffectExecutor {
             } => self
                 .agent
                 .processes
-                .end_hung(name, pid, Duration::from_millis(grace_ms), &why)
+                .stop_hung(name, pid, Duration::from_millis(grace_ms), &why)
                 .await
                 .map_err(|error| host_error("kill a hung component", &error)),
             Effect::SwitchEtcdData { generation } => {

@@ -199,7 +199,7 @@ impl HostLoop {
             .await;
         for (name, process) in &facts.processes {
             if facts.probes.get(name).is_some_and(|probe| probe.ready) {
-                self.agent.processes.serves(*name, process.pid).await;
+                self.agent.processes.mark_serving(*name, process.pid).await;
             }
         }
         let mut plan = plan_host(&Cx {

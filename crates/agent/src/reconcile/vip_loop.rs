@@ -414,7 +414,7 @@ impl VipLoop {
             ComponentName::KubeControllerManager,
             ComponentName::KubeScheduler,
         ] {
-            self.agent.processes.excuse(name, fenced_at_ms).await;
+            self.agent.processes.record_fenced(name, fenced_at_ms).await;
         }
     }
 }

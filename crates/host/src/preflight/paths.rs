@@ -18,7 +18,7 @@ const DATAGRAM_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The host and ports to test.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tried {
+pub struct PathTarget {
     /// This host's name.
     pub from: String,
     /// The target host's name.
@@ -31,13 +31,13 @@ pub struct Tried {
 }
 
 /// Tests a path in at most four seconds. Listeners see a connection without data.
-pub async fn path(tried: Tried) -> PathFacts {
-    let address = tried.address;
+pub async fn path(target: PathTarget) -> PathFacts {
+    let address = target.address;
     let mut probes = JoinSet::new();
-    for port in tried.ports {
+    for port in target.ports {
         probes.spawn(async move { (port, answer(SocketAddr::new(address, port)).await) });
     }
-    let datagrams = tried.datagrams;
+    let datagrams = target.datagrams;
     let (echoes, datagram) = tokio::join!(offload(move || echo::ping(address)), async move {
         match datagrams {
             Some(port) => Some(classify(datagram(SocketAddr::new(address, port)).await)),
@@ -45,8 +45,8 @@ pub async fn path(tried: Tried) -> PathFacts {
         }
     });
     PathFacts {
-        from: tried.from,
-        to: tried.to,
+        from: target.from,
+        to: target.to,
         address,
         ports: probes.join_all().await.into_iter().collect(),
         full_size: echoes.full_size,
@@ -82,8 +82,8 @@ async fn datagram(to: SocketAddr) -> io::Result<()> {
     Err(io::ErrorKind::TimedOut.into())
 }
 
-fn classify(tried: io::Result<()>) -> PortAnswer {
-    match tried {
+fn classify(result: io::Result<()>) -> PortAnswer {
+    match result {
         Ok(()) => PortAnswer::Open,
         Err(error) => match error.kind() {
             io::ErrorKind::ConnectionRefused | io::ErrorKind::ConnectionReset => {
@@ -112,7 +112,7 @@ mod tests {
         // Connected to itself, so it rejects datagrams from other sockets.
         let taken = UdpSocket::bind((here, 0)).await.unwrap();
         taken.connect(taken.local_addr().unwrap()).await.unwrap();
-        let facts = path(Tried {
+        let facts = path(PathTarget {
             from: "cp1".to_owned(),
             to: "cp2".to_owned(),
             address: here,

@@ -150,7 +150,7 @@ impl Record {
 
     /// If a recorded exit matches khavip's fencing kill at `killed_at_ms` (CLOCK_BOOTTIME), stops counting it as a quick exit. Returns
     /// whether the record changed.
-    pub(crate) fn excuse(&mut self, killed_at_ms: u64) -> bool {
+    pub(crate) fn record_fenced(&mut self, killed_at_ms: u64) -> bool {
         let killed = |exit: &&mut ExitFact| {
             let maybe_killed = exit.how == ExitReason::Signal(9).to_string()
                 || exit.how == ExitReason::Unknown.to_string();
@@ -260,15 +260,15 @@ mod tests {
     fn fencing_is_not_a_failure() {
         let mut ended = record();
         ended.record_exit(&ExitReason::Signal(9), false, false, Duration::from_secs(5));
-        assert!(!ended.excuse(5_001) && !ended.excuse(2_999));
-        assert!(ended.excuse(4_990));
+        assert!(!ended.record_fenced(5_001) && !ended.record_fenced(2_999));
+        assert!(ended.record_fenced(4_990));
         assert_eq!(ended.quick_exits, 2);
         let exit = ended.exit.clone().unwrap();
         assert_eq!(
             (exit.how.as_str(), ended.unexpected_exits.last.as_str()),
             (FENCED, FENCED)
         );
-        assert!(!ended.excuse(4_990), "once");
+        assert!(!ended.record_fenced(4_990), "once");
 
         // This also works once the next process runs. Other exit reasons remain failures.
         let mut next = record();
@@ -276,9 +276,9 @@ mod tests {
             how: "signal 9".to_owned(),
             ..exit
         });
-        assert!(next.excuse(4_990));
+        assert!(next.record_fenced(4_990));
         next.exit_before.as_mut().unwrap().how = "exit code 1".to_owned();
-        assert!(!next.excuse(4_990));
+        assert!(!next.record_fenced(4_990));
     }
 
     #[test]

@@ -300,12 +300,12 @@ impl Launcher {
     }
 
     /// Gives the serving process `pid` its full CPU weight.
-    pub(crate) fn serves(&self, name: ComponentName, pid: u32) {
+    pub(crate) fn mark_serving(&self, name: ComponentName, pid: u32) {
         cgroup::set_weights(&self.cgroup(name), name, Stage::Serving);
         cgroup::set_autogroup_niceness(pid, name, Stage::Serving);
     }
 
-    pub(crate) fn forget_cgroups(&self) {
+    pub(crate) fn remove_cgroups(&self) {
         for name in ComponentName::ALL {
             cgroup::remove(&self.cgroup(name));
         }

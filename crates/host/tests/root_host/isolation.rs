@@ -69,9 +69,9 @@ async fn component_yields_until_it_serves() {
     };
     assert_eq!(niceness(), 3);
     // A different PID is ignored.
-    processes.serves(APISERVER, pid + 1).await;
+    processes.mark_serving(APISERVER, pid + 1).await;
     assert_eq!(niceness(), 3);
-    processes.serves(APISERVER, pid).await;
+    processes.mark_serving(APISERVER, pid).await;
     assert_eq!(niceness(), -3);
     processes.stop(APISERVER, TIMEOUT).await.unwrap();
     processes.ensure(sleeping(APISERVER)).await.unwrap();
@@ -103,10 +103,10 @@ async fn component_has_a_share_of_the_processors_by_its_cgroup() {
     let weight = |group: &Path| fs::read_to_string(group.join("cpu.weight")).unwrap();
     assert_eq!(weight(group.parent().unwrap()), "1000\n", "{group:?}");
     assert_eq!(weight(&group), "50\n");
-    processes.serves(APISERVER, pid).await;
+    processes.mark_serving(APISERVER, pid).await;
     assert_eq!(weight(&group), "200\n");
     processes.stop(APISERVER, TIMEOUT).await.unwrap();
-    processes.forget_cgroups().await;
+    processes.remove_cgroups().await;
     assert!(!group.exists());
 }
 

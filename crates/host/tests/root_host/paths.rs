@@ -2,18 +2,18 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use khactl_host::preflight::{Tried, path};
+use khactl_host::preflight::{PathTarget, path};
 use khactl_model::preflight::FullSize;
 
 async fn size_to(address: IpAddr) -> FullSize {
-    let tried = Tried {
+    let target = PathTarget {
         from: "here".to_owned(),
         to: "there".to_owned(),
         address,
         ports: Vec::new(),
         datagrams: None,
     };
-    path(tried).await.full_size
+    path(target).await.full_size
 }
 
 #[tokio::test]

@@ -209,7 +209,7 @@ impl OwnLeaseWatcher {
         tracing::warn!(%component, pid, "{why}, and the component has not noticed; killing it");
         let processes = &self.agent.processes;
         if let Err(error) = processes
-            .end_hung(component, pid, Duration::ZERO, &why)
+            .stop_hung(component, pid, Duration::ZERO, &why)
             .await
         {
             tracing::warn!(%component, pid, error = chain(&error), "the stale leader could not be killed");

@@ -68,7 +68,7 @@ impl WatchedLease {
                 .map_err(|error| chain(&error))?,
         };
         let read = if cached {
-            client.recall().await
+            client.read_cached().await
         } else {
             client.read().await
         };
