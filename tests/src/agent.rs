@@ -3,7 +3,7 @@
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 
-use khactl_lab::{PROGRAMS_DIR, Signal};
+use khactl_lab::{BINARIES_DIR, Signal};
 
 use crate::cluster::Cluster;
 use crate::{SOON, until};
@@ -54,7 +54,7 @@ impl Cluster {
                 r#"setsid "$@" </dev/null >>/var/log/khactl/khad.log 2>&1 &"#,
                 "sh",
             ])
-            .arg(format!("{PROGRAMS_DIR}/khad"))
+            .arg(format!("{BINARIES_DIR}/khad"))
             .args(["--host-name", name, "--advertise-address", address])
             .envs(env.iter().copied())
             .stdin(Stdio::null());

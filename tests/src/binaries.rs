@@ -13,7 +13,7 @@ pub(crate) const BUNDLE: &str = "kube/bundles/v1.34.3";
 /// The directory with `khad`, `khavip` and `khactl`: KHACTL_PROGRAMS, or where cargo put them when it
 /// built this test.
 #[track_caller]
-pub fn programs_dir() -> PathBuf {
+pub fn binaries_dir() -> PathBuf {
     let dir = match std::env::var_os("KHACTL_PROGRAMS") {
         Some(dir) => PathBuf::from(dir),
         // target/debug/deps/e2e-…

@@ -12,7 +12,7 @@ use khactl_lab::measure::now_us;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::binaries::{bundle, bundle_versions, cache, programs_dir};
+use crate::binaries::{bundle, bundle_versions, cache, binaries_dir};
 use crate::diagnosis;
 use crate::outcome::Outcome;
 use crate::running::Running;
@@ -216,7 +216,7 @@ impl Hosts {
     pub fn bundle_file(&self) -> (PathBuf, String) {
         let (kubernetes, etcd) = bundle_versions();
         let file = self.scratch().join("bundle.tar.gz");
-        let mut command = Command::new(programs_dir().join("khactl"));
+        let mut command = Command::new(binaries_dir().join("khactl"));
         command
             .args(["-o", "json", "bundle", "create", "--kubernetes"])
             .args([kubernetes.as_str(), "--etcd", etcd.as_str(), "--from"])

@@ -48,7 +48,7 @@ mod writer;
 
 pub use api::{Answer, Api, Credentials, credentials};
 pub use backups::{encryption_configuration, fetched};
-pub use binaries::{bundle as built_bundle, bundle_of, bundle_versions, programs_dir};
+pub use binaries::{bundle as built_bundle, bundle_of, bundle_versions, binaries_dir};
 pub use bundle::BundleCopy;
 pub use certificates::check_pki;
 pub use cluster::{Cluster, SPEC};
@@ -62,7 +62,7 @@ pub use machine::Machine;
 pub use minio::Minio;
 pub use mirror::Mirror;
 pub use network::HostNetwork;
-pub use nodes::node_programs;
+pub use nodes::node_binaries;
 pub use outcome::{Outcome, Refusal};
 pub use packages::Packages;
 pub use page::{Block, quick_start};

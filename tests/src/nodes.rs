@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use khactl_lab::measure::now_us;
-use khactl_lab::{CONTROL_PLANE_ROLE, LabOptions, NodePrograms, Role};
+use khactl_lab::{CONTROL_PLANE_ROLE, LabOptions, NodeBinaries, Role};
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -12,14 +12,14 @@ use crate::{SOON, binaries, until};
 
 /// The binaries and images of nodes for the bundle under test, fetched if the cache lacks them.
 #[track_caller]
-pub fn node_programs() -> PathBuf {
-    node_programs_for(&binaries::bundle())
+pub fn node_binaries() -> PathBuf {
+    node_binaries_for(&binaries::bundle())
 }
 
 #[track_caller]
-fn node_programs_for(bundle: &Path) -> PathBuf {
+fn node_binaries_for(bundle: &Path) -> PathBuf {
     let (kubernetes, _) = binaries::versions_in(bundle);
-    match NodePrograms::new(&binaries::cache(), &kubernetes).and_then(NodePrograms::fetch) {
+    match NodeBinaries::new(&binaries::cache(), &kubernetes).and_then(NodeBinaries::fetch) {
         Ok(dir) => dir,
         Err(error) => panic!("{error}"),
     }
@@ -38,8 +38,8 @@ impl Cluster {
         let options = LabOptions {
             hosts,
             workers,
-            node_programs: Some(node_programs_for(bundle)),
-            programs_dir: Some(binaries::programs_dir()),
+            node_binaries: Some(node_binaries_for(bundle)),
+            binaries_dir: Some(binaries::binaries_dir()),
             ..LabOptions::default()
         };
         Self::boot_lab(name, bundle, options)

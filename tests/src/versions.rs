@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use khactl_lab::Signal;
 use tempfile::TempDir;
 
-use crate::binaries::{bundle, programs_dir, released_binaries};
+use crate::binaries::{bundle, binaries_dir, released_binaries};
 use crate::cluster::Cluster;
 
 /// On a host's own disk: the directory of the binaries that are installed there.
@@ -39,7 +39,7 @@ impl Version {
         match self {
             Self::V0_1 => released_binaries("7028f28"),
             Self::V0_2 => released_binaries("f91fb41"),
-            Self::Current => programs_dir(),
+            Self::Current => binaries_dir(),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 /// `khad`, `khavip` and `khactl` inside a host.
-pub const PROGRAMS_DIR: &str = "/opt/khactl/bin";
+pub const BINARIES_DIR: &str = "/opt/khactl/bin";
 
 /// The bundles inside a host; each keeps the name of its directory on the machine.
 pub const BUNDLES_DIR: &str = "/opt/khactl/bundles";
@@ -39,7 +39,7 @@ impl Binaries {
         let node = self.node.as_ref();
         let node = node.map(|_| format!("{}:", crate::node::PATH));
         format!(
-            "{}{}{PROGRAMS_DIR}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+            "{}{}{BINARIES_DIR}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             bundle.unwrap_or_default(),
             node.unwrap_or_default()
         )

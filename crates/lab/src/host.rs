@@ -23,7 +23,7 @@ use khactl_sys::detach::detach;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::binaries::{Binaries, PROGRAMS_DIR};
+use crate::binaries::{Binaries, BINARIES_DIR};
 use crate::cgroup::HostCgroup;
 use crate::directories::{Directories, directory};
 use crate::error::{LabError, Result};
@@ -210,7 +210,7 @@ impl LabHost {
                     r#"setsid "$@" </dev/null >>/var/log/khactl/khad.log 2>&1 &"#,
                     "sh",
                 ])
-                .arg(format!("{PROGRAMS_DIR}/khad"))
+                .arg(format!("{BINARIES_DIR}/khad"))
                 .args([
                     "--host-name",
                     self.name(),

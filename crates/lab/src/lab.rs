@@ -33,11 +33,11 @@ pub struct LabOptions {
     pub hosts: usize,
     /// Workers, `w1` to `wN`; at most [`crate::WORKERS_MAX`].
     pub workers: usize,
-    /// The result of [`crate::NodePrograms::fetch`]. With it, workers and control-plane hosts run containerd and are ready for
+    /// The result of [`crate::NodeBinaries::fetch`]. With it, workers and control-plane hosts run containerd and are ready for
     /// `kubeadm join`; the kubelet of a control-plane host registers with the control-plane taint.
-    pub node_programs: Option<PathBuf>,
+    pub node_binaries: Option<PathBuf>,
     /// The directory with `khad`, `khavip` and `khactl`. Without it hosts boot without an agent.
-    pub programs_dir: Option<PathBuf>,
+    pub binaries_dir: Option<PathBuf>,
     /// The bundle's directory; hosts see it as [`Lab::bundle_inside`].
     pub bundle: Option<PathBuf>,
     /// Further arguments for every `khad`.
@@ -51,8 +51,8 @@ impl Default for LabOptions {
         Self {
             hosts: 3,
             workers: 0,
-            node_programs: None,
-            programs_dir: None,
+            node_binaries: None,
+            binaries_dir: None,
             bundle: None,
             agent_args: Vec::new(),
             keep: false,
@@ -80,7 +80,7 @@ impl Lab {
         if !geteuid().is_root() {
             return Err(LabError::NotRoot);
         }
-        if options.node_programs.is_some() {
+        if options.node_binaries.is_some() {
             node::cgroups::check_delegation()?;
         }
         Self::sweep()?;
@@ -94,10 +94,10 @@ impl Lab {
         }
         Self::take_down(&name)?;
         let binaries = Binaries {
-            dir: options.programs_dir.as_deref().map(canonical).transpose()?,
+            dir: options.binaries_dir.as_deref().map(canonical).transpose()?,
             bundle: options.bundle.as_deref().map(canonical).transpose()?,
             node: options
-                .node_programs
+                .node_binaries
                 .as_deref()
                 .map(canonical)
                 .transpose()?,

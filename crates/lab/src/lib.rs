@@ -14,7 +14,7 @@
 //!         fd77::b         ::c          ::d          ::c8
 //! ```
 //!
-//! Workers `w1`, `w2`, … start at 10.77.0.151. With [`LabOptions::node_programs`], workers and control-plane hosts can
+//! Workers `w1`, `w2`, … start at 10.77.0.151. With [`LabOptions::node_binaries`], workers and control-plane hosts can
 //! join a cluster as Kubernetes nodes.
 //!
 //! A lab never changes the machine's own network, `/etc` or khactl's directories. It leaves
@@ -43,14 +43,14 @@ mod state;
 mod switch;
 mod tool;
 
-pub use binaries::{BUNDLES_DIR, PROGRAMS_DIR};
+pub use binaries::{BUNDLES_DIR, BINARIES_DIR};
 pub use error::{LabError, Result};
 pub use host::{LabHost, Power};
 pub use lab::{Lab, LabOptions};
 pub use layout::{CLIENT, HostLayout, Role, VIP, VIP6};
 pub use limits::{HOSTS_MAX, WORKERS_MAX};
 pub use name::LabName;
-pub use node::{ADDONS, BUSYBOX_IMAGE, CONTROL_PLANE_ROLE, NodePrograms};
+pub use node::{ADDONS, BUSYBOX_IMAGE, CONTROL_PLANE_ROLE, NodeBinaries};
 pub use processes::Process;
 pub use rustix::process::Signal;
 pub use state::{HostStatus, LabStatus};

@@ -48,12 +48,12 @@ pub const ADDONS: &str = "  addons:
 
 /// The binaries and images of lab nodes for one Kubernetes version, in the cache.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodePrograms {
+pub struct NodeBinaries {
     version: String,
     dir: PathBuf,
 }
 
-impl NodePrograms {
+impl NodeBinaries {
     /// Locates them below `cache`; fails for a version that lab nodes cannot run.
     pub fn new(cache: &Path, version: &str) -> Result<Self> {
         if minor_of(version).is_none_or(|minor| minor < MINOR_MIN) {
@@ -72,12 +72,12 @@ impl NodePrograms {
         })
     }
 
-    /// Whether [`NodePrograms::fetch`] has nothing to download.
+    /// Whether [`NodeBinaries::fetch`] has nothing to download.
     pub fn is_cached(&self) -> bool {
         self.dir.is_dir()
     }
 
-    /// Fetches them unless they are cached; returns the directory for [`crate::LabOptions::node_programs`].
+    /// Fetches them unless they are cached; returns the directory for [`crate::LabOptions::node_binaries`].
     pub fn fetch(self) -> Result<PathBuf> {
         if !self.is_cached() {
             let dir = std::path::absolute(&self.dir).map_err(LabError::file("find", &self.dir))?;
@@ -157,9 +157,9 @@ mod tests {
     #[test]
     fn old_and_malformed_versions_are_refused_before_anything_is_fetched() {
         let cache = Path::new("/cache");
-        assert!(NodePrograms::new(cache, "v1.32.0").is_ok());
+        assert!(NodeBinaries::new(cache, "v1.32.0").is_ok());
         for version in ["v1.31.4", "1.34.3", "v1.34", "v1.34.3/../x", ""] {
-            assert!(NodePrograms::new(cache, version).is_err(), "{version}");
+            assert!(NodeBinaries::new(cache, version).is_err(), "{version}");
         }
     }
 }

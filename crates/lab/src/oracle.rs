@@ -32,7 +32,7 @@ use khactl_sys::realtime::{Permit, fifo_thread};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 pub use answers::{Answers, Overlap, Span};
-pub use observer::{ASK_EVERY, SILENT_AFTER};
+pub use observer::{PROBE_INTERVAL, SILENT_AFTER};
 pub use sighting::{Mac, Protocol, Sighting};
 
 use crate::error::{LabError, Result};

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use khactl_lab::measure::{SampleKind, now_us, tally};
-use khactl_lab::oracle::{ASK_EVERY, Answers, Oracle, SILENT_AFTER};
+use khactl_lab::oracle::{PROBE_INTERVAL, Answers, Oracle, SILENT_AFTER};
 use khactl_lab::{LabHost, Signal, VIP, VIP6};
 
 use super::fault::{Fault, Placement};
@@ -28,7 +28,7 @@ const SERVED: usize = 50;
 pub const PERIOD: Duration = Duration::from_secs(1);
 
 /// An overlap that a stray frame or two cannot explain: ten rounds of the oracle's queries.
-const CLEAR_OVERLAP: Duration = ASK_EVERY.saturating_mul(10);
+const CLEAR_OVERLAP: Duration = PROBE_INTERVAL.saturating_mul(10);
 
 /// A cluster that is watched. Its spec has both VIPs.
 #[derive(Debug)]

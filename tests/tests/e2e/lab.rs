@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use khactl::cli::DEFAULT_ETCD;
 use khactl_tests::{
-    Block, LONG, Mirror, Outcome, Running, built_bundle, programs_dir, quick_start, repository,
+    Block, LONG, Mirror, Outcome, Running, built_bundle, binaries_dir, quick_start, repository,
 };
 use tempfile::TempDir;
 
@@ -47,7 +47,7 @@ fn long_an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
     let bin = home.path().join("bin");
     fs::create_dir(&bin).unwrap();
     for program in ["khactl", "khad", "khavip"] {
-        fs::copy(programs_dir().join(program), bin.join(program)).unwrap();
+        fs::copy(binaries_dir().join(program), bin.join(program)).unwrap();
     }
     // As in /usr/bin, there are other programs. The lab must use the bundle's.
     symlink("/bin/false", bin.join("kubectl")).unwrap();
@@ -91,7 +91,7 @@ impl Reader {
         // The quick start expects the binaries here.
         let target = home.path().join(".cache/khactl/target");
         fs::create_dir_all(&target).expect("a directory for the programs");
-        symlink(programs_dir(), target.join("debug")).expect("the programs");
+        symlink(binaries_dir(), target.join("debug")).expect("the programs");
         Self { home }
     }
 
@@ -103,7 +103,7 @@ impl Reader {
             .args(["-ec", script])
             .current_dir(repository())
             .env("HOME", self.home.path())
-            .env("KHACTL_PROGRAMS", programs_dir())
+            .env("KHACTL_PROGRAMS", binaries_dir())
             .env("KHACTL_BUNDLE", built_bundle())
             // Do not inherit these from a `make` that runs this test.
             .env_remove("MAKEFLAGS")
@@ -115,7 +115,7 @@ impl Reader {
 impl Drop for Reader {
     fn drop(&mut self) {
         // It is down already unless a test fails.
-        let _ = Command::new(programs_dir().join("khactl"))
+        let _ = Command::new(binaries_dir().join("khactl"))
             .args(["lab", "down"])
             .stdout(Stdio::null())
             .status();

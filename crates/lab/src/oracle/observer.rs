@@ -19,7 +19,7 @@ use crate::switch::Switch;
 use crate::tool;
 
 /// The interval between probe rounds.
-pub const ASK_EVERY: Duration = Duration::from_millis(4);
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(4);
 
 /// A machine that misses about six rounds counts as no longer answering.
 pub const SILENT_AFTER: Duration = Duration::from_millis(25);
@@ -83,7 +83,7 @@ impl Drop for Observer {
 
 /// Sends one round of probes and sleeps until the next.
 pub(super) fn send_round(socket: &OwnedFd, probes: &[Vec<u8>]) -> io::Result<()> {
-    let next = clock::monotonic() + ASK_EVERY;
+    let next = clock::monotonic() + PROBE_INTERVAL;
     for probe in probes {
         match rustix::net::send(socket, probe, SendFlags::DONTWAIT) {
             // A full queue already holds enough probes.

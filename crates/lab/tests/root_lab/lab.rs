@@ -483,7 +483,7 @@ fn an_agent_that_exits_at_once_is_reported_with_its_log_and_leaves_nothing() {
         binaries_with_agent("ends", "echo cannot read /etc/khactl/khad.yaml >&2; exit 1");
     let options = LabOptions {
         hosts: 1,
-        programs_dir: Some(binaries.clone()),
+        binaries_dir: Some(binaries.clone()),
         ..LabOptions::default()
     };
     let error = Lab::up("ends", options).unwrap_err();

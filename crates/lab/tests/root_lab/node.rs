@@ -6,7 +6,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use khactl_lab::{BUSYBOX_IMAGE, Lab, LabHost, LabOptions, NodePrograms};
+use khactl_lab::{BUSYBOX_IMAGE, Lab, LabHost, LabOptions, NodeBinaries};
 use khactl_sys::clock;
 
 const KUBERNETES: &str = "v1.34.3";
@@ -80,11 +80,11 @@ fn await_pod(lab: &Lab, worker: &LabHost) {
 
 #[test]
 fn a_node_runs_a_pod_through_a_power_cut_and_leaves_the_machine_unchanged() {
-    let binaries = NodePrograms::new(&cache(), KUBERNETES).unwrap();
+    let binaries = NodeBinaries::new(&cache(), KUBERNETES).unwrap();
     let options = LabOptions {
         hosts: 1,
         workers: 1,
-        node_programs: Some(binaries.fetch().unwrap()),
+        node_binaries: Some(binaries.fetch().unwrap()),
         ..LabOptions::default()
     };
     let machine = || stdout(Command::new("bash"), MACHINE_STATE);

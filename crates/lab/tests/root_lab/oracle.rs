@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::thread;
 use std::time::Duration;
 
-use khactl_lab::oracle::{ASK_EVERY, Answers, Oracle};
+use khactl_lab::oracle::{PROBE_INTERVAL, Answers, Oracle};
 use khactl_lab::{Lab, LabOptions};
 use khactl_sys::clock;
 use rustix::net::SendFlags;
@@ -67,7 +67,7 @@ impl Watched {
             let answers = self.answers();
             let (mut arp, mut ndp, mut ip) = (0, 0, [0, 0]);
             for span in answers.between(from, end) {
-                if span.mac.to_string() == *mac && span.to > from + ASK_EVERY * 3 {
+                if span.mac.to_string() == *mac && span.to > from + PROBE_INTERVAL * 3 {
                     (arp, ndp) = (arp + span.arp, ndp + span.ndp);
                     ip[usize::from(span.vip.is_ipv6())] += span.ip;
                 }
@@ -79,7 +79,7 @@ impl Watched {
                 clock::boottime() < end,
                 "{host} answered {arp} times by ARP, {ndp} by NDP, {ip:?} by IP: {answers:?}"
             );
-            thread::sleep(ASK_EVERY);
+            thread::sleep(PROBE_INTERVAL);
         }
     }
 

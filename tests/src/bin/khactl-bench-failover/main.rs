@@ -33,7 +33,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use clap::{Parser, Subcommand};
 use khactl_lab::measure::{micros, now_us};
-use khactl_tests::{Machine, Random, bundle_versions, programs_dir, put_into};
+use khactl_tests::{Machine, Random, bundle_versions, binaries_dir, put_into};
 
 use contender::Contender;
 use fault::Fault;
@@ -125,7 +125,7 @@ fn bench(arguments: &Arguments) -> anyhow::Result<()> {
     println!("{machine}");
     let path = arguments.journal.clone().unwrap_or_else(default_journal);
     let binaries = (!arguments.show)
-        .then(|| binaries::digest(&programs_dir()))
+        .then(|| binaries::digest(&binaries_dir()))
         .transpose()?;
     let mut journal = Journal::open(&path, binaries, arguments.fresh)?;
     let mut whole = Ok(());

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use khactl_tests::{Hosts, Packages, Running, SOON, Version, programs_dir};
+use khactl_tests::{Hosts, Packages, Running, SOON, Version, binaries_dir};
 use serde_json::{Value, json};
 
 use super::kubectl;
@@ -15,7 +15,7 @@ const HOST: &str = "cp1";
 fn playbooks_back_up_and_restore_and_the_unit_allows_a_drill() {
     let hosts = Hosts::up("e2eplaybackup", 1);
     let (key, fetched) = (hosts.scratch().join("key"), hosts.scratch().join("fetched"));
-    let mut keygen = Command::new(programs_dir().join("khactl"));
+    let mut keygen = Command::new(binaries_dir().join("khactl"));
     keygen
         .args(["-o", "json", "backup", "keygen", "--out"])
         .arg(&key);

@@ -15,7 +15,7 @@ use std::path::Path;
 
 use khactl_lab::measure::Measurement;
 use khactl_tests::{
-    Hosts, LONG, Outcome, Packages, SOON, Version, programs_dir, repository, soak, until,
+    Hosts, LONG, Outcome, Packages, SOON, Version, binaries_dir, repository, soak, until,
 };
 use serde_json::{Value, json};
 
@@ -269,7 +269,7 @@ fn agents_are_restarted_and_no_client_notices(hosts: &Hosts) {
     const RESTARTED: &str = "systemctl restart khad";
     // An upgrade that brings the same khavip.
     const REPLACED: &str = "dpkg --install /opt/khactl/release/*.deb";
-    let mut probe = hosts.beside(programs_dir().join("khactl"));
+    let mut probe = hosts.beside(binaries_dir().join("khactl"));
     probe.args(["lab", "probe", "--every-ms", "5", "--target", VIP]);
     let probe = Measurement::start(probe).expect("a probe of the VIP");
     for (host, how) in HOSTS

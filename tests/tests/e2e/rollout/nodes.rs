@@ -6,7 +6,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use khactl_tests::{Hosts, Packages, Version, built_bundle, node_programs};
+use khactl_tests::{Hosts, Packages, Version, built_bundle, node_binaries};
 use serde_json::{Value, json};
 
 use super::recap::changed_nothing;
@@ -95,7 +95,7 @@ fn playbooks_join_workers_and_control_plane_nodes() {
 fn inventory(hosts: &Hosts) -> PathBuf {
     let source = hosts.scratch().join("node");
     fs::create_dir(&source).expect("a directory");
-    let binaries = node_programs().join("bin");
+    let binaries = node_binaries().join("bin");
     for (from, name) in [
         (&binaries, "kubelet"),
         (&binaries, "kubeadm"),
@@ -135,7 +135,7 @@ fn install_runtime(hosts: &Hosts, host: &str) {
         let to = Path::new("/usr/local/bin").join(name);
         hosts.bring(
             host,
-            &node_programs().join("bin").join(name),
+            &node_binaries().join("bin").join(name),
             &to.to_string_lossy(),
         );
     }

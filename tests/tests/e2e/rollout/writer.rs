@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 
-use khactl_tests::{Hosts, LONG, Running, SOON, programs_dir, until};
+use khactl_tests::{Hosts, LONG, Running, SOON, binaries_dir, until};
 use serde::Deserialize;
 
 /// The number of writes to wait for at the start.
@@ -82,5 +82,5 @@ impl Drop for Writer {
 }
 
 fn khactl(hosts: &Hosts) -> Command {
-    hosts.beside(programs_dir().join("khactl"))
+    hosts.beside(binaries_dir().join("khactl"))
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use khactl_tests::{Cluster, LONG, SOON, programs_dir, until};
+use khactl_tests::{Cluster, LONG, SOON, binaries_dir, until};
 use serde_json::Value;
 
 use super::{LATE, apply, list};
@@ -81,7 +81,7 @@ spec:
 ";
 
 pub(crate) fn deploy(cluster: &Cluster) {
-    let binary = programs_dir().join("khactl-extension");
+    let binary = binaries_dir().join("khactl-extension");
     assert!(binary.is_file(), "{} is not built", binary.display());
     let create = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=extension \
         -addext subjectAltName=DNS:webhook.default.svc,DNS:metrics.default.svc \

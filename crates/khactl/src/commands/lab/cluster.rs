@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread;
 
-use khactl_lab::{ADDONS, Lab, LabOptions, NodePrograms, VIP};
+use khactl_lab::{ADDONS, Lab, LabOptions, NodeBinaries, VIP};
 use khactl_model::status::ClusterStatus;
 use serde::Deserialize;
 
@@ -47,8 +47,8 @@ pub(super) fn boot(
         None => default_bundle(output)?,
     };
     let version = manifest(&bundle)?.kubernetes;
-    let node_programs = (workers > 0)
-        .then(|| node_programs(name, &version))
+    let node_binaries = (workers > 0)
+        .then(|| node_binaries(name, &version))
         .transpose()?;
     line(&format!(
         "lab {name}: booting {} hosts",
@@ -57,8 +57,8 @@ pub(super) fn boot(
     let options = LabOptions {
         hosts,
         workers,
-        node_programs,
-        programs_dir: Some(programs_dir()?),
+        node_binaries,
+        binaries_dir: Some(binaries_dir()?),
         bundle: Some(bundle),
         keep,
         ..LabOptions::default()
@@ -75,9 +75,9 @@ fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
     Ok(chosen.path)
 }
 
-fn node_programs(name: &str, version: &str) -> Result<PathBuf, Failure> {
+fn node_binaries(name: &str, version: &str) -> Result<PathBuf, Failure> {
     let doing = failed("prepare the workers");
-    let binaries = NodePrograms::new(&cache()?, version).map_err(&doing)?;
+    let binaries = NodeBinaries::new(&cache()?, version).map_err(&doing)?;
     if !binaries.is_cached() {
         line(&format!(
             "lab {name}: fetching the kubelet, containerd and the images (once)"
@@ -292,7 +292,7 @@ fn cache() -> Result<PathBuf, Failure> {
 }
 
 /// The directory of `khactl`, which must also contain `khad` and `khavip`.
-fn programs_dir() -> Result<PathBuf, Failure> {
+fn binaries_dir() -> Result<PathBuf, Failure> {
     let unknown = |wrong: String| {
         Failure::new(
             "KHA0924",
