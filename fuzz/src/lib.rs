@@ -46,7 +46,7 @@ fn spec(input: &[u8]) -> Option<()> {
     let parsed = ClusterSpec::parse(str::from_utf8(input).ok()?);
     let spec = parsed.map_err(|problems| problems.to_string()).ok()?;
     let stored = spec.to_yaml();
-    match ClusterSpec::parse_in_force(&stored) {
+    match ClusterSpec::parse_stored(&stored) {
         Ok(again) => assert_eq!(again, spec, "{stored}"),
         Err(problems) => panic!("the stored spec does not open: {problems}\n{stored}"),
     }

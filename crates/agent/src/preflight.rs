@@ -471,5 +471,5 @@ fn on_host(agent: &Agent, spec: &ValidSpec, file: &str) -> Vec<Finding> {
 
 fn spec_finding(file: &str, problem: &Problem) -> Finding {
     let finding = format!("{file}:{}", problem.without_advice());
-    blocking("spec", &problem.code.to_string(), finding, &problem.cure)
+    blocking("spec", &problem.code.to_string(), finding, &problem.advice)
 }

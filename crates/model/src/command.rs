@@ -280,7 +280,7 @@ pub struct CreateCluster {
     /// SHA-256 of the first agent's public key, in hexadecimal.
     pub key_pin: String,
     /// CAs with sealed keys.
-    pub authorities: Vec<SealedAuthority>,
+    pub authorities: Vec<SealedCa>,
     /// Other secrets, sealed.
     pub secrets: Vec<SealedSecret>,
 }
@@ -309,7 +309,7 @@ pub struct Recover {
 
 /// A CA's certificate and its private key, encrypted with the cluster's sealing key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SealedAuthority {
+pub struct SealedCa {
     /// `khactl-ca`, `kubernetes`, `front-proxy`, `etcd`.
     pub name: String,
     pub certificate_pem: String,

@@ -13,7 +13,7 @@ pub struct Facts {
     /// Files below khactl's directories, by path.
     pub files: BTreeMap<String, FileFact>,
     /// The certificates that this host has with their keys, by `khactl_pki::LeafKind` name.
-    pub leaves: BTreeMap<String, LeafFact>,
+    pub leaves: BTreeMap<String, CertificateFact>,
     /// The processes that have a record, whether running or exited.
     pub processes: BTreeMap<ComponentName, ProcessFact>,
     /// The last log lines of each component that exited soon after its start, oldest first.
@@ -98,7 +98,7 @@ pub struct FileFact {
 
 /// A certificate on the disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeafFact {
+pub struct CertificateFact {
     /// Seconds since the Unix epoch.
     pub not_before_s: i64,
     /// Seconds since the Unix epoch.
@@ -127,13 +127,13 @@ pub struct ProcessFact {
     pub last_exit: Option<ExitFact>,
     /// Consecutive exits within [`STABLE_MS`] of the start; a stable run resets it to 0.
     pub quick_exits: u32,
-    #[serde(default)]
-    pub mishaps: MishapsFact,
+    #[serde(default, rename = "mishaps")]
+    pub unexpected_exits: UnexpectedExits,
 }
 
 /// The unexpected exits of a component since the host booted, regardless of how long each process had run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MishapsFact {
+pub struct UnexpectedExits {
     pub ends: u32,
     /// The last exit: `exit code 1`, `signal 9`, or a description.
     pub last: String,
@@ -383,8 +383,8 @@ pub struct ComponentReport {
     /// The last exit, if it happened soon after the start.
     #[serde(default)]
     pub crash: Option<CrashFact>,
-    #[serde(default)]
-    pub mishaps: MishapsFact,
+    #[serde(default, rename = "mishaps")]
+    pub unexpected_exits: UnexpectedExits,
 }
 
 /// A recent crash of a component.

@@ -88,7 +88,7 @@ pub struct Leftovers {
     /// An etcd member's data where kubeadm puts it.
     pub etcd_data: Option<String>,
     /// Other software that runs a control plane or sits in front of one.
-    pub programs: BTreeMap<OtherProgram, Presence>,
+    pub services: BTreeMap<OtherService, Presence>,
     /// A kubelet runs without `--node-ip`: it chooses among the host's addresses by itself.
     pub kubelet_chooses_address: bool,
     /// Every address in the configuration of something that could hold a VIP, by the file.
@@ -97,7 +97,7 @@ pub struct Leftovers {
 
 /// Software whose function overlaps with khactl's, or that runs such software.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum OtherProgram {
+pub enum OtherService {
     /// Runs static pods: kubeadm's control plane, or kube-vip.
     Kubelet,
     /// A control plane in one binary.
@@ -110,7 +110,7 @@ pub enum OtherProgram {
     Haproxy,
 }
 
-impl OtherProgram {
+impl OtherService {
     pub const ALL: [Self; 5] = [
         Self::Kubelet,
         Self::K3s,
@@ -156,7 +156,7 @@ pub struct UserFacts {
     /// Each account's user id, by its name; `None`: there is no such account.
     pub ids: BTreeMap<String, Option<u32>>,
     /// What prevents khad from creating an account, if anything.
-    pub hindrance: Option<String>,
+    pub blocker: Option<String>,
 }
 
 /// The versions that a bundle declares.
@@ -166,7 +166,7 @@ pub struct BundleVersions {
     pub kubernetes: String,
     pub etcd: String,
     /// The version of each binary.
-    pub programs: BTreeMap<String, String>,
+    pub binaries: BTreeMap<String, String>,
 }
 
 /// The result of probing one host from another. The probing host sends it to the host that handles the request.

@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, VecDeque};
 use crate::manifests::Manifests;
 use crate::spec::{ClusterSpec, ValidSpec};
 
-pub use crate::command::{SealedAuthority, SealedSecret};
+pub use crate::command::{SealedCa, SealedSecret};
 pub use arguments::{Arguments, HostArguments, RolledBack};
 pub use audit::{AUDIT_MAX, AuditEntry};
 pub use backup::{
@@ -64,7 +64,7 @@ pub struct ClusterState {
     #[serde(default)]
     pub removed: BTreeMap<u64, RemovedHost>,
     /// CAs by name.
-    pub authorities: BTreeMap<String, SealedAuthority>,
+    pub authorities: BTreeMap<String, SealedCa>,
     /// Other sealed secrets by name.
     pub secrets: BTreeMap<String, SealedSecret>,
     /// Join tokens by id.
@@ -151,14 +151,14 @@ impl ClusterState {
         let newest_first = self.specs.iter().rev();
         newest_first
             .filter(|spec| spec.revision <= revision)
-            .find_map(|spec| Some((spec.revision, ClusterSpec::parse_in_force(&spec.yaml).ok()?)))
+            .find_map(|spec| Some((spec.revision, ClusterSpec::parse_stored(&spec.yaml).ok()?)))
     }
 
     /// The hosts of `spec.endpoint` in the kept revisions, other than the active one. Certificates keep them, so that
     /// clients can move to the new endpoint one by one.
     pub fn former_endpoints(&self) -> std::collections::BTreeSet<String> {
         let mut hosts = self.specs.iter().rev().map(|revision| {
-            let spec = ClusterSpec::parse_in_force(&revision.yaml).ok()?;
+            let spec = ClusterSpec::parse_stored(&revision.yaml).ok()?;
             Some(spec.endpoint.as_ref()?.host.clone())
         });
         let active = hosts.next().flatten();

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 pub use crate::facts::Problem;
-use crate::facts::{ComponentState, CrashFact, MishapsFact};
+use crate::facts::{ComponentState, CrashFact, UnexpectedExits};
 
 /// The cluster as the leader sees it, or as one host sees it while there is no leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,8 +137,8 @@ pub struct VipStatus {
     pub lease_ms: u32,
     /// The fastest lease profile that all hosts support according to khavip's measurements; empty if that is unknown or they support
     /// none.
-    #[serde(default)]
-    pub bears: String,
+    #[serde(default, rename = "bears")]
+    pub supported_profile: String,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,8 +188,8 @@ pub struct ComponentStatus {
     /// The last exit, if it happened soon after the start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub crash: Option<CrashFact>,
-    #[serde(default)]
-    pub mishaps: MishapsFact,
+    #[serde(default, rename = "mishaps")]
+    pub unexpected_exits: UnexpectedExits,
 }
 
 /// An etcd member.

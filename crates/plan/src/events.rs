@@ -160,7 +160,7 @@ impl Components {
     pub fn observe(&mut self, host: &str, reports: &[ComponentReport], now_ms: i64) -> Vec<Event> {
         let mut events = Vec::new();
         for report in reports {
-            let (name, exits) = (report.name, report.mishaps.ends);
+            let (name, exits) = (report.name, report.unexpected_exits.ends);
             let seen = self.0.entry(name).or_insert(Seen {
                 exits,
                 was_ready: false,
@@ -169,8 +169,8 @@ impl Components {
             if std::mem::replace(&mut seen.exits, exits) < exits {
                 let probable = report.crash.as_ref().and_then(|crash| crash.cause.as_ref());
                 let cause = probable.map_or_else(
-                    || report.mishaps.last.clone(),
-                    |cause| format!("{}: {}", report.mishaps.last, cause.text),
+                    || report.unexpected_exits.last.clone(),
+                    |cause| format!("{}: {}", report.unexpected_exits.last, cause.text),
                 );
                 seen.unready = Some((
                     seen.unready
@@ -211,7 +211,7 @@ impl Components {
 
 #[cfg(test)]
 mod tests {
-    use khactl_model::facts::MishapsFact;
+    use khactl_model::facts::UnexpectedExits;
 
     use super::*;
 
@@ -249,7 +249,7 @@ mod tests {
     fn an_exit_is_reported_once_and_the_recovery_with_its_duration() {
         let mut components = Components::default();
         let mut observe = |state, ends, now_ms| {
-            let mishaps = MishapsFact {
+            let unexpected_exits = UnexpectedExits {
                 ends,
                 last: "signal 9".into(),
             };
@@ -261,7 +261,7 @@ mod tests {
                 quick_exits: 0,
                 ran_ms: 0,
                 crash: None,
-                mishaps,
+                unexpected_exits,
             };
             let events = components.observe("cp1", &[report], now_ms).into_iter();
             events

@@ -176,7 +176,7 @@ impl Probing {
                 }
             }
             (ProbeKind::Readiness, Ok(())) => {
-                if self.probes.readiness_proves_life() {
+                if self.probes.readiness_implies_liveness() {
                     self.record_liveness(history.sent_ms);
                 }
                 if history.successes >= spec.success_threshold {
@@ -294,7 +294,7 @@ impl Probing {
 
 /// The startup timeout as Kubernetes computes it, although khactl probes more often.
 fn startup_timeout_ms(startup: &ProbeSpec) -> u64 {
-    u64::from(startup.initial_delay_ms) + startup.patience_ms()
+    u64::from(startup.initial_delay_ms) + startup.failure_window_ms()
 }
 
 #[cfg(test)]

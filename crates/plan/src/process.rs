@@ -204,7 +204,7 @@ fn hung_delay_ms(cx: &Cx<'_>, name: ComponentName) -> u64 {
         return 0;
     }
     let probes = cx.spec.control_plane.probes(name);
-    let timeout_ms = probes.liveness.map_or(0, |probe| probe.patience_ms());
+    let timeout_ms = probes.liveness.map_or(0, |probe| probe.failure_window_ms());
     let servers = cx.state.hosts.values().filter(|host| runs_apiserver(host));
     let before = servers.filter(|host| host.id < cx.host.id).count();
     (ALONE_LIVENESS_TIMEOUTS - 1 + before as u64) * timeout_ms

@@ -139,7 +139,7 @@ pub fn kept(state: &ClusterState, next: &ValidSpec) -> Vec<String> {
     let revisions = state.specs.iter().rev().enumerate();
     let earlier: Vec<ValidSpec> = revisions
         .filter(|(age, spec)| age + 1 < REVISIONS_KEPT || running.contains(&spec.revision))
-        .filter_map(|(_, spec)| ClusterSpec::parse_in_force(&spec.yaml).ok())
+        .filter_map(|(_, spec)| ClusterSpec::parse_stored(&spec.yaml).ok())
         .collect();
     let files = earlier
         .iter()

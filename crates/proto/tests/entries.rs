@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use khactl_model::command::{
-    AddToken, AdmitHost, Command, CreateCluster, Entry, OperationKind, Recover, SealedAuthority,
+    AddToken, AdmitHost, Command, CreateCluster, Entry, OperationKind, Recover, SealedCa,
     SealedSecret, SetEtcdStage, StepState,
 };
 use khactl_model::manifests::{Activate, ManifestCommand, ObjectRef};
@@ -51,7 +51,7 @@ fn secret() -> impl Strategy<Value = SealedSecret> {
 
 fn create_cluster() -> impl Strategy<Value = Command> {
     let ca = (any::<[String; 2]>(), bytes()).prop_map(|([name, certificate_pem], sealed_key)| {
-        SealedAuthority {
+        SealedCa {
             name,
             certificate_pem,
             sealed_key,

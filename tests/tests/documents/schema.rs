@@ -73,7 +73,7 @@ impl<'s> SpecField<'s> {
         );
         let problems = problems(&spec);
         let unknown = problems.iter().find(|p| p.code == Code::UnknownField);
-        let advice = unknown.map(|problem| problem.cure.trim_end_matches('.'));
+        let advice = unknown.map(|problem| problem.advice.trim_end_matches('.'));
         let list = advice.and_then(|advice| advice.strip_prefix(FIELD_LIST_PREFIX));
         list.unwrap_or_else(|| panic!("{}: {problems:?}", self.name()))
             .split(", ")

@@ -538,7 +538,7 @@ fn a_cut_off_host_fences_its_controllers(cluster: &Cluster) {
         components.find(|found| {
             found.host == host
                 && found.name == "kube-controller-manager"
-                && found.mishaps.last == FENCED
+                && found.unexpected_exits.last == FENCED
         })
     });
     until("another controller manager leads", SOON, || {

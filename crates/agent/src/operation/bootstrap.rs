@@ -3,7 +3,7 @@
 
 use khactl_host::files::{self, Attributes};
 use khactl_model::carried_keys::{InterruptedRotation, split_secrets};
-use khactl_model::command::{SealedAuthority, SealedSecret};
+use khactl_model::command::{SealedCa, SealedSecret};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::Origin;
 use khactl_pki::{LeafKey, LeafKind};
@@ -34,7 +34,7 @@ pub struct Bootstrap {
     /// SHA-256 of the first agent's public key.
     pub key_pin: String,
     /// The CAs, with sealed keys.
-    pub authorities: Vec<SealedAuthority>,
+    pub authorities: Vec<SealedCa>,
     pub secrets: Vec<SealedSecret>,
     /// The rotation that a restored backup was taken in.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -164,7 +164,7 @@ fn active_spec(state: &ClusterState) -> Result<(u64, ValidSpec), AgentError> {
     state
         .specs
         .last()
-        .and_then(|spec| Some((spec.revision, ClusterSpec::parse_in_force(&spec.yaml).ok()?)))
+        .and_then(|spec| Some((spec.revision, ClusterSpec::parse_stored(&spec.yaml).ok()?)))
         .ok_or_else(|| {
             AgentError::new(
                 "KHA2301",

@@ -230,7 +230,7 @@ fn may_resume(
     }
     let same = state
         .spec_yaml()
-        .and_then(|yaml| ClusterSpec::parse_in_force(yaml).ok())
+        .and_then(|yaml| ClusterSpec::parse_stored(yaml).ok())
         .is_some_and(|known| *known == **spec);
     if same {
         Ok(())

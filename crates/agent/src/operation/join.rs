@@ -191,7 +191,7 @@ async fn enrol(
     let admitted = {
         // A dry run performs all checks on both sides, including this host against the spec, before the token is consumed.
         let dry_run = admit(&mut client, &admission, true).await?;
-        let spec = ClusterSpec::parse_in_force(&dry_run.spec_yaml)
+        let spec = ClusterSpec::parse_stored(&dry_run.spec_yaml)
             .map_err(|problems| preflight::spec_error(&problems, "the cluster's spec", CONTEXT))?;
         preflight::refuse_blocking_beside_agent_port(agent, &spec, &dry_run.bundle_arch, CONTEXT)
             .await?;
@@ -209,7 +209,7 @@ async fn enrol(
         admit(&mut client, &admission, false).await?
     };
     answer.close().await;
-    let spec = ClusterSpec::parse_in_force(&admitted.spec_yaml)
+    let spec = ClusterSpec::parse_stored(&admitted.spec_yaml)
         .map_err(|problems| preflight::spec_error(&problems, "the cluster's spec", CONTEXT))?;
     let sealing =
         khactl_pki::SealingKey::from_slice(&admitted.sealing_key).map_err(|e| key_error(&e))?;

@@ -1,7 +1,7 @@
 //! What a new cluster takes over from a backup or from kubeadm. Whatever is missing is generated.
 
 use khactl_model::carried_keys::InterruptedRotation;
-use khactl_model::command::{AddToken, SealedAuthority, SealedSecret};
+use khactl_model::command::{AddToken, SealedCa, SealedSecret};
 use khactl_model::manifests::ManifestSet;
 use khactl_model::spec::{FILE_SECRET, Mode, ValidSpec};
 use khactl_model::state::{Key, Origin};
@@ -28,7 +28,7 @@ pub(super) struct Seed {
     pub params: Params,
     pub cluster_id: String,
     pub sealing: SealingKey,
-    pub authorities: BTreeMap<String, SealedAuthority>,
+    pub authorities: BTreeMap<String, SealedCa>,
     pub secrets: BTreeMap<String, SealedSecret>,
     pub rotation: Option<InterruptedRotation>,
     pub origin: Option<Origin>,
@@ -64,7 +64,7 @@ impl Seed {
             name.as_str(),
             key_pem.as_bytes(),
         )?;
-        let ca = SealedAuthority {
+        let ca = SealedCa {
             name: sealed.name,
             certificate_pem: certificate_pem.to_owned(),
             sealed_key: sealed.sealed,

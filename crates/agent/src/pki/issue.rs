@@ -334,7 +334,7 @@ pub(crate) fn missing_from_state(name: &str) -> AgentError {
 
 #[cfg(test)]
 mod tests {
-    use khactl_model::command::{Command, CreateCluster, Entry, SealedAuthority};
+    use khactl_model::command::{Command, CreateCluster, Entry, SealedCa};
     use khactl_pki::{LeafKey, NONCE_BYTES};
 
     use super::*;
@@ -361,7 +361,7 @@ mod tests {
             host_name: "cp1".to_owned(),
             address: [10, 77, 0, 11].into(),
             key_pin: key.pin().to_hex(),
-            authorities: vec![SealedAuthority {
+            authorities: vec![SealedCa {
                 name: AGENT_CA.to_owned(),
                 certificate_pem: ca.certificate_pem().to_owned(),
                 sealed_key: sealed_key.unwrap(),

@@ -184,7 +184,7 @@ fn versions(directory: &str, manifest: &Manifest) -> BundleVersions {
         directory: directory.to_owned(),
         kubernetes: manifest.kubernetes.clone(),
         etcd: manifest.etcd.clone(),
-        programs: programs
+        binaries: programs
             .map(|(name, binary)| (name.clone(), binary.version.clone()))
             .collect(),
     }

@@ -171,7 +171,7 @@ pub(crate) fn lease_silent_ms(node: &Node, host_id: u64) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use khactl_model::command::SealedAuthority;
+    use khactl_model::command::SealedCa;
     use khactl_model::state::{EtcdMember, EtcdStage};
 
     fn host(role: Role) -> Host {
@@ -199,7 +199,7 @@ mod tests {
     fn only_ports_at_which_a_host_serves_the_others_are_tried() {
         let mut state = ClusterState::default();
         assert_eq!(ports(&state, &host(Role::ControlPlane)), [9443]);
-        let etcd = SealedAuthority {
+        let etcd = SealedCa {
             name: "etcd".to_owned(),
             certificate_pem: String::new(),
             sealed_key: Vec::new(),

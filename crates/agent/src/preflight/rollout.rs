@@ -140,7 +140,7 @@ pub(crate) fn check_forwarded(
         let present = state.readable_spec();
         present.is_some_and(|present| encryption::differs(&present, &next))
     };
-    if !checked && ClusterSpec::parse_in_force(yaml).is_ok_and(differs) {
+    if !checked && ClusterSpec::parse_stored(yaml).is_ok_and(differs) {
         let host = format!("{caller} (its khad is older than 0.2.0)");
         return Err(unchecked("change the cluster's spec", &host));
     }

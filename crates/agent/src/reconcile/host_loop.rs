@@ -458,7 +458,7 @@ fn report(
                     .filter(|p| p.running)
                     .map_or(0, |p| time::boot_ms().saturating_sub(p.started_at_ms)),
                 crash: crash_of(facts, component),
-                mishaps: process.map(|p| p.mishaps.clone()).unwrap_or_default(),
+                unexpected_exits: process.map(|p| p.unexpected_exits.clone()).unwrap_or_default(),
             })
         })
         .collect();

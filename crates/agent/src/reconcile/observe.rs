@@ -4,7 +4,7 @@ use khactl_host::bundle::Bundle;
 use khactl_host::logs;
 use khactl_host::ports::{self, Protocol};
 use khactl_model::component::ComponentName;
-use khactl_model::facts::{Facts, FileFact, LeafFact, ProcessFact};
+use khactl_model::facts::{Facts, FileFact, CertificateFact, ProcessFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
 use khactl_pki::{LeafFacts, LeafKey, SealingKey};
@@ -36,7 +36,7 @@ type Stamp = (u64, i64, i64, u64, u32, u32);
 pub(crate) struct Observer {
     files: HashMap<String, (Stamp, FileFact)>,
     /// By the stamps of the certificate and the key; `None` for a pair that is unusable.
-    leaves: HashMap<String, ([Stamp; 2], Option<LeafFact>)>,
+    leaves: HashMap<String, ([Stamp; 2], Option<CertificateFact>)>,
     /// The digests of files that were found to hold their sealed content.
     unsealed: HashMap<String, String>,
     users: HashMap<u32, String>,
@@ -297,7 +297,7 @@ impl Observer {
         &mut self,
         locations: &[LeafPlace],
         state: &ClusterState,
-    ) -> BTreeMap<String, LeafFact> {
+    ) -> BTreeMap<String, CertificateFact> {
         let mut facts = BTreeMap::new();
         for location in locations {
             let [Ok(cert), Ok(key)] = [&location.cert, &location.key].map(std::fs::metadata) else {
@@ -334,7 +334,7 @@ fn is_replaced_since(paths: &Paths, exit_ms: u64) -> bool {
     member.is_ok_and(|found| found.ctime() * 1000 + found.ctime_nsec() / 1_000_000 > exit_wall_ms)
 }
 
-fn read_certificate(location: &LeafPlace, state: &ClusterState) -> Result<LeafFact, &'static str> {
+fn read_certificate(location: &LeafPlace, state: &ClusterState) -> Result<CertificateFact, &'static str> {
     let read =
         |path: &str| zeroize::Zeroizing::new(std::fs::read_to_string(path).unwrap_or_default());
     let pem = read(&location.cert);
@@ -345,7 +345,7 @@ fn read_certificate(location: &LeafPlace, state: &ClusterState) -> Result<LeafFa
         return Err("its key belongs to another certificate");
     }
     let authority = issue::issuer_of(state, &pem).ok_or("no CA of this cluster has signed it")?;
-    Ok(LeafFact {
+    Ok(CertificateFact {
         not_before_s: cert.not_before_s,
         not_after_s: cert.not_after_s,
         sans: cert.sans,

@@ -273,7 +273,7 @@ impl Peer for PeerService {
         request: Request<v1::CheckVipsRequest>,
     ) -> Result<Response<v1::CheckVipsResponse>, Status> {
         self.caller(&request)?;
-        let faults = match ClusterSpec::parse_in_force(&request.into_inner().spec_yaml) {
+        let faults = match ClusterSpec::parse_stored(&request.into_inner().spec_yaml) {
             Ok(next) => vip_change::faults_here(&self.node, &next),
             Err(_) => vec!["its khad cannot read the spec".to_owned()],
         };

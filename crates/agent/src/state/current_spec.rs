@@ -26,7 +26,7 @@ pub(crate) fn older_specs_in_use(state: &ClusterState) -> impl Iterator<Item = V
     let revisions = state.arguments.revisions();
     revisions
         .filter_map(|revision| state.specs.iter().find(|spec| spec.revision == revision))
-        .filter_map(|spec| ClusterSpec::parse_in_force(&spec.yaml).ok())
+        .filter_map(|spec| ClusterSpec::parse_stored(&spec.yaml).ok())
 }
 
 /// Every spec whose arguments a host runs with or is about to: the active one and those of a rollout in progress.

@@ -71,7 +71,7 @@ mod tests {
             exit: None,
             last_exit: None,
             quick_exits: 0,
-            mishaps: khactl_model::facts::MishapsFact::default(),
+            unexpected_exits: khactl_model::facts::UnexpectedExits::default(),
         };
         identities.seen(NAME, &process, "cp1_a");
         for (pid, start_ticks, identity) in [(70, 9, Some("cp1_a")), (71, 9, None), (70, 10, None)]

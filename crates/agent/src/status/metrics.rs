@@ -171,7 +171,7 @@ fn host(out: &mut Samples, report: &HostReport) {
             &name,
             component.state == ComponentState::Ready,
         );
-        out.with(m::COMPONENT_EXITS, &name, component.mishaps.ends);
+        out.with(m::COMPONENT_EXITS, &name, component.unexpected_exits.ends);
     }
     for (name, not_after_s) in &report.certificates {
         out.with(m::CERTIFICATE_EXPIRY, &[name], float(*not_after_s));

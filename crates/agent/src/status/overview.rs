@@ -87,7 +87,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
                 detail: component.detail.clone(),
                 pid: component.pid,
                 crash: component.crash.clone(),
-                mishaps: component.mishaps.clone(),
+                unexpected_exits: component.unexpected_exits.clone(),
             });
         }
         for (name, not_after_s) in &report.certificates {
@@ -137,7 +137,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
             epoch: state.lease.epoch,
             fencing: vip::fencing(view),
             lease_ms: view.lease_ms,
-            bears: vip::supported_profile(view),
+            supported_profile: vip::supported_profile(view),
         },
         hosts,
         components,
@@ -320,7 +320,7 @@ mod tests {
     use super::*;
     use khactl_model::command::{Command, CreateCluster, Entry};
     use khactl_model::component::ComponentName;
-    use khactl_model::facts::{ComponentReport, GateFact, MishapsFact, VipFact, VipMeasured};
+    use khactl_model::facts::{ComponentReport, GateFact, UnexpectedExits, VipFact, VipMeasured};
     use std::collections::BTreeSet;
 
     fn state() -> ClusterState {
@@ -357,7 +357,7 @@ mod tests {
                 quick_exits: 0,
                 ran_ms: 0,
                 crash: None,
-                mishaps: MishapsFact::default(),
+                unexpected_exits: UnexpectedExits::default(),
             }],
             vip: Some(VipFact {
                 holder: Some(1),
@@ -477,7 +477,7 @@ mod tests {
             },
             ..VipFact::default()
         });
-        assert_eq!(status.vip.bears, "wan");
+        assert_eq!(status.vip.supported_profile, "wan");
         let [problem] = &status.problems[..] else {
             panic!("{:?}", status.problems);
         };

@@ -1,7 +1,7 @@
 //! Detects remains of kubeadm, k3s, rke2, keepalived and haproxy from their files, processes and enabled systemd units. Reads the unit
 //! directories instead of querying systemd.
 
-use khactl_model::preflight::{Leftovers, OtherProgram, Presence};
+use khactl_model::preflight::{Leftovers, OtherService, Presence};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::Path;
@@ -24,7 +24,7 @@ pub(super) fn facts(machine: &Path, running: &BTreeSet<String>) -> Leftovers {
             .join("member")
             .is_dir()
             .then(|| super::display_path(machine, &etcd)),
-        programs: programs(machine, running),
+        services: services(machine, running),
         kubelet_chooses_address: running.contains("kubelet") && kubelet_chooses_address(machine),
     }
 }
@@ -84,9 +84,9 @@ fn addresses_in(text: &str) -> BTreeSet<IpAddr> {
         .collect()
 }
 
-fn programs(machine: &Path, running: &BTreeSet<String>) -> BTreeMap<OtherProgram, Presence> {
+fn services(machine: &Path, running: &BTreeSet<String>) -> BTreeMap<OtherService, Presence> {
     let enabled = enabled_units(machine);
-    OtherProgram::ALL
+    OtherService::ALL
         .into_iter()
         .map(|program| {
             let presence = Presence {
@@ -102,19 +102,19 @@ fn programs(machine: &Path, running: &BTreeSet<String>) -> BTreeMap<OtherProgram
 }
 
 /// The names of the server processes. k3s agents are workers and do not count.
-fn processes(program: OtherProgram) -> &'static [&'static str] {
+fn processes(program: OtherService) -> &'static [&'static str] {
     match program {
-        OtherProgram::Kubelet => &["kubelet"],
-        OtherProgram::K3s => &["k3s-server"],
-        OtherProgram::Rke2 => &["rke2"],
-        OtherProgram::Keepalived => &["keepalived"],
-        OtherProgram::Haproxy => &["haproxy"],
+        OtherService::Kubelet => &["kubelet"],
+        OtherService::K3s => &["k3s-server"],
+        OtherService::Rke2 => &["rke2"],
+        OtherService::Keepalived => &["keepalived"],
+        OtherService::Haproxy => &["haproxy"],
     }
 }
 
 /// Debian enables keepalived as it is installed, and its unit does nothing without a configuration.
-fn can_start(machine: &Path, program: OtherProgram) -> bool {
-    program != OtherProgram::Keepalived || !super::text_of(&machine.join(KEEPALIVED)).is_empty()
+fn can_start(machine: &Path, program: OtherService) -> bool {
+    program != OtherService::Keepalived || !super::text_of(&machine.join(KEEPALIVED)).is_empty()
 }
 
 /// The names of the units that another one wants or requires.
@@ -181,8 +181,8 @@ mod tests {
             running: false,
             enabled: true,
         };
-        let expected = BTreeMap::from([(OtherProgram::Kubelet, kubelet)]);
-        assert_eq!(found.programs, expected);
+        let expected = BTreeMap::from([(OtherService::Kubelet, kubelet)]);
+        assert_eq!(found.services, expected);
         assert_eq!(found.addresses, BTreeMap::new());
     }
 
@@ -191,9 +191,9 @@ mod tests {
         let machine = tempfile::tempdir().unwrap();
         let running = set(&["k3s-server", "k3s-agent", "haproxy", "khad"]);
         let found = facts(machine.path(), &running);
-        let names: Vec<_> = found.programs.keys().copied().collect();
-        assert_eq!(names, [OtherProgram::K3s, OtherProgram::Haproxy]);
-        assert!(found.programs.values().all(|p| p.running && !p.enabled));
+        let names: Vec<_> = found.services.keys().copied().collect();
+        assert_eq!(names, [OtherService::K3s, OtherService::Haproxy]);
+        assert!(found.services.values().all(|p| p.running && !p.enabled));
     }
 
     #[test]
@@ -238,9 +238,9 @@ mod tests {
     fn keepalived_that_was_only_installed_does_not_start() {
         let machine = tempfile::tempdir().unwrap();
         enable(machine.path(), "keepalived.service");
-        assert!(facts(machine.path(), &set(&[])).programs.is_empty());
+        assert!(facts(machine.path(), &set(&[])).services.is_empty());
         write(machine.path(), KEEPALIVED, "vrrp_instance a {}\n");
         let found = facts(machine.path(), &set(&[]));
-        assert!(found.programs[&OtherProgram::Keepalived].enabled);
+        assert!(found.services[&OtherService::Keepalived].enabled);
     }
 }

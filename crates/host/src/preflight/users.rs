@@ -19,7 +19,7 @@ pub(super) fn facts(machine: &Path, directories: &OsStr) -> UserFacts {
             .into_iter()
             .map(|name| (name.to_owned(), id(name)))
             .collect(),
-        hindrance: blocker(machine, directories),
+        blocker: blocker(machine, directories),
     }
 }
 
@@ -45,7 +45,7 @@ mod tests {
     fn accounts_are_found_by_name_and_useradd_in_path() {
         let machine = tempfile::tempdir().unwrap();
         let gather = || facts(machine.path(), OsStr::new("/usr/bin:/usr/sbin"));
-        assert!(gather().hindrance.unwrap().contains("`useradd`"));
+        assert!(gather().blocker.unwrap().contains("`useradd`"));
         assert!(gather().ids.values().all(Option::is_none));
 
         for directory in ["etc", "usr/sbin"] {
@@ -55,7 +55,7 @@ mod tests {
         let accounts = "root:x:0:0:root:/root:/bin/bash\nkhactl-etcd:x:998:997::/nonexistent:/x\n";
         fs::write(machine.path().join("etc/passwd"), accounts).unwrap();
         let found = gather();
-        assert_eq!(found.hindrance, None);
+        assert_eq!(found.blocker, None);
         assert_eq!(found.ids.len(), COMPONENT_USERS.len());
         assert_eq!(found.ids["khactl-etcd"], Some(998));
         assert_eq!(found.ids["khactl-scheduler"], None);

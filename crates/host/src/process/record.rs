@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use khactl_model::component::ComponentName;
-use khactl_model::facts::{ExitFact, FENCED, MishapsFact, ProcessFact, STABLE_MS};
+use khactl_model::facts::{ExitFact, FENCED, UnexpectedExits, ProcessFact, STABLE_MS};
 use serde::{Deserialize, Serialize};
 
 use crate::error::HostError;
@@ -90,7 +90,7 @@ pub(crate) struct Record {
     pub(crate) quick_exits: u32,
     /// Unexpected exits since boot.
     #[serde(default, rename = "mishaps")]
-    pub(crate) unexpected_exits: MishapsFact,
+    pub(crate) unexpected_exits: UnexpectedExits,
 }
 
 impl Record {
@@ -137,7 +137,7 @@ impl Record {
             self.quick_exits.saturating_add(1)
         };
         if !requested {
-            self.unexpected_exits = MishapsFact {
+            self.unexpected_exits = UnexpectedExits {
                 ends: self.unexpected_exits.ends.saturating_add(1),
                 last: reason.to_string(),
             };
@@ -182,7 +182,7 @@ impl Record {
             exit: self.exit.clone(),
             last_exit: self.exit.clone().or_else(|| self.exit_before.clone()),
             quick_exits: if stable { 0 } else { self.quick_exits },
-            mishaps: self.unexpected_exits.clone(),
+            unexpected_exits: self.unexpected_exits.clone(),
         }
     }
 }
@@ -211,7 +211,7 @@ mod tests {
             exit: None,
             exit_before: None,
             quick_exits: 2,
-            unexpected_exits: MishapsFact::default(),
+            unexpected_exits: UnexpectedExits::default(),
         }
     }
 
@@ -240,7 +240,7 @@ mod tests {
             (0, "signal 9")
         );
         // The exit still counts as unexpected.
-        let once = MishapsFact {
+        let once = UnexpectedExits {
             ends: 1,
             last: "signal 9".to_owned(),
         };

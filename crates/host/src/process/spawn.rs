@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use khactl_model::component::ComponentName;
-use khactl_model::facts::MishapsFact;
+use khactl_model::facts::UnexpectedExits;
 use khactl_sys::confine::{Confinement, confine};
 use khactl_sys::detach::detach;
 use khactl_sys::pidfd::PidFd;
@@ -190,7 +190,7 @@ impl Launcher {
             quick_exits: before
                 .filter(|before| before.digest == spec.digest)
                 .map_or(0, |before| before.quick_exits),
-            unexpected_exits: before.map_or_else(MishapsFact::default, |before| {
+            unexpected_exits: before.map_or_else(UnexpectedExits::default, |before| {
                 before.unexpected_exits.clone()
             }),
         };
@@ -398,7 +398,7 @@ impl Launcher {
             exit: None,
             exit_before: None,
             quick_exits: 0,
-            unexpected_exits: MishapsFact::default(),
+            unexpected_exits: UnexpectedExits::default(),
         }
     }
 

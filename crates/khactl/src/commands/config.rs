@@ -181,7 +181,7 @@ async fn rollback(agent: &Agent, revision: u64, output: Output) -> Result<(), Fa
 /// `None` unless an upgrade has changed the bundle since. Only an upgrade changes it back.
 fn with_present_bundle(earlier: &str, present: &str) -> Option<String> {
     let [earlier, present] =
-        [earlier, present].map(|yaml| khactl_model::spec::ClusterSpec::parse_in_force(yaml).ok());
+        [earlier, present].map(|yaml| khactl_model::spec::ClusterSpec::parse_stored(yaml).ok());
     let (earlier, plane) = (earlier?, present?.control_plane.clone());
     let bundle = plane
         .bundle

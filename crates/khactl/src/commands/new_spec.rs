@@ -145,7 +145,7 @@ fn validate(yaml: &str) -> Result<(), Failure> {
         .into_iter()
         .map(|problem| {
             let wrong = format!("{}: {} ({})", problem.path, problem.message, problem.code);
-            (wrong, problem.cure)
+            (wrong, problem.advice)
         })
         .unzip();
     Err(Failure::new(

@@ -113,7 +113,7 @@ impl Reader {
             path: path.to_owned(),
             message: message.into(),
             code,
-            cure: advice.into(),
+            advice: advice.into(),
         });
     }
 

@@ -64,7 +64,7 @@ impl Check<'_> {
             path: path.to_owned(),
             message,
             code,
-            cure: advice.to_owned(),
+            advice: advice.to_owned(),
         });
     }
 

@@ -104,7 +104,7 @@ mod tests {
             let path = format!("spec.controlPlane.{component}.extraArgs.{argument}");
             assert_eq!(found, if refused { vec![path] } else { vec![] }, "{text}");
             assert!(
-                ClusterSpec::parse_in_force(&text).is_ok(),
+                ClusterSpec::parse_stored(&text).is_ok(),
                 "a stored spec stays readable after an upgrade"
             );
         }

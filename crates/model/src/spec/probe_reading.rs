@@ -197,14 +197,14 @@ fn check_timing(r: &mut Reader, section: &Fields<'_>, probes: &Probes) {
     };
     let path = section.path("liveness");
     let broken = r.is_broken(&path) || r.is_broken(&section.path("readiness"));
-    if liveness.patience_ms() < readiness.patience_ms() && !broken {
+    if liveness.failure_window_ms() < readiness.failure_window_ms() && !broken {
         r.problem(
             &path,
             Code::TimingOrder,
             format!(
                 "liveness restarts it after {} ms of failures, and readiness takes it out of service only after {} ms",
-                liveness.patience_ms(),
-                readiness.patience_ms()
+                liveness.failure_window_ms(),
+                readiness.failure_window_ms()
             ),
             "Raise the liveness failureThreshold, or lower the readiness failureThreshold.",
         );

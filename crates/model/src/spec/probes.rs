@@ -129,7 +129,7 @@ pub struct Exec {
 
 impl ProbeSpec {
     /// The time from a fault until the probe counts as failed, in milliseconds, excluding the first period.
-    pub fn patience_ms(&self) -> u64 {
+    pub fn failure_window_ms(&self) -> u64 {
         u64::from(self.failure_threshold) * u64::from(self.period_ms.max(self.timeout_ms))
     }
 }
@@ -177,7 +177,7 @@ impl Probes {
     }
 
     /// Whether passing readiness implies liveness: the readiness probe checks at least as much, and its timeout is no longer.
-    pub fn readiness_proves_life(&self) -> bool {
+    pub fn readiness_implies_liveness(&self) -> bool {
         /// Pairs of a readiness path and the liveness path that it implies.
         const IMPLIES: [(&str, &str); 2] =
             [("/health", "/metrics"), ("/readyz", "/livez?exclude=etcd")];

@@ -140,7 +140,8 @@ pub struct Problem {
     /// The kind of problem.
     pub code: Code,
     /// What to try: one or more full sentences.
-    pub cure: String,
+    #[serde(rename = "cure")]
+    pub advice: String,
 }
 
 impl Problem {
@@ -157,7 +158,7 @@ impl Problem {
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}. {}", self.without_advice(), self.cure)
+        write!(f, "{}. {}", self.without_advice(), self.advice)
     }
 }
 

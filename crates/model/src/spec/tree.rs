@@ -242,7 +242,7 @@ impl Builder {
             path: String::new(),
             message,
             code: Code::Syntax,
-            cure: advice.to_owned(),
+            advice: advice.to_owned(),
         });
     }
 

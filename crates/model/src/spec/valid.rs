@@ -15,7 +15,7 @@ use super::position::Positions;
 use super::problem::{Code, SpecProblems};
 use super::{AddonsSpec, Endpoint, FileSpec, reading, validation};
 
-/// A spec that passes all checks that need only the file. Created by [`ClusterSpec::parse`], or by [`ClusterSpec::parse_in_force`] from
+/// A spec that passes all checks that need only the file. Created by [`ClusterSpec::parse`], or by [`ClusterSpec::parse_stored`] from
 /// a spec that was validated earlier.
 #[derive(Debug, Clone)]
 pub struct ValidSpec {
@@ -41,7 +41,7 @@ impl ClusterSpec {
 
     /// Parses a spec from the cluster's log, which the proposing agent has validated. Rules added since then must not leave the cluster
     /// without a spec, so they are enforced only at the next change.
-    pub fn parse_in_force(text: &str) -> Result<ValidSpec, SpecProblems> {
+    pub fn parse_stored(text: &str) -> Result<ValidSpec, SpecProblems> {
         let mut read = reading::read(text, KnownNetworks::default());
         let problems = &mut read.reader.problems;
         problems.retain(|problem| problem.code != Code::Exclusive);

@@ -110,7 +110,7 @@ impl TargetSpec {
         };
         let mut revisions = state.specs.iter();
         let active = revisions.rfind(|revision| revision.at_ms <= last.created_at_ms);
-        let spec = active.and_then(|revision| ClusterSpec::parse_in_force(&revision.yaml).ok());
+        let spec = active.and_then(|revision| ClusterSpec::parse_stored(&revision.yaml).ok());
         let backup = spec.as_ref().and_then(|spec| spec.backup.as_ref());
         let mut targets = backup.iter().flat_map(|backup| backup.targets.values());
         self.is_share() && targets.any(|other| other.is_share() && self.same_location(other))

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 use super::journal::outdated;
-use super::{ClusterState, Refused, SealedAuthority, SealedSecret};
+use super::{ClusterState, Refused, SealedCa, SealedSecret};
 use crate::command::{Entry, KeyCommand, OperationKind};
 
 /// The step of a rotation from which on both keys are accepted.
@@ -343,7 +343,7 @@ impl ClusterState {
             _ => {}
         }
         if key.is_ca() {
-            let ca = SealedAuthority {
+            let ca = SealedCa {
                 name: new.name,
                 certificate_pem: new.public_pem,
                 sealed_key: new.sealed,

@@ -172,7 +172,7 @@ fn the_first_host_has_an_etcd_member_if_the_cluster_has_an_etcd_ca() {
                     host_name: "cp1".into(),
                     address: "10.77.0.11".parse().unwrap(),
                     key_pin: "pin1".into(),
-                    authorities: vec![SealedAuthority {
+                    authorities: vec![SealedCa {
                         name: ca.into(),
                         certificate_pem: String::new(),
                         sealed_key: Vec::new(),

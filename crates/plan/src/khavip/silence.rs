@@ -67,7 +67,7 @@ mod tests {
             exit: None,
             last_exit: None,
             quick_exits: 0,
-            mishaps: khactl_model::facts::MishapsFact::default(),
+            unexpected_exits: khactl_model::facts::UnexpectedExits::default(),
         }
     }
 

@@ -385,10 +385,10 @@ fn previous_revision(cx: &ClusterCx<'_>) -> Option<u64> {
 /// The newest spec with the arguments of another revision; `None` if the arguments are the same.
 fn with_arguments_of_revision(cx: &ClusterCx<'_>, revision: u64) -> Option<ValidSpec> {
     // A spec made from an older revision would drop what this leader cannot read.
-    ClusterSpec::parse_in_force(cx.state.spec_yaml()?).ok()?;
+    ClusterSpec::parse_stored(cx.state.spec_yaml()?).ok()?;
     let mut specs = cx.state.specs.iter();
     let other = specs.find(|spec| spec.revision == revision)?;
-    let other = ClusterSpec::parse_in_force(&other.yaml).ok()?;
+    let other = ClusterSpec::parse_stored(&other.yaml).ok()?;
     let next = with_arguments_of(cx.spec, &other)?;
     (next != *cx.spec).then_some(next)
 }
@@ -542,7 +542,7 @@ fn spec_of(cx: &ClusterCx<'_>, host: &Host) -> Option<ValidSpec> {
     let revision = cx.state.arguments_of(host.id)?;
     let mut specs = cx.state.specs.iter();
     let own = specs.find(|spec| spec.revision == revision)?;
-    ClusterSpec::parse_in_force(&own.yaml).ok()
+    ClusterSpec::parse_stored(&own.yaml).ok()
 }
 
 /// Whether new arguments of `changed` can make `exited` exit: it is the same component, or depends on it.

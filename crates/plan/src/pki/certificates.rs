@@ -2,7 +2,7 @@
 //! outdated.
 
 use khactl_model::component::ComponentName;
-use khactl_model::facts::LeafFact;
+use khactl_model::facts::CertificateFact;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
@@ -138,7 +138,7 @@ pub(super) fn plan(cx: &Cx<'_>, required: &[LeafPlace]) -> CertificatePlan {
 
 /// The existing certificate, if it is usable. One with the wrong mode or owner, or for a previous address, counts as missing and gets a
 /// new key.
-fn present<'a>(cx: &Cx<'a>, files: &LeafPlace) -> Option<&'a LeafFact> {
+fn present<'a>(cx: &Cx<'a>, files: &LeafPlace) -> Option<&'a CertificateFact> {
     let protected = exists_with(cx, &files.key, 0o600, files.owner)
         && exists_with(cx, &files.cert, 0o644, files.owner);
     cx.facts

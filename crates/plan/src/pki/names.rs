@@ -1,6 +1,6 @@
 //! Whether a serving certificate has the names that the spec and the host's address call for.
 
-use khactl_model::facts::LeafFact;
+use khactl_model::facts::CertificateFact;
 use khactl_model::spec::ClusterSpec;
 use std::net::IpAddr;
 
@@ -17,13 +17,13 @@ const BUILT_IN: [&str; 6] = [
 ];
 
 /// Whether a serving certificate was issued for a previous address of this host.
-pub(super) fn lacks_host_address(cx: &Cx<'_>, leaf: &str, fact: &LeafFact) -> bool {
+pub(super) fn lacks_host_address(cx: &Cx<'_>, leaf: &str, fact: &CertificateFact) -> bool {
     matches!(leaf, "apiserver" | "etcd-server" | "etcd-peer")
         && !has(&fact.sans, &cx.host.address.to_string())
 }
 
 /// Whether the API server's certificate lacks a name, or has one that was removed from the spec.
-pub(super) fn are_outdated(cx: &Cx<'_>, fact: &LeafFact) -> bool {
+pub(super) fn are_outdated(cx: &Cx<'_>, fact: &CertificateFact) -> bool {
     let mut wanted = configured(cx.spec);
     wanted.extend(
         cx.spec
@@ -59,7 +59,7 @@ fn was_removed(cx: &Cx<'_>, name: &str) -> bool {
         let newest_first = cx.state.specs.iter().rev();
         newest_first
             .filter(move |revision| revision.yaml.contains(word))
-            .filter_map(|revision| ClusterSpec::parse_in_force(&revision.yaml).ok())
+            .filter_map(|revision| ClusterSpec::parse_stored(&revision.yaml).ok())
     };
     // Certificates keep former endpoints.
     let was_endpoint = revisions("endpoint").any(|spec| {

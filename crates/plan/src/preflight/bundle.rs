@@ -133,7 +133,7 @@ fn mixed(bundle: &BundleVersions) -> Option<Finding> {
         .chain([("etcd", bundle.etcd.as_str())]);
     let wrong: Vec<String> = expected
         .filter_map(|(binary, expected)| {
-            let found = bundle.programs.get(binary)?;
+            let found = bundle.binaries.get(binary)?;
             (plain(found) != plain(expected)).then(|| format!("{binary} {found}, not {expected}"))
         })
         .collect();
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     fn bundle(etcd: &str, apiserver: &str) -> BundleVersions {
-        let programs = [
+        let binaries = [
             ("kube-apiserver", apiserver),
             ("kube-scheduler", "v1.30.1"),
             ("kubectl", "v1.29.0"),
@@ -168,7 +168,7 @@ mod tests {
             directory: "/opt/bundle".to_owned(),
             kubernetes: "v1.30.1".to_owned(),
             etcd: etcd.to_owned(),
-            programs: programs
+            binaries: binaries
                 .map(|(name, version)| (name.to_owned(), version.to_owned()))
                 .into(),
         }

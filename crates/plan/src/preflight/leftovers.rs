@@ -1,6 +1,6 @@
 //! Finds other software on a host that would run a second control plane, or also hold the VIP.
 
-use khactl_model::preflight::{Leftovers, OtherProgram, Presence};
+use khactl_model::preflight::{Leftovers, OtherService, Presence};
 use khactl_model::spec::Mode;
 use std::net::IpAddr;
 
@@ -78,7 +78,7 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
         .collect();
     if !components.is_empty() {
         let components = components.join(", ");
-        findings.push(match activity(left, OtherProgram::Kubelet) {
+        findings.push(match activity(left, OtherService::Kubelet) {
             Some(activity) => Finding::new(
                 level,
                 CHECK,
@@ -102,7 +102,7 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
             ),
         });
     }
-    for service in [OtherProgram::K3s, OtherProgram::Rke2] {
+    for service in [OtherService::K3s, OtherService::Rke2] {
         let Some(activity) = activity(left, service) else {
             continue;
         };
@@ -139,9 +139,9 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (file, addresses) in &left.addresses {
         let service = if file.starts_with("/etc/keepalived/") {
-            OtherProgram::Keepalived
+            OtherService::Keepalived
         } else {
-            OtherProgram::Kubelet
+            OtherService::Kubelet
         };
         let Some(activity) = activity(left, service) else {
             continue;
@@ -156,16 +156,16 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
                     service.as_str()
                 ),
                 match service {
-                    OtherProgram::Keepalived => "run `systemctl disable --now keepalived` on every host before \
+                    OtherService::Keepalived => "run `systemctl disable --now keepalived` on every host before \
                         khactl takes the VIP",
                     _ => "move that file away on every host before khactl takes the VIP",
                 },
             ));
         }
     }
-    for service in [OtherProgram::Keepalived, OtherProgram::Haproxy] {
+    for service in [OtherService::Keepalived, OtherService::Haproxy] {
         let reported =
-            service == OtherProgram::Keepalived && findings.iter().any(|f| f.code == VIP);
+            service == OtherService::Keepalived && findings.iter().any(|f| f.code == VIP);
         if let Some(activity) = activity(left, service)
             && !reported
         {
@@ -185,8 +185,8 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
 }
 
 /// Whether the service runs or starts at boot, for messages; `None` if neither.
-fn activity(left: &Leftovers, service: OtherProgram) -> Option<&'static str> {
-    let Presence { running, enabled } = left.programs.get(&service).copied().unwrap_or_default();
+fn activity(left: &Leftovers, service: OtherService) -> Option<&'static str> {
+    let Presence { running, enabled } = left.services.get(&service).copied().unwrap_or_default();
     match (running, enabled) {
         (true, _) => Some("runs"),
         (false, true) => Some("starts at boot"),
@@ -229,14 +229,14 @@ mod tests {
                 .map(str::to_owned)
                 .into(),
             etcd_data: Some("/var/lib/etcd".to_owned()),
-            programs: [(OtherProgram::Kubelet, kubelet)].into(),
+            services: [(OtherService::Kubelet, kubelet)].into(),
             ..Leftovers::default()
         }
     }
 
-    fn holding(file: &str, service: OtherProgram, presence: Presence) -> Leftovers {
+    fn holding(file: &str, service: OtherService, presence: Presence) -> Leftovers {
         Leftovers {
-            programs: [(service, presence)].into(),
+            services: [(service, presence)].into(),
             addresses: BTreeMap::from([(file.to_owned(), BTreeSet::from([vip()]))]),
             ..Leftovers::default()
         }
@@ -309,9 +309,9 @@ mod tests {
 
     #[test]
     fn k3s_and_rke2_block_by_their_names() {
-        for service in [OtherProgram::K3s, OtherProgram::Rke2] {
+        for service in [OtherService::K3s, OtherService::Rke2] {
             let left = Leftovers {
-                programs: [(service, ENABLED)].into(),
+                services: [(service, ENABLED)].into(),
                 ..Leftovers::default()
             };
             let found = judge(&left, managed(&[]));
@@ -323,10 +323,10 @@ mod tests {
     #[test]
     fn another_vip_owner_blocks_in_every_mode() {
         for (file, service) in [
-            ("/etc/keepalived/keepalived.conf", OtherProgram::Keepalived),
+            ("/etc/keepalived/keepalived.conf", OtherService::Keepalived),
             (
                 "/etc/kubernetes/manifests/kube-vip.yaml",
-                OtherProgram::Kubelet,
+                OtherService::Kubelet,
             ),
         ] {
             let left = holding(file, service, RUNS);
@@ -349,10 +349,10 @@ mod tests {
         let other: IpAddr = [10, 77, 0, 99].into();
         let mut left = holding(
             "/etc/keepalived/keepalived.conf",
-            OtherProgram::Keepalived,
+            OtherService::Keepalived,
             RUNS,
         );
-        left.programs.insert(OtherProgram::Haproxy, ENABLED);
+        left.services.insert(OtherService::Haproxy, ENABLED);
         let found = judge(&left, managed(&[other]));
         assert_eq!(
             levels_and_codes(&found),

@@ -46,7 +46,7 @@ pub fn judge(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
     }
     let missing = with(|id| id.is_none());
     if !missing.is_empty() {
-        findings.push(match &facts.hindrance {
+        findings.push(match &facts.blocker {
             Some(blocker) => Finding::new(
                 level,
                 CHECK,
@@ -81,7 +81,7 @@ mod tests {
                 .iter()
                 .map(|(name, id)| ((*name).to_owned(), *id))
                 .collect(),
-            hindrance: blocker.map(str::to_owned),
+            blocker: blocker.map(str::to_owned),
         }
     }
 

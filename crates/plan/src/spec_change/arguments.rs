@@ -100,7 +100,7 @@ pub fn with_arguments_of(spec: &ValidSpec, other: &ValidSpec) -> Option<ValidSpe
         ..other.security
     };
     Some(
-        ClusterSpec::parse_in_force(&tree.to_string())
+        ClusterSpec::parse_stored(&tree.to_string())
             .ok()?
             .with_security(security),
     )

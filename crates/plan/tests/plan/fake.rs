@@ -1,12 +1,12 @@
 //! A fake cluster. It executes effects by changing facts, instantly and without errors. Tests can drop or repeat effects.
 
 use khactl_model::command::{
-    AddToken, AdmitHost, Command, CreateCluster, Entry, SealedAuthority, SealedSecret,
+    AddToken, AdmitHost, Command, CreateCluster, Entry, SealedCa, SealedSecret,
 };
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{Defragmented, EtcdHealth};
 use khactl_model::facts::{
-    ComponentReport, EtcdMemberFact, ExitFact, Facts, FileFact, HostReport, LeafFact, MishapsFact,
+    ComponentReport, EtcdMemberFact, ExitFact, Facts, FileFact, HostReport, CertificateFact, UnexpectedExits,
     ProbeFact, ProcessFact, RecoveryFact, STABLE_MS, VipFact, VipPeerFact,
 };
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
@@ -90,7 +90,7 @@ pub(crate) struct FakeCluster {
 impl FakeCluster {
     /// A cluster of one host on which nothing was done yet.
     pub(crate) fn new(spec: ValidSpec) -> Self {
-        let ca = |name: &str| SealedAuthority {
+        let ca = |name: &str| SealedCa {
             name: name.to_owned(),
             certificate_pem: format!("certificate of {name}\n"),
             sealed_key: vec![1],
@@ -561,7 +561,7 @@ impl FakeCluster {
                 quick_exits: 0,
                 ran_ms: process.map_or(0, |process| self.now_ms - process.started_at_ms),
                 crash: crash_of(facts, name),
-                mishaps: MishapsFact::default(),
+                unexpected_exits: UnexpectedExits::default(),
             })
         });
         HostReport {
@@ -683,7 +683,7 @@ impl FakeCluster {
                     .files
                     .insert(cert.clone(), file("cert", 0o644, *owner));
                 facts.files.insert(key.clone(), file("key", 0o600, *owner));
-                let fact = LeafFact {
+                let fact = CertificateFact {
                     not_before_s: wall_s - 300,
                     not_after_s: wall_s - 300 + YEAR_S,
                     sans,
@@ -709,7 +709,7 @@ impl FakeCluster {
                     exit: None,
                     last_exit,
                     quick_exits,
-                    mishaps: MishapsFact::default(),
+                    unexpected_exits: UnexpectedExits::default(),
                 };
                 facts.processes.insert(process.name, fact);
                 facts.etcd_data |= process.name == ComponentName::Etcd;

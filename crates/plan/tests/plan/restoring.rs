@@ -3,7 +3,7 @@
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver};
 use khactl_model::etcd::{EtcdAlarm, EtcdHealth, NOSPACE};
-use khactl_model::facts::{ComponentState, CrashFact, Facts, HostReport, MishapsFact};
+use khactl_model::facts::{ComponentState, CrashFact, Facts, HostReport, UnexpectedExits};
 use khactl_model::state::{EtcdStage, GENERATION, Operation, OperationState};
 use khactl_model::status::{ClusterStatus, ComponentStatus, EtcdStatus, HostStatus};
 use khactl_plan::backup::host_advisories;
@@ -344,7 +344,7 @@ fn the_command_reports_the_other_hosts_and_waits_only_for_those_that_are_startin
             detail: "no answer".to_owned(),
             pid: None,
             crash: None,
-            mishaps: MishapsFact::default(),
+            unexpected_exits: UnexpectedExits::default(),
         }],
         ..ClusterStatus::default()
     };

@@ -2,7 +2,7 @@
 
 use khactl_model::command::{
     AdmitHost, Advance, ChangeFiles, Command, CreateCluster, Entry, OperationKind, Recover,
-    RestoreStep, SealedAuthority, SetEtcdStage, StepState,
+    RestoreStep, SealedCa, SetEtcdStage, StepState,
 };
 use khactl_model::component::ComponentName;
 use khactl_model::state::{BackupRecord, DrillRecord, DrillResult, EtcdStage, Origin};
@@ -38,7 +38,7 @@ pub fn decode(bytes: &[u8]) -> Result<Entry, EntryError> {
             authorities: c
                 .authorities
                 .into_iter()
-                .map(|a| SealedAuthority {
+                .map(|a| SealedCa {
                     name: a.name,
                     certificate_pem: a.certificate_pem,
                     sealed_key: a.sealed_key.to_vec(),

@@ -1,6 +1,6 @@
 use khactl_model::command::{
     AddToken, AdmitHost, Advance, ChangeFiles, Command, CreateCluster, Entry, OperationKind,
-    Recover, SealedAuthority, SealedSecret, SetEtcdStage, StepState,
+    Recover, SealedCa, SealedSecret, SetEtcdStage, StepState,
 };
 use khactl_model::state::{EtcdStage, Role};
 use prost::Message;
@@ -140,7 +140,7 @@ fn every_command_survives_the_log() {
             host_name: "cp1".into(),
             address: "10.77.0.11".parse().unwrap(),
             key_pin: "00".into(),
-            authorities: vec![SealedAuthority {
+            authorities: vec![SealedCa {
                 name: "etcd".into(),
                 certificate_pem: "pem".into(),
                 sealed_key: vec![1],

@@ -284,7 +284,7 @@ fn spec_of<'a>(
                 .filter(|_| state.upgrades.current.is_some())
             {
                 Some(spec) => Ok(spec),
-                None => ClusterSpec::parse_in_force(state.spec_yaml().unwrap_or_default()),
+                None => ClusterSpec::parse_stored(state.spec_yaml().unwrap_or_default()),
             },
             "the backup's spec",
         )

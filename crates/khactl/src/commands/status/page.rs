@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use khactl_model::facts::{ComponentState, MishapsFact};
+use khactl_model::facts::{ComponentState, UnexpectedExits};
 use khactl_model::status::{ClusterStatus, OperationStatus, Problem};
 
 use super::backup;
@@ -62,10 +62,10 @@ fn head(status: &ClusterStatus) -> String {
     if vip.addresses.is_empty() {
         return cluster;
     }
-    let lease = match (vip.lease_ms, vip.bears.as_str()) {
+    let lease = match (vip.lease_ms, vip.supported_profile.as_str()) {
         (0, _) => String::new(),
         (ms, "") => format!(", lease {ms} ms"),
-        (ms, bears) => format!(", lease {ms} ms, supported profile: {bears}"),
+        (ms, profile) => format!(", lease {ms} ms, supported profile: {profile}"),
     };
     format!(
         "{cluster}\nvip      {} port {} {holder}{fencing}{lease}",
@@ -144,9 +144,9 @@ fn components(status: &ClusterStatus) -> String {
             component.name.clone(),
             state(component.state).into(),
             component.pid.map_or("-".into(), |pid| pid.to_string()),
-            match &component.mishaps {
-                MishapsFact { ends: 0, .. } => "0".into(),
-                MishapsFact { ends, last } => format!("{ends} ({last})"),
+            match &component.unexpected_exits {
+                UnexpectedExits { ends: 0, .. } => "0".into(),
+                UnexpectedExits { ends, last } => format!("{ends} ({last})"),
             },
             component.detail.replace('\n', "; "),
         ]
@@ -337,7 +337,7 @@ mod tests {
                 epoch: 2,
                 fencing: "kernel gate".into(),
                 lease_ms: 250,
-                bears: "fast".into(),
+                supported_profile: "fast".into(),
             },
             hosts: vec![host(1, "ready"), host(2, "ready"), host(3, "joining")],
             components: vec![
@@ -348,7 +348,7 @@ mod tests {
                     detail: String::new(),
                     pid: Some(4711),
                     crash: None,
-                    mishaps: MishapsFact {
+                    unexpected_exits: UnexpectedExits {
                         ends: 5,
                         last: "signal 9".into(),
                     },
@@ -360,7 +360,7 @@ mod tests {
                     detail: "etcd is a learner".into(),
                     pid: None,
                     crash: None,
-                    mishaps: MishapsFact::default(),
+                    unexpected_exits: UnexpectedExits::default(),
                 },
             ],
             etcd: vec![],

@@ -1,7 +1,7 @@
 //! Which host `recover` names, and when `reset` warns.
 
 use khactl_model::etcd::EtcdHealth;
-use khactl_model::facts::{ComponentState, CrashFact, MishapsFact};
+use khactl_model::facts::{ComponentState, CrashFact, UnexpectedExits};
 use khactl_model::status::{ClusterStatus, ComponentStatus, EtcdStatus, Problem};
 use khactl_plan::copies::DataCopy::{self, Disputed, Intact, Unknown, Unusable};
 use khactl_plan::copies::{Copies, better_host, copy_of, reset_warning};
@@ -69,7 +69,7 @@ fn etcd(host: &str, exits_with: Option<&str>) -> ComponentStatus {
             last_lines: vec![line.to_owned()],
             ..CrashFact::default()
         }),
-        mishaps: MishapsFact::default(),
+        unexpected_exits: UnexpectedExits::default(),
     }
 }
 
