@@ -12,7 +12,7 @@ use crate::restart::RestartId;
 pub struct Facts {
     /// Files below khactl's directories, by path.
     pub files: BTreeMap<String, FileFact>,
-    /// The certificates that this host has with their keys, by `khactl_pki::LeafKind` name.
+    /// The certificates that this host has with their keys, by `khactl_pki::CertKind` name.
     pub leaves: BTreeMap<String, CertificateFact>,
     /// The processes that have a record, whether running or exited.
     pub processes: BTreeMap<ComponentName, ProcessFact>,

@@ -14,12 +14,12 @@ use zeroize::{Zeroize, Zeroizing};
 
 use crate::cert_facts::der_of;
 use crate::sealing::NONCE_BYTES;
-use crate::{CheckedRequest, LeafFacts, LeafProfile, Pin, PkiError, San, SealingKey};
+use crate::{CheckedRequest, CertFacts, CertProfile, Pin, PkiError, San, SealingKey};
 
 /// The lifetime of a CA that is not rotated: 50 years. No certificate outlives its CA.
 pub const CA_LIFETIME: Duration = Duration::from_hours(50 * 365 * 24);
 /// The lifetime of a certificate: 1 year, capped at its CA's expiry.
-pub const LEAF_LIFE: Duration = Duration::from_hours(365 * 24);
+pub const CERT_LIFETIME: Duration = Duration::from_hours(365 * 24);
 /// How far `notBefore` lies in the past, for hosts whose clocks are behind the signer's.
 const BACKDATE: Duration = Duration::from_mins(5);
 /// How far a CA's `notBefore` lies in the past. A cluster that is bootstrapped with a fast clock, typically due to a wrong time zone,
@@ -28,7 +28,7 @@ const CA_BACKDATE: Duration = Duration::from_hours(48);
 
 /// Identifies one of the cluster's CAs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum AuthorityName {
+pub enum CaName {
     /// Agents and their administrators.
     Agents,
     /// The Kubernetes cluster CA.
@@ -39,7 +39,7 @@ pub enum AuthorityName {
     Etcd,
 }
 
-impl AuthorityName {
+impl CaName {
     pub const ALL: [Self; 4] = [Self::Agents, Self::Kubernetes, Self::FrontProxy, Self::Etcd];
 
     /// The stable name.
@@ -53,13 +53,13 @@ impl AuthorityName {
     }
 }
 
-impl fmt::Display for AuthorityName {
+impl fmt::Display for CaName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.as_str())
     }
 }
 
-impl FromStr for AuthorityName {
+impl FromStr for CaName {
     type Err = PkiError;
 
     fn from_str(name: &str) -> Result<Self, PkiError> {
@@ -89,18 +89,18 @@ impl Serial {
 }
 
 /// A CA certificate with its key.
-pub struct Authority {
-    name: AuthorityName,
+pub struct Ca {
+    name: CaName,
     certificate_pem: String,
     certificate: CertificateDer<'static>,
     not_after_s: i64,
     key: KeyPair,
 }
 
-impl Authority {
+impl Ca {
     /// Generates a CA that is valid from two days before `now_s` (Unix seconds).
     pub fn generate(
-        name: AuthorityName,
+        name: CaName,
         cluster: &str,
         now_s: i64,
         serial: Serial,
@@ -150,12 +150,12 @@ impl Authority {
 
     /// Loads a CA from PEM. Fails if the key does not match the certificate.
     pub fn load(
-        name: AuthorityName,
+        name: CaName,
         certificate_pem: &str,
         key_pem: &str,
     ) -> Result<Self, PkiError> {
         let ca = name.as_str();
-        let facts = LeafFacts::from_pem(certificate_pem).map_err(|source| PkiError::LoadCa {
+        let facts = CertFacts::from_pem(certificate_pem).map_err(|source| PkiError::LoadCa {
             ca,
             source: source.into(),
         })?;
@@ -178,7 +178,7 @@ impl Authority {
 
     /// Loads a CA from the replicated state.
     pub fn unseal(
-        name: AuthorityName,
+        name: CaName,
         certificate_pem: &str,
         sealing_key: &SealingKey,
         cluster_id: &str,
@@ -207,7 +207,7 @@ impl Authority {
         )
     }
 
-    pub const fn name(&self) -> AuthorityName {
+    pub const fn name(&self) -> CaName {
         self.name
     }
 
@@ -231,11 +231,11 @@ impl Authority {
     pub fn sign(
         &self,
         request: &CheckedRequest,
-        profile: &LeafProfile,
+        profile: &CertProfile,
         now_s: i64,
         serial: Serial,
     ) -> Result<String, PkiError> {
-        self.sign_for(LEAF_LIFE, request, profile, now_s, serial)
+        self.sign_for(CERT_LIFETIME, request, profile, now_s, serial)
     }
 
     /// Like `sign`, with a custom lifetime.
@@ -243,7 +243,7 @@ impl Authority {
         &self,
         lifetime: Duration,
         request: &CheckedRequest,
-        profile: &LeafProfile,
+        profile: &CertProfile,
         now_s: i64,
         serial: Serial,
     ) -> Result<String, PkiError> {
@@ -302,13 +302,13 @@ impl Authority {
     }
 }
 
-impl Drop for Authority {
+impl Drop for Ca {
     fn drop(&mut self) {
         self.key.zeroize();
     }
 }
 
-impl fmt::Debug for Authority {
+impl fmt::Debug for Ca {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Authority({}, {})", self.name, self.pin())
     }

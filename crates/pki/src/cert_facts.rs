@@ -43,7 +43,7 @@ impl fmt::Display for San {
 
 /// The fields of a parsed certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeafFacts {
+pub struct CertFacts {
     /// CN; empty if there is none.
     pub common_name: String,
     /// Every O.
@@ -65,7 +65,7 @@ pub struct LeafFacts {
     pub is_ca: bool,
 }
 
-impl LeafFacts {
+impl CertFacts {
     /// Reads the first certificate of a PEM text.
     pub fn from_pem(pem: &str) -> Result<Self, PkiError> {
         Self::from_der(&der_of(pem)?)

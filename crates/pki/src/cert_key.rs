@@ -6,9 +6,9 @@ use zeroize::{Zeroize, Zeroizing};
 use crate::{Pin, PkiError};
 
 /// An ECDSA key on P-256.
-pub struct LeafKey(pub(crate) KeyPair);
+pub struct CertKey(pub(crate) KeyPair);
 
-impl LeafKey {
+impl CertKey {
     /// A new key; `what` names its owner in errors.
     pub fn generate(what: &str) -> Result<Self, PkiError> {
         KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
@@ -55,13 +55,13 @@ impl LeafKey {
     }
 }
 
-impl Drop for LeafKey {
+impl Drop for CertKey {
     fn drop(&mut self) {
         self.0.zeroize();
     }
 }
 
-impl std::fmt::Debug for LeafKey {
+impl std::fmt::Debug for CertKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "LeafKey({})", self.pin())
     }

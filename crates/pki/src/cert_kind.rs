@@ -3,10 +3,10 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::{AuthorityName, PkiError};
+use crate::{CaName, PkiError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum LeafKind {
+pub enum CertKind {
     /// The agent on 9443, as server and as client.
     Agent,
     /// An administrator on 9443.
@@ -37,7 +37,7 @@ pub enum LeafKind {
     Admin,
 }
 
-impl LeafKind {
+impl CertKind {
     pub const ALL: [Self; 14] = [
         Self::Agent,
         Self::AdminIdentity,
@@ -76,20 +76,20 @@ impl LeafKind {
     }
 
     /// The issuing CA.
-    pub const fn issuer(self) -> AuthorityName {
+    pub const fn issuer(self) -> CaName {
         match self {
-            Self::Agent | Self::AdminIdentity => AuthorityName::Agents,
+            Self::Agent | Self::AdminIdentity => CaName::Agents,
             Self::EtcdServer | Self::EtcdPeer | Self::EtcdClient | Self::ApiserverEtcdClient => {
-                AuthorityName::Etcd
+                CaName::Etcd
             }
-            Self::FrontProxyClient => AuthorityName::FrontProxy,
+            Self::FrontProxyClient => CaName::FrontProxy,
             Self::Apiserver
             | Self::ApiserverKubeletClient
             | Self::ControllerManager
             | Self::ControllerManagerServing
             | Self::Scheduler
             | Self::SchedulerServing
-            | Self::Admin => AuthorityName::Kubernetes,
+            | Self::Admin => CaName::Kubernetes,
         }
     }
 
@@ -102,13 +102,13 @@ impl LeafKind {
     }
 }
 
-impl fmt::Display for LeafKind {
+impl fmt::Display for CertKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-impl FromStr for LeafKind {
+impl FromStr for CertKind {
     type Err = PkiError;
 
     fn from_str(name: &str) -> Result<Self, PkiError> {
@@ -127,21 +127,21 @@ mod tests {
 
     #[test]
     fn every_kind_is_found_by_its_name_alone() {
-        for kind in LeafKind::ALL {
-            assert_eq!(kind.name().parse::<LeafKind>().unwrap(), kind);
+        for kind in CertKind::ALL {
+            assert_eq!(kind.name().parse::<CertKind>().unwrap(), kind);
         }
-        assert!("Agent".parse::<LeafKind>().is_err());
+        assert!("Agent".parse::<CertKind>().is_err());
     }
 
     #[test]
     fn a_witness_gets_nothing_of_kubernetes() {
-        for kind in LeafKind::ALL
+        for kind in CertKind::ALL
             .into_iter()
             .filter(|kind| kind.is_for_witness())
         {
             assert!(matches!(
                 kind.issuer(),
-                AuthorityName::Agents | AuthorityName::Etcd
+                CaName::Agents | CaName::Etcd
             ));
         }
     }

@@ -14,7 +14,7 @@ pub struct Kubeconfig<'a> {
     /// The API's URL, for example `https://10.77.0.100:6443`.
     pub server: &'a str,
     /// The `kubernetes` CA as PEM.
-    pub authority_pem: &'a str,
+    pub ca_pem: &'a str,
     /// The user's name in this file, for example `kubernetes-admin`.
     pub user: &'a str,
     /// The user's certificate as PEM.
@@ -50,7 +50,7 @@ impl Kubeconfig<'_> {
              \x20   cluster: {cluster}\n\
              \x20   user: {user}\n\
              current-context: {context}\n",
-            ca = STANDARD.encode(self.authority_pem),
+            ca = STANDARD.encode(self.ca_pem),
             certificate = STANDARD.encode(self.certificate_pem),
             key = *key,
         ))
@@ -93,7 +93,7 @@ mod tests {
         let text = Kubeconfig {
             cluster: "prod",
             server: "https://10.77.0.100:6443",
-            authority_pem: "authority",
+            ca_pem: "authority",
             user: "kubernetes-admin",
             certificate_pem: "certificate",
             key_pem: "key",

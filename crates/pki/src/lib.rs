@@ -2,8 +2,8 @@
 //! secrets.
 //!
 //! ```text
-//! host:    LeafKey::generate ──▶ request ──CSR──▶ leader: profile(kind, subject) ──▶ Authority::sign ──▶ PEM
-//! leader:  Authority ──key_pem──▶ SealingKey::seal ──▶ replicated state ──▶ unseal ──▶ Authority::load
+//! host:    CertKey::generate ──▶ request ──CSR──▶ leader: profile(kind, subject) ──▶ Ca::sign ──▶ PEM
+//! leader:  Ca ──key_pem──▶ SealingKey::seal ──▶ replicated state ──▶ unseal ──▶ Ca::load
 //! joiner:  JoinToken::parse ──pin──▶ the agent's connect_pinned, before it sends anything
 //! ```
 //!
@@ -25,15 +25,15 @@ mod sealing;
 mod service_account;
 mod token;
 
-pub use ca::{Authority, AuthorityName, CA_LIFETIME, LEAF_LIFE, Serial};
-pub use cert_facts::{LeafFacts, San, is_signed_by};
-pub use cert_key::LeafKey;
-pub use cert_kind::LeafKind;
+pub use ca::{Ca, CaName, CA_LIFETIME, CERT_LIFETIME, Serial};
+pub use cert_facts::{CertFacts, San, is_signed_by};
+pub use cert_key::CertKey;
+pub use cert_kind::CertKind;
 pub use csr::CheckedRequest;
 pub use error::PkiError;
 pub use kubeconfig::Kubeconfig;
 pub use pin::{NotAPin, Pin};
-pub use profile::{LeafProfile, Subject, profile};
+pub use profile::{CertProfile, Subject, profile};
 pub use requested::RequestedIdentity;
 pub use restored::restored_name;
 pub use sealing::{NONCE_BYTES, SealingKey};

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use crate::{AuthorityName, LeafKind, San};
+use crate::{CaName, CertKind, San};
 
 /// What the cluster knows of a host and of itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,8 +23,8 @@ pub struct Subject<'a> {
 
 /// The contents of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeafProfile {
-    pub issuer: AuthorityName,
+pub struct CertProfile {
+    pub issuer: CaName,
     /// CN
     pub common_name: String,
     /// O, which Kubernetes and the agents treat as the group.
@@ -37,8 +37,8 @@ pub struct LeafProfile {
     pub client: bool,
 }
 
-impl LeafProfile {
-    /// The names and addresses as [`LeafFacts::sans`](crate::LeafFacts) shows them: sorted text.
+impl CertProfile {
+    /// The names and addresses as [`CertFacts::sans`](crate::LeafFacts) shows them: sorted text.
     pub fn san_texts(&self) -> Vec<String> {
         let mut texts: Vec<String> = self.sans.iter().map(ToString::to_string).collect();
         texts.sort_unstable();
@@ -47,42 +47,42 @@ impl LeafProfile {
 }
 
 /// Returns the profile of this kind of certificate for a host.
-pub fn profile(kind: LeafKind, subject: &Subject<'_>) -> LeafProfile {
+pub fn profile(kind: CertKind, subject: &Subject<'_>) -> CertProfile {
     let host = subject.host_name;
     let (common_name, organization) = match kind {
-        LeafKind::Agent => (format!("khactl:host:{host}"), Some("khactl:hosts")),
-        LeafKind::AdminIdentity => ("khactl:admin".to_owned(), Some("khactl:admins")),
+        CertKind::Agent => (format!("khactl:host:{host}"), Some("khactl:hosts")),
+        CertKind::AdminIdentity => ("khactl:admin".to_owned(), Some("khactl:admins")),
         // etcd logs a peer's common name, so the host name is the most useful.
-        LeafKind::EtcdServer | LeafKind::EtcdPeer => (host.to_owned(), None),
-        LeafKind::EtcdClient => ("khactl-etcd-client".to_owned(), None),
-        LeafKind::ApiserverEtcdClient => ("kube-apiserver-etcd-client".to_owned(), None),
-        LeafKind::Apiserver => ("kube-apiserver".to_owned(), None),
+        CertKind::EtcdServer | CertKind::EtcdPeer => (host.to_owned(), None),
+        CertKind::EtcdClient => ("khactl-etcd-client".to_owned(), None),
+        CertKind::ApiserverEtcdClient => ("kube-apiserver-etcd-client".to_owned(), None),
+        CertKind::Apiserver => ("kube-apiserver".to_owned(), None),
         // kubelets and the API server itself let this group do everything without RBAC being up.
-        LeafKind::ApiserverKubeletClient => (
+        CertKind::ApiserverKubeletClient => (
             "kube-apiserver-kubelet-client".to_owned(),
             Some("system:masters"),
         ),
-        LeafKind::FrontProxyClient => ("front-proxy-client".to_owned(), None),
-        LeafKind::ControllerManager => ("system:kube-controller-manager".to_owned(), None),
-        LeafKind::ControllerManagerServing => ("kube-controller-manager".to_owned(), None),
-        LeafKind::Scheduler => ("system:kube-scheduler".to_owned(), None),
-        LeafKind::SchedulerServing => ("kube-scheduler".to_owned(), None),
-        LeafKind::Admin => ("kubernetes-admin".to_owned(), Some("system:masters")),
+        CertKind::FrontProxyClient => ("front-proxy-client".to_owned(), None),
+        CertKind::ControllerManager => ("system:kube-controller-manager".to_owned(), None),
+        CertKind::ControllerManagerServing => ("kube-controller-manager".to_owned(), None),
+        CertKind::Scheduler => ("system:kube-scheduler".to_owned(), None),
+        CertKind::SchedulerServing => ("kube-scheduler".to_owned(), None),
+        CertKind::Admin => ("kubernetes-admin".to_owned(), Some("system:masters")),
     };
     // etcd's gateway and its peers use the serving certificate as clients too.
     let (server, client) = match kind {
-        LeafKind::Agent | LeafKind::EtcdServer | LeafKind::EtcdPeer => (true, true),
-        LeafKind::Apiserver | LeafKind::ControllerManagerServing | LeafKind::SchedulerServing => {
+        CertKind::Agent | CertKind::EtcdServer | CertKind::EtcdPeer => (true, true),
+        CertKind::Apiserver | CertKind::ControllerManagerServing | CertKind::SchedulerServing => {
             (true, false)
         }
         _ => (false, true),
     };
     let sans = match kind {
-        LeafKind::Apiserver => api_server_sans(subject),
+        CertKind::Apiserver => api_server_sans(subject),
         _ if server => host_sans(subject),
         _ => Vec::new(),
     };
-    LeafProfile {
+    CertProfile {
         issuer: kind.issuer(),
         common_name,
         organization: organization.map(str::to_owned),

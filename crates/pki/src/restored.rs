@@ -1,7 +1,7 @@
 //! A cluster that is restored on a clean host keeps its ID and CAs. Its agents' certificates carry the restore time in a SAN, which
 //! distinguishes them from those of former hosts.
 
-use crate::{LeafFacts, San};
+use crate::{CertFacts, San};
 
 const PREFIX: &str = "restored-";
 const SUFFIX: &str = ".khactl.invalid";
@@ -11,7 +11,7 @@ pub fn restored_name(at_ms: i64) -> San {
     San::Dns(format!("{PREFIX}{at_ms}{SUFFIX}"))
 }
 
-impl LeafFacts {
+impl CertFacts {
     /// The time in its [`restored_name`]; 0 if it has none.
     pub fn restored_at_ms(&self) -> i64 {
         let time = |name: &String| {

@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use khactl_pki::{
-    Authority, AuthorityName, CheckedRequest, LeafFacts, LeafKey, LeafKind, Pin, PkiError,
+    Ca, CaName, CheckedRequest, CertFacts, CertKey, CertKind, Pin, PkiError,
     SealingKey, Serial, ServiceAccountKeys, Subject, profile,
 };
 use rustls_pki_types::CertificateDer;
@@ -26,16 +26,16 @@ fn now_s() -> i64 {
 
 struct Fixture {
     directory: TempDir,
-    cas: Vec<Authority>,
+    cas: Vec<Ca>,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let cas = AuthorityName::ALL
+        let cas = CaName::ALL
             .into_iter()
             .zip(1..)
             .map(|(name, n)| {
-                Authority::generate(name, "prod", now_s(), Serial::new([n; 16])).unwrap()
+                Ca::generate(name, "prod", now_s(), Serial::new([n; 16])).unwrap()
             })
             .collect();
         Self {
@@ -44,7 +44,7 @@ impl Fixture {
         }
     }
 
-    fn ca(&self, name: AuthorityName) -> &Authority {
+    fn ca(&self, name: CaName) -> &Ca {
         self.cas.iter().find(|ca| ca.name() == name).unwrap()
     }
 
@@ -54,13 +54,13 @@ impl Fixture {
         path
     }
 
-    fn cert(&self, kind: LeafKind) -> (LeafKey, String) {
-        let key = LeafKey::generate(kind.name()).unwrap();
+    fn cert(&self, kind: CertKind) -> (CertKey, String) {
+        let key = CertKey::generate(kind.name()).unwrap();
         let request = CheckedRequest::from_pem(&key.request("anything").unwrap()).unwrap();
         (key, self.sign(kind, &request))
     }
 
-    fn sign(&self, kind: LeafKind, request: &CheckedRequest) -> String {
+    fn sign(&self, kind: CertKind, request: &CheckedRequest) -> String {
         let profile = with_subject(|subject| profile(kind, subject));
         self.ca(profile.issuer)
             .sign(request, &profile, now_s(), Serial::new([0xff; 16]))
@@ -106,12 +106,12 @@ fn text(path: &Path) -> &str {
 #[test]
 fn openssl_accepts_every_certificate_only_for_its_purpose() {
     let fixture = Fixture::new();
-    for kind in LeafKind::ALL {
+    for kind in CertKind::ALL {
         let (_, certificate) = fixture.cert(kind);
         let cert = fixture.file("leaf.pem", &certificate);
         let profile = with_subject(|subject| profile(kind, subject));
         for (purpose, entitled) in [("sslserver", profile.server), ("sslclient", profile.client)] {
-            for name in AuthorityName::ALL {
+            for name in CaName::ALL {
                 let ca = fixture.file("ca.pem", fixture.ca(name).certificate_pem());
                 let output = openssl(&[
                     "verify",
@@ -138,7 +138,7 @@ fn openssl_accepts_every_certificate_only_for_its_purpose() {
 fn subjects_and_names_are_those_that_the_host_is_entitled_to() {
     let fixture = Fixture::new();
     let mut shown = String::new();
-    for kind in LeafKind::ALL {
+    for kind in CertKind::ALL {
         let cert = fixture.file("leaf.pem", &fixture.cert(kind).1);
         let output = openssl(&[
             "x509",
@@ -165,7 +165,7 @@ fn subjects_and_names_are_those_that_the_host_is_entitled_to() {
 #[test]
 fn a_ca_cannot_sign_intermediate_cas() {
     let fixture = Fixture::new();
-    let ca = fixture.file("ca.pem", fixture.ca(AuthorityName::Etcd).certificate_pem());
+    let ca = fixture.file("ca.pem", fixture.ca(CaName::Etcd).certificate_pem());
     let output = openssl(&[
         "x509",
         "-in",
@@ -185,22 +185,22 @@ fn a_ca_cannot_sign_intermediate_cas() {
 fn lifetimes_are_fifty_years_and_one_year_with_backdating() {
     let fixture = Fixture::new();
     let now = now_s();
-    let ca = fixture.ca(AuthorityName::Etcd);
-    let facts = LeafFacts::from_pem(ca.certificate_pem()).unwrap();
+    let ca = fixture.ca(CaName::Etcd);
+    let facts = CertFacts::from_pem(ca.certificate_pem()).unwrap();
     assert!((facts.not_after_s - now - 50 * YEAR_S).abs() < 60);
-    let key = LeafKey::generate("k").unwrap();
+    let key = CertKey::generate("k").unwrap();
     let request = CheckedRequest::from_pem(&key.request("k").unwrap()).unwrap();
-    let profile = with_subject(|subject| profile(LeafKind::EtcdPeer, subject));
+    let profile = with_subject(|subject| profile(CertKind::EtcdPeer, subject));
     let sign = |at| {
         ca.sign(&request, &profile, at, Serial::new([1; 16]))
             .unwrap()
     };
-    let cert = LeafFacts::from_pem(&sign(now)).unwrap();
+    let cert = CertFacts::from_pem(&sign(now)).unwrap();
     assert_eq!(
         (cert.not_before_s, cert.not_after_s),
         (now - 300, now + YEAR_S)
     );
-    let last = LeafFacts::from_pem(&sign(facts.not_after_s - 100)).unwrap();
+    let last = CertFacts::from_pem(&sign(facts.not_after_s - 100)).unwrap();
     assert_eq!(
         last.not_after_s, facts.not_after_s,
         "no leaf outlives its authority"
@@ -210,19 +210,19 @@ fn lifetimes_are_fifty_years_and_one_year_with_backdating() {
 #[test]
 fn a_parsed_certificate_matches_its_profile() {
     let fixture = Fixture::new();
-    let (key, certificate) = fixture.cert(LeafKind::Apiserver);
-    let facts = LeafFacts::from_pem(&certificate).unwrap();
+    let (key, certificate) = fixture.cert(CertKind::Apiserver);
+    let facts = CertFacts::from_pem(&certificate).unwrap();
     assert_eq!(facts.pin, key.pin());
     assert_eq!(facts.common_name, "kube-apiserver");
     assert_eq!(facts.issuer, "kubernetes");
     assert_eq!(
         facts.sans,
-        with_subject(|subject| profile(LeafKind::Apiserver, subject)).san_texts()
+        with_subject(|subject| profile(CertKind::Apiserver, subject)).san_texts()
     );
     assert!(!facts.is_ca);
     assert_eq!(facts.serial.len(), 32);
-    let (_, other) = fixture.cert(LeafKind::Apiserver);
-    assert_ne!(LeafFacts::from_pem(&other).unwrap().sha256, facts.sha256);
+    let (_, other) = fixture.cert(CertKind::Apiserver);
+    assert_ne!(CertFacts::from_pem(&other).unwrap().sha256, facts.sha256);
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_request_with_foreign_names_gets_none_of_them() {
     ]);
     assert!(output.status.success(), "{}", output_text(&output));
     let request = CheckedRequest::from_pem(&std::fs::read_to_string(&request).unwrap()).unwrap();
-    let cert = LeafFacts::from_pem(&fixture.sign(LeafKind::EtcdServer, &request)).unwrap();
+    let cert = CertFacts::from_pem(&fixture.sign(CertKind::EtcdServer, &request)).unwrap();
     assert_eq!(cert.pin, request.pin());
     assert_eq!(cert.common_name, "cp-1");
     assert!(cert.organizations.is_empty());
@@ -297,7 +297,7 @@ fn requests_of_other_keys_or_with_a_broken_signature_are_refused() {
             CheckedRequest::from_pem(&std::fs::read_to_string(&request).unwrap()).unwrap_err();
         assert!(error.to_string().contains("P-256"), "{error}");
     }
-    let honest = LeafKey::generate("a").unwrap().request("cp-1").unwrap();
+    let honest = CertKey::generate("a").unwrap().request("cp-1").unwrap();
     let der =
         rustls_pki_types::CertificateSigningRequestDer::from_pem_slice(honest.as_bytes()).unwrap();
     let pin = CheckedRequest::from_pem(&honest).unwrap().pin();
@@ -340,11 +340,11 @@ fn pem_of(label: &str, der: &[u8]) -> String {
 #[test]
 fn a_ca_signs_only_its_own_certificate_kinds() {
     let fixture = Fixture::new();
-    let key = LeafKey::generate("k").unwrap();
+    let key = CertKey::generate("k").unwrap();
     let request = CheckedRequest::from_pem(&key.request("k").unwrap()).unwrap();
-    let profile = with_subject(|subject| profile(LeafKind::Admin, subject));
+    let profile = with_subject(|subject| profile(CertKind::Admin, subject));
     let error = fixture
-        .ca(AuthorityName::Etcd)
+        .ca(CaName::Etcd)
         .sign(&request, &profile, now_s(), Serial::new([1; 16]))
         .unwrap_err();
     assert!(matches!(error, PkiError::WrongCa { .. }), "{error}");
@@ -353,17 +353,17 @@ fn a_ca_signs_only_its_own_certificate_kinds() {
 #[test]
 fn an_unsealed_ca_signs_like_the_original() {
     let fixture = Fixture::new();
-    let ca = fixture.ca(AuthorityName::Kubernetes);
+    let ca = fixture.ca(CaName::Kubernetes);
     let sealing = SealingKey::new([3; 32]);
     let sealed = ca.seal(&sealing, "cluster-1", [4; 12]).unwrap();
     let unseal = |key: &SealingKey, cluster: &str, name| {
-        Authority::unseal(name, ca.certificate_pem(), key, cluster, &sealed)
+        Ca::unseal(name, ca.certificate_pem(), key, cluster, &sealed)
     };
-    let back = unseal(&sealing, "cluster-1", AuthorityName::Kubernetes).unwrap();
+    let back = unseal(&sealing, "cluster-1", CaName::Kubernetes).unwrap();
     assert_eq!(back.pin(), ca.pin());
-    let key = LeafKey::generate("k").unwrap();
+    let key = CertKey::generate("k").unwrap();
     let request = CheckedRequest::from_pem(&key.request("k").unwrap()).unwrap();
-    let profile = with_subject(|subject| profile(LeafKind::Scheduler, subject));
+    let profile = with_subject(|subject| profile(CertKind::Scheduler, subject));
     let signed = back
         .sign(&request, &profile, now_s(), Serial::new([1; 16]))
         .unwrap();
@@ -379,22 +379,22 @@ fn an_unsealed_ca_signs_like_the_original() {
         unseal(
             &SealingKey::new([5; 32]),
             "cluster-1",
-            AuthorityName::Kubernetes
+            CaName::Kubernetes
         )
         .is_err()
     );
-    assert!(unseal(&sealing, "cluster-2", AuthorityName::Kubernetes).is_err());
-    assert!(unseal(&sealing, "cluster-1", AuthorityName::Etcd).is_err());
-    let other = fixture.ca(AuthorityName::Etcd);
+    assert!(unseal(&sealing, "cluster-2", CaName::Kubernetes).is_err());
+    assert!(unseal(&sealing, "cluster-1", CaName::Etcd).is_err());
+    let other = fixture.ca(CaName::Etcd);
     let error =
-        Authority::load(AuthorityName::Etcd, other.certificate_pem(), &ca.key_pem()).unwrap_err();
+        Ca::load(CaName::Etcd, other.certificate_pem(), &ca.key_pem()).unwrap_err();
     assert!(matches!(error, PkiError::CaKeyMismatch { .. }), "{error}");
 }
 
 #[test]
 fn a_pin_matches_its_certificate_and_round_trips_as_text() {
     let fixture = Fixture::new();
-    let ca = fixture.ca(AuthorityName::Agents);
+    let ca = fixture.ca(CaName::Agents);
     let der = CertificateDer::from_pem_slice(ca.certificate_pem().as_bytes()).unwrap();
     assert_eq!(Pin::of_certificate(&der), Some(ca.pin()));
     assert_eq!(ca.pin().to_string().parse(), Ok(ca.pin()));
@@ -413,8 +413,8 @@ fn openssl_reads_the_keys() {
         keys.public_pem.replace('\r', "")
     );
 
-    let (key, certificate) = fixture.cert(LeafKind::Agent);
-    let read = LeafKey::from_pem("agent", &key.pem()).unwrap();
-    assert_eq!(read.pin(), LeafFacts::from_pem(&certificate).unwrap().pin);
-    assert!(LeafKey::from_pem("agent", "nonsense").is_err());
+    let (key, certificate) = fixture.cert(CertKind::Agent);
+    let read = CertKey::from_pem("agent", &key.pem()).unwrap();
+    assert_eq!(read.pin(), CertFacts::from_pem(&certificate).unwrap().pin);
+    assert!(CertKey::from_pem("agent", "nonsense").is_err());
 }

@@ -35,7 +35,7 @@ pub enum Effect {
     },
     /// Generate a key on this host, have the leader sign a certificate for it, and write both.
     IssueCertificate {
-        /// `khactl_pki::LeafKind`'s name.
+        /// `khactl_pki::CertKind`'s name.
         leaf: &'static str,
         /// Where the certificate goes (0644).
         cert: String,

@@ -1,7 +1,7 @@
 //! Starts and stops this host's cluster member and its gRPC services.
 
 use khactl_model::state::ClusterState;
-use khactl_pki::LeafFacts;
+use khactl_pki::CertFacts;
 use khactl_plan::problem::{REPAIRING, STORE_DAMAGED};
 use khactl_proto::v1::admin_server::AdminServer;
 use khactl_proto::v1::backup_copies_server::BackupCopiesServer;
@@ -282,7 +282,7 @@ async fn start_member(
         machine,
         peers,
         sealing,
-        LeafFacts::from_pem(&files.cert_pem).map_or(0, |facts| facts.restored_at_ms()),
+        CertFacts::from_pem(&files.cert_pem).map_or(0, |facts| facts.restored_at_ms()),
     );
     node.announced = announced;
     let node = Arc::new(node);

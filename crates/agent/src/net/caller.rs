@@ -16,7 +16,7 @@ pub struct Caller {
     pub local: bool,
     /// SHA-256 of its certificate's public key, in hexadecimal; none without a certificate.
     pub key_pin: Option<String>,
-    /// See [`khactl_pki::LeafFacts::restored_at_ms`].
+    /// See [`khactl_pki::CertFacts::restored_at_ms`].
     pub restored_at_ms: i64,
     /// The remote address; `None` on the Unix socket.
     pub address: Option<SocketAddr>,

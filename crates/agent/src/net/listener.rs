@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use khactl_pki::{LeafFacts, Pin};
+use khactl_pki::{CertFacts, Pin};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::{AbortHandle, JoinSet};
@@ -204,7 +204,7 @@ async fn authenticate(
         .1
         .peer_certificates()
         .and_then(<[_]>::first);
-    let facts = cert.and_then(|cert| LeafFacts::from_der(cert).ok());
+    let facts = cert.and_then(|cert| CertFacts::from_der(cert).ok());
     let caller = Caller {
         restored_at_ms: facts.map_or(0, |facts| facts.restored_at_ms()),
         identity,

@@ -139,3 +139,70 @@ fn check_ca(der: &CertificateDer<'_>, now: UnixTime) -> Result<(), Error> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use khactl_pki::{Ca, CaName, CertKey, CertProfile, CheckedRequest, Serial};
+    use rustls_pki_types::ServerName;
+    use rustls_pki_types::pem::PemObject;
+
+    use super::*;
+
+    const NOW_S: i64 = 1_800_000_000;
+
+    /// Returns a client certificate, which is also a server certificate if `server` is set, and its CA's certificate.
+    fn issue(server: bool) -> [CertificateDer<'static>; 2] {
+        let ca = Ca::generate(CaName::Agents, "prod", NOW_S, Serial::new([1; 16])).unwrap();
+        let key = CertKey::generate("cp1").unwrap();
+        let request = CheckedRequest::from_pem(&key.request("cp1").unwrap()).unwrap();
+        let profile = CertProfile {
+            issuer: CaName::Agents,
+            common_name: "cp1".to_owned(),
+            organization: None,
+            sans: Vec::new(),
+            server,
+            client: true,
+        };
+        let serial = Serial::new([2; 16]);
+        let cert = ca.sign(&request, &profile, NOW_S, serial).unwrap();
+        [cert.as_str(), ca.certificate_pem()]
+            .map(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap())
+    }
+
+    fn accepts(pinned: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> bool {
+        let pin = key_pin(pinned).unwrap();
+        let name = ServerName::try_from("cp1").unwrap();
+        let presented = Presented {
+            cert: &chain[0],
+            intermediates: &chain[1..],
+            name: &name,
+            now: UnixTime::since_unix_epoch(Duration::from_secs(NOW_S.unsigned_abs())),
+        };
+        CaPinPolicy { pin }.check(&presented).is_ok()
+    }
+
+    #[test]
+    fn a_server_certificate_is_accepted_only_together_with_its_ca() {
+        let chain = issue(true);
+        assert!(accepts(&chain[1], &chain));
+        assert!(!accepts(&chain[1], &chain[..1]));
+    }
+
+    #[test]
+    fn a_client_certificate_is_refused() {
+        let chain = issue(false);
+        assert!(!accepts(&chain[1], &chain));
+    }
+
+    #[test]
+    fn a_pinned_certificate_that_is_not_a_ca_is_refused() {
+        let [cert, _] = issue(true);
+        assert!(!accepts(&cert, &[cert.clone(), cert.clone()]));
+    }
+
+    #[test]
+    fn a_malformed_ca_certificate_is_refused() {
+        let [cert, ca] = issue(true);
+        assert!(!accepts(&ca, &[cert, vec![0x30, 0x80].into()]));
+    }
+}

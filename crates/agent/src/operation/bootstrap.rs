@@ -6,7 +6,7 @@ use khactl_model::carried_keys::{InterruptedRotation, split_secrets};
 use khactl_model::command::{SealedCa, SealedSecret};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::Origin;
-use khactl_pki::{LeafKey, LeafKind};
+use khactl_pki::{CertKey, CertKind};
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -133,11 +133,11 @@ impl Bootstrap {
         let pki = |error: khactl_pki::PkiError| issue::pki_error(CONTEXT, &error);
         let agents = seed.complete(spec)?;
         let restored_at_ms = seed.origin.as_ref().map(|origin| origin.restored_at_ms);
-        let key = LeafKey::generate("agent").map_err(pki)?;
+        let key = CertKey::generate("agent").map_err(pki)?;
         let csr = key.request(host_name).map_err(pki)?;
         let certificate = issue::sign_with(
             &agents,
-            LeafKind::Agent,
+            CertKind::Agent,
             spec,
             (host_name, address),
             restored_at_ms,

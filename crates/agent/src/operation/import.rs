@@ -4,7 +4,7 @@ use khactl_backup::check_snapshot;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::READ_KEYS;
-use khactl_pki::{Authority, AuthorityName, LeafFacts, ServiceAccountKeys};
+use khactl_pki::{Ca, CaName, CertFacts, ServiceAccountKeys};
 use khactl_plan::encryption::{self, NO_ENCRYPTION};
 use khactl_plan::kubeadm::KubeadmPod;
 use khactl_proto::v1;
@@ -80,16 +80,16 @@ impl Import {
         }
         let mut seed = Seed::new(params.clone())?;
         for (name, file) in [
-            (AuthorityName::Kubernetes, "ca"),
-            (AuthorityName::FrontProxy, "front-proxy-ca"),
+            (CaName::Kubernetes, "ca"),
+            (CaName::FrontProxy, "front-proxy-ca"),
         ] {
             let (certificate, key) = (
                 text(directory, &format!("pki/{file}.crt"))?,
                 text(directory, &format!("pki/{file}.key"))?,
             );
-            Authority::load(name, &certificate, &key)
+            Ca::load(name, &certificate, &key)
                 .map_err(|error| unusable(format!("pki/{file}.key: {}", chain(&error))))?;
-            if LeafFacts::from_pem(&certificate)
+            if CertFacts::from_pem(&certificate)
                 .is_ok_and(|facts| facts.not_after_s <= time::now_s())
             {
                 return Err(unusable(format!("pki/{file}.crt has expired")));

@@ -10,7 +10,7 @@
 
 use khactl_model::command::OperationKind;
 use khactl_model::spec::ClusterSpec;
-use khactl_pki::{JoinToken, LeafKey};
+use khactl_pki::{JoinToken, CertKey};
 use khactl_plan::backup::reused_address;
 use khactl_proto::v1::{self, enrol_client::EnrolClient};
 use std::net::SocketAddr;
@@ -158,9 +158,9 @@ async fn enrol(
     progress.begin("admit").await;
     agent.store.prepare().await?;
     let key = if let Some(pem) = agent.store.key().await? {
-        LeafKey::from_pem("agent", &pem).map_err(|e| key_error(&e))?
+        CertKey::from_pem("agent", &pem).map_err(|e| key_error(&e))?
     } else {
-        let key = LeafKey::generate("agent").map_err(|e| key_error(&e))?;
+        let key = CertKey::generate("agent").map_err(|e| key_error(&e))?;
         agent.store.save_key(&key.pem()).await?;
         key
     };

@@ -5,7 +5,7 @@ use khactl_model::command::{AddToken, SealedCa, SealedSecret};
 use khactl_model::manifests::ManifestSet;
 use khactl_model::spec::{FILE_SECRET, Mode, ValidSpec};
 use khactl_model::state::{Key, Origin};
-use khactl_pki::{Authority, AuthorityName, SealingKey};
+use khactl_pki::{Ca, CaName, SealingKey};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
@@ -54,7 +54,7 @@ impl Seed {
 
     pub(super) fn add_ca(
         &mut self,
-        name: AuthorityName,
+        name: CaName,
         certificate_pem: &str,
         key_pem: &str,
     ) -> Result<(), AgentError> {
@@ -86,14 +86,14 @@ impl Seed {
     }
 
     /// Generates the missing keys, and returns the agents' CA. The lease key is always new, to exclude former hosts.
-    pub(super) fn complete(&mut self, spec: &ValidSpec) -> Result<Authority, AgentError> {
+    pub(super) fn complete(&mut self, spec: &ValidSpec) -> Result<Ca, AgentError> {
         let pki = |error: khactl_pki::PkiError| issue::pki_error(CONTEXT, &error);
         let managed = spec.control_plane.mode == Mode::Managed;
-        for name in AuthorityName::ALL {
-            if (managed || name == AuthorityName::Agents)
+        for name in CaName::ALL {
+            if (managed || name == CaName::Agents)
                 && !self.authorities.contains_key(name.as_str())
             {
-                let made = Authority::generate(name, &spec.name, now_s(), issue::serial()?)
+                let made = Ca::generate(name, &spec.name, now_s(), issue::serial()?)
                     .map_err(pki)?;
                 self.add_ca(name, made.certificate_pem(), &made.key_pem())?;
             }
@@ -127,8 +127,8 @@ impl Seed {
             self.secrets.insert(made.name.clone(), made);
         }
         let agents = &self.authorities[issue::AGENT_CA];
-        Authority::unseal(
-            AuthorityName::Agents,
+        Ca::unseal(
+            CaName::Agents,
             &agents.certificate_pem,
             &self.sealing,
             &self.cluster_id,

@@ -5,7 +5,7 @@ use khactl_kube::token::{self, WorkerToken};
 use khactl_kube::{ApiError, health};
 use khactl_model::manifests::{ObjectState, SetStatus};
 use khactl_model::status::Problem;
-use khactl_pki::{AuthorityName, LeafFacts};
+use khactl_pki::{CaName, CertFacts};
 use khactl_proto::v1;
 use std::time::Duration;
 
@@ -50,8 +50,8 @@ pub(crate) async fn create(
     require_api(node, CREATE, "a worker token").await?;
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
-    let ca = state.authorities.get(AuthorityName::Kubernetes.as_str());
-    let ca = ca.and_then(|ca| LeafFacts::from_pem(&ca.certificate_pem).ok());
+    let ca = state.authorities.get(CaName::Kubernetes.as_str());
+    let ca = ca.and_then(|ca| CertFacts::from_pem(&ca.certificate_pem).ok());
     let pin = ca.ok_or_else(|| missing_from_state("kubernetes"))?.pin.to_hex();
     let stored = builtin::store(node, actor, KUBEADM, &spec, 0).await;
     stored.map_err(|r| r.with_context(CREATE))?;

@@ -2,7 +2,7 @@
 //! the sealed CA and stays in memory.
 
 use khactl_kube::Api;
-use khactl_pki::LEAF_LIFE;
+use khactl_pki::CERT_LIFETIME;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::error::AgentError;
@@ -43,7 +43,7 @@ pub(crate) async fn api_at(node: &Node, address: SocketAddr) -> Result<Api, Agen
     let client = Client {
         user: &format!("khactl:host:{}", node.member.host_name),
         group: Some(MASTERS),
-        life: LEAF_LIFE,
+        life: CERT_LIFETIME,
     };
     let issued = kubeconfig::issue(node, &format!("https://{address}"), &client);
     let (yaml, _) = issued.map_err(|error| error.with_context(CONTEXT))?;

@@ -1,6 +1,6 @@
 //! Client certificates with a new key, which khad keeps in memory or hands to a user.
 
-use khactl_pki::{AuthorityName, CheckedRequest, LeafFacts, LeafKey, LeafProfile, PkiError};
+use khactl_pki::{CaName, CheckedRequest, CertFacts, CertKey, CertProfile, PkiError};
 use std::time::Duration;
 use zeroize::Zeroizing;
 
@@ -20,7 +20,7 @@ pub(crate) struct Client<'a> {
 pub(crate) struct Issued {
     pub certificate: String,
     pub key: Zeroizing<String>,
-    pub facts: LeafFacts,
+    pub facts: CertFacts,
 }
 
 impl Issued {
@@ -34,13 +34,13 @@ impl Issued {
 /// The cluster state lacks that CA.
 pub(crate) fn issue(
     node: &Node,
-    issuer: AuthorityName,
+    issuer: CaName,
     client: &Client<'_>,
     context: &str,
 ) -> Result<Issued, AgentError> {
     let to_error = |error: PkiError| pki_error(context, &error);
     let ca = load_ca(&node.state(), &node.sealing(), issuer)?;
-    let profile = LeafProfile {
+    let profile = CertProfile {
         issuer,
         common_name: client.user.to_owned(),
         organization: client.group.map(str::to_owned),
@@ -48,14 +48,14 @@ pub(crate) fn issue(
         server: false,
         client: true,
     };
-    let key = LeafKey::generate(client.user).map_err(to_error)?;
+    let key = CertKey::generate(client.user).map_err(to_error)?;
     let request =
         CheckedRequest::from_pem(&key.request(client.user).map_err(to_error)?).map_err(to_error)?;
     let certificate = ca
         .sign_for(client.life, &request, &profile, now_s(), serial()?)
         .map_err(to_error)?;
     Ok(Issued {
-        facts: LeafFacts::from_pem(&certificate).map_err(to_error)?,
+        facts: CertFacts::from_pem(&certificate).map_err(to_error)?,
         key: key.pem(),
         certificate,
     })

@@ -1,7 +1,7 @@
 //! The client certificate of the balancer's health checks, for API servers that reject anonymous requests. It has no group, so it
 //! may do only what every authenticated user may. It is never written to disk.
 
-use khactl_pki::{AuthorityName, LEAF_LIFE};
+use khactl_pki::{CaName, CERT_LIFETIME};
 use zeroize::Zeroizing;
 
 use crate::error::AgentError;
@@ -38,8 +38,8 @@ pub(crate) fn issue(node: &Node) -> Result<Zeroizing<String>, AgentError> {
     let client = Client {
         user: USER,
         group: None,
-        life: LEAF_LIFE,
+        life: CERT_LIFETIME,
     };
     let context = "issue the client certificate for health checks";
-    Ok(clients::issue(node, AuthorityName::Kubernetes, &client, context)?.pem())
+    Ok(clients::issue(node, CaName::Kubernetes, &client, context)?.pem())
 }

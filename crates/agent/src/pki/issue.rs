@@ -3,7 +3,7 @@
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Key, Role, SealedSecret};
 use khactl_pki::{
-    Authority, AuthorityName, CheckedRequest, LeafFacts, LeafKind, Pin, PkiError, SealingKey,
+    Ca, CaName, CheckedRequest, CertFacts, CertKind, Pin, PkiError, SealingKey,
     Serial, Subject, profile, restored_name,
 };
 use khactl_proto::v1;
@@ -57,7 +57,7 @@ pub(crate) fn agent_pin(state: &ClusterState) -> Result<Pin, AgentError> {
     state
         .authorities
         .get(AGENT_CA)
-        .and_then(|a| LeafFacts::from_pem(&a.certificate_pem).ok())
+        .and_then(|a| CertFacts::from_pem(&a.certificate_pem).ok())
         .map(|facts| facts.pin)
         .ok_or_else(|| missing_from_state(AGENT_CA))
 }
@@ -77,8 +77,8 @@ pub(crate) fn key_pin(csr_pem: &str) -> Result<String, AgentError> {
 /// # Errors
 /// The request is invalid, or signing fails.
 pub(crate) fn sign_with(
-    ca: &Authority,
-    kind: LeafKind,
+    ca: &Ca,
+    kind: CertKind,
     spec: &ValidSpec,
     host: (&str, IpAddr),
     restored_at_ms: Option<i64>,
@@ -88,8 +88,8 @@ pub(crate) fn sign_with(
 }
 
 fn sign_for(
-    ca: &Authority,
-    kind: LeafKind,
+    ca: &Ca,
+    kind: CertKind,
     spec: &ValidSpec,
     (host_name, address): (&str, IpAddr),
     restored_at_ms: Option<i64>,
@@ -118,7 +118,7 @@ fn sign_for(
     let mut profile = profile(kind, &subject);
     profile.sans.extend(
         restored_at_ms
-            .filter(|_| kind == LeafKind::Agent)
+            .filter(|_| kind == CertKind::Agent)
             .map(restored_name),
     );
     ca.sign(&request, &profile, now_s(), serial()?)
@@ -137,7 +137,7 @@ pub(crate) fn sign(
     csr_pem: &str,
 ) -> Result<String, AgentError> {
     let context = format!("sign a certificate `{cert_kind}` for host {host_name}");
-    let kind: LeafKind = cert_kind.parse().map_err(|_| {
+    let kind: CertKind = cert_kind.parse().map_err(|_| {
         AgentError::new(
             "KHA3046",
             &context,
@@ -153,9 +153,9 @@ pub(crate) fn sign(
             "join the host to the cluster first",
         )
     })?;
-    let entitled = kind != LeafKind::AdminIdentity
+    let entitled = kind != CertKind::AdminIdentity
         && (host.role == Role::ControlPlane || kind.is_for_witness())
-        && (state.runs_etcd() || kind.issuer() == AuthorityName::Agents);
+        && (state.runs_etcd() || kind.issuer() == CaName::Agents);
     if !entitled {
         return Err(AgentError::new(
             "KHA3049",
@@ -169,7 +169,7 @@ pub(crate) fn sign(
     }
     let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
     // The agent's key must not change, because the other hosts identify the host by it.
-    if kind == LeafKind::Agent && key_pin(csr_pem)? != host.key_pin {
+    if kind == CertKind::Agent && key_pin(csr_pem)? != host.key_pin {
         return Err(AgentError::new(
             "KHA3049",
             &context,
@@ -183,7 +183,7 @@ pub(crate) fn sign(
         .origin
         .as_ref()
         .map(|origin| origin.restored_at_ms);
-    let former = (kind == LeafKind::Apiserver).then(|| state.former_endpoints());
+    let former = (kind == CertKind::Apiserver).then(|| state.former_endpoints());
     sign_for(
         &ca,
         kind,
@@ -230,14 +230,14 @@ pub(crate) async fn request_certificate(
 pub(super) fn load_ca(
     state: &ClusterState,
     sealing: &SealingKey,
-    name: AuthorityName,
-) -> Result<Authority, AgentError> {
+    name: CaName,
+) -> Result<Ca, AgentError> {
     let known = state
         .authorities
         .get(name.as_str())
         .ok_or_else(|| missing_from_state(name.as_str()))?;
     let key = unseal_ca_key(state, sealing, name.as_str())?;
-    Authority::load(name, &known.certificate_pem, &key)
+    Ca::load(name, &known.certificate_pem, &key)
         .map_err(|error| pki_error("load a CA", &error))
 }
 
@@ -335,7 +335,7 @@ pub(crate) fn missing_from_state(name: &str) -> AgentError {
 #[cfg(test)]
 mod tests {
     use khactl_model::command::{Command, CreateCluster, Entry, SealedCa};
-    use khactl_pki::{LeafKey, NONCE_BYTES};
+    use khactl_pki::{CertKey, NONCE_BYTES};
 
     use super::*;
 
@@ -349,9 +349,9 @@ mod tests {
     const CLUSTER: &str = "00112233445566778899aabbccddeeff";
 
     /// A cluster with the single host cp1, whose agent has `key`.
-    fn cluster(key: &LeafKey, sealing: &SealingKey) -> ClusterState {
+    fn cluster(key: &CertKey, sealing: &SealingKey) -> ClusterState {
         let ca =
-            Authority::generate(AuthorityName::Agents, "prod", now_s(), serial().unwrap()).unwrap();
+            Ca::generate(CaName::Agents, "prod", now_s(), serial().unwrap()).unwrap();
         let sealed_key = ca.seal(sealing, CLUSTER, [5; NONCE_BYTES]);
         let mut state = ClusterState::default();
         let create = CreateCluster {
@@ -381,21 +381,21 @@ mod tests {
     #[test]
     fn agent_certificate_is_signed_only_for_the_key_the_host_joined_with() {
         let sealing = SealingKey::new([3; 32]);
-        let [own, other] = [(); 2].map(|()| LeafKey::generate("agent").unwrap());
+        let [own, other] = [(); 2].map(|()| CertKey::generate("agent").unwrap());
         let state = cluster(&own, &sealing);
-        let sign = |cert_kind: LeafKind, key: &LeafKey| {
+        let sign = |cert_kind: CertKind, key: &CertKey| {
             let request = key.request("cp1").unwrap();
             sign(&state, &sealing, "cp1", cert_kind.name(), &request)
         };
-        let signed = sign(LeafKind::Agent, &own).unwrap();
-        let facts = LeafFacts::from_pem(&signed).unwrap();
+        let signed = sign(CertKind::Agent, &own).unwrap();
+        let facts = CertFacts::from_pem(&signed).unwrap();
         assert_eq!(facts.common_name, "khactl:host:cp1");
         assert_eq!(facts.pin, own.pin());
         for (cert_kind, key) in [
-            (LeafKind::Agent, &other),
+            (CertKind::Agent, &other),
             // No host of this cluster is entitled to these kinds.
-            (LeafKind::AdminIdentity, &own),
-            (LeafKind::EtcdServer, &own),
+            (CertKind::AdminIdentity, &own),
+            (CertKind::EtcdServer, &own),
         ] {
             assert_eq!(
                 sign(cert_kind, key).unwrap_err().code,

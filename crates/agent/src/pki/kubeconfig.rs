@@ -2,7 +2,7 @@
 
 use khactl_model::spec::Mode;
 use khactl_model::state::Key;
-use khactl_pki::{AuthorityName, Kubeconfig, LEAF_LIFE};
+use khactl_pki::{CaName, Kubeconfig, CERT_LIFETIME};
 use khactl_proto::v1;
 use std::time::Duration;
 use zeroize::Zeroizing;
@@ -111,7 +111,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
     } else {
         Duration::from_millis(*ttl_ms)
     };
-    if !(Duration::from_secs(1)..=LEAF_LIFE).contains(&life) {
+    if !(Duration::from_secs(1)..=CERT_LIFETIME).contains(&life) {
         return Err(AgentError::new(
             "KHA2052",
             CONTEXT,
@@ -133,7 +133,7 @@ pub(super) fn issue(
     server: &str,
     client: &Client<'_>,
 ) -> Result<(Zeroizing<String>, i64), AgentError> {
-    let issued = clients::issue(node, AuthorityName::Kubernetes, client, CONTEXT)?;
+    let issued = clients::issue(node, CaName::Kubernetes, client, CONTEXT)?;
     let yaml = render(node, server, client.user, &issued.certificate, &issued.key)?;
     Ok((yaml, issued.facts.not_after_s))
 }
@@ -154,7 +154,7 @@ fn render(
         cluster: &spec.name,
         server,
         user,
-        authority_pem: &trusted,
+        ca_pem: &trusted,
         certificate_pem,
         key_pem,
     };

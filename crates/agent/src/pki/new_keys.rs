@@ -2,7 +2,7 @@
 
 use khactl_model::spec::{ClusterSpec, KeyType};
 use khactl_model::state::{Key, SealedSecret};
-use khactl_pki::{Authority, PkiError, SealingKey, ServiceAccountKeys};
+use khactl_pki::{Ca, PkiError, SealingKey, ServiceAccountKeys};
 
 use super::issue::{entropy, pki_error, seal, serial};
 use crate::error::AgentError;
@@ -43,7 +43,7 @@ pub(crate) fn generate(
         }
         _ => {
             let name = key.name().parse().map_err(to_error)?;
-            let ca = Authority::generate(name, &spec.name, now_s(), serial()?).map_err(to_error)?;
+            let ca = Ca::generate(name, &spec.name, now_s(), serial()?).map_err(to_error)?;
             sealed(ca.certificate_pem(), ca.key_pem().as_bytes())
         }
     }

@@ -12,7 +12,7 @@
 
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
-use khactl_pki::{LeafFacts, LeafKey, LeafKind, Pin};
+use khactl_pki::{CertFacts, CertKey, CertKind, Pin};
 use khactl_plan::keys::is_superseded;
 use khactl_plan::renewal_s;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ enum Need {
 }
 
 impl Need {
-    fn of(cert: &LeafFacts, host_id: u64, now_s: i64) -> Self {
+    fn of(cert: &CertFacts, host_id: u64, now_s: i64) -> Self {
         if now_s < cert.not_before_s || now_s >= cert.not_after_s {
             Self::LocalReissue
         } else if now_s >= renewal_s(cert.not_before_s, cert.not_after_s, host_id) {
@@ -160,13 +160,13 @@ async fn renew_if_due(
     }
     node.leaf
         .send_modify(|known| known.not_after_s = Some(facts.not_after_s));
-    let key = LeafKey::from_pem("agent", &files.key_pem)
+    let key = CertKey::from_pem("agent", &files.key_pem)
         .map_err(|error| issue::pki_error(CONTEXT, &error))?;
     let host_name = &node.member.host_name;
     let csr_pem = key
         .request(host_name)
         .map_err(|error| issue::pki_error(CONTEXT, &error))?;
-    let cert = LeafKind::Agent.name();
+    let cert = CertKind::Agent.name();
     let certificate_pem = match need {
         Need::LocalReissue => {
             require_clock_after_ca_start(&facts_of(&files.ca_pem)?, now_s())?;
@@ -240,7 +240,7 @@ async fn install(
 /// The clock of this host or of the signer is wrong.
 pub(crate) fn require_fresh(
     context: &str,
-    new: &LeafFacts,
+    new: &CertFacts,
     host_id: u64,
     now_s: i64,
 ) -> Result<(), AgentError> {
@@ -250,7 +250,7 @@ pub(crate) fn require_fresh(
     Err(validity_error(context, new, now_s))
 }
 
-fn validity_error(context: &str, new: &LeafFacts, now_s: i64) -> AgentError {
+fn validity_error(context: &str, new: &CertFacts, now_s: i64) -> AgentError {
     AgentError::new(
         "KHA3064",
         context,
@@ -264,13 +264,13 @@ fn validity_error(context: &str, new: &LeafFacts, now_s: i64) -> AgentError {
     )
 }
 
-fn facts_of(pem: &str) -> Result<LeafFacts, AgentError> {
-    LeafFacts::from_pem(pem).map_err(|error| issue::pki_error(CONTEXT, &error))
+fn facts_of(pem: &str) -> Result<CertFacts, AgentError> {
+    CertFacts::from_pem(pem).map_err(|error| issue::pki_error(CONTEXT, &error))
 }
 
 /// Rejects a clock that predates the cluster's CA. Otherwise a valid certificate would be replaced by one that every host, including
 /// this one, rejects once the clock is corrected.
-fn require_clock_after_ca_start(ca: &LeafFacts, now_s: i64) -> Result<(), AgentError> {
+fn require_clock_after_ca_start(ca: &CertFacts, now_s: i64) -> Result<(), AgentError> {
     if now_s >= ca.not_before_s {
         return Ok(());
     }
@@ -330,7 +330,7 @@ fn problem(host: &str, error: &AgentError) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use khactl_pki::{Authority, AuthorityName, CheckedRequest, LeafProfile, SealingKey, Serial};
+    use khactl_pki::{Ca, CaName, CheckedRequest, CertProfile, SealingKey, Serial};
     use rustls::client::ResolvesClientCert;
     use rustls_pki_types::CertificateDer;
     use rustls_pki_types::pem::PemObject;
@@ -343,10 +343,10 @@ mod tests {
     const NOW_S: i64 = 1_800_000_000;
     const ID: u64 = 1;
 
-    fn issue_cert(ca: &Authority, key: &LeafKey, issued_s: i64) -> String {
+    fn issue_cert(ca: &Ca, key: &CertKey, issued_s: i64) -> String {
         let request = CheckedRequest::from_pem(&key.request("cp1").unwrap()).unwrap();
-        let profile = LeafProfile {
-            issuer: AuthorityName::Agents,
+        let profile = CertProfile {
+            issuer: CaName::Agents,
             common_name: "khactl:host:cp1".to_owned(),
             organization: Some("khactl:hosts".into()),
             sans: Vec::new(),
@@ -358,8 +358,8 @@ mod tests {
     }
 
     struct Fixture {
-        ca: Authority,
-        key: LeafKey,
+        ca: Ca,
+        key: CertKey,
         store: LocalStore,
         live: Arc<LiveCertificate>,
         _directory: tempfile::TempDir,
@@ -370,8 +370,8 @@ mod tests {
         async fn with_cert_age(age_s: i64) -> Self {
             let serial = Serial::new([1; 16]);
             let ca =
-                Authority::generate(AuthorityName::Agents, "prod", NOW_S - age_s, serial).unwrap();
-            let key = LeafKey::generate("agent").unwrap();
+                Ca::generate(CaName::Agents, "prod", NOW_S - age_s, serial).unwrap();
+            let key = CertKey::generate("agent").unwrap();
             let directory = tempfile::tempdir().unwrap();
             let below = |name: &str| directory.path().join(name);
             let store = LocalStore::new(&Config {
@@ -420,8 +420,8 @@ mod tests {
     #[test]
     fn certificate_is_renewed_at_two_thirds_of_its_lifetime_or_when_invalid() {
         let serial = Serial::new([1; 16]);
-        let ca = Authority::generate(AuthorityName::Agents, "prod", NOW_S, serial).unwrap();
-        let key = LeafKey::generate("agent").unwrap();
+        let ca = Ca::generate(CaName::Agents, "prod", NOW_S, serial).unwrap();
+        let key = CertKey::generate("agent").unwrap();
         let facts = facts_of(&issue_cert(&ca, &key, NOW_S)).unwrap();
         let need = |host_id, day: i64| Need::of(&facts, host_id, NOW_S + day * DAY_S);
         assert_eq!(need(ID, -1), Need::LocalReissue);
@@ -456,7 +456,7 @@ mod tests {
     async fn certificate_with_wrong_validity_or_key_is_rejected() {
         let fixture = Fixture::with_cert_age(300 * DAY_S).await;
         let before = fixture.on_disk().await;
-        let other_key = LeafKey::generate("agent").unwrap();
+        let other_key = CertKey::generate("agent").unwrap();
         for (what, certificate) in [
             ("another key's", issue_cert(&fixture.ca, &other_key, NOW_S)),
             (
@@ -480,7 +480,7 @@ mod tests {
     #[test]
     fn nothing_is_signed_while_the_clock_predates_the_ca() {
         let serial = Serial::new([1; 16]);
-        let ca = Authority::generate(AuthorityName::Agents, "prod", NOW_S, serial).unwrap();
+        let ca = Ca::generate(CaName::Agents, "prod", NOW_S, serial).unwrap();
         let ca = facts_of(ca.certificate_pem()).unwrap();
         for unset_s in [0, NOW_S - 3 * DAY_S] {
             let error = require_clock_after_ca_start(&ca, unset_s).unwrap_err();

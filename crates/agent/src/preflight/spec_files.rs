@@ -4,7 +4,7 @@ use khactl_model::command::ChangeFiles;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{FileSpec, ValidSpec};
 use khactl_model::state::ClusterState;
-use khactl_pki::{AuthorityName, SealingKey, ServiceAccountKeys};
+use khactl_pki::{CaName, SealingKey, ServiceAccountKeys};
 use khactl_plan::argument_files::FileUse;
 use khactl_plan::overrides::{self, Anchor};
 use khactl_plan::spec_files;
@@ -175,7 +175,7 @@ fn public_pem(state: &ClusterState, anchor: Anchor) -> Option<String> {
     Some(match anchor {
         Anchor::KubernetesCa => state
             .authorities
-            .get(AuthorityName::Kubernetes.as_str())?
+            .get(CaName::Kubernetes.as_str())?
             .certificate_pem
             .clone(),
         Anchor::ServiceAccountKey => state

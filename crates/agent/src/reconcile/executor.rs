@@ -6,7 +6,7 @@ use khactl_host::process::Processes;
 use khactl_host::users;
 use khactl_model::component::ComponentName;
 use khactl_model::status::Problem;
-use khactl_pki::{LeafFacts, LeafKey};
+use khactl_pki::{CertFacts, CertKey};
 use khactl_plan::effect::{Content, Effect, ProcessSpec};
 use std::sync::Arc;
 use std::time::Duration;
@@ -163,13 +163,13 @@ impl EffectExecutor {
         owner: Option<&'static str>,
     ) -> Result<(), AgentError> {
         let context = format!("request the certificate `{leaf}`");
-        let key = LeafKey::generate(leaf).map_err(|e| issue::pki_error(&context, &e))?;
+        let key = CertKey::generate(leaf).map_err(|e| issue::pki_error(&context, &e))?;
         let csr_pem = key
             .request(&self.node.member.host_name)
             .map_err(|e| issue::pki_error(&context, &e))?;
         let certificate = issue::request_certificate(&self.node, leaf, csr_pem).await?;
         let facts =
-            LeafFacts::from_pem(&certificate).map_err(|e| issue::pki_error(&context, &e))?;
+            CertFacts::from_pem(&certificate).map_err(|e| issue::pki_error(&context, &e))?;
         renewal::require_fresh(
             &context,
             &facts,

@@ -9,7 +9,7 @@ use futures::stream::FuturesUnordered;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentReport, ComponentState, Facts, HostReport};
 use khactl_model::status::Problem;
-use khactl_pki::LeafKind;
+use khactl_pki::CertKind;
 use khactl_plan::effect::Effect;
 use khactl_plan::{Cx, HostPlan, Paths, crash_of, plan_host};
 use khactl_proto::v1;
@@ -322,7 +322,7 @@ impl HostLoop {
         if let Some(not_after_s) = cert.not_after_s {
             report
                 .certificates
-                .insert(LeafKind::Agent.name().to_owned(), not_after_s);
+                .insert(CertKind::Agent.name().to_owned(), not_after_s);
         }
         report.problems.extend(cert.problem.clone());
     }

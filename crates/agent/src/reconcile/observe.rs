@@ -7,7 +7,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, FileFact, CertificateFact, ProcessFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
-use khactl_pki::{LeafFacts, LeafKey, SealingKey};
+use khactl_pki::{CertFacts, CertKey, SealingKey};
 use khactl_plan::effect::Content;
 use khactl_plan::{LeafPlace, Paths, Watched, taken_address, watched};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -338,9 +338,9 @@ fn read_certificate(location: &LeafPlace, state: &ClusterState) -> Result<Certif
     let read =
         |path: &str| zeroize::Zeroizing::new(std::fs::read_to_string(path).unwrap_or_default());
     let pem = read(&location.cert);
-    let cert = LeafFacts::from_pem(&pem).map_err(|_| "the certificate is damaged")?;
+    let cert = CertFacts::from_pem(&pem).map_err(|_| "the certificate is damaged")?;
     let key =
-        LeafKey::from_pem(location.leaf, &read(&location.key)).map_err(|_| "its key is damaged")?;
+        CertKey::from_pem(location.leaf, &read(&location.key)).map_err(|_| "its key is damaged")?;
     if key.pin() != cert.pin {
         return Err("its key belongs to another certificate");
     }

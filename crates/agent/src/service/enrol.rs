@@ -159,7 +159,7 @@ impl EnrolService {
             &state,
             &self.node.sealing(),
             &request.host_name,
-            khactl_pki::LeafKind::Agent.name(),
+            khactl_pki::CertKind::Agent.name(),
             &request.csr_pem,
         )?;
         self.node.cluster_changed.notify_one();

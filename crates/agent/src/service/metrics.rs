@@ -12,7 +12,7 @@ use khactl_model::metrics::PORT;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::UserRole;
 use khactl_model::status::Problem;
-use khactl_pki::AuthorityName;
+use khactl_pki::CaName;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -145,7 +145,7 @@ async fn component(State(endpoint): State<Arc<Endpoint>>, Path(name): Path<Strin
     let issue = || {
         clients::issue(
             &node,
-            AuthorityName::Kubernetes,
+            CaName::Kubernetes,
             &SCRAPER,
             "scrape a component",
         )

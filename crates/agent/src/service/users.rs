@@ -2,7 +2,7 @@
 
 use khactl_model::command::Command;
 use khactl_model::state::{Key, User, UserRole};
-use khactl_pki::{AuthorityName, LEAF_LIFE};
+use khactl_pki::{CaName, CERT_LIFETIME};
 use khactl_proto::v1::{self, users_server::Users};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -33,7 +33,7 @@ fn validate(request: &v1::AddUserRequest) -> Result<(UserRole, Duration), AgentE
     let role = UserRole::parse(&request.role)
         .ok_or_else(|| invalid("the role is unknown", "use reader, operator or admin"))?;
     let life = Duration::from_millis(request.ttl_ms);
-    if !(Duration::from_secs(1)..=LEAF_LIFE).contains(&life) {
+    if !(Duration::from_secs(1)..=CERT_LIFETIME).contains(&life) {
         return Err(invalid(
             "the lifetime is out of range",
             "set --ttl between 1s and 365d",
@@ -56,7 +56,7 @@ impl Users for AdminService {
             group: Some(Identity::organization(role)),
             life,
         };
-        let issued = clients::issue(&node, AuthorityName::Agents, &client, ADD)?;
+        let issued = clients::issue(&node, CaName::Agents, &client, ADD)?;
         let expires_at_ms = issued.facts.not_after_s * 1_000;
         let user = User {
             name,

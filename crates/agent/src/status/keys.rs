@@ -2,7 +2,7 @@
 
 use khactl_model::state::{ClusterState, Key, SealedSecret};
 use khactl_model::status::KeyStatus;
-use khactl_pki::LeafFacts;
+use khactl_pki::CertFacts;
 use khactl_plan::sha256_hex;
 
 /// The length of the digest prefix that identifies a key.
@@ -32,7 +32,7 @@ pub(super) fn list(state: &ClusterState) -> Vec<KeyStatus> {
 
 fn describe(key: Key, state: &str, secret: Option<&SealedSecret>) -> KeyStatus {
     let public = secret.map_or("", |secret| &secret.public_pem);
-    let ca = LeafFacts::from_pem(public).ok();
+    let ca = CertFacts::from_pem(public).ok();
     let id = match &ca {
         Some(ca) => ca.pin.to_hex()[..DIGITS].to_owned(),
         None if key == Key::Encryption || public.is_empty() => public.to_owned(),

@@ -26,7 +26,7 @@ const STAGGER_HOSTS: i64 = 9;
 /// The files of a certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeafPlace {
-    /// `khactl_pki::LeafKind`'s name.
+    /// `khactl_pki::CertKind`'s name.
     pub leaf: &'static str,
     /// The certificate, 0644.
     pub cert: String,

@@ -6,7 +6,7 @@ use khactl_host::files::Owner;
 use khactl_kube::Api;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
-use khactl_pki::{Authority, AuthorityName, Kubeconfig, LeafKey, LeafKind, ServiceAccountKeys};
+use khactl_pki::{Ca, CaName, Kubeconfig, CertKey, CertKind, ServiceAccountKeys};
 use khactl_plan::encryption::{self, NO_ENCRYPTION};
 use khactl_sys::own_network::{raise_loopback, within_own_network};
 use std::io::Write;
@@ -59,15 +59,15 @@ impl ControlPlane {
         encryption: &[u8],
     ) -> Result<Self, AgentError> {
         let pki = |error| issue::pki_error(CONTEXT, &error);
-        let ca = Authority::generate(
-            AuthorityName::Kubernetes,
+        let ca = Ca::generate(
+            CaName::Kubernetes,
             "drill",
             time::now_s(),
             issue::serial()?,
         )
         .map_err(pki)?;
         let issue = |kind| -> Result<_, AgentError> {
-            let key = LeafKey::generate("drill").map_err(pki)?;
+            let key = CertKey::generate("drill").map_err(pki)?;
             let request = key.request("drill").map_err(pki)?;
             let host = ("localhost", Ipv4Addr::LOCALHOST.into());
             Ok((
@@ -75,7 +75,7 @@ impl ControlPlane {
                 key.pem(),
             ))
         };
-        let (server, admin) = (issue(LeafKind::Apiserver)?, issue(LeafKind::Admin)?);
+        let (server, admin) = (issue(CertKind::Apiserver)?, issue(CertKind::Admin)?);
         let accounts = ServiceAccountKeys::generate().map_err(pki)?;
         let mut files = vec![
             ("client-ca-file", ca.certificate_pem().as_bytes()),
@@ -98,7 +98,7 @@ impl ControlPlane {
         let kubeconfig = Kubeconfig {
             cluster: "drill",
             server: SERVER_URL,
-            authority_pem: ca.certificate_pem(),
+            ca_pem: ca.certificate_pem(),
             user: "drill",
             certificate_pem: &admin.0,
             key_pem: &admin.1,
