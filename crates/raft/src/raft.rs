@@ -317,7 +317,7 @@ impl Raft {
     }
 
     /// Lets a rejoining member take part in elections again. Call it after a linearizable read.
-    pub fn caught_up_again(&self) -> Result<(), Error> {
+    pub fn finish_rejoining(&self) -> Result<(), Error> {
         let member = &self.inner.member;
         let directory = &member.config.data_dir;
         match fs::remove_file(directory.join(REJOINING)) {

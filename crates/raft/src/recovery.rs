@@ -33,7 +33,7 @@ impl Raft {
     ///
     /// Raft's guarantees are void if a former member ever runs as a member again. The caller must prevent that, and `command` must make
     /// it impossible.
-    pub async fn go_on_alone(&self, me: &Peer, command: Vec<u8>) -> Result<(), Error> {
+    pub async fn force_single_member(&self, me: &Peer, command: Vec<u8>) -> Result<(), Error> {
         // A holder of this lock is waiting for the lost quorum, and times out soon.
         let _guard = self.inner.changing.lock().await;
         let machine = &self.inner.member.machine;

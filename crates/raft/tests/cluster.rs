@@ -253,7 +253,7 @@ async fn a_rolled_back_member_stops_voting_until_it_has_been_evicted_and_caught_
         .await
         .expect_err("it does not vote yet");
     assert!(refused.message().contains("rebuilding"), "{refused}");
-    third.raft.caught_up_again().expect("the mark is removed");
+    third.raft.finish_rejoining().expect("the mark is removed");
     again(|| lead.raft.transfer_leader(3)).await;
     nodes.push(third);
     for node in nodes {
@@ -339,7 +339,7 @@ async fn a_survivor_becomes_the_only_member_and_keeps_its_whole_log() {
             other => panic!("without a majority: {other:?}"),
         };
         for _ in 0..2 {
-            let alone = last.raft.go_on_alone(&last.peer, add(3)).await;
+            let alone = last.raft.force_single_member(&last.peer, add(3)).await;
             alone.expect("it leads");
         }
         last.raft.propose(add(4)).await.expect("accepted");

@@ -318,7 +318,7 @@ fn start_loops_when_caught_up(
     let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
     tasks.spawn("catch up", async move {
         let catch_up = async {
-            while node.barrier().await.is_err() || node.raft.caught_up_again().is_err() {
+            while node.barrier().await.is_err() || node.raft.finish_rejoining().is_err() {
                 pause(Duration::from_millis(100)).await;
             }
             address::spawn(&agent, &node, moved);

@@ -169,7 +169,7 @@ async fn become_sole_member(
         .set_unreported(Some(OperationKind::Recover))
         .await?;
     node.raft
-        .go_on_alone(&me(node), entry::encode(&entry))
+        .force_single_member(&me(node), entry::encode(&entry))
         .await
         .map_err(|error| raft_error(CONTEXT, &error))?;
     applied(node, CONTEXT, LOG_TIMEOUT, |state| state.hosts.len() == 1).await?;
