@@ -232,7 +232,7 @@ async fn stop_kills_grandchildren_that_ignore_sigterm() {
         .stop(ETCD, Duration::from_millis(100))
         .await
         .unwrap();
-    assert!(held.has_ended().unwrap(), "the grandchild survived");
+    assert!(held.has_exited().unwrap(), "the grandchild survived");
     assert_eq!(fact(&processes).exit.unwrap().how, "signal 9");
 }
 
@@ -387,14 +387,14 @@ async fn a_process_of_another_cluster_is_neither_adopted_nor_stopped() {
         );
         assert_ne!(fact(&supervisor).pid, foreign.pid());
         supervisor.stop(ETCD, TIMEOUT).await.unwrap();
-        assert!(!foreign.has_ended().unwrap(), "it goes on");
+        assert!(!foreign.has_exited().unwrap(), "it goes on");
     }
 
     // Host cleanup stops the processes of every cluster.
     let cleaner = open(directory.path()).await;
     assert_eq!(cleaner.adopt_all("").await.unwrap(), [ETCD]);
     cleaner.stop(ETCD, TIMEOUT).await.unwrap();
-    assert!(foreign.has_ended().unwrap());
+    assert!(foreign.has_exited().unwrap());
 }
 
 #[tokio::test]

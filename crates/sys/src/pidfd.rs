@@ -72,7 +72,7 @@ impl PidFd {
     }
 
     /// Whether the process has exited (it may still be a zombie).
-    pub fn has_ended(&self) -> io::Result<bool> {
+    pub fn has_exited(&self) -> io::Result<bool> {
         self.wait(Duration::ZERO)
     }
 
@@ -138,7 +138,7 @@ mod tests {
     fn pidfd_distinguishes_a_running_process_from_an_exited_one() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         let fd = PidFd::open(child.id()).unwrap();
-        assert!(!fd.has_ended().unwrap());
+        assert!(!fd.has_exited().unwrap());
         assert!(fd.send(Signal::KILL).unwrap());
         assert!(fd.wait(Duration::from_secs(10)).unwrap());
         child.wait().unwrap();

@@ -38,7 +38,7 @@ pub fn fifo_thread(priority: i32) -> Permit {
 
 /// Like `fifo_thread`, but child threads and processes inherit the priority. Otherwise a child would have to wait for the CPU before it
 /// could raise its own.
-pub fn fifo_thread_and_started(priority: i32) -> Permit {
+pub fn fifo_thread_and_children(priority: i32) -> Permit {
     fifo(priority, Inheritance::Children)
 }
 

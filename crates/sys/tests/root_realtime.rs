@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use khactl_sys::clock::monotonic;
-use khactl_sys::realtime::{Permit, fifo_thread, fifo_thread_and_started, uninterrupted};
+use khactl_sys::realtime::{Permit, fifo_thread, fifo_thread_and_children, uninterrupted};
 
 #[test]
 fn a_group_without_a_budget_is_given_one() {
@@ -53,7 +53,7 @@ fn children_inherit_the_priority_only_on_request() {
         thread.join().expect("no panic")
     };
     assert_eq!(started(fifo_thread), (Permit::Granted, 0));
-    assert_eq!(started(fifo_thread_and_started), (Permit::Granted, 3));
+    assert_eq!(started(fifo_thread_and_children), (Permit::Granted, 3));
 }
 
 #[test]

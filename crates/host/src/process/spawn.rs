@@ -439,7 +439,7 @@ fn verify_binary(record: &mut Record, fd: &PidFd) {
     };
     let differs = BinaryFile::of(pid).is_some_and(|runs| runs != started);
     // If the process has exited, its PID may have been reused.
-    if differs && fd.has_ended().is_ok_and(|ended| !ended) {
+    if differs && fd.has_exited().is_ok_and(|ended| !ended) {
         tracing::warn!(
             component = %record.name,
             pid,

@@ -124,7 +124,7 @@ impl ProcessTree {
             }
         }
         // The session ID is only safe from reuse while the leader is alive.
-        if !leader.has_ended()? {
+        if !leader.has_exited()? {
             found.extend(session);
         }
         Ok(found)
@@ -178,7 +178,7 @@ fn open_live(pid: u32) -> io::Result<Option<(PidFd, ProcessStat)>> {
     let Some(stat) = ProcessStat::of(pid) else {
         return Ok(None);
     };
-    let alive = stat.is_alive() && !fd.has_ended()?;
+    let alive = stat.is_alive() && !fd.has_exited()?;
     Ok(alive.then_some((fd, stat)))
 }
 

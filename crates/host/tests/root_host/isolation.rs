@@ -133,7 +133,7 @@ async fn component_has_no_capability_left_and_gets_none_back() {
     let most = files_max(&fs::read_to_string("/proc/self/limits").unwrap())[1].min(524_288);
     assert_eq!(files_max(&read("limits")), [most, most]);
     processes.stop(ETCD, TIMEOUT).await.unwrap();
-    assert!(held.has_ended().unwrap());
+    assert!(held.has_exited().unwrap());
 }
 
 #[tokio::test]
