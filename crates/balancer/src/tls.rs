@@ -20,7 +20,7 @@ pub(crate) fn client_config(
         cause: io::Error::other(cause),
     };
     let config = if ca_pem.is_empty() {
-        khactl_tls::unjudged().map_err(unusable)?
+        khactl_tls::unverified().map_err(unusable)?
     } else {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = ClientConfig::builder_with_provider(provider)

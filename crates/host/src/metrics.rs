@@ -42,7 +42,7 @@ pub async fn scrape(port: u16, identity_pem: Option<&str>) -> Result<Bytes, Erro
 }
 
 fn tls(pem: &str, address: SocketAddr) -> Result<Tls, Error> {
-    let mut config = khactl_tls::unjudged()?;
+    let mut config = khactl_tls::unverified()?;
     let chain = vec![CertificateDer::from_pem_slice(pem.as_bytes())?];
     let key = CertifiedKey::from_der(
         chain,

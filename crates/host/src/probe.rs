@@ -93,7 +93,7 @@ impl Probe {
 
     /// Like [`Probe::https`], but accepts any certificate. Only for detecting whether an external server is present: the response is
     /// untrusted.
-    pub fn https_unjudged(address: SocketAddr, path: &str) -> Result<Self, HostError> {
+    pub fn https_unverified(address: SocketAddr, path: &str) -> Result<Self, HostError> {
         Ok(Self::over_tls(address, path, tls::unverified()?))
     }
 

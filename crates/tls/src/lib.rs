@@ -1,4 +1,4 @@
-//! Client connections: the HTTP/1.1 connector ([`http`]), and a TLS client that accepts any certificate ([`unjudged`]).
+//! Client connections: the HTTP/1.1 connector ([`http`]), and a TLS client that accepts any certificate ([`unverified`]).
 //!
 //! That TLS client is defined only here, so that a search finds all of its users. It is only safe for probes and health checks, which
 //! send no secrets and use the response only as a sign of life. Requests to peers, etcd and the Kubernetes API never use it.
@@ -16,7 +16,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 ///
 /// # Errors
 /// The crypto provider supports none of the default TLS versions.
-pub fn unjudged() -> Result<ClientConfig, rustls::Error> {
+pub fn unverified() -> Result<ClientConfig, rustls::Error> {
     // An explicit provider, because a library must not depend on the process-wide default.
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = AnyCertificate(Arc::clone(&provider));
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn the_client_has_signature_schemes_and_no_certificate() {
-        let config = unjudged().unwrap();
+        let config = unverified().unwrap();
         assert!(!config.client_auth_cert_resolver.has_certs());
         let verifier = AnyCertificate(Arc::new(aws_lc_rs::default_provider()));
         assert!(!verifier.supported_verify_schemes().is_empty());

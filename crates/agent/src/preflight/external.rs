@@ -87,7 +87,7 @@ async fn run_probe(
 ) -> Result<(), String> {
     let probe = match (health.scheme, ca_pem) {
         (HealthScheme::Http, _) => Ok(Probe::http(address, &health.path)),
-        (HealthScheme::Https, None) => Probe::https_unjudged(address, &health.path),
+        (HealthScheme::Https, None) => Probe::https_unverified(address, &health.path),
         (HealthScheme::Https, Some(pem)) => verifying_probe(address, &health.path, pem),
     };
     let probe = probe.map_err(|error| chain(&error))?.without_redirects();

@@ -307,7 +307,7 @@ fn build_probe(target: &Target, action: &ProbeAction) -> Result<Probe, String> {
                 Ok(Probe::https(at(None), &get.path, tls))
             }
             // Only responsiveness matters, and the certificate is self-signed.
-            HealthScheme::Https => Probe::https_unjudged(at(get.port), &get.path).map_err(unusable),
+            HealthScheme::Https => Probe::https_unverified(at(get.port), &get.path).map_err(unusable),
         },
     }
 }
