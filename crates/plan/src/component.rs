@@ -121,7 +121,7 @@ pub(crate) fn hold(cx: &Cx<'_>, component: &str, plan: Plan, why: String) -> Pla
         let mut plan = plan;
         // A hung process is not stopped either, because it could not be started again.
         plan.effects
-            .retain(|effect| !matches!(effect, Effect::EnsureProcess(_) | Effect::EndHung { .. }));
+            .retain(|effect| !matches!(effect, Effect::EnsureProcess(_) | Effect::StopHung { .. }));
         return plan;
     }
     Plan {

@@ -3,7 +3,7 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::effect::{ProcessSpec, VipFeed};
+use crate::effect::{ProcessSpec, VipConfig};
 
 /// etcd reads these flags only with an empty data directory. The first host's member changes from `new` to `existing`, which must not
 /// restart it.
@@ -25,8 +25,8 @@ pub fn digest(process: &ProcessSpec) -> String {
 }
 
 /// Digest of khavip's configuration. [`khactl_model::facts::VipFact`] reports that of the active one.
-pub fn feed_digest(feed: &VipFeed) -> String {
-    of_json(feed)
+pub fn vip_config_digest(config: &VipConfig) -> String {
+    of_json(config)
 }
 
 fn of_json(value: &impl serde::Serialize) -> String {

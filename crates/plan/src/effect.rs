@@ -49,7 +49,7 @@ pub enum Effect {
     /// Stop a process gracefully: SIGTERM, then SIGKILL to its group after the grace period.
     StopProcess { name: ComponentName, grace_ms: u64 },
     /// Stop a hung process, and count that as an unexpected exit. Does nothing if the component has another PID by now.
-    EndHung {
+    StopHung {
         name: ComponentName,
         pid: u32,
         grace_ms: u64,
@@ -67,7 +67,7 @@ pub enum Effect {
         operation: u64,
     },
     /// Push a configuration to khavip.
-    FeedVip(Box<VipFeed>),
+    PushVipConfig(Box<VipConfig>),
     /// Append a command to the Raft log.
     Propose(Command),
     /// Leader: make a host a Raft learner.
@@ -118,14 +118,14 @@ impl Effect {
     pub fn process(&self) -> Option<ComponentName> {
         match self {
             Self::EnsureProcess(process) => Some(process.name),
-            Self::StopProcess { name, .. } | Self::EndHung { name, .. } => Some(*name),
+            Self::StopProcess { name, .. } | Self::StopHung { name, .. } => Some(*name),
             _ => None,
         }
     }
 
     /// Whether it concerns khavip, whose own loop carries it out.
     pub fn is_khavips(&self) -> bool {
-        matches!(self, Self::FeedVip(_)) || self.process() == Some(ComponentName::Khavip)
+        matches!(self, Self::PushVipConfig(_)) || self.process() == Some(ComponentName::Khavip)
     }
 }
 
@@ -135,7 +135,7 @@ pub enum Content {
     /// This text.
     Text(String),
     /// The private key of a CA, unsealed by the executor.
-    AuthorityKey(&'static str),
+    CaKey(&'static str),
     /// A sealed secret, unsealed by the executor.
     Secret(&'static str),
     /// The sealed content of an entry of `spec.files`, by the name of its secret.
@@ -161,7 +161,7 @@ pub struct ProcessSpec {
 
 /// khavip's complete desired state, which is pushed again on every change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VipFeed {
+pub struct VipConfig {
     /// 32 hexadecimal digits.
     pub cluster_id: String,
     /// This host's id.

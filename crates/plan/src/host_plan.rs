@@ -55,7 +55,7 @@ fn plan_components(cx: &Cx<'_>, components: &[&dyn Component]) -> HostPlan {
     }
     // Stop hung processes first: that takes a second, while replacing a process may take fifteen.
     host.effects
-        .sort_by_key(|effect| !matches!(effect, Effect::EndHung { .. }));
+        .sort_by_key(|effect| !matches!(effect, Effect::StopHung { .. }));
     host
 }
 

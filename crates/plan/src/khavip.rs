@@ -13,13 +13,13 @@ use khactl_model::status::Problem;
 
 use crate::component::{Component, Plan, Status, hold};
 use crate::cx::Cx;
-use crate::digest::feed_digest;
+use crate::digest::vip_config_digest;
 use crate::effect::{Effect, ProcessSpec};
 use crate::problem;
 use crate::process::{self, BackoffPolicy};
 
 pub use authenticated::confirm_readiness;
-pub use config::vip_feed;
+pub use config::vip_config;
 pub use silence::Silence;
 
 /// Makes API clients detect a hung connection within 10 s instead of 45 s.
@@ -64,14 +64,14 @@ impl Component for Khavip {
             });
             return plan;
         }
-        let config = vip_feed(cx);
+        let config = vip_config(cx);
         plan.status = if vip.fed.is_empty() {
             Status::starting("it has not received its configuration yet")
         } else {
             Status::Ready
         };
-        if vip.fed != feed_digest(&config) {
-            plan.effects.push(Effect::FeedVip(Box::new(config)));
+        if vip.fed != vip_config_digest(&config) {
+            plan.effects.push(Effect::PushVipConfig(Box::new(config)));
         }
         plan
     }

@@ -32,7 +32,7 @@ impl Delay {
         })
     }
 
-    pub fn bears(self, lease_ms: u32) -> bool {
+    pub fn supports(self, lease_ms: u32) -> bool {
         let needed_us = 2 * (u64::from(self.round_trip_us) + u64::from(self.lateness_us));
         needed_us <= spare_us(lease_ms)
     }
@@ -41,7 +41,7 @@ impl Delay {
     pub fn profile(self) -> Option<Profile> {
         [Profile::Fast, Profile::Lan, Profile::Wan]
             .into_iter()
-            .find(|profile| self.bears(profile.lease_ms()))
+            .find(|profile| self.supports(profile.lease_ms()))
     }
 }
 
@@ -58,7 +58,7 @@ pub fn majority_round_trip(others: usize, answered_us: impl Iterator<Item = u32>
 }
 
 /// A lease member that is silent for longer counts as unreachable. Members other than the holder send a request every second.
-pub const LEASE_HEARD_MS: u32 = 3_000;
+pub const LEASE_PEER_TIMEOUT_MS: u32 = 3_000;
 
 /// Whether this khavip would reach a majority after joining a lease that has `members` members. A peer that does not answer in time for
 /// a renewal does not count.
@@ -66,7 +66,7 @@ pub(crate) fn would_find_majority(vip: &VipFact, members: usize, lease_ms: u32) 
     let in_time = |us: u32| u64::from(us) <= spare_us(lease_ms);
     let peers = vip.measured.peers.iter();
     let reachable =
-        peers.filter(|peer| peer.silent_ms <= LEASE_HEARD_MS && in_time(peer.rtt_us_p50));
+        peers.filter(|peer| peer.silent_ms <= LEASE_PEER_TIMEOUT_MS && in_time(peer.rtt_us_p50));
     reachable.count() >= members.div_ceil(2)
 }
 
@@ -121,9 +121,9 @@ mod tests {
     #[test]
     fn the_limits_are_half_of_what_is_left_between_a_renewal_and_the_deadline() {
         for (lease_ms, limit_us) in [(60, 21_900), (250, 96_000), (2_000, 778_500), (40, 14_100)] {
-            assert!(delay(limit_us, 0).bears(lease_ms), "{lease_ms}");
-            assert!(delay(0, limit_us).bears(lease_ms), "{lease_ms}");
-            assert!(!delay(limit_us, 1).bears(lease_ms), "{lease_ms}");
+            assert!(delay(limit_us, 0).supports(lease_ms), "{lease_ms}");
+            assert!(delay(0, limit_us).supports(lease_ms), "{lease_ms}");
+            assert!(!delay(limit_us, 1).supports(lease_ms), "{lease_ms}");
         }
     }
 

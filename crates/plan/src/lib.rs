@@ -60,21 +60,21 @@ pub use cause::{probable_cause, taken_address};
 pub use cluster_cx::{ClusterCx, REPORT_FRESH_MS, RaftFacts};
 pub use component::{Component, Plan, Status};
 pub use cx::{Cx, Paths};
-pub use digest::{digest, feed_digest, sha256_hex};
+pub use digest::{digest, vip_config_digest, sha256_hex};
 pub use etcd::damage::{ROLLED_BACK, blames_data, startup_hash};
 pub use etcd::quota_bytes as etcd_quota_bytes;
 pub use host_plan::{HostPlan, plan_host};
-pub use khavip::{Silence, confirm_readiness, plan_khavip, vip_feed};
+pub use khavip::{Silence, confirm_readiness, plan_khavip, vip_config};
 pub use leader::plan_cluster;
-pub use lease_profile::{Delay, LEASE_HEARD_MS, majority_round_trip};
-pub use membership::{LEASE_S_MS, Verdict, fence_majority, judge_removal};
-pub use pki::{LeafPlace, Watched, is_superseded, renewal_s, watched};
-pub use placement::{Move, PlacementCx, Steadiness, place};
+pub use lease_profile::{Delay, LEASE_PEER_TIMEOUT_MS, majority_round_trip};
+pub use membership::{LEASE_S_MS, Verdict, fence_majority, check_removal};
+pub use pki::{CertificateFiles, Watched, is_superseded, renewal_s, watched};
+pub use placement::{Move, PlacementCx, FitnessHistory, place};
 pub use probing::{ProbeKind, Probing};
 pub use process::crash_of;
 pub use registry::components;
 pub use spec_change::{
     ChangeRefusal, SpecChange, changes_arguments, encryption_differs, refuse_two_leaders,
-    refuse_weights_of_strangers, restarted_components, spec_changes, storage_flag_changed,
+    refuse_weights_of_unknown_hosts, restarted_components, spec_changes, storage_flag_changed,
     with_arguments_of,
 };

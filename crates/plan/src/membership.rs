@@ -16,4 +16,4 @@ pub(crate) mod quorum;
 pub(crate) mod raft;
 
 pub use lease::{LEASE_S_MS, fence_majority};
-pub use quorum::{Verdict, judge_removal};
+pub use quorum::{Verdict, check_removal};

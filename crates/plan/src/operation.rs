@@ -32,12 +32,12 @@ use crate::effect::Effect;
 use crate::step::Step;
 
 pub use crate::agreement::repair_needs_members; // Former path.
-pub use bootstrap::{API_AT_VIP, CERTIFICATES, held_by_nobody};
-pub use defrag::{SKIP, begin_defrag, judge_defrag};
+pub use bootstrap::{API_AT_VIP, CERTIFICATES, no_holder_message};
+pub use defrag::{SKIP, begin_defrag, check_defrag};
 pub use health::RestartVerdict;
 pub use join::{BUNDLE, VANISHED_MS};
 pub use repair::{RepairRefusal, begin_repair, is_evicted};
-pub use restart::{begin_restart, judge_restart};
+pub use restart::{begin_restart, check_restart};
 pub use restore::BYTES;
 pub use rotate::{CONFIRM_DROP, CONFIRM_SWITCH, RotationTask, instructions, restarted_for};
 pub use upgrade::DISTRIBUTE;

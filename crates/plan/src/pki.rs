@@ -19,7 +19,7 @@ use crate::digest::sha256_hex;
 use crate::effect::{Content, Effect};
 use wanted::{File, Wanted};
 
-pub use certificates::{LeafPlace, is_superseded, renewal_s};
+pub use certificates::{CertificateFiles, is_superseded, renewal_s};
 pub(crate) use wanted::trusted_cas;
 pub use wanted::{Watched, watched};
 

@@ -36,7 +36,7 @@ const SETTLE_MS: u64 = 5_000;
 
 /// How long each host has been fit or unfit, as observed by this leader. A new leader starts with an empty history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Steadiness {
+pub struct FitnessHistory {
     hosts: BTreeMap<u64, HostFitness>,
     moved_ms: Option<u64>,
     /// The successor of the last handover, until it reports that it holds the VIP.
@@ -60,7 +60,7 @@ pub struct PlacementCx<'a> {
     /// The newest report of each host by its id, with its age in milliseconds, the leader's own included.
     pub reports: &'a BTreeMap<u64, (HostReport, u64)>,
     /// Updated with the same reports.
-    pub steadiness: &'a Steadiness,
+    pub fitness: &'a FitnessHistory,
     /// Milliseconds of CLOCK_BOOTTIME.
     pub now_ms: u64,
 }
@@ -76,7 +76,7 @@ pub struct Move {
     pub why: String,
 }
 
-impl Steadiness {
+impl FitnessHistory {
     pub fn observe(
         &mut self,
         state: &ClusterState,
@@ -146,7 +146,7 @@ impl Steadiness {
 
 /// The hand-over that should be made now, if one should.
 pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
-    if !cx.steadiness.settled(cx.now_ms) {
+    if !cx.fitness.settled(cx.now_ms) {
         return None;
     }
     let holder = holder(cx)?;
@@ -163,7 +163,7 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
     let after = |min_ms: u64, eligible: &dyn Fn(&Host) -> bool| {
         others
             .iter()
-            .find(|host| eligible(host) && cx.steadiness.fit_for(host.id, cx.now_ms, min_ms))
+            .find(|host| eligible(host) && cx.fitness.fit_for(host.id, cx.now_ms, min_ms))
             .copied()
     };
     if holder.removal.is_some() {
@@ -175,7 +175,7 @@ pub fn place(cx: &PlacementCx<'_>) -> Option<Move> {
             why,
         });
     }
-    if cx.steadiness.unfit_for(holder.id, cx.now_ms, UNFIT_MS) {
+    if cx.fitness.unfit_for(holder.id, cx.now_ms, UNFIT_MS) {
         let to = after(SUCCESSOR_FIT_MS, &|_| true)?;
         let why = format!("{} cannot serve, and {} can", holder.name, to.name);
         return Some(Move {

@@ -234,7 +234,7 @@ fn delay_hung_restart(until_ms: u64, why: &str) -> Plan {
 }
 
 pub(crate) fn stop_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -> Plan {
-    let effect = Effect::EndHung {
+    let effect = Effect::StopHung {
         name,
         pid,
         grace_ms: HUNG_GRACE_MS,

@@ -65,7 +65,7 @@ pub fn changes_arguments(changes: &[SpecChange]) -> bool {
 }
 
 /// Refuses new weights for unknown hosts. The existing weight of a removed host may stay.
-pub fn refuse_weights_of_strangers(changes: &mut [SpecChange], is_host: impl Fn(&str) -> bool) {
+pub fn refuse_weights_of_unknown_hosts(changes: &mut [SpecChange], is_host: impl Fn(&str) -> bool) {
     for change in changes {
         let host = change.path.strip_prefix(WEIGHTS);
         if !change.after.is_empty() && host.is_some_and(|host| !is_host(host)) {

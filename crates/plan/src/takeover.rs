@@ -1,8 +1,8 @@
 //! Decides when to clear the leader election Lease of a dead controller manager or scheduler, so that another instance can lead before
 //! it expires. The process would have done the same in a graceful shutdown.
 //!
-//! The holder must be proven dead: either this host has observed its own process exit ([`judge_own`]), or a lost host's khavip must
-//! have killed it by now ([`judge_lost`], docs/fence.md). Otherwise the Lease is left to expire. No wall clocks are compared, and the
+//! The holder must be proven dead: either this host has observed its own process exit ([`evaluate_own_exit`]), or a lost host's khavip must
+//! have killed it by now ([`evaluate_lost_host`], docs/fence.md). Otherwise the Lease is left to expire. No wall clocks are compared, and the
 //! update is conditional on the resource version that was evaluated.
 
 mod history;
@@ -16,10 +16,10 @@ use khactl_model::state::{ClusterState, Host, Role};
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use history::Sightings;
-pub use lost::{Armed, Fenced, LostCx, SILENCE_MS, Voice, judge_lost};
-pub use own::{OwnEnd, judge_own};
-pub use stale_leader::Reign;
+pub use history::LeaseHistory;
+pub use lost::{Armed, Fenced, LostCx, SILENCE_MS, PeerSilence, evaluate_lost_host};
+pub use own::{OwnExit, evaluate_own_exit};
+pub use stale_leader::StaleLeaderCheck;
 
 /// What to do with a Lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,15 +120,15 @@ impl fmt::Display for Refusal {
 }
 
 /// Why the holder of a component's Lease cannot be attributed to this host, if it cannot.
-pub fn doubt(
+pub fn attribution_blocker(
     spec: &ValidSpec,
     component: ComponentName,
     host: &Host,
     machine: &str,
     state: &ClusterState,
-    told: &BTreeMap<u64, Armed>,
+    armed: &BTreeMap<u64, Armed>,
 ) -> Option<Refusal> {
-    forbidden(spec, component).or_else(|| ambiguous_name(host, machine, state, told))
+    forbidden(spec, component).or_else(|| ambiguous_name(host, machine, state, armed))
 }
 
 /// Why the spec rules out clearing a component's Lease, if it does.
@@ -170,7 +170,7 @@ fn ambiguous_name(
     host: &Host,
     machine: &str,
     state: &ClusterState,
-    told: &BTreeMap<u64, Armed>,
+    armed: &BTreeMap<u64, Armed>,
 ) -> Option<Refusal> {
     if Host::name_on(machine) != host.name {
         return Some(Refusal::NameUnproven {
@@ -184,7 +184,7 @@ fn ambiguous_name(
         .values()
         .filter(|other| other.id != host.id && other.role == Role::ControlPlane);
     others.find_map(|other| {
-        let name = told.get(&other.id).map_or("", |told| told.machine.as_str());
+        let name = armed.get(&other.id).map_or("", |armed| armed.machine.as_str());
         if name.is_empty() {
             return Some(Refusal::MachineUnknown(other.name.clone()));
         }

@@ -8,7 +8,7 @@ use khactl_model::state::ClusterState;
 use khactl_plan::addresses::vip_notes;
 use khactl_plan::features::spec_requirement;
 use khactl_plan::{
-    SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_strangers, spec_changes,
+    SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_unknown_hosts, spec_changes,
 };
 use khactl_proto::v1;
 use khactl_proto::v1::apply_config_request::Mode;
@@ -88,7 +88,7 @@ pub(crate) async fn apply(
     }
     let rehearsal_note = keep_rehearsal(node, &state, &mut next);
     let mut changes = spec_changes(&present, &next);
-    refuse_weights_of_strangers(&mut changes, |host| state.hosts.contains_key(host));
+    refuse_weights_of_unknown_hosts(&mut changes, |host| state.hosts.contains_key(host));
     let mode = request.mode();
     let restarts = changes_arguments(&changes);
     let mut notes = notes(&state, &next, restarts);

@@ -129,7 +129,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
         (Work::Defragment(request), _) if host.is_some() || name.is_empty() => {
             require_etcd(node, context)?;
             let evaluate = |cx: &khactl_plan::ClusterCx<'_>| {
-                (plan::judge_defrag(cx), plan::begin_defrag(cx, name, None))
+                (plan::check_defrag(cx), plan::begin_defrag(cx, name, None))
             };
             match leader_loop::with_cluster_cx(node, context, evaluate)? {
                 (RestartVerdict::Unsafe(why), _) => return Err(unsafe_error(why)),

@@ -11,7 +11,7 @@ use khactl_model::command::{Command, OperationKind};
 use khactl_model::facts::HostReport;
 use khactl_model::state::{ClusterState, Host, OperationState};
 use khactl_plan::agreement::blocks_removal;
-use khactl_plan::{REPORT_FRESH_MS, Verdict, judge_removal};
+use khactl_plan::{REPORT_FRESH_MS, Verdict, check_removal};
 use khactl_proto::v1;
 use std::sync::Arc;
 
@@ -104,7 +104,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, removal: &RemovalRequest) ->
         .ok_or_else(|| no_host(CONTEXT, host_name))?;
     if host.removal.is_none() {
         removal.refuse(leader_loop::with_cluster_cx(node, "validate a removal", |cx| {
-            judge_removal(cx, host.id)
+            check_removal(cx, host.id)
         })?)?;
         refuse_loss_of_good_data(node, host, removal).await?;
     }
@@ -160,14 +160,14 @@ impl RemovalRequest {
         let host_name = &self.host_name;
         match verdict {
             Verdict::Harmless => Ok(()),
-            Verdict::BearsLess(_) if self.force => Ok(()),
-            Verdict::BearsLess(numbers) => Err(AgentError::new(
+            Verdict::ReducesTolerance(_) if self.force => Ok(()),
+            Verdict::ReducesTolerance(numbers) => Err(AgentError::new(
                 "KHA2085",
                 self.context(),
                 format!("removing {host_name} reduces fault tolerance: {numbers}"),
                 "join another host first, or use `--force` to proceed anyway",
             )),
-            Verdict::Stops(numbers) => Err(AgentError::new(
+            Verdict::LosesQuorum(numbers) => Err(AgentError::new(
                 "KHA2084",
                 self.context(),
                 format!("without {host_name}, {numbers}"),

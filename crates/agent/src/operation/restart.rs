@@ -3,7 +3,7 @@
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
 use khactl_plan::features::requirement;
-use khactl_plan::operation::{RestartVerdict, begin_restart, judge_restart};
+use khactl_plan::operation::{RestartVerdict, begin_restart, check_restart};
 use khactl_proto::v1;
 
 use super::follow::Follower;
@@ -92,7 +92,7 @@ pub(crate) async fn begin(
     // A running restart was validated when it began, and the state machine rejects a second one.
     if state.running(OperationKind::Restart).is_none() {
         match leader_loop::with_cluster_cx(node, CONTEXT, |cx| {
-            judge_restart(cx, component, &request.host)
+            check_restart(cx, component, &request.host)
         })? {
             RestartVerdict::Unsafe(why) => {
                 let advice = "nothing was restarted; wait until `khactl status` shows all hosts ready and no operation, or select a \

@@ -134,7 +134,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         ));
     }
     let versions = versions(directory, bundle.manifest());
-    findings.extend(rules::bundle::judge(&versions).into_iter().map(to_proto));
+    findings.extend(rules::bundle::check(&versions).into_iter().map(to_proto));
     findings
 }
 

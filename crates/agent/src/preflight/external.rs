@@ -5,7 +5,7 @@ use khactl_host::HostError;
 use khactl_host::probe::{Probe, Readiness};
 use khactl_host::tls::{Alpn, TlsMaterial};
 use khactl_model::spec::{ClusterSpec, HealthScheme, HealthSpec, Mode, ValidSpec};
-use khactl_plan::operation::held_by_nobody;
+use khactl_plan::operation::no_holder_message;
 use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -132,7 +132,7 @@ pub(crate) async fn answers_at_vip(node: &Node, spec: &ValidSpec) -> Result<(), 
         ));
     }
     if vip.holder.is_none() {
-        return Err(held_by_nobody(&vip));
+        return Err(no_holder_message(&vip));
     }
     for address in at_vip(spec) {
         run_probe(&spec.balancer.health, address, None).await?;

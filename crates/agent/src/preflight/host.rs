@@ -34,13 +34,13 @@ pub(super) async fn quick_checks(agent: &Agent, spec: Option<&ValidSpec>) -> Vec
     let mode = spec.map(|spec| spec.control_plane.mode);
     let declared = leftovers::Declared { mode, vips: &vips };
     let mut found = vec![
-        kernel::judge(&release),
-        cgroups::judge(&groups),
-        swap::judge(&areas),
+        kernel::check(&release),
+        cgroups::check(&groups),
+        swap::check(&areas),
     ];
-    found.extend(clock::judge(&clock_facts));
-    found.extend(leftovers::judge(&left, declared));
-    found.extend(users::judge(&accounts, mode));
+    found.extend(clock::check(&clock_facts));
+    found.extend(leftovers::check(&left, declared));
+    found.extend(users::check(&accounts, mode));
     found.into_iter().map(to_proto).collect()
 }
 
@@ -60,7 +60,7 @@ pub(super) async fn slow_checks(
         .flat_map(|interface| interface.addresses)
         .map(|(address, _)| address)
         .collect();
-    let names = names::judge(&resolved, &own).into_iter().map(to_proto);
+    let names = names::check(&resolved, &own).into_iter().map(to_proto);
     (std::iter::once(disk).chain(names).collect(), fsync_p99_us)
 }
 
@@ -71,7 +71,7 @@ async fn disk(agent: &Agent) -> (Finding, Option<u32>) {
         .ok()
         .map(|facts| facts.p99_us.try_into().unwrap_or(u32::MAX));
     let finding = match measured {
-        Ok(facts) => to_proto(disk_sync::judge(&facts)),
+        Ok(facts) => to_proto(disk_sync::check(&facts)),
         Err(error) => Finding {
             level: Level::Warning.into(),
             check: "fsync".into(),

@@ -8,7 +8,7 @@ use khactl_model::preflight::PathFacts;
 use khactl_model::spec::{API_PORT, Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::majority_round_trip;
-use khactl_plan::preflight::paths::{judge, unasked};
+use khactl_plan::preflight::paths::{check as check_facts, query_failed};
 use khactl_proto::v1::{Finding, TryPathsRequest};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -39,7 +39,7 @@ pub(super) async fn probe_all(agent: &Agent, spec: Option<&ValidSpec>, peers: &[
         (of_cluster(&node).await, None)
     } else {
         let paths = to_peers(agent, spec, peers).await;
-        (judge(&paths, false), round_trip_us(&paths))
+        (check_facts(&paths, false), round_trip_us(&paths))
     };
     Paths {
         findings: found.into_iter().map(to_proto).collect(),
@@ -87,10 +87,10 @@ async fn of_cluster(node: &Node) -> Vec<khactl_plan::preflight::Finding> {
     for (name, response) in response {
         match response {
             Ok(more) => paths.extend(more),
-            Err(why) => unchecked.push(unasked(name, &why)),
+            Err(why) => unchecked.push(query_failed(name, &why)),
         }
     }
-    let mut found = judge(&paths, true);
+    let mut found = check_facts(&paths, true);
     found.extend(unchecked);
     found
 }

@@ -78,7 +78,7 @@ pub(super) fn finding(measured: &Measured, lease_ms: Option<u32>) -> Finding {
         "a real-time thread wakes up at most {} us late{round_trip}: this host supports {supported}",
         delay.lateness_us
     );
-    let short = lease_ms.is_some_and(|lease_ms| !delay.bears(lease_ms));
+    let short = lease_ms.is_some_and(|lease_ms| !delay.supports(lease_ms));
     let (finding, cure) = match (refused, short) {
         (None, false) => {
             return Finding {

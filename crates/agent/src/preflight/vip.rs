@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use khactl_host::network;
 use khactl_model::spec::ValidSpec;
-use khactl_plan::preflight::vip::judge;
+use khactl_plan::preflight::vip::check as check_facts;
 use khactl_proto::v1::Finding;
 
 use super::{address_conflict, to_proto};
@@ -24,5 +24,5 @@ pub(super) async fn findings(agent: &Agent, spec: Option<&ValidSpec>, joins: boo
         .map(async |vip| Some((vip, address_conflict::other_owners(vip).await?)));
     let owners: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
     let mode = spec.control_plane.mode;
-    judge(&owners, mode).into_iter().map(to_proto).collect()
+    check_facts(&owners, mode).into_iter().map(to_proto).collect()
 }

@@ -70,7 +70,7 @@ impl EffectExecutor {
                 .stop(name, Duration::from_millis(grace_ms))
                 .await
                 .map_err(|error| host_error("stop a component", &error)),
-            Effect::EndHung {
+            Effect::StopHung {
                 name,
                 pid,
                 grace_ms,
@@ -92,7 +92,7 @@ impl EffectExecutor {
                 self.node.propose(&actor, command).await.map(drop)
             }
             // The VIP loop and the leader loop execute these.
-            Effect::FeedVip(_)
+            Effect::PushVipConfig(_)
             | Effect::RaftAddLearner { .. }
             | Effect::RaftPromote { .. }
             | Effect::RaftRemove { .. }
@@ -129,7 +129,7 @@ impl EffectExecutor {
     ) -> Result<(), AgentError> {
         let bytes = match content {
             Content::Text(text) => text.clone().into_bytes(),
-            Content::AuthorityKey(name) => {
+            Content::CaKey(name) => {
                 issue::unseal_ca_key(&self.node.state(), &self.node.sealing(), name)?
                     .as_bytes()
                     .to_vec()

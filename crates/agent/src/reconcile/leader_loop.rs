@@ -332,10 +332,10 @@ impl LeaderLoop {
             | Effect::IssueCertificate { .. }
             | Effect::EnsureProcess(_)
             | Effect::StopProcess { .. }
-            | Effect::EndHung { .. }
+            | Effect::StopHung { .. }
             | Effect::SwitchEtcdData { .. }
             | Effect::RecoverEtcdData { .. }
-            | Effect::FeedVip(_) => Ok(()),
+            | Effect::PushVipConfig(_) => Ok(()),
         }
     }
 

@@ -9,7 +9,7 @@ use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
 use khactl_pki::{CertFacts, CertKey, SealingKey};
 use khactl_plan::effect::Content;
-use khactl_plan::{LeafPlace, Paths, Watched, taken_address, watched};
+use khactl_plan::{CertificateFiles, Paths, Watched, taken_address, watched};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -276,7 +276,7 @@ impl Observer {
                 continue;
             }
             let wanted = match content {
-                Content::AuthorityKey(name) => {
+                Content::CaKey(name) => {
                     issue::unseal_ca_key(inputs.state, inputs.sealing, name)
                         .map(|key| khactl_plan::sha256_hex(key.as_bytes()))
                 }
@@ -295,7 +295,7 @@ impl Observer {
 
     fn leaves(
         &mut self,
-        locations: &[LeafPlace],
+        locations: &[CertificateFiles],
         state: &ClusterState,
     ) -> BTreeMap<String, CertificateFact> {
         let mut facts = BTreeMap::new();
@@ -334,7 +334,7 @@ fn is_replaced_since(paths: &Paths, exit_ms: u64) -> bool {
     member.is_ok_and(|found| found.ctime() * 1000 + found.ctime_nsec() / 1_000_000 > exit_wall_ms)
 }
 
-fn read_certificate(location: &LeafPlace, state: &ClusterState) -> Result<CertificateFact, &'static str> {
+fn read_certificate(location: &CertificateFiles, state: &ClusterState) -> Result<CertificateFact, &'static str> {
     let read =
         |path: &str| zeroize::Zeroizing::new(std::fs::read_to_string(path).unwrap_or_default());
     let pem = read(&location.cert);

@@ -1,7 +1,7 @@
 //! VIP placement on the leader: evaluates the host reports and has the holder transfer the VIP if another host should hold it. It is
 //! idle on other hosts.
 
-use khactl_plan::{Move, PlacementCx, Steadiness, place};
+use khactl_plan::{Move, PlacementCx, FitnessHistory, place};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>) {
     let placement = PlacementLoop {
         node: Arc::clone(node),
         spec: CurrentSpec::default(),
-        steadiness: Steadiness::default(),
+        fitness: FitnessHistory::default(),
         term: None,
     };
     let stopping = agent.tasks.stopping();
@@ -34,7 +34,7 @@ struct PlacementLoop {
     node: Arc<Node>,
     /// The active spec, parsed once per revision.
     spec: CurrentSpec,
-    steadiness: Steadiness,
+    fitness: FitnessHistory,
     /// The Raft term in which the hosts were observed.
     term: Option<u64>,
 }
@@ -55,7 +55,7 @@ impl PlacementLoop {
             (status.term, status.is_leader)
         };
         if !leads || self.term != Some(term) {
-            self.steadiness = Steadiness::default();
+            self.fitness = FitnessHistory::default();
             self.term = leads.then_some(term);
         }
         if !leads {
@@ -67,12 +67,12 @@ impl PlacementLoop {
         node.machine.read(|machine| {
             let state = machine.state();
             let spec = self.spec.of(state)?;
-            self.steadiness.observe(state, &reports, now_ms);
+            self.fitness.observe(state, &reports, now_ms);
             place(&PlacementCx {
                 spec: &spec,
                 state,
                 reports: &reports,
-                steadiness: &self.steadiness,
+                fitness: &self.fitness,
                 now_ms,
             })
         })
@@ -84,10 +84,10 @@ impl PlacementLoop {
             return;
         };
         // Record the attempt even if it fails, so that it is not retried immediately.
-        self.steadiness.moves(time::boot_ms());
+        self.fitness.moves(time::boot_ms());
         match transfer::hand_over(&self.node, holder, wanted.to).await {
             Ok(true) => {
-                self.steadiness.moved(wanted.to);
+                self.fitness.moved(wanted.to);
                 tracing::info!(
                     from = wanted.from,
                     to = wanted.to,

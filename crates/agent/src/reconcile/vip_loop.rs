@@ -13,8 +13,8 @@
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, ProcessFact, VipFact, VipMeasured};
 use khactl_model::state::{ClusterState, Key};
-use khactl_plan::effect::{Effect, VipFeed};
-use khactl_plan::{Cx, Paths, Silence, feed_digest, plan_khavip, vip_feed};
+use khactl_plan::effect::{Effect, VipConfig};
+use khactl_plan::{Cx, Paths, Silence, vip_config_digest, plan_khavip, vip_config};
 use prost::Message;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
@@ -256,7 +256,7 @@ impl VipLoop {
             wall_s: time::wall_ms() / 1000,
             jitter: self.jitter,
         };
-        let config = vip_feed(&cx);
+        let config = vip_config(&cx);
         self.prepare_exit_cleanup(&state, &config);
         if let Some(process) = running {
             self.release_on_exit(process);
@@ -275,7 +275,7 @@ impl VipLoop {
         let had_effects = !plan.effects.is_empty();
         for effect in plan.effects {
             let outcome = match effect {
-                Effect::FeedVip(config) => self
+                Effect::PushVipConfig(config) => self
                     .push_config(&state, &config)
                     .await
                     .map_err(|error| problem(&host.name, &error)),
@@ -294,7 +294,7 @@ impl VipLoop {
         let settled = !arming && fact.as_ref().is_some_and(|fact| !fact.fed.is_empty());
         let current = fact
             .as_ref()
-            .is_some_and(|fact| fact.fed == feed_digest(&config));
+            .is_some_and(|fact| fact.fed == vip_config_digest(&config));
         self.publish(VipView {
             keys_revision: if current { config.keys_revision } else { 0 },
             fact,
@@ -329,7 +329,7 @@ impl VipLoop {
     async fn push_config(
         &mut self,
         state: &ClusterState,
-        config: &VipFeed,
+        config: &VipConfig,
     ) -> Result<(), AgentError> {
         let keys = self.lease_keys(state)?;
         let identity = self
@@ -358,8 +358,8 @@ impl VipLoop {
         })
     }
 
-    fn prepare_exit_cleanup(&self, state: &ClusterState, config: &VipFeed) {
-        self.exit_cleanup.prepare(&feed_digest(config), || {
+    fn prepare_exit_cleanup(&self, state: &ClusterState, config: &VipConfig) {
+        self.exit_cleanup.prepare(&vip_config_digest(config), || {
             let keys = self.lease_keys(state).ok()?;
             let request = request(config, &keys, "").ok()?;
             Some(Zeroizing::new(request.encode_to_vec()))

@@ -6,7 +6,7 @@ use khactl_model::facts::{ComponentState, HostReport};
 use khactl_model::metrics::{self as m, Metric};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, DrillResult, OperationState};
-use khactl_plan::LEASE_HEARD_MS;
+use khactl_plan::LEASE_PEER_TIMEOUT_MS;
 use khactl_proto::v1;
 use prometheus::{CounterVec, GaugeVec, Opts, Registry, TextEncoder};
 use std::collections::BTreeMap;
@@ -206,7 +206,7 @@ fn lease(out: &mut Samples, status: &v1::VipStatusResponse) {
         out.with(m::LEASE_DATAGRAMS, &[result], float(count));
     }
     for peer in &lease.peers {
-        out.with(m::PEER_UP, &[&peer.host], peer.silent_ms <= LEASE_HEARD_MS);
+        out.with(m::PEER_UP, &[&peer.host], peer.silent_ms <= LEASE_PEER_TIMEOUT_MS);
         out.with(
             m::PEER_ROUND_TRIP,
             &[&peer.host],

@@ -6,8 +6,8 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{
     FencedComponent, GateFact, VipFact, VipMeasured, VipPeerFact, VipProblem,
 };
-use khactl_plan::effect::VipFeed;
-use khactl_plan::{feed_digest, taken_address};
+use khactl_plan::effect::VipConfig;
+use khactl_plan::{vip_config_digest, taken_address};
 use khactl_proto::v1::{self, vip_client::VipClient as Client};
 use prost::Message;
 use std::path::{Path, PathBuf};
@@ -189,7 +189,7 @@ impl VipClient {
     /// A field cannot be converted, or khavip does not accept the configuration.
     pub(crate) async fn push_config(
         &mut self,
-        config: &VipFeed,
+        config: &VipConfig,
         keys: &LeaseKeys,
         identity_pem: &str,
     ) -> Result<(), VipClientError> {
@@ -201,7 +201,7 @@ impl VipClient {
             .feed(time::within(TIMEOUT, request))
             .await
             .map_err(|status| VipClientError::Call(Box::new(status)))?;
-        self.pushed = Some((digest.as_ref().to_vec(), feed_digest(config)));
+        self.pushed = Some((digest.as_ref().to_vec(), vip_config_digest(config)));
         Ok(())
     }
 }
@@ -239,7 +239,7 @@ async fn with_port_holder(message: String) -> String {
 /// # Errors
 /// A field cannot be converted.
 pub(crate) fn request(
-    config: &VipFeed,
+    config: &VipConfig,
     keys: &LeaseKeys,
     identity_pem: &str,
 ) -> Result<v1::VipFeedRequest, VipClientError> {

@@ -8,7 +8,7 @@ use khactl_model::state::{EtcdStage, Key, Role};
 use std::net::SocketAddr;
 
 use crate::cx::Cx;
-use crate::effect::{Backend, Health, LeaseMember, Limits, VipFeed};
+use crate::effect::{Backend, Health, LeaseMember, Limits, VipConfig};
 use crate::placement::preference;
 
 /// Sent instead of the CA if the configured file has never been readable. Every backend then fails its check, so this host does not
@@ -16,9 +16,9 @@ use crate::placement::preference;
 const UNREADABLE_CA: &str = "# the file could not be read\n";
 
 /// The whole desired state of this host's khavip.
-pub fn vip_feed(cx: &Cx<'_>) -> VipFeed {
+pub fn vip_config(cx: &Cx<'_>) -> VipConfig {
     let spec = cx.spec;
-    VipFeed {
+    VipConfig {
         cluster_id: cx
             .state
             .cluster

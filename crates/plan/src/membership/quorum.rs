@@ -29,9 +29,9 @@ pub enum Verdict {
     /// The cluster tolerates as many failures afterwards.
     Harmless,
     /// The cluster tolerates fewer failures. The message gives the counts.
-    BearsLess(String),
+    ReducesTolerance(String),
     /// A group would lose quorum. The message gives the counts.
-    Stops(String),
+    LosesQuorum(String),
 }
 
 impl Group {
@@ -125,7 +125,7 @@ impl Count {
 }
 
 /// The effect of removing a host, assuming that the removals in progress have finished.
-pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
+pub fn check_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
     let leaving: Vec<u64> = cx
         .hosts()
         .into_iter()
@@ -137,7 +137,7 @@ pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
         host.id != host_id && host.role == Role::ControlPlane && cx.report(host.id).is_some()
     });
     if !serves {
-        return Verdict::Stops("no running control plane host would be left".to_owned());
+        return Verdict::LosesQuorum("no running control plane host would be left".to_owned());
     }
     let mut reductions = Vec::new();
     for group in Group::ALL {
@@ -146,7 +146,7 @@ pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
         }
         let (before, after) = (group.without(cx, &leaving), group.without(cx, &with_it));
         if !after.has_majority() {
-            return Verdict::Stops(format!(
+            return Verdict::LosesQuorum(format!(
                 "{} would lose quorum: {}",
                 group.name(),
                 after.describe()
@@ -166,6 +166,6 @@ pub fn judge_removal(cx: &ClusterCx<'_>, host_id: u64) -> Verdict {
     if reductions.is_empty() {
         Verdict::Harmless
     } else {
-        Verdict::BearsLess(reductions.join("; "))
+        Verdict::ReducesTolerance(reductions.join("; "))
     }
 }

@@ -143,7 +143,7 @@ fn vip(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
     when(cx, run, |_, report| match &report.vip {
         None => Err("khavip does not answer yet".to_owned()),
         Some(vip) if vip.holder.is_none() && !cx.spec.vip.addresses.is_empty() => {
-            Err(held_by_nobody(vip))
+            Err(no_holder_message(vip))
         }
         Some(vip) if vip.backends.iter().any(|(_, healthy)| *healthy) => Ok(()),
         Some(_) => Err("no API server behind it is healthy yet".to_owned()),
@@ -151,7 +151,7 @@ fn vip(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
 }
 
 /// The message while no host holds the VIP. It includes why this host does not acquire it, such as an address conflict.
-pub fn held_by_nobody(vip: &VipFact) -> String {
+pub fn no_holder_message(vip: &VipFact) -> String {
     let missing = "no host holds it yet";
     match vip.reason.as_str() {
         "" => missing.to_owned(),

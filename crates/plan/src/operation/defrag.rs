@@ -74,7 +74,7 @@ fn blocker(cx: &ClusterCx<'_>, own: Option<OperationKind>) -> Option<String> {
 }
 
 /// Validates a defragmentation.
-pub fn judge_defrag(cx: &ClusterCx<'_>) -> RestartVerdict {
+pub fn check_defrag(cx: &ClusterCx<'_>) -> RestartVerdict {
     if let Some(why) = blocker(cx, None) {
         RestartVerdict::Unsafe(why)
     } else if alarms::voters(cx).len() < 3 && !alarms::has_alarm(cx, NOSPACE) {
@@ -117,7 +117,7 @@ pub(super) fn automatically(cx: &ClusterCx<'_>) -> Step {
             && known.params.contains_key(COMPACT) >= nospace
             && (0..interval_ms).contains(&(cx.wall_ms - known.started_at_ms))
     });
-    let allowed = match judge_defrag(cx) {
+    let allowed = match check_defrag(cx) {
         RestartVerdict::Safe => true,
         RestartVerdict::Interrupts(_) => members.iter().any(|(_, h)| alarms::is_near_quota(h)),
         RestartVerdict::Unsafe(_) => false,

@@ -14,8 +14,8 @@ use super::bootstrap::{
 use super::{Journal, Run, StepDef, Table};
 use crate::cluster_cx::ClusterCx;
 use crate::effect::Effect;
-use crate::lease_profile::LEASE_HEARD_MS;
-use crate::membership::{Verdict, etcd, judge_removal, raft};
+use crate::lease_profile::LEASE_PEER_TIMEOUT_MS;
+use crate::membership::{Verdict, etcd, check_removal, raft};
 use crate::step::Step;
 
 /// A step that a host reports itself: it has the bundle that the spec names.
@@ -73,7 +73,7 @@ fn has_vanished(cx: &ClusterCx<'_>, host: &Host) -> bool {
         && !cx.state.lease.members.contains(&host.id)
         && !was_kept(cx, host)
         && !serves_api(cx, host)
-        && !matches!(judge_removal(cx, host.id), Verdict::Stops(_))
+        && !matches!(check_removal(cx, host.id), Verdict::LosesQuorum(_))
 }
 
 /// Whether an operator has aborted a removal of this host. That also takes a full member out of the lease.
@@ -162,5 +162,5 @@ fn lease(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
 /// Whether no lease member answers the requests that khavip sends every second.
 fn reaches_no_peer(vip: &VipFact) -> bool {
     let peers = &vip.measured.peers;
-    vip.ready && !peers.is_empty() && peers.iter().all(|peer| peer.silent_ms > LEASE_HEARD_MS)
+    vip.ready && !peers.is_empty() && peers.iter().all(|peer| peer.silent_ms > LEASE_PEER_TIMEOUT_MS)
 }

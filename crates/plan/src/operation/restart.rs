@@ -42,7 +42,7 @@ const POLICY: Policy = Policy {
 };
 
 /// Validates a restart on one host, or on all if `host_name` is empty.
-pub fn judge_restart(
+pub fn check_restart(
     cx: &ClusterCx<'_>,
     component: ComponentName,
     host_name: &str,

@@ -25,7 +25,7 @@ const STAGGER_HOSTS: i64 = 9;
 
 /// The files of a certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeafPlace {
+pub struct CertificateFiles {
     /// `khactl_pki::CertKind`'s name.
     pub leaf: &'static str,
     /// The certificate, 0644.
@@ -47,10 +47,10 @@ pub(super) struct CertificatePlan {
 }
 
 /// The certificates that a host needs.
-pub(super) fn required(spec: &ValidSpec, paths: &Paths, serves_api: bool) -> Vec<LeafPlace> {
+pub(super) fn required(spec: &ValidSpec, paths: &Paths, serves_api: bool) -> Vec<CertificateFiles> {
     let files = |leaf, directory: &str, file: &str, owner| {
         let directory = paths.pki(directory);
-        LeafPlace {
+        CertificateFiles {
             leaf,
             cert: format!("{directory}/{file}.crt"),
             key: format!("{directory}/{file}.key"),
@@ -89,7 +89,7 @@ pub(super) fn required(spec: &ValidSpec, paths: &Paths, serves_api: bool) -> Vec
     required
 }
 
-pub(super) fn plan(cx: &Cx<'_>, required: &[LeafPlace]) -> CertificatePlan {
+pub(super) fn plan(cx: &Cx<'_>, required: &[CertificateFiles]) -> CertificatePlan {
     let mut plan = CertificatePlan {
         missing: Vec::new(),
         renewals: Vec::new(),
@@ -138,7 +138,7 @@ pub(super) fn plan(cx: &Cx<'_>, required: &[LeafPlace]) -> CertificatePlan {
 
 /// The existing certificate, if it is usable. One with the wrong mode or owner, or for a previous address, counts as missing and gets a
 /// new key.
-fn present<'a>(cx: &Cx<'a>, files: &LeafPlace) -> Option<&'a CertificateFact> {
+fn present<'a>(cx: &Cx<'a>, files: &CertificateFiles) -> Option<&'a CertificateFact> {
     let protected = exists_with(cx, &files.key, 0o600, files.owner)
         && exists_with(cx, &files.cert, 0o644, files.owner);
     cx.facts
@@ -154,7 +154,7 @@ pub fn renewal_s(not_before_s: i64, not_after_s: i64, host_id: u64) -> i64 {
     not_before_s + life_s / 3 * 2 + life_s / STAGGER_PARTS * slot
 }
 
-fn expired(cx: &Cx<'_>, files: &LeafPlace) -> Problem {
+fn expired(cx: &Cx<'_>, files: &CertificateFiles) -> Problem {
     let name = &cx.host.name;
     Problem {
         code: problem::CERTIFICATE_EXPIRED.to_owned(),

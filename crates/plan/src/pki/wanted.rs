@@ -5,7 +5,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Key, Role};
 
-use super::certificates::{self, LeafPlace};
+use super::certificates::{self, CertificateFiles};
 use crate::argument_files::{AUDIT_DIRECTORY, is_in_audit_directory};
 use crate::audit;
 use crate::cx::Paths;
@@ -26,7 +26,7 @@ pub struct Watched {
     pub files: Vec<String>,
     /// Directories, each with every file in it.
     pub listed: Vec<String>,
-    pub leaves: Vec<LeafPlace>,
+    pub leaves: Vec<CertificateFiles>,
     /// The files with sealed content, which only the agent can compare. One that differs must be left out of the facts.
     pub sealed: Vec<(String, Content)>,
 }
@@ -98,7 +98,7 @@ pub(super) struct Pair {
 pub(super) struct Wanted {
     /// Parents first; empty in external mode.
     pub(super) directories: Vec<Directory>,
-    pub(super) leaves: Vec<LeafPlace>,
+    pub(super) leaves: Vec<CertificateFiles>,
     pub(super) pairs: Vec<Pair>,
     pub(super) texts: Vec<File>,
     /// The required keys that the cluster state lacks.
@@ -191,7 +191,7 @@ impl Wanted {
                     path: format!("{pki}/kubernetes-ca.key"),
                     mode: SECRET,
                     owner: name.user(),
-                    content: Content::AuthorityKey("kubernetes"),
+                    content: Content::CaKey("kubernetes"),
                 },
                 public: File {
                     path: format!("{pki}/kubernetes-ca.crt"),

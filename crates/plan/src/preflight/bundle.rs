@@ -41,7 +41,7 @@ const OF_KUBERNETES: [&str; 3] = [
 ];
 
 /// Checks the versions in a bundle's manifest.
-pub fn judge(bundle: &BundleVersions) -> Vec<Finding> {
+pub fn check(bundle: &BundleVersions) -> Vec<Finding> {
     let mut findings: Vec<Finding> = etcd(bundle).into_iter().collect();
     findings.extend(outdated_patch(bundle));
     findings.extend(mixed(bundle));
@@ -196,14 +196,14 @@ mod tests {
             ("3.8.0", &[(Level::Blocking, "KHA1154")]),
             ("none", &[(Level::Blocking, "KHA1151")]),
         ] {
-            let found = judge(&bundle(etcd, "1.30.1"));
+            let found = check(&bundle(etcd, "1.30.1"));
             assert_eq!(levels_and_codes(&found), expected, "{etcd}");
         }
     }
 
     #[test]
     fn a_binary_of_another_release_is_reported_except_kubectl() {
-        let found = judge(&bundle("3.5.30", "v1.29.9"));
+        let found = check(&bundle("3.5.30", "v1.29.9"));
         assert!(
             found[0]
                 .finding

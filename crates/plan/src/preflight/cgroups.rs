@@ -13,7 +13,7 @@ const CONTROLLER: &str = "KHA1121";
 /// The controllers that give the heartbeats of the lease and of etcd priority.
 const WANTED: [&str; 2] = ["cpu", "io"];
 
-pub fn judge(facts: &CgroupFacts) -> Finding {
+pub fn check(facts: &CgroupFacts) -> Finding {
     let Some(unified) = &facts.unified else {
         return none("the unified hierarchy (cgroup v2) is not mounted");
     };
@@ -70,13 +70,13 @@ mod tests {
 
     #[test]
     fn a_unified_hierarchy_with_its_controllers_is_fine() {
-        let found = judge(&facts(&["cpu", "cpuset", "io", "memory"]));
+        let found = check(&facts(&["cpu", "cpuset", "io", "memory"]));
         assert_eq!(levels_and_codes(&[found]), [(Level::Fine, "")]);
     }
 
     #[test]
     fn a_missing_controller_is_only_informational() {
-        let found = judge(&facts(&["cpu"]));
+        let found = check(&facts(&["cpu"]));
         assert!(
             found.finding.contains("unavailable: io;"),
             "{}",
@@ -93,7 +93,7 @@ mod tests {
         };
         for facts in [CgroupFacts::default(), unwritable] {
             assert_eq!(
-                levels_and_codes(&[judge(&facts)]),
+                levels_and_codes(&[check(&facts)]),
                 [(Level::Warning, "KHA1120")]
             );
         }

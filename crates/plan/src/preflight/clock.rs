@@ -19,7 +19,7 @@ const SLEW_PPM_MAX: u32 = 10_000;
 const CHRONY_SLEW_PPM: u32 = 83_333;
 
 /// One finding about synchronization, and another if the slew rate is too high.
-pub fn judge(facts: &ClockFacts) -> Vec<Finding> {
+pub fn check(facts: &ClockFacts) -> Vec<Finding> {
     let mut findings = vec![synchronization(facts)];
     findings.extend(slewed(facts));
     findings
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn a_synchronized_clock_is_fine_with_any_service() {
         for services in [&["systemd-timesyncd"][..], &[]] {
-            let found = judge(&facts(services, Some(true)));
+            let found = check(&facts(services, Some(true)));
             assert!(found[0].finding.contains("2 ms"), "{}", found[0].finding);
             assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         }
@@ -123,24 +123,24 @@ mod tests {
     #[test]
     fn a_missing_or_failing_time_service_is_a_warning() {
         for synchronized in [None, Some(false)] {
-            let found = judge(&facts(&[], synchronized));
+            let found = check(&facts(&[], synchronized));
             assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1123")]);
         }
-        let found = judge(&facts(&["ntpd"], Some(false)));
+        let found = check(&facts(&["ntpd"], Some(false)));
         assert!(found[0].finding.starts_with("ntpd is running"), "{found:?}");
         assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1123")]);
     }
 
     #[test]
     fn a_service_is_trusted_if_the_kernel_status_is_unavailable() {
-        let found = judge(&facts(&["ntpd"], None));
+        let found = check(&facts(&["ntpd"], None));
         assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
     }
 
     #[test]
     fn default_chrony_slews_more_than_the_lease_tolerates() {
         let mut chrony = facts(&["chronyd"], Some(true));
-        let found = judge(&chrony);
+        let found = check(&chrony);
         assert!(found[1].finding.contains("83333 ppm"), "{found:?}");
         assert_eq!(
             levels_and_codes(&found),
@@ -148,7 +148,7 @@ mod tests {
         );
         for (limit, count) in [(10_000, 1), (10_001, 2)] {
             chrony.chrony_slew_ppm = Some(limit);
-            assert_eq!(judge(&chrony).len(), count, "{limit}");
+            assert_eq!(check(&chrony).len(), count, "{limit}");
         }
     }
 
@@ -159,7 +159,7 @@ mod tests {
             slewing.kernel = slewing
                 .kernel
                 .map(|kernel| KernelClock { rate_ppm, ..kernel });
-            assert_eq!(judge(&slewing).len(), count, "{rate_ppm}");
+            assert_eq!(check(&slewing).len(), count, "{rate_ppm}");
         }
     }
 }

@@ -13,7 +13,7 @@ const VOLATILE: &str = "KHA1126";
 /// etcd's documentation requires a 99th percentile of 10 ms for WAL syncs.
 const P99_US_MAX: u64 = 10_000;
 
-pub fn judge(facts: &SyncFacts) -> Finding {
+pub fn check(facts: &SyncFacts) -> Finding {
     let figures = format!(
         "{} synchronous writes to {}: median {}, 99th percentile {}, maximum {}",
         facts.writes,
@@ -77,7 +77,7 @@ mod tests {
             (10_000, (Level::Fine, "")),
             (10_001, (Level::Warning, "KHA1125")),
         ] {
-            let found = judge(&measured(p99_us));
+            let found = check(&measured(p99_us));
             for figure in ["200", "0.8 ms", "10.0 ms", "31.0 ms"] {
                 assert!(found.finding.contains(figure), "{figure}: {found:?}");
             }
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn a_directory_in_memory_is_quick_and_warned_of() {
-        let found = judge(&SyncFacts {
+        let found = check(&SyncFacts {
             volatile: true,
             ..measured(3)
         });

@@ -10,7 +10,7 @@ const OLD: &str = "KHA1150";
 const OLDEST: (u32, u32) = (5, 11);
 
 /// `release` is the output of `uname -r`.
-pub fn judge(release: &str) -> Finding {
+pub fn check(release: &str) -> Finding {
     match version(release) {
         Some(version) if version >= OLDEST => Finding::fine(CHECK, format!("Linux {release}")),
         _ => Finding::new(
@@ -45,13 +45,13 @@ mod tests {
             "10.0-rc1",
         ] {
             assert_eq!(
-                levels_and_codes(&[judge(release)]),
+                levels_and_codes(&[check(release)]),
                 [(Level::Fine, "")],
                 "{release}"
             );
         }
         for release in ["5.10.0-33-amd64", "4.18.0-553.el8_10.x86_64", "unknown", ""] {
-            let found = judge(release);
+            let found = check(release);
             assert!(found.finding.contains(release), "{found:?}");
             assert_eq!(levels_and_codes(&[found]), [(Level::Blocking, "KHA1150")]);
         }

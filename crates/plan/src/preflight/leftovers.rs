@@ -36,7 +36,7 @@ pub struct Declared<'a> {
     pub vips: &'a [IpAddr],
 }
 
-pub fn judge(left: &Leftovers, declared: Declared<'_>) -> Vec<Finding> {
+pub fn check(left: &Leftovers, declared: Declared<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     if declared.mode != Some(Mode::External) {
         findings.extend(control_planes(left, declared.mode));
@@ -249,7 +249,7 @@ mod tests {
     #[test]
     fn a_clean_host_is_fine_in_every_mode() {
         for declared in [Declared::default(), managed(&[vip()]), external(&[vip()])] {
-            let found = judge(&Leftovers::default(), declared);
+            let found = check(&Leftovers::default(), declared);
             assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         }
     }
@@ -257,7 +257,7 @@ mod tests {
     #[test]
     fn a_kubelet_with_a_control_plane_blocks_one_of_our_own_and_no_external_one() {
         for presence in [RUNS, ENABLED] {
-            let found = judge(&kubeadm(presence), managed(&[]));
+            let found = check(&kubeadm(presence), managed(&[]));
             assert!(
                 found[0].finding.contains("runs etcd, kube-apiserver from"),
                 "{found:?}"
@@ -266,16 +266,16 @@ mod tests {
                 levels_and_codes(&found),
                 [(Level::Blocking, "KHA1140"), (Level::Info, "KHA1142")]
             );
-            let found = judge(&kubeadm(presence), Declared::default());
+            let found = check(&kubeadm(presence), Declared::default());
             assert_eq!(found[0].level, Level::Warning);
-            let found = judge(&kubeadm(presence), external(&[]));
+            let found = check(&kubeadm(presence), external(&[]));
             assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         }
     }
 
     #[test]
     fn static_pods_without_a_kubelet_are_a_warning() {
-        let found = judge(&kubeadm(Presence::default()), managed(&[]));
+        let found = check(&kubeadm(Presence::default()), managed(&[]));
         assert_eq!(
             levels_and_codes(&found),
             [(Level::Warning, "KHA1141"), (Level::Info, "KHA1142")]
@@ -288,7 +288,7 @@ mod tests {
         left.static_pods = ["my-own".to_owned()].into();
         left.etcd_data = None;
         assert_eq!(
-            levels_and_codes(&judge(&left, managed(&[]))),
+            levels_and_codes(&check(&left, managed(&[]))),
             [(Level::Fine, "")]
         );
     }
@@ -301,7 +301,7 @@ mod tests {
         };
         for declared in [managed(&[]), external(&[])] {
             assert_eq!(
-                levels_and_codes(&judge(&left, declared)),
+                levels_and_codes(&check(&left, declared)),
                 [(Level::Warning, "KHA1145")]
             );
         }
@@ -314,7 +314,7 @@ mod tests {
                 services: [(service, ENABLED)].into(),
                 ..Leftovers::default()
             };
-            let found = judge(&left, managed(&[]));
+            let found = check(&left, managed(&[]));
             assert!(found[0].finding.starts_with(service.as_str()), "{found:?}");
             assert_eq!(levels_and_codes(&found), [(Level::Blocking, "KHA1140")]);
         }
@@ -331,12 +331,12 @@ mod tests {
         ] {
             let left = holding(file, service, RUNS);
             for declared in [managed(&[vip()]), external(&[vip()])] {
-                let found = judge(&left, declared);
+                let found = check(&left, declared);
                 assert!(found[0].finding.contains(file), "{found:?}");
                 assert_eq!(levels_and_codes(&found), [(Level::Blocking, "KHA1143")]);
             }
             // A service that is neither running nor enabled holds no address.
-            let found = judge(
+            let found = check(
                 &holding(file, service, Presence::default()),
                 managed(&[vip()]),
             );
@@ -353,7 +353,7 @@ mod tests {
             RUNS,
         );
         left.services.insert(OtherService::Haproxy, ENABLED);
-        let found = judge(&left, managed(&[other]));
+        let found = check(&left, managed(&[other]));
         assert_eq!(
             levels_and_codes(&found),
             [(Level::Info, "KHA1144"), (Level::Info, "KHA1144")]

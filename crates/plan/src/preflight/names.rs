@@ -14,7 +14,7 @@ const UNKNOWN: &str = "KHA1128";
 /// The resolver does not answer.
 const LATE: &str = "KHA1129";
 
-pub fn judge(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Finding> {
+pub fn check(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let mut unknown = Vec::new();
     let mut late = None;
@@ -116,7 +116,7 @@ mod tests {
                 known("cp2", false, &["10.77.0.12"]),
             ];
             assert_eq!(
-                levels_and_codes(&judge(&names, &own_addresses())),
+                levels_and_codes(&check(&names, &own_addresses())),
                 [(Level::Fine, "")]
             );
         }
@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn an_own_name_that_leads_elsewhere_is_warned_of_with_the_address() {
         let names = [known("cp1", true, &["10.77.0.11", "192.0.2.9"])];
-        let found = judge(&names, &own_addresses());
+        let found = check(&names, &own_addresses());
         assert!(found[0].finding.contains("to 192.0.2.9,"), "{found:?}");
         assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1127")]);
     }
@@ -138,7 +138,7 @@ mod tests {
             with("cp2", false, nothing()),
             known("cp3", false, &["10.77.0.13"]),
         ];
-        let found = judge(&names, &own_addresses());
+        let found = check(&names, &own_addresses());
         assert!(found[0].finding.contains("resolve cp1, cp2;"), "{found:?}");
         assert_eq!(levels_and_codes(&found), [(Level::Info, "KHA1128")]);
     }
@@ -146,7 +146,7 @@ mod tests {
     #[test]
     fn a_resolver_that_does_not_answer_is_warned_of_once() {
         let names = ["cp1", "cp2"].map(|name| with(name, name == "cp1", NameAnswer::Late(2_000)));
-        let found = judge(&names, &own_addresses());
+        let found = check(&names, &own_addresses());
         assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1129")]);
     }
 }

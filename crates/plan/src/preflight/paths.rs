@@ -27,7 +27,7 @@ const LEASE_SILENT_MS_MAX: u32 = 10_000;
 
 /// Checks the probed paths. A filtered port blocks, because a join would fail halfway. It is only a warning if the hosts are `members`
 /// of a cluster already.
-pub fn judge(paths: &[PathFacts], members: bool) -> Vec<Finding> {
+pub fn check(paths: &[PathFacts], members: bool) -> Vec<Finding> {
     let mut findings = Vec::new();
     for path in paths {
         if is_silent(path) {
@@ -46,7 +46,7 @@ pub fn judge(paths: &[PathFacts], members: bool) -> Vec<Finding> {
 }
 
 /// The finding for a member that could not be queried for its paths.
-pub fn unasked(host: &str, why: &str) -> Finding {
+pub fn query_failed(host: &str, why: &str) -> Finding {
     Finding::new(
         Level::Info,
         CHECK,
@@ -258,13 +258,13 @@ mod tests {
                 FullSize::Passes { mtu: 1_400 },
             ),
         ];
-        let found = judge(&paths, true);
+        let found = check(&paths, true);
         assert_eq!(
             found[0].finding,
             "all 2 paths to other hosts open on 2380, 9443 tcp, with packets of 1400 bytes"
         );
         assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
-        assert!(judge(&[], true).is_empty());
+        assert!(check(&[], true).is_empty());
     }
 
     #[test]
@@ -278,7 +278,7 @@ mod tests {
             ),
         ];
         for (members, level) in [(false, Level::Blocking), (true, Level::Warning)] {
-            let found = judge(&[path(&ports, FullSize::Silent)], members);
+            let found = check(&[path(&ports, FullSize::Silent)], members);
             assert!(
                 found[0]
                     .finding
@@ -288,7 +288,7 @@ mod tests {
             assert_eq!(levels_and_codes(&found), [(level, "KHA1130")]);
         }
         // An echo is an answer too.
-        let found = judge(&[path(&[(9443, PortAnswer::Silent)], PASSES)], false);
+        let found = check(&[path(&[(9443, PortAnswer::Silent)], PASSES)], false);
         assert_eq!(levels_and_codes(&found), [(Level::Blocking, "KHA1130")]);
     }
 
@@ -296,7 +296,7 @@ mod tests {
     fn a_silent_host_may_be_off_and_does_not_block() {
         let ports = [(9443, PortAnswer::NoWay("no route to host".into()))];
         for full_size in [FullSize::Silent, FullSize::Untried("no right".into())] {
-            let found = judge(&[path(&ports, full_size)], false);
+            let found = check(&[path(&ports, full_size)], false);
             assert!(
                 found[0].finding.ends_with(": no route to host"),
                 "{found:?}"
@@ -308,14 +308,14 @@ mod tests {
     #[test]
     fn dropped_packets_are_a_warning_unless_mtu_discovery_works() {
         let ports = [(9443, PortAnswer::Open)];
-        let found = judge(&[path(&ports, FullSize::Lost { mtu: 9_000 })], false);
+        let found = check(&[path(&ports, FullSize::Lost { mtu: 9_000 })], false);
         assert!(found[0].finding.contains("9000 bytes"), "{found:?}");
         assert_eq!(levels_and_codes(&found), [(Level::Warning, "KHA1132")]);
         let smaller = FullSize::Smaller {
             mtu: 1_500,
             passes: 1_420,
         };
-        let found = judge(&[path(&ports, smaller)], false);
+        let found = check(&[path(&ports, smaller)], false);
         assert_eq!(
             levels_and_codes(&found),
             [(Level::Fine, ""), (Level::Info, "KHA1133")]
@@ -332,7 +332,7 @@ mod tests {
             let mut path = path(&[(9443, PortAnswer::Open)], PASSES);
             path.lease_silent_ms = Some(silent_ms);
             assert_eq!(
-                levels_and_codes(&judge(&[path], true)),
+                levels_and_codes(&check(&[path], true)),
                 [expected],
                 "{silent_ms}"
             );
@@ -353,13 +353,13 @@ mod tests {
         ] {
             let mut path = path(&[(9443, agent)], PASSES);
             path.datagram = Some(datagram);
-            assert_eq!(levels_and_codes(&judge(&[path], false)), [expected]);
+            assert_eq!(levels_and_codes(&check(&[path], false)), [expected]);
         }
     }
 
     #[test]
     fn a_member_that_cannot_be_queried_is_named() {
-        let found = unasked("cp3", "no answer");
+        let found = query_failed("cp3", "no answer");
         assert!(found.finding.starts_with("cannot query cp3 "), "{found:?}");
         assert_eq!(levels_and_codes(&[found]), [(Level::Info, "KHA1134")]);
     }

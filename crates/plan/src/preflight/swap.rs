@@ -9,7 +9,7 @@ const CHECK: &str = "swap";
 const ON: &str = "KHA1122";
 
 /// Checks the active swap areas. zram is in memory, and does not count.
-pub fn judge(areas: &[SwapArea]) -> Finding {
+pub fn check(areas: &[SwapArea]) -> Finding {
     let on_disk: Vec<&SwapArea> = areas
         .iter()
         .filter(|area| !area.name.starts_with("/dev/zram"))
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn an_area_on_a_disk_is_named_with_its_size() {
-        let found = judge(&[area("/dev/zram0"), area("/swapfile")]);
+        let found = check(&[area("/dev/zram0"), area("/swapfile")]);
         assert!(
             found.finding.contains("/swapfile (2048 MiB)") && !found.finding.contains("zram"),
             "{}",
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn none_and_compressed_memory_are_fine() {
         for areas in [vec![], vec![area("/dev/zram0")]] {
-            assert_eq!(levels_and_codes(&[judge(&areas)]), [(Level::Fine, "")]);
+            assert_eq!(levels_and_codes(&[check(&areas)]), [(Level::Fine, "")]);
         }
     }
 }

@@ -15,7 +15,7 @@ const NOT_MADE: &str = "KHA1161";
 const MISSING: &str = "KHA1162";
 
 /// `mode` is `None` if there is no spec yet.
-pub fn judge(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
+pub fn check(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
     let level = match mode {
         Some(Mode::External) => {
             return vec![Finding::fine(
@@ -88,16 +88,16 @@ mod tests {
     #[test]
     fn accounts_that_are_there_are_fine_also_where_none_could_be_made() {
         let there = facts(&[("khactl-etcd", Some(998))], Some("no useradd"));
-        let found = judge(&there, Some(Mode::Managed));
+        let found = check(&there, Some(Mode::Managed));
         assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
     }
 
     #[test]
     fn an_account_that_is_missing_blocks_only_where_it_cannot_be_made() {
         let ids = [("khactl-etcd", Some(998)), ("khactl-scheduler", None)];
-        let found = judge(&facts(&ids, None), Some(Mode::Managed));
+        let found = check(&facts(&ids, None), Some(Mode::Managed));
         assert_eq!(levels_and_codes(&found), [(Level::Info, "KHA1162")]);
-        let found = judge(&facts(&ids, Some("no useradd")), Some(Mode::Managed));
+        let found = check(&facts(&ids, Some("no useradd")), Some(Mode::Managed));
         assert_eq!(levels_and_codes(&found), [(Level::Blocking, "KHA1161")]);
         let text = &found[0].finding;
         assert!(
@@ -123,7 +123,7 @@ mod tests {
             ),
             (Some(Mode::External), vec![(Level::Fine, "")]),
         ] {
-            assert_eq!(levels_and_codes(&judge(&ids, mode)), expected, "{mode:?}");
+            assert_eq!(levels_and_codes(&check(&ids, mode)), expected, "{mode:?}");
         }
     }
 }

@@ -12,7 +12,7 @@ const TAKEN: &str = "KHA1136";
 /// `owners` lists the MAC addresses that answer for each VIP, as seen by a host that is no member and has none of the VIPs. A conflict
 /// blocks in managed mode, where the VIP goes into certificates and the other owner is another cluster. In external mode, the existing
 /// control plane may use the VIP until the switchover.
-pub fn judge(owners: &[(IpAddr, Vec<String>)], mode: Mode) -> Vec<Finding> {
+pub fn check(owners: &[(IpAddr, Vec<String>)], mode: Mode) -> Vec<Finding> {
     let level = match mode {
         Mode::Managed => Level::Blocking,
         Mode::External => Level::Warning,
@@ -54,14 +54,14 @@ mod tests {
             IpAddr::from([10, 77, 0, 101]),
             vec!["02:00:00:00:00:09".to_owned()],
         );
-        assert!(judge(&[], Mode::Managed).is_empty());
-        let found = judge(std::slice::from_ref(&free), Mode::Managed);
+        assert!(check(&[], Mode::Managed).is_empty());
+        let found = check(std::slice::from_ref(&free), Mode::Managed);
         assert_eq!(levels_and_codes(&found), [(Level::Fine, "")]);
         for (mode, level) in [
             (Mode::Managed, Level::Blocking),
             (Mode::External, Level::Warning),
         ] {
-            let found = judge(&[free.clone(), taken.clone()], mode);
+            let found = check(&[free.clone(), taken.clone()], mode);
             assert_eq!(levels_and_codes(&found), [(level, TAKEN)]);
             assert!(
                 found[0]

@@ -95,7 +95,7 @@ fn a_weight_is_given_to_hosts_of_the_cluster_alone() {
     };
     let refused = |before: &str, after: &str| -> Vec<String> {
         let mut changes = spec_changes(&with(before), &with(after));
-        refuse_weights_of_strangers(&mut changes, |host| host == "cp1");
+        refuse_weights_of_unknown_hosts(&mut changes, |host| host == "cp1");
         changes
             .into_iter()
             .filter(|change| change.refusal.is_some_and(|r| r.code == "KHA2320"))

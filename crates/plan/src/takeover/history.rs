@@ -4,13 +4,13 @@ use khactl_model::leader_lease::LeaderLease;
 
 /// The latest state of a Lease, and when it last changed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sightings {
+pub struct LeaseHistory {
     newest: Option<LeaderLease>,
     held_since_ms: u64,
     unchanged_since_ms: u64,
 }
 
-impl Sightings {
+impl LeaseHistory {
     /// Records a response that arrived at `now_ms`.
     pub fn note(&mut self, lease: LeaderLease, now_ms: u64) {
         let before = self.newest.as_ref();
@@ -52,14 +52,14 @@ mod tests {
 
     #[test]
     fn a_renewal_resets_unchanged_since_but_not_held_since() {
-        let mut sightings = Sightings::default();
-        sightings.note(lease("1", "a_1"), 10);
-        sightings.note(lease("1", "a_1"), 20);
-        assert_eq!(sightings.unchanged_since_ms(), 10);
-        sightings.note(lease("2", "a_1"), 30);
-        assert_eq!(sightings.held_since_ms(), 10);
-        assert_eq!(sightings.unchanged_since_ms(), 30);
-        sightings.note(lease("3", "b_1"), 40);
-        assert_eq!(sightings.held_since_ms(), 40);
+        let mut history = LeaseHistory::default();
+        history.note(lease("1", "a_1"), 10);
+        history.note(lease("1", "a_1"), 20);
+        assert_eq!(history.unchanged_since_ms(), 10);
+        history.note(lease("2", "a_1"), 30);
+        assert_eq!(history.held_since_ms(), 10);
+        assert_eq!(history.unchanged_since_ms(), 30);
+        history.note(lease("3", "b_1"), 40);
+        assert_eq!(history.held_since_ms(), 40);
     }
 }

@@ -11,7 +11,7 @@ use khactl_model::state::{ClusterState, Host};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-use super::{Refusal, Sightings, Verdict, ambiguous_name, forbidden};
+use super::{Refusal, LeaseHistory, Verdict, ambiguous_name, forbidden};
 
 /// The fence timeout of 1 s, plus 2 % for clock drift between the lost host and an observer, plus 300 ms of scheduling delay for the
 /// thread that kills.
@@ -59,7 +59,7 @@ impl Armed {
 
 /// A member's answer to how long its khavip has received nothing from the lost host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Voice {
+pub struct PeerSilence {
     /// When the query was sent. The answer describes this time or a later one.
     pub asked_ms: u64,
     /// When the answer came.
@@ -69,7 +69,7 @@ pub struct Voice {
     pub epoch: u64,
 }
 
-impl Voice {
+impl PeerSilence {
     /// The latest time at which the member can have received a message from the lost host.
     fn last_contact_ms(self) -> u64 {
         self.told_ms.saturating_sub(self.silent_ms)
@@ -86,13 +86,13 @@ pub struct LostCx<'a> {
     pub state: &'a ClusterState,
     pub component: ComponentName,
     /// The Lease as this host has observed it.
-    pub sightings: &'a Sightings,
+    pub history: &'a LeaseHistory,
     /// The reported fencing states, by host id.
     pub armed: &'a BTreeMap<u64, Armed>,
     /// The other members' reports about the lost host, by host id.
-    pub voices: &'a BTreeMap<u64, Voice>,
+    pub peer_silences: &'a BTreeMap<u64, PeerSilence>,
     /// When the latest read of the Lease was sent.
-    pub looked_ms: u64,
+    pub lease_read_ms: u64,
 }
 
 impl LostCx<'_> {
@@ -104,8 +104,8 @@ impl LostCx<'_> {
     /// The start and end of the interval in which the members' silences overlap, and the number of those members.
     fn silence(&self, lost: u64) -> (u64, u64, usize) {
         let lease = &self.state.lease;
-        let voices = self
-            .voices
+        let peer_silences = self
+            .peer_silences
             .iter()
             .filter(|(id, peer_silence)| {
                 **id != lost
@@ -115,7 +115,7 @@ impl LostCx<'_> {
             })
             .map(|(_, peer_silence)| *peer_silence);
         let (mut from_ms, mut to_ms, mut count) = (0, u64::MAX, 0);
-        for peer_silence in voices {
+        for peer_silence in peer_silences {
             from_ms = from_ms.max(peer_silence.last_contact_ms());
             to_ms = to_ms.min(peer_silence.asked_ms);
             count += 1;
@@ -125,12 +125,12 @@ impl LostCx<'_> {
 }
 
 /// Clears the Lease if fencing must have killed its holder.
-pub fn judge_lost(cx: &LostCx<'_>) -> Verdict {
+pub fn evaluate_lost_host(cx: &LostCx<'_>) -> Verdict {
     let mut specs = std::iter::once(cx.spec).chain(cx.older);
     if let Some(refusal) = specs.find_map(|spec| forbidden(spec, cx.component)) {
         return Verdict::Leave(refusal);
     }
-    let Some(lease) = cx.sightings.newest() else {
+    let Some(lease) = cx.history.newest() else {
         return Verdict::Leave(Refusal::Free);
     };
     if lease.coordinated {
@@ -164,10 +164,10 @@ pub fn judge_lost(cx: &LostCx<'_>) -> Verdict {
     }
     // The read must be from after the kill was due: any later write is not from the dead process.
     let unchanged_ms = cx
-        .looked_ms
-        .saturating_sub(cx.sightings.unchanged_since_ms());
+        .lease_read_ms
+        .saturating_sub(cx.history.unchanged_since_ms());
     let wanted_ms = UNCHANGED_MS_MAX.min(retry_ms(cx.spec, cx.component));
-    if cx.looked_ms < from_ms.saturating_add(SILENCE_MS) || unchanged_ms < u64::from(wanted_ms) {
+    if cx.lease_read_ms < from_ms.saturating_add(SILENCE_MS) || unchanged_ms < u64::from(wanted_ms) {
         return Verdict::Wait(Refusal::MayBeRenewed(name()));
     }
     Verdict::Clear {
@@ -209,14 +209,14 @@ mod tests {
         spec: ValidSpec,
         older: Vec<ValidSpec>,
         state: ClusterState,
-        sightings: Sightings,
+        history: LeaseHistory,
         armed: BTreeMap<u64, Armed>,
-        voices: BTreeMap<u64, Voice>,
-        looked_ms: u64,
+        peer_silences: BTreeMap<u64, PeerSilence>,
+        lease_read_ms: u64,
     }
 
-    fn peer_silence(last_contact_ms: u64, asked_ms: u64) -> Voice {
-        Voice {
+    fn peer_silence(last_contact_ms: u64, asked_ms: u64) -> PeerSilence {
+        PeerSilence {
             asked_ms,
             told_ms: asked_ms,
             silent_ms: asked_ms - last_contact_ms,
@@ -234,9 +234,9 @@ mod tests {
 
     impl Fixture {
         fn of(hosts: u64) -> Self {
-            let mut sightings = Sightings::default();
-            sightings.note(lease("6", "cp1_a"), 9_800);
-            sightings.note(lease("7", "cp1_a"), 10_300);
+            let mut history = LeaseHistory::default();
+            history.note(lease("6", "cp1_a"), 9_800);
+            history.note(lease("7", "cp1_a"), 10_300);
             let armed = |id| Armed {
                 components: [(KubeControllerManager, fenced(&format!("cp{id}_a")))].into(),
                 machine: format!("cp{id}"),
@@ -255,25 +255,25 @@ mod tests {
                     },
                     ..ClusterState::default()
                 },
-                sightings,
+                history,
                 armed: (1..=hosts).map(|id| (id, armed(id))).collect(),
-                voices: (2..=hosts)
+                peer_silences: (2..=hosts)
                     .map(|id| (id, peer_silence(10_000, 11_500)))
                     .collect(),
-                looked_ms: 11_500,
+                lease_read_ms: 11_500,
             }
         }
 
         fn verdict_on(&self, component: ComponentName) -> Verdict {
-            judge_lost(&LostCx {
+            evaluate_lost_host(&LostCx {
                 spec: &self.spec,
                 older: &self.older,
                 state: &self.state,
                 component,
-                sightings: &self.sightings,
+                history: &self.history,
                 armed: &self.armed,
-                voices: &self.voices,
-                looked_ms: self.looked_ms,
+                peer_silences: &self.peer_silences,
+                lease_read_ms: self.lease_read_ms,
             })
         }
 
@@ -317,9 +317,9 @@ mod tests {
     fn a_machine_may_have_a_domain_and_capitals_in_its_name() {
         let mut fixture = Fixture::of(3);
         let holder = "CP1.example.org_a";
-        fixture.sightings = Sightings::default();
-        fixture.sightings.note(lease("6", holder), 9_800);
-        fixture.sightings.note(lease("7", holder), 10_300);
+        fixture.history = LeaseHistory::default();
+        fixture.history.note(lease("6", holder), 9_800);
+        fixture.history.note(lease("7", holder), 10_300);
         let armed = fixture.armed.get_mut(&1).unwrap();
         armed.machine = "CP1.example.org".to_owned();
         armed
@@ -332,9 +332,9 @@ mod tests {
     fn the_members_without_contact_must_leave_it_no_majority() {
         for (hosts, needed) in [(3, 2), (4, 2), (5, 3), (7, 4)] {
             let mut fixture = Fixture::of(hosts);
-            while fixture.voices.len() >= needed {
+            while fixture.peer_silences.len() >= needed {
                 assert_eq!(fixture.verdict(), clear());
-                fixture.voices.pop_last();
+                fixture.peer_silences.pop_last();
             }
             assert_eq!(fixture.verdict(), not_silent(needed - 1, needed));
         }
@@ -343,7 +343,7 @@ mod tests {
     #[test]
     fn a_host_in_contact_with_a_majority_keeps_its_lease() {
         let mut fixture = Fixture::of(3);
-        fixture.voices.insert(3, peer_silence(11_400, 11_500));
+        fixture.peer_silences.insert(3, peer_silence(11_400, 11_500));
         assert_eq!(fixture.verdict(), not_silent(1, 2));
     }
 
@@ -351,13 +351,13 @@ mod tests {
     fn silences_one_after_the_other_prove_nothing() {
         let mut fixture = Fixture::of(3);
         // cp2 received nothing until 11,320, and cp3 answered until 10,200: the silences overlap for 1,120 ms.
-        fixture.voices.insert(2, peer_silence(10_000, 11_320));
-        fixture.voices.insert(3, peer_silence(10_200, 11_600));
+        fixture.peer_silences.insert(2, peer_silence(10_000, 11_320));
+        fixture.peer_silences.insert(3, peer_silence(10_200, 11_600));
         assert_eq!(fixture.verdict(), not_silent(2, 2));
         fixture
-            .voices
+            .peer_silences
             .insert(2, peer_silence(10_000, 10_200 + SILENCE_MS));
-        fixture.looked_ms = 11_600;
+        fixture.lease_read_ms = 11_600;
         assert_eq!(fixture.verdict(), clear());
     }
 
@@ -365,7 +365,7 @@ mod tests {
     fn silence_shorter_than_the_fence_and_its_margin_is_waited_out() {
         let mut fixture = Fixture::of(3);
         fixture
-            .voices
+            .peer_silences
             .insert(2, peer_silence(10_001, 10_000 + SILENCE_MS));
         assert_eq!(fixture.verdict(), not_silent(1, 2));
     }
@@ -373,7 +373,7 @@ mod tests {
     #[test]
     fn members_of_another_epoch_are_not_counted() {
         let mut fixture = Fixture::of(3);
-        fixture.voices.get_mut(&2).unwrap().epoch = 2;
+        fixture.peer_silences.get_mut(&2).unwrap().epoch = 2;
         assert_eq!(fixture.verdict(), not_silent(1, 2));
         let mut fixture = Fixture::of(3);
         fixture.state.lease.members.retain(|id| *id != 2);
@@ -421,7 +421,7 @@ mod tests {
     fn a_process_that_was_started_after_the_report_keeps_its_lease() {
         let mut fixture = Fixture::of(3);
         // The reported process was killed, and its successor acquired the Lease while the host was still silent.
-        fixture.sightings.note(lease("8", "cp1_b"), 10_600);
+        fixture.history.note(lease("8", "cp1_b"), 10_600);
         assert_eq!(fixture.verdict(), not_armed());
     }
 
@@ -451,10 +451,10 @@ mod tests {
     fn a_renewed_lease_or_a_stale_read_delays_clearing() {
         let wait = Verdict::Wait(Refusal::MayBeRenewed("cp1".to_owned()));
         let mut fixture = Fixture::of(3);
-        fixture.sightings.note(lease("8", "cp1_a"), 11_300);
+        fixture.history.note(lease("8", "cp1_a"), 11_300);
         assert_eq!(fixture.verdict(), wait);
         let mut fixture = Fixture::of(3);
-        fixture.looked_ms = 11_000;
+        fixture.lease_read_ms = 11_000;
         assert_eq!(fixture.verdict(), wait);
     }
 
@@ -470,11 +470,11 @@ mod tests {
             ),
         ] {
             let mut fixture = Fixture::of(3);
-            fixture.sightings.note(lease("7", holder), 10_300);
+            fixture.history.note(lease("7", holder), 10_300);
             assert_eq!(fixture.verdict(), Verdict::Leave(refusal));
         }
         let mut fixture = Fixture::of(3);
-        fixture.sightings = Sightings::default();
+        fixture.history = LeaseHistory::default();
         assert_eq!(fixture.verdict(), Verdict::Leave(Refusal::Free));
     }
 
@@ -482,7 +482,7 @@ mod tests {
     fn where_something_else_elects_no_lease_is_touched() {
         let coordinated = Verdict::Leave(Refusal::Coordinated);
         let mut fixture = Fixture::of(3);
-        fixture.sightings.note(
+        fixture.history.note(
             LeaderLease {
                 coordinated: true,
                 ..lease("7", "cp1_a")

@@ -9,11 +9,11 @@ use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
 use std::collections::BTreeMap;
 
-use super::{Armed, Refusal, Sightings, Verdict, ambiguous_name, forbidden};
+use super::{Armed, Refusal, LeaseHistory, Verdict, ambiguous_name, forbidden};
 
 /// A component's process that has exited on this host.
 #[derive(Debug, Clone, Copy)]
-pub struct OwnEnd<'a> {
+pub struct OwnExit<'a> {
     /// The spec that this host runs with.
     pub spec: &'a ValidSpec,
     pub component: ComponentName,
@@ -23,19 +23,19 @@ pub struct OwnEnd<'a> {
     /// The machine's hostname, as the component sees it.
     pub machine: &'a str,
     /// The hosts' reported fencing states and machine names, by host id.
-    pub told: &'a BTreeMap<u64, Armed>,
+    pub armed: &'a BTreeMap<u64, Armed>,
     /// The Lease, read after the exit.
-    pub sightings: &'a Sightings,
+    pub history: &'a LeaseHistory,
     /// The start time of the current process, determined after that read; `None` if none is running.
     pub next_started_ms: Option<u64>,
 }
 
 /// Clears the Lease if the exited process holds it.
-pub fn judge_own(exit: &OwnEnd<'_>) -> Verdict {
+pub fn evaluate_own_exit(exit: &OwnExit<'_>) -> Verdict {
     if let Some(refusal) = forbidden(exit.spec, exit.component) {
         return Verdict::Leave(refusal);
     }
-    let Some(lease) = exit.sightings.newest() else {
+    let Some(lease) = exit.history.newest() else {
         return Verdict::Leave(Refusal::Free);
     };
     if lease.coordinated {
@@ -48,7 +48,7 @@ pub fn judge_own(exit: &OwnEnd<'_>) -> Verdict {
     if lease.holder_host() != Some(exit.machine) {
         return Verdict::Leave(Refusal::HeldByAnother { holder });
     }
-    match ambiguous_name(exit.host, exit.machine, exit.state, exit.told) {
+    match ambiguous_name(exit.host, exit.machine, exit.state, exit.armed) {
         // A live host reports its name within a second.
         Some(refusal @ Refusal::MachineUnknown(_)) => return Verdict::Wait(refusal),
         Some(refusal) => return Verdict::Leave(refusal),
@@ -56,7 +56,7 @@ pub fn judge_own(exit: &OwnEnd<'_>) -> Verdict {
     }
     let before_the_next = exit
         .next_started_ms
-        .is_none_or(|started_ms| exit.sightings.held_since_ms() < started_ms);
+        .is_none_or(|started_ms| exit.history.held_since_ms() < started_ms);
     if !before_the_next {
         return Verdict::Leave(Refusal::MayLive { holder });
     }
@@ -79,20 +79,20 @@ mod tests {
         seen: &[(LeaderLease, u64)],
         next: Option<u64>,
     ) -> Verdict {
-        let mut sightings = Sightings::default();
+        let mut history = LeaseHistory::default();
         for (lease, at_ms) in seen {
-            sightings.note(lease.clone(), *at_ms);
+            history.note(lease.clone(), *at_ms);
         }
-        let told = |(id, machine): &(u64, &str)| {
+        let armed = |(id, machine): &(u64, &str)| {
             let armed = Armed {
                 machine: (*machine).to_owned(),
                 ..Armed::default()
             };
             (*id, armed)
         };
-        let told: BTreeMap<u64, Armed> = others.iter().map(told).collect();
+        let armed: BTreeMap<u64, Armed> = others.iter().map(armed).collect();
         let hosts = [host(1), host(2), host(3)];
-        judge_own(&OwnEnd {
+        evaluate_own_exit(&OwnExit {
             spec: &spec(control_plane),
             component: ComponentName::KubeScheduler,
             state: &ClusterState {
@@ -101,8 +101,8 @@ mod tests {
             },
             host: &host(1),
             machine,
-            told: &told,
-            sightings: &sightings,
+            armed: &armed,
+            history: &history,
             next_started_ms: next,
         })
     }

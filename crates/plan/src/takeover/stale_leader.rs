@@ -11,15 +11,15 @@ const RENEWALS: u32 = 2;
 
 /// The Lease's renewals during the life of one process, which `P` identifies.
 #[derive(Debug, Default)]
-pub struct Reign<P> {
+pub struct StaleLeaderCheck<P> {
     process: Option<P>,
     renewed: String,
     renewals: u32,
 }
 
-impl<P: PartialEq> Reign<P> {
+impl<P: PartialEq> StaleLeaderCheck<P> {
     /// The Lease was read while `process` ran on `machine`. True if that process has led and another machine's does now.
-    pub fn is_over(&mut self, process: P, lease: &LeaderLease, machine: &str) -> bool {
+    pub fn is_stale(&mut self, process: P, lease: &LeaderLease, machine: &str) -> bool {
         if self.process.as_ref() != Some(&process) {
             *self = Self {
                 process: Some(process),
@@ -47,8 +47,8 @@ mod tests {
     use crate::takeover::tests::lease;
 
     fn verdicts(seen: &[(u32, LeaderLease)]) -> Vec<bool> {
-        let mut check = Reign::default();
-        let over = |(process, lease): &(u32, LeaderLease)| check.is_over(*process, lease, "cp1");
+        let mut check = StaleLeaderCheck::default();
+        let over = |(process, lease): &(u32, LeaderLease)| check.is_stale(*process, lease, "cp1");
         seen.iter().map(over).collect()
     }
 

@@ -23,7 +23,7 @@ impl FakeCluster {
     pub(crate) fn restart(&mut self, component: ComponentName) -> Answer {
         if self.state.running(OperationKind::Restart).is_none() {
             unless_unsafe(
-                &self.as_leader(|cx| operation::judge_restart(cx, component, "")),
+                &self.as_leader(|cx| operation::check_restart(cx, component, "")),
                 "KHA2351",
             )?;
         }
@@ -31,7 +31,7 @@ impl FakeCluster {
     }
 
     pub(crate) fn defragment(&mut self, host: &str) -> Answer {
-        unless_unsafe(&self.as_leader(operation::judge_defrag), "KHA2601")?;
+        unless_unsafe(&self.as_leader(operation::check_defrag), "KHA2601")?;
         self.try_propose(self.as_leader(|cx| operation::begin_defrag(cx, host, None)))
     }
 

@@ -123,7 +123,7 @@ fn stopped_as_hung(cluster: &FakeCluster) -> Vec<ComponentName> {
         .effects
         .iter()
         .filter_map(|effect| match effect {
-            Effect::EndHung { name, pid: 100, .. } => Some(*name),
+            Effect::StopHung { name, pid: 100, .. } => Some(*name),
             _ => None,
         })
         .collect()
@@ -199,7 +199,7 @@ fn a_hung_process_is_stopped_before_another_is_replaced() {
     assert!(
         matches!(
             &effects[..],
-            [Effect::EndHung { .. }, Effect::EnsureProcess(_)]
+            [Effect::StopHung { .. }, Effect::EnsureProcess(_)]
         ),
         "{effects:?}"
     );

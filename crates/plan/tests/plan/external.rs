@@ -3,7 +3,7 @@
 use khactl_model::component::ComponentName;
 use khactl_model::facts::HealthCaFact;
 use khactl_model::state::{EtcdStage, Role};
-use khactl_plan::{Status, vip_feed};
+use khactl_plan::{Status, vip_config};
 
 use crate::fake::{FakeCluster, parse, status};
 
@@ -24,7 +24,7 @@ fn three(control_plane: &str, health: &str) -> FakeCluster {
 }
 
 fn backends(cluster: &FakeCluster) -> Vec<String> {
-    vip_feed(&cluster.cx("cp1"))
+    vip_config(&cluster.cx("cp1"))
         .backends
         .into_iter()
         .map(|backend| format!("{} {}", backend.host, backend.address))
@@ -80,7 +80,7 @@ fn its_backends_are_every_hosts_own_or_those_that_are_listed() {
 
 #[test]
 fn health_checks_follow_the_spec_and_verify_with_its_ca_file() {
-    let unverified = vip_feed(&three("", "scheme: http, path: /healthz").cx("cp1")).health;
+    let unverified = vip_config(&three("", "scheme: http, path: /healthz").cx("cp1")).health;
     assert_eq!(
         (&*unverified.scheme, &*unverified.path, &*unverified.ca_pem),
         ("http", "/healthz", "")
@@ -88,7 +88,7 @@ fn health_checks_follow_the_spec_and_verify_with_its_ca_file() {
     let mut cluster = three("", "caFile: /etc/kubernetes/pki/ca.crt");
     let mut planned = |ca: Option<HealthCaFact>| {
         cluster.facts.get_mut("cp1").unwrap().health_ca = ca;
-        vip_feed(&cluster.cx("cp1")).health.ca_pem
+        vip_config(&cluster.cx("cp1")).health.ca_pem
     };
     let pem = "-----BEGIN CERTIFICATE-----".to_owned();
     let good = HealthCaFact {

@@ -16,7 +16,7 @@ use khactl_plan::agreement::{self, Comparison};
 use khactl_plan::effect::{Content, Effect};
 use khactl_plan::operation::is_evicted;
 use khactl_plan::{
-    ClusterCx, Cx, HostPlan, Paths, Plan, RaftFacts, Status, crash_of, digest, feed_digest,
+    ClusterCx, Cx, HostPlan, Paths, Plan, RaftFacts, Status, crash_of, digest, vip_config_digest,
     fence_majority, plan_cluster, plan_host, sha256_hex, startup_hash, with_arguments_of,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -731,7 +731,7 @@ impl FakeCluster {
                     process.running = false;
                 }
             }
-            Effect::EndHung { name, pid, why, .. } => {
+            Effect::StopHung { name, pid, why, .. } => {
                 if let Some(process) = facts.processes.get_mut(name)
                     && process.pid == *pid
                 {
@@ -755,9 +755,9 @@ impl FakeCluster {
                     self.etcd = vec![self.member(name, false)];
                 }
             }
-            Effect::FeedVip(config) => {
+            Effect::PushVipConfig(config) => {
                 if let Some(vip) = &mut facts.vip {
-                    vip.fed = feed_digest(config);
+                    vip.fed = vip_config_digest(config);
                     vip.epoch = config.epoch;
                     vip.ready = config.confirmed;
                     let others = config

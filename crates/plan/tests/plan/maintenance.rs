@@ -6,7 +6,7 @@ use khactl_model::etcd::{CORRUPT, EtcdAlarm, EtcdHealth, NOSPACE};
 use khactl_model::facts::ProbeFact;
 use khactl_model::state::OperationState;
 use khactl_plan::effect::Effect;
-use khactl_plan::{Verdict, judge_removal};
+use khactl_plan::{Verdict, check_removal};
 
 use crate::fake::{FakeCluster, healthy_etcd};
 use crate::repair::{cluster, problem_text, repairs, rounds, switch_automatic_off};
@@ -159,8 +159,8 @@ fn an_alarm_does_not_block_a_removal() {
     }
     let stops = |cluster: &FakeCluster| {
         matches!(
-            cluster.as_leader(|cx| judge_removal(cx, 3)),
-            Verdict::Stops(_)
+            cluster.as_leader(|cx| check_removal(cx, 3)),
+            Verdict::LosesQuorum(_)
         )
     };
     assert!(stops(&cluster));
@@ -202,7 +202,7 @@ fn a_member_whose_database_hangs_is_restarted() {
     cluster.facts.get_mut("cp2").unwrap().etcd_stalled = true;
     let effects = cluster.plan("cp2").effects;
     assert!(
-        matches!(effects[..], [Effect::EndHung { name: Etcd, .. }]),
+        matches!(effects[..], [Effect::StopHung { name: Etcd, .. }]),
         "{effects:?}"
     );
 }

@@ -4,7 +4,7 @@ use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::component::ComponentName::{Etcd, Khavip, KubeApiserver, KubeScheduler};
 use khactl_model::state::{EtcdStage, OperationState, Role};
 use khactl_plan::operation::{
-    RestartVerdict, VANISHED_MS, abort, begin_restart, judge_restart, waiting,
+    RestartVerdict, VANISHED_MS, abort, begin_restart, check_restart, waiting,
 };
 
 use crate::fake::FakeCluster;
@@ -58,7 +58,7 @@ fn a_restart_that_would_lose_quorum_is_refused_and_one_without_a_second_instance
     ] {
         let mut cluster = at_level_1(hosts);
         cluster.silent.extend(dead);
-        let verdict = match cluster.as_leader(|cx| judge_restart(cx, component, host)) {
+        let verdict = match cluster.as_leader(|cx| check_restart(cx, component, host)) {
             RestartVerdict::Safe => "safe".to_owned(),
             RestartVerdict::Interrupts(_) => "asks".to_owned(),
             RestartVerdict::Unsafe(why) => why,
@@ -309,7 +309,7 @@ fn a_restart_is_refused_while_a_rollout_has_a_host_in_turn() {
     cluster.propose(cluster.change_of_arguments("v: '4'"));
     cluster.run_until(|cluster| cluster.state.host_in_turn().is_some());
     assert_eq!(
-        cluster.as_leader(|cx| judge_restart(cx, KubeScheduler, "cp2")),
+        cluster.as_leader(|cx| check_restart(cx, KubeScheduler, "cp2")),
         RestartVerdict::Unsafe("a rollout is restarting the components of cp1".to_owned())
     );
 }

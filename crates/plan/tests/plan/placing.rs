@@ -3,7 +3,7 @@
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::Role;
-use khactl_plan::{Move, PlacementCx, Steadiness, place};
+use khactl_plan::{Move, PlacementCx, FitnessHistory, place};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ fn spec(failback: bool) -> ValidSpec {
 /// Hosts 1, 2 (preferred) and 3. Handovers take effect at once.
 struct Run {
     cluster: FakeCluster,
-    steadiness: Steadiness,
+    fitness: FitnessHistory,
     holder: u64,
     /// A host to which every handover fails.
     never_acquires: Option<u64>,
@@ -44,7 +44,7 @@ impl Run {
         cluster.state.lease.members = vec![1, 2, 3];
         Self {
             cluster,
-            steadiness: Steadiness::default(),
+            fitness: FitnessHistory::default(),
             holder,
             never_acquires: None,
             now_ms: 1_000,
@@ -79,13 +79,13 @@ impl Run {
                 (id, (report, if is_reporting(id) { 100 } else { 60_000 }))
             })
             .collect();
-        self.steadiness
+        self.fitness
             .observe(&self.cluster.state, &reports, self.now_ms);
         let wanted = place(&PlacementCx {
             spec: &self.cluster.spec,
             state: &self.cluster.state,
             reports: &reports,
-            steadiness: &self.steadiness,
+            fitness: &self.fitness,
             now_ms: self.now_ms,
         });
         if let Some(wanted) = wanted {
@@ -98,8 +98,8 @@ impl Run {
             if self.never_acquires != Some(wanted.to) {
                 self.holder = wanted.to;
             }
-            self.steadiness.moves(self.now_ms);
-            self.steadiness.moved(wanted.to);
+            self.fitness.moves(self.now_ms);
+            self.fitness.moved(wanted.to);
             self.moves.push((self.now_ms, wanted));
         }
     }

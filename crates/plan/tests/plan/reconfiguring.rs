@@ -7,7 +7,7 @@ use khactl_model::state::{BackupRecord, SpecRevision};
 use khactl_plan::addresses::{move_fault, next_address, vip_faults, vip_notes};
 use khactl_plan::effect::Effect;
 use khactl_plan::features::spec_requirement;
-use khactl_plan::{confirm_readiness, overrides, spec_files, storage_flag_changed, vip_feed};
+use khactl_plan::{confirm_readiness, overrides, spec_files, storage_flag_changed, vip_config};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -284,7 +284,7 @@ fn an_override_that_would_break_khactl_is_refused_by_name_unless_it_is_already_a
 fn checks_have_a_certificate_while_any_api_server_rejects_anonymous_requests() {
     let mut cluster = FakeCluster::of(3);
     let has_identity =
-        |cluster: &FakeCluster| vip_feed(&cluster.cx("cp1")).health.identity_day.is_some();
+        |cluster: &FakeCluster| vip_config(&cluster.cx("cp1")).health.identity_day.is_some();
     assert!(!has_identity(&cluster));
     let closed = with("apiServer: {extraArgs: {anonymous-auth: 'false'}}", "");
     assert_eq!(
@@ -423,7 +423,7 @@ fn a_moved_host_gets_new_certificates_before_etcd_starts_and_no_address_is_share
     cluster.exit("cp1", ComponentName::Etcd, 0);
     assert_eq!(issued(&cluster), ["etcd-server", "etcd-peer", "apiserver"]);
     assert!(crate::fake::started(&cluster.plan("cp1")).is_empty());
-    let members = vip_feed(&cluster.cx("cp2")).members;
+    let members = vip_config(&cluster.cx("cp2")).members;
     assert_eq!(members[0].address.ip(), address);
 }
 

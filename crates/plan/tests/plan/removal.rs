@@ -5,7 +5,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::state::{EtcdStage, IRREVOCABLE, Role};
 use khactl_plan::effect::Effect;
-use khactl_plan::{ClusterCx, Status, Verdict, judge_removal, plan_cluster};
+use khactl_plan::{ClusterCx, Status, Verdict, check_removal, plan_cluster};
 use std::collections::BTreeMap;
 
 use crate::fake::{FakeCluster, parse, spec};
@@ -80,7 +80,7 @@ fn push_and_stop(cluster: &mut FakeCluster) {
     let names: Vec<String> = cluster.state.hosts.keys().cloned().collect();
     for name in names {
         for effect in cluster.plan(&name).effects {
-            if matches!(effect, Effect::FeedVip(_) | Effect::StopProcess { .. }) {
+            if matches!(effect, Effect::PushVipConfig(_) | Effect::StopProcess { .. }) {
                 cluster.carry_out(&name, &effect);
             }
         }
@@ -89,7 +89,7 @@ fn push_and_stop(cluster: &mut FakeCluster) {
 
 fn verdict_for(cluster: &FakeCluster, id: u64) -> Verdict {
     let reports = cluster.reports();
-    judge_removal(&cx(cluster, &reports), id)
+    check_removal(&cx(cluster, &reports), id)
 }
 
 fn cx<'a>(
@@ -246,7 +246,7 @@ fn a_removal_is_aborted_up_to_its_point_of_no_return_and_the_host_is_whole_again
 fn a_leaving_host_is_drained() {
     let mut cluster = cluster_of(3);
     let backends = |cluster: &FakeCluster| -> Vec<String> {
-        let config = khactl_plan::vip_feed(&cluster.cx("cp1"));
+        let config = khactl_plan::vip_config(&cluster.cx("cp1"));
         let offered = config.backends.into_iter().filter(|b| !b.draining);
         offered.map(|b| b.host).collect()
     };
@@ -347,7 +347,7 @@ fn a_removal_that_waits_for_a_majority_does_not_hold_up_the_one_that_gives_it() 
 #[test]
 fn removal_verdicts_give_the_member_counts() {
     let mut cluster = cluster_of(3);
-    let Verdict::BearsLess(text) = verdict_for(&cluster, 3) else {
+    let Verdict::ReducesTolerance(text) = verdict_for(&cluster, 3) else {
         panic!("{:?}", verdict_for(&cluster, 3));
     };
     assert!(
@@ -360,7 +360,7 @@ fn removal_verdicts_give_the_member_counts() {
     assert_eq!(verdict_for(&cluster, 3), Verdict::Harmless);
     assert_eq!(
         verdict_for(&cluster, 2),
-        Verdict::Stops(
+        Verdict::LosesQuorum(
             "Raft would lose quorum: of 2 members, 1 would be running and 2 must be".to_owned()
         )
     );
@@ -369,7 +369,7 @@ fn removal_verdicts_give_the_member_counts() {
     // A host that is being removed no longer counts.
     let mut cluster = cluster_of(4);
     remove(&mut cluster, "cp4");
-    assert!(matches!(verdict_for(&cluster, 3), Verdict::BearsLess(_)));
+    assert!(matches!(verdict_for(&cluster, 3), Verdict::ReducesTolerance(_)));
 }
 
 #[test]
@@ -379,14 +379,14 @@ fn witnesses_alone_are_no_control_plane() {
     cluster.admit(3, Role::Witness);
     cluster.settle(180, |_| 1);
     let text = "no running control plane host would be left".to_owned();
-    assert_eq!(verdict_for(&cluster, 1), Verdict::Stops(text));
+    assert_eq!(verdict_for(&cluster, 1), Verdict::LosesQuorum(text));
 }
 
 #[test]
 fn a_member_of_etcd_that_does_not_serve_counts_as_lost() {
     let mut cluster = cluster_of(3);
     cluster.exit("cp2", ComponentName::Etcd, 5);
-    let Verdict::Stops(text) = verdict_for(&cluster, 3) else {
+    let Verdict::LosesQuorum(text) = verdict_for(&cluster, 3) else {
         panic!("{:?}", verdict_for(&cluster, 3));
     };
     assert!(text.starts_with("etcd would lose quorum"), "{text}");
@@ -462,9 +462,9 @@ fn a_host_whose_disk_is_full_counts_as_lost_and_can_go_all_the_same() {
     };
     let cluster = cluster_of(3);
     let reports = full(&cluster);
-    let verdict = judge_removal(&cx(&cluster, &reports), 3);
+    let verdict = check_removal(&cx(&cluster, &reports), 3);
     assert!(
-        matches!(&verdict, Verdict::Stops(text) if text.starts_with("Raft would lose quorum")),
+        matches!(&verdict, Verdict::LosesQuorum(text) if text.starts_with("Raft would lose quorum")),
         "{verdict:?}"
     );
     // It cannot apply the entry that would stop its API server.

@@ -11,7 +11,7 @@ use khactl_plan::backup::restore::{
     ARCHIVE, Admission, BYTES, POINT, REPLACED, RESTORED, SOURCE, admit, check_disks,
     is_unserved_copy, remaining, summary,
 };
-use khactl_plan::operation::{RestartVerdict, abort, judge_defrag};
+use khactl_plan::operation::{RestartVerdict, abort, check_defrag};
 use khactl_plan::{ClusterCx, plan_cluster};
 use std::collections::BTreeMap;
 
@@ -181,7 +181,7 @@ fn a_restore_ends_with_a_quorum_and_one_api_server() {
 #[test]
 fn a_committed_restore_is_never_rolled_back_and_blocks_no_maintenance() {
     let mut cluster = restoring(100);
-    let defrag = |cluster: &FakeCluster| cluster.as_leader(judge_defrag);
+    let defrag = |cluster: &FakeCluster| cluster.as_leader(check_defrag);
     assert!(matches!(defrag(&cluster), RestartVerdict::Unsafe(_)));
     run(&mut cluster, 1_200, |report, _| {
         crash(report, KubeApiserver);

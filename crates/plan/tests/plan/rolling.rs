@@ -166,7 +166,7 @@ fn a_rollout_waits_while_a_host_is_unhealthy() {
 
 /// The hosts that the balancer of `host` is configured to drain.
 fn drained(cluster: &FakeCluster, host: &str) -> Vec<String> {
-    let config = khactl_plan::vip_feed(&cluster.cx(host));
+    let config = khactl_plan::vip_config(&cluster.cx(host));
     let drained = config
         .backends
         .into_iter()
@@ -176,7 +176,7 @@ fn drained(cluster: &FakeCluster, host: &str) -> Vec<String> {
 
 /// Matches the configuration pushes to cp3's khavip.
 fn is_push_to_cp3(name: &str, effect: &Effect) -> bool {
-    name == "cp3" && matches!(effect, Effect::FeedVip(_))
+    name == "cp3" && matches!(effect, Effect::PushVipConfig(_))
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;
 use khactl_plan::effect::Effect;
-use khactl_plan::{Status, feed_digest, plan_khavip, vip_feed};
+use khactl_plan::{Status, vip_config_digest, plan_khavip, vip_config};
 use std::collections::BTreeSet;
 
 use crate::fake::{FakeCluster, spec, started, status};
@@ -19,14 +19,14 @@ fn three() -> FakeCluster {
 #[test]
 fn it_lists_the_members_and_the_apiservers_of_voters() {
     let cluster = three();
-    insta::assert_json_snapshot!(vip_feed(&cluster.cx("cp1")));
+    insta::assert_json_snapshot!(vip_config(&cluster.cx("cp1")));
 }
 
 #[test]
 fn a_host_without_a_vote_in_etcd_is_no_backend() {
     let mut cluster = three();
     cluster.admit(4, Role::ControlPlane);
-    let hosts: Vec<String> = vip_feed(&cluster.cx("cp1"))
+    let hosts: Vec<String> = vip_config(&cluster.cx("cp1"))
         .backends
         .into_iter()
         .map(|b| b.host)
@@ -41,7 +41,7 @@ fn a_host_that_fails_its_own_readiness_probe_is_drained_by_every_balancer() {
         facts.unready = BTreeSet::from([2]);
     }
     for host in ["cp1", "cp2", "cp3"] {
-        let backends = vip_feed(&cluster.cx(host)).backends.into_iter();
+        let backends = vip_config(&cluster.cx(host)).backends.into_iter();
         let drained: Vec<String> = backends
             .filter(|backend| backend.draining)
             .map(|backend| backend.host)
@@ -50,7 +50,7 @@ fn a_host_that_fails_its_own_readiness_probe_is_drained_by_every_balancer() {
     }
     assert!(matches!(
         &cluster.plan("cp1").effects[..],
-        [Effect::FeedVip(_)]
+        [Effect::PushVipConfig(_)]
     ));
 }
 
@@ -60,8 +60,8 @@ fn it_is_pushed_again_only_when_it_differs() {
     assert!(cluster.plan("cp1").effects.is_empty());
     cluster.state.lease.epoch += 1;
     let plan = cluster.plan("cp1");
-    let config = vip_feed(&cluster.cx("cp1"));
-    assert_eq!(plan.effects, [Effect::FeedVip(Box::new(config.clone()))]);
+    let config = vip_config(&cluster.cx("cp1"));
+    assert_eq!(plan.effects, [Effect::PushVipConfig(Box::new(config.clone()))]);
     assert_eq!(status(&plan, "khavip"), &Status::Ready);
     cluster
         .facts
@@ -70,7 +70,7 @@ fn it_is_pushed_again_only_when_it_differs() {
         .vip
         .as_mut()
         .unwrap()
-        .fed = feed_digest(&config);
+        .fed = vip_config_digest(&config);
     assert!(cluster.plan("cp1").effects.is_empty());
 }
 
@@ -88,7 +88,7 @@ fn an_unresponsive_khavip_is_left_alone_until_it_counts_as_hung() {
     let effects = plan_khavip(&cluster.cx("cp1")).effects;
     assert!(matches!(
         &effects[..],
-        [Effect::EndHung { name: KHAVIP, .. }]
+        [Effect::StopHung { name: KHAVIP, .. }]
     ));
     cluster.carry_out("cp1", &effects[0]);
     assert_eq!(started(&cluster.plan("cp1")), [KHAVIP], "at once");
@@ -104,7 +104,7 @@ fn a_restarted_khavip_waits_for_its_configuration() {
     }
     cluster.pass(1);
     let plan = cluster.plan("cp1");
-    assert!(matches!(&plan.effects[..], [Effect::FeedVip(_)]));
+    assert!(matches!(&plan.effects[..], [Effect::PushVipConfig(_)]));
     assert!(matches!(status(&plan, "khavip"), Status::Starting { .. }));
 }
 

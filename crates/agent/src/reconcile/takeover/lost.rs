@@ -8,7 +8,7 @@ use khactl_model::facts::VipFact;
 use khactl_model::leader_lease::ELECTING;
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Role};
-use khactl_plan::takeover::{LostCx, Refusal, SILENCE_MS, Verdict, Voice, judge_lost};
+use khactl_plan::takeover::{LostCx, Refusal, SILENCE_MS, Verdict, PeerSilence, evaluate_lost_host};
 use khactl_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -184,7 +184,7 @@ impl Watch {
     async fn check_leases(&mut self, inputs: &Inputs<'_>) -> bool {
         let mut deciding = false;
         for watched in &mut self.leases {
-            let looked_ms = time::boot_ms();
+            let lease_read_ms = time::boot_ms();
             let port = inputs.spec.balancer.port;
             deciding |= match watched.lease.read(&self.node, port).await {
                 Ok(Some(read)) => {
@@ -192,7 +192,7 @@ impl Watch {
                     let host = holder.and_then(|machine| inputs.state.host_on(machine));
                     match host.filter(|host| self.suspects.contains(&host.id)) {
                         Some(lost) => {
-                            try_clear(&self.node, inputs, lost, watched, &read, looked_ms).await
+                            try_clear(&self.node, inputs, lost, watched, &read, lease_read_ms).await
                         }
                         None => false,
                     }
@@ -224,25 +224,25 @@ async fn try_clear(
     lost: &Host,
     watched: &mut Watched,
     read: &ReadLease,
-    looked_ms: u64,
+    lease_read_ms: u64,
 ) -> bool {
     let component = watched.component;
     // A partitioned leader is not notified that it lost the leadership, and its epoch may be stale.
     let leads = node.raft_view().leading;
-    let voices = if leads {
+    let peer_silences = if leads {
         collect_silences(node, inputs, lost).await
     } else {
         BTreeMap::new()
     };
-    let verdict = judge_lost(&LostCx {
+    let verdict = evaluate_lost_host(&LostCx {
         spec: inputs.spec,
         older: inputs.older,
         state: inputs.state,
         component,
-        sightings: watched.lease.sightings(),
+        history: watched.lease.history(),
         armed: &node.fences.armed(),
-        voices: &voices,
-        looked_ms,
+        peer_silences: &peer_silences,
+        lease_read_ms,
     });
     let (host, holder) = (&lost.name, &read.lease.holder);
     let expected_version = match verdict {
@@ -290,20 +290,20 @@ async fn confirm(node: &Node, inputs: &Inputs<'_>) -> Result<(), String> {
 
 /// Collects how long each member has had no contact with `lost`. The other members are queried only once the local khavip's value
 /// reaches `SILENCE_MS`.
-async fn collect_silences(node: &Node, inputs: &Inputs<'_>, lost: &Host) -> BTreeMap<u64, Voice> {
+async fn collect_silences(node: &Node, inputs: &Inputs<'_>, lost: &Host) -> BTreeMap<u64, PeerSilence> {
     let own_id = node.member.host_id;
-    let mut voices = BTreeMap::new();
+    let mut peer_silences = BTreeMap::new();
     let VipSample {
         fact,
         asked_ms,
         told_ms,
     } = inputs.sample;
     let Some(own) = silence(fact, lost.id, *asked_ms, *told_ms) else {
-        return voices;
+        return peer_silences;
     };
-    voices.insert(own_id, own);
+    peer_silences.insert(own_id, own);
     if own.silent_ms < SILENCE_MS {
-        return voices;
+        return peer_silences;
     }
     let members = &inputs.state.lease.members;
     let others: Vec<&Host> = inputs
@@ -316,16 +316,16 @@ async fn collect_silences(node: &Node, inputs: &Inputs<'_>, lost: &Host) -> BTre
         .into_iter()
         .map(|host| async move { (host.id, query_silence(node, host, lost.id).await) });
     let answers = join_all(queries).await;
-    voices.extend(
+    peer_silences.extend(
         answers
             .into_iter()
             .filter_map(|(id, silence)| Some((id, silence?))),
     );
-    voices
+    peer_silences
 }
 
 /// Queries how long `host` has had no contact with the suspected host.
-async fn query_silence(node: &Node, host: &Host, lost: u64) -> Option<Voice> {
+async fn query_silence(node: &Node, host: &Host, lost: u64) -> Option<PeerSilence> {
     let asked_ms = time::boot_ms();
     let answer = node
         .peer(host.agent_address())
@@ -337,14 +337,14 @@ async fn query_silence(node: &Node, host: &Host, lost: u64) -> Option<Voice> {
     silence(&fact, lost, asked_ms, told_ms)
 }
 
-fn silence(fact: &VipFact, lost: u64, asked_ms: u64, told_ms: u64) -> Option<Voice> {
+fn silence(fact: &VipFact, lost: u64, asked_ms: u64, told_ms: u64) -> Option<PeerSilence> {
     let peers = &fact.measured.peers;
     let peer = peers.iter().find(|peer| peer.host_id == lost)?;
     // A khavip that never had contact may have just restarted, and its predecessor may have answered that host.
     if peer.silent_ms == u32::MAX {
         return None;
     }
-    Some(Voice {
+    Some(PeerSilence {
         asked_ms,
         told_ms,
         silent_ms: u64::from(peer.silent_ms),

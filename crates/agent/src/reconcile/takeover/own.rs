@@ -9,7 +9,7 @@ use khactl_host::leader_lease::Cleared;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ProcessFact;
 use khactl_model::spec::{Mode, ValidSpec};
-use khactl_plan::takeover::{OwnEnd, Refusal, Reign, Verdict, doubt, judge_own};
+use khactl_plan::takeover::{OwnExit, Refusal, StaleLeaderCheck, Verdict, attribution_blocker, evaluate_own_exit};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub(super) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, component: ComponentNa
         spec: CurrentSpec::default(),
         lease: WatchedLease::of(component),
         current: None,
-        stale_leader: Reign::default(),
+        stale_leader: StaleLeaderCheck::default(),
         led_elsewhere: false,
         handled: None,
     };
@@ -75,7 +75,7 @@ struct OwnLeaseWatcher {
     /// The running process.
     current: Option<ProcessKey>,
     /// Detects that the running process has lost the leadership.
-    stale_leader: Reign<ProcessKey>,
+    stale_leader: StaleLeaderCheck<ProcessKey>,
     /// Another machine's process held the Lease at the last read.
     led_elsewhere: bool,
     /// The last process whose exit was handled.
@@ -165,12 +165,12 @@ impl OwnLeaseWatcher {
             }
         };
         let machine = read.lease.holder_host();
-        let is_over = self
+        let is_stale = self
             .stale_leader
-            .is_over(current, &read.lease, &self.machine);
+            .is_stale(current, &read.lease, &self.machine);
         // Keep the short interval while a stale leader is alive.
-        self.led_elsewhere = !is_over && machine.is_some_and(|machine| machine != self.machine);
-        if is_over {
+        self.led_elsewhere = !is_stale && machine.is_some_and(|machine| machine != self.machine);
+        if is_stale {
             return self.kill_stale_leader(current, &spec).await;
         }
         if machine != Some(self.machine.as_str()) {
@@ -191,7 +191,7 @@ impl OwnLeaseWatcher {
             return;
         };
         let armed = self.node.fences.armed();
-        if doubt(spec, self.component, host, &self.machine, &state, &armed).is_some() {
+        if attribution_blocker(spec, self.component, host, &self.machine, &state, &armed).is_some() {
             return;
         }
         // The API server's cache may predate this process's acquisition of the Lease.
@@ -200,7 +200,7 @@ impl OwnLeaseWatcher {
         };
         if !self
             .stale_leader
-            .is_over(current, &read.lease, &self.machine)
+            .is_stale(current, &read.lease, &self.machine)
         {
             return;
         }
@@ -266,14 +266,14 @@ impl OwnLeaseWatcher {
         let Some(host) = state.host_by_id(self.node.member.host_id) else {
             return Err("this host is not in the cluster's state".to_owned());
         };
-        let verdict = judge_own(&OwnEnd {
+        let verdict = evaluate_own_exit(&OwnExit {
             spec,
             component: self.component,
             state: &state,
             host,
-            told: &self.node.fences.armed(),
+            armed: &self.node.fences.armed(),
             machine: &self.machine,
-            sightings: self.lease.sightings(),
+            history: self.lease.history(),
             next_started_ms: starting.or(next.map(|process| process.started_at_ms)),
         });
         let expected_version = match verdict {

@@ -2,7 +2,7 @@
 
 use khactl_host::leader_lease::{Cleared, LeaseClient, ReadLease};
 use khactl_model::component::ComponentName;
-use khactl_plan::takeover::Sightings;
+use khactl_plan::takeover::LeaseHistory;
 
 use super::client;
 use crate::error::chain;
@@ -14,7 +14,7 @@ use crate::time;
 pub(super) struct WatchedLease {
     component: ComponentName,
     client: Option<LeaseClient>,
-    sightings: Sightings,
+    history: LeaseHistory,
 }
 
 impl WatchedLease {
@@ -22,17 +22,17 @@ impl WatchedLease {
         Self {
             component,
             client: None,
-            sightings: Sightings::default(),
+            history: LeaseHistory::default(),
         }
     }
 
-    pub(super) fn sightings(&self) -> &Sightings {
-        &self.sightings
+    pub(super) fn history(&self) -> &LeaseHistory {
+        &self.history
     }
 
     /// Discards the observation history.
     pub(super) fn forget(&mut self) {
-        self.sightings = Sightings::default();
+        self.history = LeaseHistory::default();
     }
 
     /// Reads the Lease through the balancer on `port`, and records the observation. `None` if the Lease does not exist.
@@ -75,7 +75,7 @@ impl WatchedLease {
         let read = read.map_err(|error| chain(&error))?;
         self.client = Some(client);
         let lease = read.as_ref().map(|read| read.lease.clone());
-        self.sightings
+        self.history
             .note(lease.unwrap_or_default(), time::boot_ms());
         Ok(read)
     }

@@ -46,7 +46,7 @@ pub(super) fn fencing(view: &View<'_>) -> String {
 /// The fastest profile that every reporting host supports.
 pub(super) fn supported_profile(view: &View<'_>) -> String {
     let delays: Vec<_> = fresh(view).filter_map(|(_, vip)| Delay::of(vip)).collect();
-    let all = |profile: &Profile| delays.iter().all(|delay| delay.bears(profile.lease_ms()));
+    let all = |profile: &Profile| delays.iter().all(|delay| delay.supports(profile.lease_ms()));
     [Profile::Fast, Profile::Lan, Profile::Wan]
         .into_iter()
         .find(|profile| !delays.is_empty() && all(profile))
@@ -82,7 +82,7 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
             advice: advice.into(),
         });
     }
-    let delay = Delay::of(vip).filter(|delay| view.lease_ms > 0 && !delay.bears(view.lease_ms));
+    let delay = Delay::of(vip).filter(|delay| view.lease_ms > 0 && !delay.supports(view.lease_ms));
     if let Some(delay) = delay {
         let supported_profile = delay
             .profile()
