@@ -12,7 +12,7 @@ use khactl_lab::measure::now_us;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::binaries::{bundle, bundle_versions, cache, binaries_dir};
+use crate::binaries::{binaries_dir, bundle, bundle_versions, cache};
 use crate::diagnosis;
 use crate::outcome::Outcome;
 use crate::running::Running;

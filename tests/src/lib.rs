@@ -48,7 +48,7 @@ mod writer;
 
 pub use api::{Answer, Api, Credentials, credentials};
 pub use backups::{encryption_configuration, fetched};
-pub use binaries::{bundle as built_bundle, bundle_of, bundle_versions, binaries_dir};
+pub use binaries::{binaries_dir, bundle as built_bundle, bundle_of, bundle_versions};
 pub use bundle::BundleCopy;
 pub use certificates::check_pki;
 pub use cluster::{Cluster, SPEC};

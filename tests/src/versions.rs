@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use khactl_lab::Signal;
 use tempfile::TempDir;
 
-use crate::binaries::{bundle, binaries_dir, released_binaries};
+use crate::binaries::{binaries_dir, bundle, released_binaries};
 use crate::cluster::Cluster;
 
 /// On a host's own disk: the directory of the binaries that are installed there.

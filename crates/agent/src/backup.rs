@@ -1,5 +1,5 @@
 //! Backups, and turning one back into etcd data. The formats and targets are in `khactl_backup`, and the decisions in
-//! `khactl_plan::backup`.
+//! `khactl_plan::maintenance::backup`.
 //!
 //! ```text
 //! etcd ─ snapshot ─▶ create ─▶ full ─────────────▶ targets ─▶ source ─▶ rebuild ─▶ etcd_data, or a drill

@@ -35,7 +35,7 @@ pub use daemon::main;
 // For the integration tests.
 pub use config::Config;
 pub use operation::bootstrap::Bootstrap;
-pub use pki::issue::{unseal_ca_key, secret};
+pub use pki::issue::{secret, unseal_ca_key};
 pub use state::local_store::LocalStore;
 pub use state::machine::ClusterMachine;
 pub use state::reports::Reports;

@@ -104,7 +104,7 @@ pub(crate) async fn findings(agent: &Agent, options: &Options) -> Vec<Finding> {
         fsync_p99_us.filter(|_| plane.is_none_or(|plane| plane.mode == Mode::Managed))
     {
         let profile = plane.map(|plane| plane.etcd.profile).unwrap_or_default();
-        all.push(to_proto(khactl_plan::etcd_timing::finding(
+        all.push(to_proto(khactl_plan::preflight::etcd_timing::finding(
             profile,
             fsync_p99_us,
             paths.round_trip_us,

@@ -124,7 +124,11 @@ impl Balancer {
     /// Stops serving addresses that are about to leave the host, until the returned guard is dropped. Closes their listeners and resets
     /// their clients. A balancer thread calls `gone` after the last connection has closed; it is never called if the balancer exits
     /// first.
-    pub fn suspend(&self, addresses: Vec<IpAddr>, gone: impl FnOnce() + Send + 'static) -> Suspension {
+    pub fn suspend(
+        &self,
+        addresses: Vec<IpAddr>,
+        gone: impl FnOnce() + Send + 'static,
+    ) -> Suspension {
         Suspension::begin(self.shared.clone(), addresses, OnClosed::new(gone))
     }
 

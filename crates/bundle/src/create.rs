@@ -12,7 +12,7 @@ use tar::{Archive, EntryType};
 use crate::access::Access;
 use crate::archive;
 use crate::digest;
-use crate::download::{Downloads, BackoffPolicy, Progress};
+use crate::download::{BackoffPolicy, Downloads, Progress};
 use crate::elf;
 use crate::error::BundleError;
 use crate::manifest::{BINARY_BYTES_MAX, BinaryEntry, MANIFEST, Manifest};

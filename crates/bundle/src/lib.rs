@@ -22,7 +22,7 @@ mod staging;
 mod store;
 
 pub use access::Access;
-pub use create::{Created, BundleOptions, create};
+pub use create::{BundleOptions, Created, create};
 pub use download::{BackoffPolicy, Progress};
 pub use error::BundleError;
 pub use manifest::{BinaryEntry, MANIFEST, MANIFEST_BYTES_MAX, Manifest, host_arch};

@@ -285,7 +285,10 @@ mod tests {
         allow(&inside, 0o755);
         allow(&binary, 0o644);
         for path in [directory.path(), binary.as_path()] {
-            assert_eq!(bundle.first_inaccessible_path().await.as_deref(), Some(path));
+            assert_eq!(
+                bundle.first_inaccessible_path().await.as_deref(),
+                Some(path)
+            );
             allow(path, 0o755);
         }
         assert_eq!(bundle.first_inaccessible_path().await, None);

@@ -23,7 +23,7 @@ use khactl_sys::detach::detach;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
-use crate::binaries::{Binaries, BINARIES_DIR};
+use crate::binaries::{BINARIES_DIR, Binaries};
 use crate::cgroup::HostCgroup;
 use crate::directories::{Directories, directory};
 use crate::error::{LabError, Result};

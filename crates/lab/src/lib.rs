@@ -43,7 +43,7 @@ mod state;
 mod switch;
 mod tool;
 
-pub use binaries::{BUNDLES_DIR, BINARIES_DIR};
+pub use binaries::{BINARIES_DIR, BUNDLES_DIR};
 pub use error::{LabError, Result};
 pub use host::{LabHost, Power};
 pub use lab::{Lab, LabOptions};

@@ -14,7 +14,7 @@ use zeroize::{Zeroize, Zeroizing};
 
 use crate::cert_facts::der_of;
 use crate::sealing::NONCE_BYTES;
-use crate::{CheckedRequest, CertFacts, CertProfile, Pin, PkiError, San, SealingKey};
+use crate::{CertFacts, CertProfile, CheckedRequest, Pin, PkiError, San, SealingKey};
 
 /// The lifetime of a CA that is not rotated: 50 years. No certificate outlives its CA.
 pub const CA_LIFETIME: Duration = Duration::from_hours(50 * 365 * 24);
@@ -149,11 +149,7 @@ impl Ca {
     }
 
     /// Loads a CA from PEM. Fails if the key does not match the certificate.
-    pub fn load(
-        name: CaName,
-        certificate_pem: &str,
-        key_pem: &str,
-    ) -> Result<Self, PkiError> {
+    pub fn load(name: CaName, certificate_pem: &str, key_pem: &str) -> Result<Self, PkiError> {
         let ca = name.as_str();
         let facts = CertFacts::from_pem(certificate_pem).map_err(|source| PkiError::LoadCa {
             ca,

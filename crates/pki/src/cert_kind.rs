@@ -139,10 +139,7 @@ mod tests {
             .into_iter()
             .filter(|kind| kind.is_for_witness())
         {
-            assert!(matches!(
-                kind.issuer(),
-                CaName::Agents | CaName::Etcd
-            ));
+            assert!(matches!(kind.issuer(), CaName::Agents | CaName::Etcd));
         }
     }
 }

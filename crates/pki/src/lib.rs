@@ -25,7 +25,7 @@ mod sealing;
 mod service_account;
 mod token;
 
-pub use ca::{Ca, CaName, CA_LIFETIME, CERT_LIFETIME, Serial};
+pub use ca::{CA_LIFETIME, CERT_LIFETIME, Ca, CaName, Serial};
 pub use cert_facts::{CertFacts, San, is_signed_by};
 pub use cert_key::CertKey;
 pub use cert_kind::CertKind;

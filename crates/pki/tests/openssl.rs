@@ -6,8 +6,8 @@ use std::process::{Command, Output};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use khactl_pki::{
-    Ca, CaName, CheckedRequest, CertFacts, CertKey, CertKind, Pin, PkiError,
-    SealingKey, Serial, ServiceAccountKeys, Subject, profile,
+    Ca, CaName, CertFacts, CertKey, CertKind, CheckedRequest, Pin, PkiError, SealingKey, Serial,
+    ServiceAccountKeys, Subject, profile,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -34,9 +34,7 @@ impl Fixture {
         let cas = CaName::ALL
             .into_iter()
             .zip(1..)
-            .map(|(name, n)| {
-                Ca::generate(name, "prod", now_s(), Serial::new([n; 16])).unwrap()
-            })
+            .map(|(name, n)| Ca::generate(name, "prod", now_s(), Serial::new([n; 16])).unwrap())
             .collect();
         Self {
             directory: TempDir::new().unwrap(),
@@ -375,19 +373,11 @@ fn an_unsealed_ca_signs_like_the_original() {
             .success()
     );
 
-    assert!(
-        unseal(
-            &SealingKey::new([5; 32]),
-            "cluster-1",
-            CaName::Kubernetes
-        )
-        .is_err()
-    );
+    assert!(unseal(&SealingKey::new([5; 32]), "cluster-1", CaName::Kubernetes).is_err());
     assert!(unseal(&sealing, "cluster-2", CaName::Kubernetes).is_err());
     assert!(unseal(&sealing, "cluster-1", CaName::Etcd).is_err());
     let other = fixture.ca(CaName::Etcd);
-    let error =
-        Ca::load(CaName::Etcd, other.certificate_pem(), &ca.key_pem()).unwrap_err();
+    let error = Ca::load(CaName::Etcd, other.certificate_pem(), &ca.key_pem()).unwrap_err();
     assert!(matches!(error, PkiError::CaKeyMismatch { .. }), "{error}");
 }
 

@@ -3,11 +3,13 @@
 use khactl_model::spec::Mode;
 use khactl_model::status::Problem;
 
-use crate::cluster_cx::ClusterCx;
-use crate::component::{Plan, Status};
-use crate::membership::{etcd, external, lease, raft};
-use crate::step::Step;
-use crate::{agreement, alarms, operation, problem};
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::membership::{etcd, external, lease, raft};
+use crate::cluster::step::Step;
+use crate::cluster::{agreement, alarms};
+use crate::host::component::{Plan, Status};
+use crate::operation;
+use crate::problem;
 
 /// Plans the next step of an operation or a membership change. Only the leader executes it.
 pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {

@@ -27,11 +27,10 @@ use khactl_model::state::{ABORTED, ClusterState, Host, Operation, OperationState
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::step::Step;
 
-pub use crate::agreement::repair_needs_members; // Former path.
 pub use bootstrap::{API_AT_VIP, CERTIFICATES, no_holder_message};
 pub use defrag::{SKIP, begin_defrag, check_defrag};
 pub use health::RestartVerdict;

@@ -5,6 +5,7 @@ pub mod bundle;
 pub mod cgroups;
 pub mod clock;
 pub mod disk_sync;
+pub mod etcd_timing;
 pub mod kernel;
 pub mod leftovers;
 pub mod names;

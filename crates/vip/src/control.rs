@@ -373,7 +373,9 @@ impl Control {
 
     /// Hands over the VIP, if held, and stops the instance's threads.
     async fn stop_instance(&self, instance: Instance) {
-        let _suspension = instance.is_address_wanted().then(|| self.suspend(&instance));
+        let _suspension = instance
+            .is_address_wanted()
+            .then(|| self.suspend(&instance));
         let ended = tokio::task::spawn_blocking(|| instance.shutdown()).await;
         if let Err(error) = ended {
             tracing::error!(%error, "stopping the lease thread failed");

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use khactl_lab::measure::{SampleKind, now_us, tally};
-use khactl_lab::oracle::{PROBE_INTERVAL, Answers, Oracle, SILENT_AFTER};
+use khactl_lab::oracle::{Answers, Oracle, PROBE_INTERVAL, SILENT_AFTER};
 use khactl_lab::{LabHost, Signal, VIP, VIP6};
 
 use super::fault::{Fault, Placement};

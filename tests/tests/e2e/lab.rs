@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use khactl::cli::DEFAULT_ETCD;
 use khactl_tests::{
-    Block, LONG, Mirror, Outcome, Running, built_bundle, binaries_dir, quick_start, repository,
+    Block, LONG, Mirror, Outcome, Running, binaries_dir, built_bundle, quick_start, repository,
 };
 use tempfile::TempDir;
 

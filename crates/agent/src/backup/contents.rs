@@ -7,9 +7,10 @@ use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, IDENTITY_KEY, Key, READ_KEYS};
 use khactl_pki::SealingKey;
-use khactl_plan::argument_files::{Access, FileUse, uses};
-use khactl_plan::encryption::{FLAG, NO_ENCRYPTION, configuration, with_read_keys};
-use khactl_plan::{sha256_hex, spec_files};
+use khactl_plan::sha256_hex;
+use khactl_plan::spec::argument_files::{Access, FileUse, uses};
+use khactl_plan::spec::encryption::{FLAG, NO_ENCRYPTION, configuration, with_read_keys};
+use khactl_plan::spec::spec_files;
 use khactl_raft::Machine;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
@@ -176,7 +177,7 @@ impl Contents {
             .restore(&take(STATE)?)
             .map_err(|why| unreadable(STATE, &why))?;
         let state = Arc::clone(machine.state());
-        if state.feature_level > khactl_plan::features::SUPPORTED_LEVEL {
+        if state.feature_level > khactl_plan::spec::features::SUPPORTED_LEVEL {
             return Err(unreadable(
                 STATE,
                 &format!("it has feature level {}", state.feature_level),

@@ -4,14 +4,14 @@ use khactl_backup::{Context, Folded, Point, read_changes};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, READ_KEYS};
 use khactl_pki::SealingKey;
-use khactl_plan::argument_files::{FileUse, uses};
-use khactl_plan::encryption::{EncryptionConfig, Stored, losses, storage_prefix};
+use khactl_plan::spec::argument_files::{FileUse, uses};
+use khactl_plan::spec::encryption::{EncryptionConfig, Stored, losses, storage_prefix};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::contents::{self, Contents};
 use super::backup_error;
+use super::contents::{self, Contents};
 use crate::error::AgentError;
 use crate::pki::issue;
 

@@ -5,7 +5,7 @@ use khactl_host::bundle::{MANIFEST, Manifest as BundleManifest};
 use khactl_host::etcd::EtcdClient;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Key, Role};
-use khactl_plan::agreement::NO_MAJORITY_ADVICE;
+use khactl_plan::cluster::agreement::NO_MAJORITY_ADVICE;
 use khactl_plan::sha256_hex;
 use std::collections::BTreeSet;
 use std::io::{self, Cursor, Read, Write};
@@ -13,7 +13,7 @@ use std::path::Path;
 use tokio::sync::mpsc;
 
 use super::contents::Contents;
-use super::{blocking, managed_spec, backup_error};
+use super::{backup_error, blocking, managed_spec};
 use crate::error::{AgentError, host_error};
 use crate::pki::issue::LEASE_KEY;
 use crate::state::node::Node;
@@ -69,7 +69,12 @@ fn etcd_without(
     endpoints.retain(|endpoint| !urls.contains(endpoint));
     if endpoints.is_empty() && !excluded.is_empty() {
         let cause = "etcd has a CORRUPT alarm or members with different data, and no majority shows which data is good";
-        return Err(AgentError::new("KHA2540", context, cause, NO_MAJORITY_ADVICE));
+        return Err(AgentError::new(
+            "KHA2540",
+            context,
+            cause,
+            NO_MAJORITY_ADVICE,
+        ));
     }
     etcd_client::connect(&node.config, &endpoints, context)
 }

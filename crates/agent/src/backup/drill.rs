@@ -6,7 +6,7 @@ use khactl_backup::{Catalog, Keys, Signer};
 use khactl_model::command::Command;
 use khactl_model::spec::BackupSpec;
 use khactl_model::state::{DrillRecord, DrillResult};
-use khactl_plan::backup::drill_is_due;
+use khactl_plan::maintenance::backup::drill_is_due;
 use std::time::Duration;
 
 use super::rebuild::EtcdTools;
@@ -77,10 +77,7 @@ pub(crate) async fn run(
             continue;
         }
         outcome = restore(agent, node, target, detail).await.map_err(named);
-        if !outcome
-            .as_ref()
-            .is_err_and(|error| error.code == NO_BACKUP)
-        {
+        if !outcome.as_ref().is_err_and(|error| error.code == NO_BACKUP) {
             break;
         }
     }

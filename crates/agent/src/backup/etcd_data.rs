@@ -11,7 +11,7 @@ pub(crate) mod replaced;
 use khactl_host::files::{self, Attributes, Owner};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, RecoveryFact};
-use khactl_plan::backup::restore::is_unserved_copy;
+use khactl_plan::maintenance::backup::restore::is_unserved_copy;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, chown};

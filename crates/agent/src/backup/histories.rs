@@ -3,7 +3,7 @@
 use khactl_backup::{Ancestor, Catalog, History};
 use khactl_model::spec::BackupSpec;
 use khactl_model::status::Problem;
-use khactl_plan::backup::is_recent_restore;
+use khactl_plan::maintenance::backup::is_recent_restore;
 use khactl_plan::problem::FOREIGN_HISTORY;
 
 use super::ancestors;
@@ -87,7 +87,12 @@ pub(crate) async fn delete(
     if found.is_empty() {
         unlisted.insert(0, format!("no target has a foreign history {id:?}"));
         let advice = "`khactl backup list` shows the foreign histories; this cluster's own cannot be deleted";
-        return Err(AgentError::new(REFUSED, CONTEXT, unlisted.join("; "), advice));
+        return Err(AgentError::new(
+            REFUSED,
+            CONTEXT,
+            unlisted.join("; "),
+            advice,
+        ));
     }
     let lines = found
         .iter()

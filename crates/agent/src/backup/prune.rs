@@ -2,12 +2,12 @@
 
 use khactl_backup::{Catalog, Keys, Retention, read_archive};
 use khactl_model::spec::BackupSpec;
-use khactl_plan::backup::is_recent_restore;
+use khactl_plan::maintenance::backup::is_recent_restore;
 use std::fs::File;
 
 use super::targets::BackupTarget;
 use super::work::{WorkDir, require_space, usable_space};
-use super::{ancestors, blocking, create, io_error, backup_error};
+use super::{ancestors, backup_error, blocking, create, io_error};
 use crate::error::AgentError;
 use crate::state::backup::Activity;
 use crate::state::node::Node;

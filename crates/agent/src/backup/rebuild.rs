@@ -6,8 +6,8 @@
 use khactl_backup::{check_snapshot, read_changes};
 use khactl_host::etcd::{EtcdClient, KeyChange};
 use khactl_model::spec::ValidSpec;
-use khactl_plan::backup::revision_bump;
-use khactl_plan::encryption::storage_prefix;
+use khactl_plan::maintenance::backup::revision_bump;
+use khactl_plan::spec::encryption::storage_prefix;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ pub(crate) use super::private_etcd::EtcdTools;
 use super::private_etcd::{DATA, PrivateEtcd};
 use super::private_process::PrivateProcess;
 use super::work::{self, WorkDir, require_space};
-use super::{ProgressText, blocking, io_error, backup_error};
+use super::{ProgressText, backup_error, blocking, io_error};
 use crate::error::{AgentError, chain};
 use crate::time;
 
@@ -208,7 +208,9 @@ async fn shrink(
 async fn check_hash(path: PathBuf) -> Result<(), AgentError> {
     let file = File::open(&path).map_err(|error| io_error(CONTEXT, &path, &error))?;
     let checked = blocking(move || check_snapshot(file)).await;
-    checked.map(drop).map_err(|error| backup_error(CONTEXT, &error))
+    checked
+        .map(drop)
+        .map_err(|error| backup_error(CONTEXT, &error))
 }
 
 async fn replay(

@@ -6,7 +6,7 @@ use khactl_backup::{Catalog, FullKind};
 use khactl_model::spec::{BackupSpec, Schedule, ValidSpec};
 use khactl_model::state::BackupRecord;
 use khactl_model::status::Problem;
-use khactl_plan::backup::{self, full_is_due};
+use khactl_plan::maintenance::backup::{self, full_is_due};
 use khactl_plan::problem::BACKUP_FAILING;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};

@@ -13,7 +13,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::schedule::report_failure;
 use super::spool::Spool;
 use super::targets::BackupTarget;
-use super::{ancestors, blocking, context, create, backup_error};
+use super::{ancestors, backup_error, blocking, context, create};
 use crate::error::{AgentError, host_error};
 use crate::state::backup::Activity;
 use crate::state::node::Node;
@@ -324,7 +324,9 @@ impl Shipper<'_> {
                 segment.context = Some(context::of(&state, &sealing, &spec));
                 segment.seal(&recipients, &signer)
             });
-            let bytes = sealed.await.map_err(|error| backup_error(CONTEXT, &error))?;
+            let bytes = sealed
+                .await
+                .map_err(|error| backup_error(CONTEXT, &error))?;
             self.spool.add(&path, bytes).await?;
         }
         *self.building = Some(building);

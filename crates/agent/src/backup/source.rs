@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::contents::Contents;
 use super::rebuild::{CHANGES, Data, SNAPSHOT};
 use super::work::{self, WorkDir, require_space};
-use super::{ProgressText, blocking, context, io_error, backup_error};
+use super::{ProgressText, backup_error, blocking, context, io_error};
 use crate::config::Config;
 use crate::error::AgentError;
 

@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-use super::copies::PeerCopies;
 use super::backup_error;
+use super::copies::PeerCopies;
 use crate::error::AgentError;
 use crate::pki::issue;
 use crate::state::backup::Activity;

@@ -161,7 +161,12 @@ fn publish_problem(node: &Node, problem: Option<Problem>) {
 async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
     if let Some(why) = write_blocker(&wanted.directory) {
         let cause = format!("{} does not exist, and {why}", wanted.directory.display());
-        return Err(AgentError::new("KHA3071", CONTEXT, cause, IMPORT_LOCALLY_ADVICE));
+        return Err(AgentError::new(
+            "KHA3071",
+            CONTEXT,
+            cause,
+            IMPORT_LOCALLY_ADVICE,
+        ));
     }
     // Fail early: the completed download would not be allowed to overwrite the existing files.
     if std::fs::read_dir(&wanted.directory).is_ok_and(|mut entries| entries.next().is_some()) {
@@ -215,7 +220,11 @@ async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
 }
 
 /// Fetches the bundle from one member, resuming any partial download from another.
-async fn fetch_from(node: &Node, wanted: &RequiredBundle, address: SocketAddr) -> Result<(), String> {
+async fn fetch_from(
+    node: &Node,
+    wanted: &RequiredBundle,
+    address: SocketAddr,
+) -> Result<(), String> {
     // Use a separate connection: a 130 MB binary would delay Raft heartbeats on the shared one.
     let channel = node.peers.dedicated_channel(address);
     let mut client = BundleClient::new(channel);

@@ -13,8 +13,8 @@ use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::AddressPrefix;
 use khactl_model::state::{EtcdStage, Host};
-use khactl_plan::addresses::{move_fault, next_address};
-use khactl_plan::features::requirement;
+use khactl_plan::spec::addresses::{move_fault, next_address};
+use khactl_plan::spec::features::requirement;
 use khactl_proto::v1;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -193,7 +193,9 @@ pub(crate) async fn accept(
     address: IpAddr,
 ) -> Result<(), AgentError> {
     let state = node.state();
-    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
+    let spec = state
+        .readable_spec()
+        .ok_or_else(|| missing_from_state("spec"))?;
     let host = state
         .hosts
         .get(host_name)

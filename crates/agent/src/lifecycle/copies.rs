@@ -3,8 +3,8 @@
 use futures::future::join_all;
 use khactl_model::state::Host;
 use khactl_model::status::ClusterStatus;
-use khactl_plan::agreement::voters;
-use khactl_plan::copies::{Copies, copy_of};
+use khactl_plan::cluster::agreement::voters;
+use khactl_plan::maintenance::copies::{Copies, copy_of};
 use khactl_proto::v1;
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ use khactl_host::HostError;
 use khactl_host::files::{self, Attributes};
 use khactl_host::process::Processes;
 use khactl_model::component::ComponentName;
-use khactl_plan::copies::reset_warning;
+use khactl_plan::maintenance::copies::reset_warning;
 use khactl_sys::tree;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -84,7 +84,8 @@ pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> 
     let alone = node.state().hosts.len() < 2;
     // A host that has just joined has no hosts in its state yet, but is not alone.
     if alone
-        && (node.member.is_bootstrap_host() || node.state().hosts.contains_key(&node.member.host_name))
+        && (node.member.is_bootstrap_host()
+            || node.state().hosts.contains_key(&node.member.host_name))
     {
         return Ok(());
     }

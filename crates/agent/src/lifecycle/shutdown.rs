@@ -169,7 +169,10 @@ pub(crate) mod tests {
         let processes = Processes::open(&state, &log).await.unwrap();
         processes.adopt_all("c").await.unwrap();
         for name in ComponentName::ALL {
-            processes.ensure(fake_component(name, &exit_log)).await.unwrap();
+            processes
+                .ensure(fake_component(name, &exit_log))
+                .await
+                .unwrap();
             until_up(&log, name).await;
         }
 

@@ -196,7 +196,11 @@ pub(crate) async fn drill(
     name: &str,
     sender: &ProgressSender,
 ) -> Result<(), AgentError> {
-    let (context, progress, detail) = (drill::CONTEXT, Progress::new(sender), ProgressText::default());
+    let (context, progress, detail) = (
+        drill::CONTEXT,
+        Progress::new(sender),
+        ProgressText::default(),
+    );
     let spec = managed_spec(context, &node.state())?;
     create::require_control_plane(context, node)?;
     let mut targets = open_targets(node, configured(context, &spec)?);

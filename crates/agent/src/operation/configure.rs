@@ -5,10 +5,11 @@ use khactl_model::command::Command;
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{BalanceMethod, ClusterSpec, SecuritySpec, ValidSpec};
 use khactl_model::state::ClusterState;
-use khactl_plan::addresses::vip_notes;
-use khactl_plan::features::spec_requirement;
+use khactl_plan::spec::addresses::vip_notes;
+use khactl_plan::spec::features::spec_requirement;
 use khactl_plan::{
-    SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_unknown_hosts, spec_changes,
+    SpecChange, changes_arguments, refuse_two_leaders, refuse_weights_of_unknown_hosts,
+    spec_changes,
 };
 use khactl_proto::v1;
 use khactl_proto::v1::apply_config_request::Mode;
@@ -16,7 +17,7 @@ use khactl_proto::v1::apply_config_request::Mode;
 use crate::backup::contents;
 use crate::error::AgentError;
 use crate::preflight::{
-    flags, health_check, parse_spec, rollout, spec_files, spec_error, vip_change,
+    flags, health_check, parse_spec, rollout, spec_error, spec_files, vip_change,
 };
 use crate::state::current_spec::older_specs_in_use;
 use crate::state::features;
@@ -229,7 +230,7 @@ fn workload_notes(present: &ValidSpec, next: &ValidSpec) -> impl Iterator<Item =
     let dropped = khactl_kube::health::node_restriction_dropped(next);
     // `vip_notes` covers a removed VIP.
     let stays = present.endpoint.is_some()
-        || khactl_plan::addresses::vips_only_in(present, next).is_empty();
+        || khactl_plan::spec::addresses::vips_only_in(present, next).is_empty();
     let moved = (stays && present.api_endpoint() != next.api_endpoint()).then(|| {
         format!(
             "kubeconfigs and joined nodes keep using {}: point them at {} before you retire it",

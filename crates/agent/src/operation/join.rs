@@ -10,8 +10,8 @@
 
 use khactl_model::command::OperationKind;
 use khactl_model::spec::ClusterSpec;
-use khactl_pki::{JoinToken, CertKey};
-use khactl_plan::backup::reused_address;
+use khactl_pki::{CertKey, JoinToken};
+use khactl_plan::maintenance::backup::reused_address;
 use khactl_proto::v1::{self, enrol_client::EnrolClient};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -2,8 +2,8 @@
 
 use khactl_model::command::OperationKind;
 use khactl_model::state::EVICT;
-use khactl_plan::features::Requirement;
 use khactl_plan::operation::{self as plan, RepairRefusal, RestartVerdict, SKIP};
+use khactl_plan::spec::features::Requirement;
 use khactl_proto::v1::{self, begin_maintenance_request::Work};
 
 use super::follow::Follower;
@@ -180,7 +180,8 @@ pub(crate) async fn handle_quarantine_report(node: &Node, host_name: &str, cause
     let Some(host) = node.state().hosts.get(host_name).cloned() else {
         return false;
     };
-    let verdict = leader_loop::with_cluster_cx(node, "repair a host", |cx| plan::is_evicted(cx, &host));
+    let verdict =
+        leader_loop::with_cluster_cx(node, "repair a host", |cx| plan::is_evicted(cx, &host));
     let evicted = confirmed && verdict.unwrap_or(false);
     let cause = (!evicted).then(|| cause.chars().take(CAUSE_CHARS_MAX).collect());
     node.reports().quarantine(host.id, cause, time::boot_ms());

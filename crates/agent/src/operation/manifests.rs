@@ -2,7 +2,7 @@
 
 use khactl_kube::manifest::{Package, PackageError};
 use khactl_model::manifests::RESERVED_PREFIX;
-use khactl_plan::features::Requirement;
+use khactl_plan::spec::features::Requirement;
 use khactl_proto::v1;
 
 use crate::error::AgentError;
@@ -69,7 +69,11 @@ pub(crate) async fn delete(
 }
 
 /// Reads the current state, and refuses a cluster in which khactl cannot manage Kubernetes objects.
-pub(super) async fn require_api(node: &Node, context: &str, feature: &str) -> Result<(), AgentError> {
+pub(super) async fn require_api(
+    node: &Node,
+    context: &str,
+    feature: &str,
+) -> Result<(), AgentError> {
     node.barrier().await.map_err(|r| r.with_context(context))?;
     if !node.state().runs_etcd() {
         return Err(AgentError::new(

@@ -15,8 +15,8 @@ use khactl_model::command::{Command, Entry, OperationKind, Recover, SealedSecret
 use khactl_model::facts::Facts;
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::LEASE_S_MS;
-use khactl_plan::agreement::NO_MAJORITY_ADVICE;
-use khactl_plan::copies::{Copies, DataCopy, better_host};
+use khactl_plan::cluster::agreement::NO_MAJORITY_ADVICE;
+use khactl_plan::maintenance::copies::{Copies, DataCopy, better_host};
 use khactl_proto::entry;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -211,7 +211,12 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
         let cause = format!(
             "the etcd members have different data, and no majority shows whether that of {name} or {other} is good"
         );
-        return Err(AgentError::new("KHA2540", CONTEXT, cause, NO_MAJORITY_ADVICE));
+        return Err(AgentError::new(
+            "KHA2540",
+            CONTEXT,
+            cause,
+            NO_MAJORITY_ADVICE,
+        ));
     }
     match (copies.get(name), better) {
         (Some(DataCopy::Unusable(why) | DataCopy::Failing(why)), better) => {

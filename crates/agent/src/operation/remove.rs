@@ -10,7 +10,7 @@
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::facts::HostReport;
 use khactl_model::state::{ClusterState, Host, OperationState};
-use khactl_plan::agreement::blocks_removal;
+use khactl_plan::cluster::agreement::blocks_removal;
 use khactl_plan::{REPORT_FRESH_MS, Verdict, check_removal};
 use khactl_proto::v1;
 use std::sync::Arc;
@@ -93,7 +93,11 @@ pub(crate) async fn run(
 ///
 /// # Errors
 /// The removal is refused, or this host does not lead.
-pub(crate) async fn begin(node: &Node, actor: &str, removal: &RemovalRequest) -> Result<u64, AgentError> {
+pub(crate) async fn begin(
+    node: &Node,
+    actor: &str,
+    removal: &RemovalRequest,
+) -> Result<u64, AgentError> {
     let host_name = &removal.host_name;
     wait_for_reports(node).await;
     let _guard = node.removing.lock().await;
@@ -103,9 +107,11 @@ pub(crate) async fn begin(node: &Node, actor: &str, removal: &RemovalRequest) ->
         .get(host_name)
         .ok_or_else(|| no_host(CONTEXT, host_name))?;
     if host.removal.is_none() {
-        removal.refuse(leader_loop::with_cluster_cx(node, "validate a removal", |cx| {
-            check_removal(cx, host.id)
-        })?)?;
+        removal.refuse(leader_loop::with_cluster_cx(
+            node,
+            "validate a removal",
+            |cx| check_removal(cx, host.id),
+        )?)?;
         refuse_loss_of_good_data(node, host, removal).await?;
     }
     let command = Command::StartRemoval {

@@ -2,8 +2,8 @@
 
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
-use khactl_plan::features::requirement;
 use khactl_plan::operation::{RestartVerdict, begin_restart, check_restart};
+use khactl_plan::spec::features::requirement;
 use khactl_proto::v1;
 
 use super::follow::Follower;

@@ -3,10 +3,10 @@
 use khactl_model::command::{Command, KeyCommand, OperationKind};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Key, Role, SealedSecret, TRUST};
-use khactl_plan::features::requirement;
-use khactl_plan::keys::{next_command, obstacles, requested, rotatable};
+use khactl_plan::maintenance::keys::{next_command, obstacles, requested, rotatable};
+use khactl_plan::maintenance::upgrade::unhealthy;
 use khactl_plan::operation::{CONFIRM_DROP, CONFIRM_SWITCH, restarted_for};
-use khactl_plan::upgrade::unhealthy;
+use khactl_plan::spec::features::requirement;
 use khactl_proto::v1;
 use zeroize::Zeroizing;
 
@@ -36,7 +36,12 @@ pub(crate) async fn run(
 ) -> Result<(), AgentError> {
     let progress = Progress::new(sender);
     node.barrier().await.map_err(|r| r.with_context(CONTEXT))?;
-    features::require(node, CONTEXT, requirement(&Command::Keys(KeyCommand::Renew))).await?;
+    features::require(
+        node,
+        CONTEXT,
+        requirement(&Command::Keys(KeyCommand::Renew)),
+    )
+    .await?;
     let state = node.state();
     let spec = state
         .readable_spec()
@@ -305,7 +310,12 @@ async fn check(
     if !found.is_empty() {
         let advice =
             "fix that first, and remove any host that is permanently lost; nothing was changed";
-        return Err(AgentError::new("KHA2711", CONTEXT, found.join("\n"), advice));
+        return Err(AgentError::new(
+            "KHA2711",
+            CONTEXT,
+            found.join("\n"),
+            advice,
+        ));
     }
     let outsiders = state.outsiders_with_sealing_key();
     if !outsiders.is_empty() && !keys.contains(&Key::Sealing) {

@@ -90,11 +90,10 @@ impl Seed {
         let pki = |error: khactl_pki::PkiError| issue::pki_error(CONTEXT, &error);
         let managed = spec.control_plane.mode == Mode::Managed;
         for name in CaName::ALL {
-            if (managed || name == CaName::Agents)
-                && !self.authorities.contains_key(name.as_str())
+            if (managed || name == CaName::Agents) && !self.authorities.contains_key(name.as_str())
             {
-                let made = Ca::generate(name, &spec.name, now_s(), issue::serial()?)
-                    .map_err(pki)?;
+                let made =
+                    Ca::generate(name, &spec.name, now_s(), issue::serial()?).map_err(pki)?;
                 self.add_ca(name, made.certificate_pem(), &made.key_pem())?;
             }
         }

@@ -8,7 +8,7 @@ use khactl_host::files::{self, Attributes};
 use khactl_model::command::{Command, OperationKind, UpgradeCommand};
 use khactl_model::spec::{KubernetesVersion, ValidSpec};
 use khactl_model::state::{Release, Stage, Upgrade, minor_of};
-use khactl_plan::upgrade::{kubelet_skew, replacement, unhealthy};
+use khactl_plan::maintenance::upgrade::{kubelet_skew, replacement, unhealthy};
 use khactl_proto::v1;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -207,7 +207,8 @@ async fn follow(
     bundle: &str,
     progress: &Progress<'_>,
 ) -> Result<(), AgentError> {
-    let outcome = propose_and_follow(node, CONTEXT, actor, Command::Upgrade(command), progress).await;
+    let outcome =
+        propose_and_follow(node, CONTEXT, actor, Command::Upgrade(command), progress).await;
     let state = node.state();
     let rolled_back = |why: &str| {
         let advice =
@@ -220,9 +221,7 @@ async fn follow(
         )
     };
     outcome.map_err(|error| match &state.upgrades.last_failure {
-        why if error.code == "KHA2086" && !why.is_empty() => {
-            rolled_back(&format!("because {why}"))
-        }
+        why if error.code == "KHA2086" && !why.is_empty() => rolled_back(&format!("because {why}")),
         _ => error,
     })?;
     let plane = state.readable_spec().map(|spec| spec.control_plane.clone());

@@ -49,10 +49,15 @@ pub(crate) async fn create(
     }
     require_api(node, CREATE, "a worker token").await?;
     let state = node.state();
-    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
+    let spec = state
+        .readable_spec()
+        .ok_or_else(|| missing_from_state("spec"))?;
     let ca = state.authorities.get(CaName::Kubernetes.as_str());
     let ca = ca.and_then(|ca| CertFacts::from_pem(&ca.certificate_pem).ok());
-    let pin = ca.ok_or_else(|| missing_from_state("kubernetes"))?.pin.to_hex();
+    let pin = ca
+        .ok_or_else(|| missing_from_state("kubernetes"))?
+        .pin
+        .to_hex();
     let stored = builtin::store(node, actor, KUBEADM, &spec, 0).await;
     stored.map_err(|r| r.with_context(CREATE))?;
     let kept = await_objects(node).await?;

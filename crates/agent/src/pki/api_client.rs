@@ -29,7 +29,9 @@ pub(crate) async fn api(node: &Node) -> Result<Api, AgentError> {
     {
         return Ok(api.clone());
     }
-    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
+    let spec = state
+        .readable_spec()
+        .ok_or_else(|| missing_from_state("spec"))?;
     let api = api_at(node, (Ipv4Addr::LOCALHOST, spec.balancer.port).into()).await?;
     *client = Some((now_s, state.keys.revision, api.clone()));
     Ok(api)

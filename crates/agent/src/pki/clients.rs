@@ -1,6 +1,6 @@
 //! Client certificates with a new key, which khad keeps in memory or hands to a user.
 
-use khactl_pki::{CaName, CheckedRequest, CertFacts, CertKey, CertProfile, PkiError};
+use khactl_pki::{CaName, CertFacts, CertKey, CertProfile, CheckedRequest, PkiError};
 use std::time::Duration;
 use zeroize::Zeroizing;
 

@@ -1,7 +1,7 @@
 //! The client certificate of the balancer's health checks, for API servers that reject anonymous requests. It has no group, so it
 //! may do only what every authenticated user may. It is never written to disk.
 
-use khactl_pki::{CaName, CERT_LIFETIME};
+use khactl_pki::{CERT_LIFETIME, CaName};
 use zeroize::Zeroizing;
 
 use crate::error::AgentError;

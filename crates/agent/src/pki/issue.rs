@@ -3,8 +3,8 @@
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Key, Role, SealedSecret};
 use khactl_pki::{
-    Ca, CaName, CheckedRequest, CertFacts, CertKind, Pin, PkiError, SealingKey,
-    Serial, Subject, profile, restored_name,
+    Ca, CaName, CertFacts, CertKind, CheckedRequest, Pin, PkiError, SealingKey, Serial, Subject,
+    profile, restored_name,
 };
 use khactl_proto::v1;
 use std::collections::BTreeSet;
@@ -167,7 +167,9 @@ pub(crate) fn sign(
             "no action is needed: khad never sends this request",
         ));
     }
-    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
+    let spec = state
+        .readable_spec()
+        .ok_or_else(|| missing_from_state("spec"))?;
     // The agent's key must not change, because the other hosts identify the host by it.
     if kind == CertKind::Agent && key_pin(csr_pem)? != host.key_pin {
         return Err(AgentError::new(
@@ -237,8 +239,7 @@ pub(super) fn load_ca(
         .get(name.as_str())
         .ok_or_else(|| missing_from_state(name.as_str()))?;
     let key = unseal_ca_key(state, sealing, name.as_str())?;
-    Ca::load(name, &known.certificate_pem, &key)
-        .map_err(|error| pki_error("load a CA", &error))
+    Ca::load(name, &known.certificate_pem, &key).map_err(|error| pki_error("load a CA", &error))
 }
 
 /// A CA's private key, unsealed.
@@ -269,7 +270,10 @@ pub fn secret(
     sealing: &SealingKey,
     name: &str,
 ) -> Result<Zeroizing<Vec<u8>>, AgentError> {
-    let known = state.secrets.get(name).ok_or_else(|| missing_from_state(name))?;
+    let known = state
+        .secrets
+        .get(name)
+        .ok_or_else(|| missing_from_state(name))?;
     unseal(state, sealing, name, &known.sealed)
 }
 
@@ -307,7 +311,10 @@ pub(crate) fn unseal(
     name: &str,
     sealed: &[u8],
 ) -> Result<Zeroizing<Vec<u8>>, AgentError> {
-    let cluster = state.cluster.as_ref().ok_or_else(|| missing_from_state(name))?;
+    let cluster = state
+        .cluster
+        .as_ref()
+        .ok_or_else(|| missing_from_state(name))?;
     sealing
         .unseal(&cluster.id, name, sealed)
         .map_err(|error| pki_error(&format!("open the sealed secret {name}"), &error))
@@ -350,8 +357,7 @@ mod tests {
 
     /// A cluster with the single host cp1, whose agent has `key`.
     fn cluster(key: &CertKey, sealing: &SealingKey) -> ClusterState {
-        let ca =
-            Ca::generate(CaName::Agents, "prod", now_s(), serial().unwrap()).unwrap();
+        let ca = Ca::generate(CaName::Agents, "prod", now_s(), serial().unwrap()).unwrap();
         let sealed_key = ca.seal(sealing, CLUSTER, [5; NONCE_BYTES]);
         let mut state = ClusterState::default();
         let create = CreateCluster {

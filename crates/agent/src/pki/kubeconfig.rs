@@ -2,7 +2,7 @@
 
 use khactl_model::spec::Mode;
 use khactl_model::state::Key;
-use khactl_pki::{CaName, Kubeconfig, CERT_LIFETIME};
+use khactl_pki::{CERT_LIFETIME, CaName, Kubeconfig};
 use khactl_proto::v1;
 use std::time::Duration;
 use zeroize::Zeroizing;
@@ -31,7 +31,9 @@ pub(crate) fn for_user(
 ) -> Result<v1::KubeconfigResponse, AgentError> {
     let client = requested(request)?;
     let state = node.state();
-    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
+    let spec = state
+        .readable_spec()
+        .ok_or_else(|| missing_from_state("spec"))?;
     let server = format!("https://{}", spec.api_endpoint());
     if spec.control_plane.mode == Mode::External {
         return Err(AgentError::new(
@@ -146,7 +148,9 @@ fn render(
     key_pem: &str,
 ) -> Result<Zeroizing<String>, AgentError> {
     let state = node.state();
-    let spec = state.readable_spec().ok_or_else(|| missing_from_state("spec"))?;
+    let spec = state
+        .readable_spec()
+        .ok_or_else(|| missing_from_state("spec"))?;
     let trusted = state
         .trusted_pem(Key::Kubernetes)
         .ok_or_else(|| missing_from_state("kubernetes"))?;

@@ -18,8 +18,7 @@ pub(crate) fn generate(
     sealing: &SealingKey,
     cluster_id: &str,
 ) -> Result<SealedSecret, AgentError> {
-    let to_error =
-        |error: PkiError| pki_error(&format!("generate the key {}", key.name()), &error);
+    let to_error = |error: PkiError| pki_error(&format!("generate the key {}", key.name()), &error);
     let sealed = |public_pem: &str, secret: &[u8]| {
         Ok(SealedSecret {
             public_pem: public_pem.to_owned(),

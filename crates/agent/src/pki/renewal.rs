@@ -13,8 +13,7 @@
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
 use khactl_pki::{CertFacts, CertKey, CertKind, Pin};
-use khactl_plan::keys::is_superseded;
-use khactl_plan::renewal_s;
+use khactl_plan::{is_superseded, renewal_s};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -330,7 +329,7 @@ fn problem(host: &str, error: &AgentError) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use khactl_pki::{Ca, CaName, CheckedRequest, CertProfile, SealingKey, Serial};
+    use khactl_pki::{Ca, CaName, CertProfile, CheckedRequest, SealingKey, Serial};
     use rustls::client::ResolvesClientCert;
     use rustls_pki_types::CertificateDer;
     use rustls_pki_types::pem::PemObject;
@@ -369,8 +368,7 @@ mod tests {
         /// A host whose certificate was issued `age_s` ago.
         async fn with_cert_age(age_s: i64) -> Self {
             let serial = Serial::new([1; 16]);
-            let ca =
-                Ca::generate(CaName::Agents, "prod", NOW_S - age_s, serial).unwrap();
+            let ca = Ca::generate(CaName::Agents, "prod", NOW_S - age_s, serial).unwrap();
             let key = CertKey::generate("agent").unwrap();
             let directory = tempfile::tempdir().unwrap();
             let below = |name: &str| directory.path().join(name);

@@ -4,11 +4,12 @@ use futures::future::join_all;
 use khactl_host::access;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
-use khactl_plan::argument_files::{
+use khactl_plan::sha256_hex;
+use khactl_plan::spec::argument_files::{
     Access, FileState, FileUse, Inspection, disagreements, faults, states, uses,
 };
-use khactl_plan::encryption::EncryptionConfig;
-use khactl_plan::{sha256_hex, spec_files};
+use khactl_plan::spec::encryption::EncryptionConfig;
+use khactl_plan::spec::spec_files;
 use khactl_proto::v1;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};

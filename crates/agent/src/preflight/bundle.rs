@@ -12,7 +12,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{blocking, passed, to_proto};
-use crate::bundle::{IMPORT_LOCALLY_ADVICE, write_blocker, is_fetchable};
+use crate::bundle::{IMPORT_LOCALLY_ADVICE, is_fetchable, write_blocker};
 use crate::error::chain;
 
 /// The bundle cannot be opened.

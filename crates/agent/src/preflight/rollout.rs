@@ -4,9 +4,9 @@ use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::{ClusterState, READ_KEYS};
-use khactl_plan::argument_files::{FileUse, states, uses};
-use khactl_plan::encryption::{self, EncryptionConfig, Stored};
-use khactl_plan::features::hosts_below;
+use khactl_plan::spec::argument_files::{FileUse, states, uses};
+use khactl_plan::spec::encryption::{self, EncryptionConfig, Stored};
+use khactl_plan::spec::features::hosts_below;
 use khactl_plan::{restarted_components, storage_flag_changed};
 use std::collections::BTreeSet;
 
@@ -61,7 +61,7 @@ pub(crate) async fn check(
     }
     let active = state.readable_spec();
     if !survey.unchecked.is_empty()
-        && active.is_none_or(|active| encryption::differs(&active, next))
+        && active.is_none_or(|active| khactl_plan::encryption_differs(&active, next))
     {
         return Err(unchecked(context, &survey.unchecked.join(", ")));
     }
@@ -138,7 +138,7 @@ pub(crate) fn check_forwarded(
         state.feature_level > 0 || report.is_some_and(|(report, _)| report.feature_level > 0);
     let differs = |next: ValidSpec| {
         let present = state.readable_spec();
-        present.is_some_and(|present| encryption::differs(&present, &next))
+        present.is_some_and(|present| khactl_plan::encryption_differs(&present, &next))
     };
     if !checked && ClusterSpec::parse_stored(yaml).is_ok_and(differs) {
         let host = format!("{caller} (its khad is older than 0.2.0)");
@@ -161,7 +161,7 @@ fn configs(
     let Some(file) = encryption_file(spec) else {
         return Ok(vec![EncryptionConfig::default()]);
     };
-    if let Some(entry) = khactl_plan::spec_files::at(spec, file.component, &file.path) {
+    if let Some(entry) = khactl_plan::spec::spec_files::at(spec, file.component, &file.path) {
         let content = spec_files::content(Some(node), entry);
         let config = content.and_then(|content| EncryptionConfig::parse(&content));
         let unknown = || unreadable(context, &[format!("the keys in {} are unknown", file.path)]);

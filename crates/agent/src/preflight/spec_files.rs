@@ -5,9 +5,9 @@ use khactl_model::component::ComponentName;
 use khactl_model::spec::{FileSpec, ValidSpec};
 use khactl_model::state::ClusterState;
 use khactl_pki::{CaName, SealingKey, ServiceAccountKeys};
-use khactl_plan::argument_files::FileUse;
-use khactl_plan::overrides::{self, Anchor};
-use khactl_plan::spec_files;
+use khactl_plan::spec::argument_files::FileUse;
+use khactl_plan::spec::overrides::{self, Anchor};
+use khactl_plan::spec::spec_files;
 use std::collections::BTreeMap;
 use std::path::Path;
 use zeroize::Zeroizing;
@@ -121,7 +121,12 @@ pub(crate) fn refuse(context: &str, lines: &[String]) -> Result<(), AgentError> 
     }
     let advice =
         "correct spec.files or the argument, and give each file its `content`; nothing was changed";
-    Err(AgentError::new("KHA2361", context, lines.join("\n"), advice))
+    Err(AgentError::new(
+        "KHA2361",
+        context,
+        lines.join("\n"),
+        advice,
+    ))
 }
 
 /// Refuses changed arguments that would break khactl. `running` is the member and its active spec, and `None` at `init`.
@@ -168,7 +173,12 @@ fn check_overrides(
         return Ok(());
     }
     let advice = "correct these entries of extraArgs, or remove them; nothing was changed";
-    Err(AgentError::new("KHA2360", context, lines.join("\n"), advice))
+    Err(AgentError::new(
+        "KHA2360",
+        context,
+        lines.join("\n"),
+        advice,
+    ))
 }
 
 fn public_pem(state: &ClusterState, anchor: Anchor) -> Option<String> {

@@ -24,5 +24,8 @@ pub(super) async fn findings(agent: &Agent, spec: Option<&ValidSpec>, joins: boo
         .map(async |vip| Some((vip, address_conflict::other_owners(vip).await?)));
     let owners: Vec<_> = join_all(probes).await.into_iter().flatten().collect();
     let mode = spec.control_plane.mode;
-    check_facts(&owners, mode).into_iter().map(to_proto).collect()
+    check_facts(&owners, mode)
+        .into_iter()
+        .map(to_proto)
+        .collect()
 }

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use khactl_model::spec::{HostFactsForSpec, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Role};
-use khactl_plan::addresses::{vip_faults, vips_only_in};
+use khactl_plan::spec::addresses::{vip_faults, vips_only_in};
 use khactl_proto::v1;
 use std::time::Duration;
 
@@ -56,7 +56,12 @@ pub(crate) async fn check(
     }
     let advice = "choose a free address in the hosts' network, and start, upgrade or remove hosts that do not respond; nothing was \
      changed";
-    Err(AgentError::new("KHA2311", context, lines.join("\n"), advice))
+    Err(AgentError::new(
+        "KHA2311",
+        context,
+        lines.join("\n"),
+        advice,
+    ))
 }
 
 async fn faults_on(node: &Node, host: &Host, next: &ValidSpec) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Keeps a comparison of etcd's members current while the leader needs one, and on any host that has found a difference.
 
-use khactl_plan::agreement::{self, Comparison};
+use khactl_plan::cluster::agreement::{self, Comparison};
 use std::time::Duration;
 
 use crate::state::etcd_hashes;

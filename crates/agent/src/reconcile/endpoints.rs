@@ -1,9 +1,9 @@
 //! Withdraws lost and draining API servers from the `kubernetes` Service. Every control-plane host does, so that it does not wait for
-//! the agents to elect a leader. The rules are in `khactl_plan::endpoints`.
+//! the agents to elect a leader. The rules are in `khactl_plan::failover::endpoints`.
 
 use futures::future::join_all;
 use khactl_host::etcd::KeyChange;
-use khactl_plan::endpoints::{Condition, conditions, lease_prefix, may_withdraw};
+use khactl_plan::failover::endpoints::{Condition, conditions, lease_prefix, may_withdraw};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use khactl_host::metrics;
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{CORRUPT, Defragmented, EtcdAlarm, EtcdHealth};
 use khactl_model::state::COMPACT;
-use khactl_plan::etcd_timing::Syncs;
+use khactl_plan::preflight::etcd_timing::Syncs;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;

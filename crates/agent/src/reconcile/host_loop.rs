@@ -232,7 +232,7 @@ impl HostLoop {
         let comparison = self.node.etcd_view.borrow().comparison.clone();
         report.etcd_differs = comparison.is_some_and(|found| found.differs());
         report.shipped_until_ms = self.node.backup.shipped_until_ms();
-        report.advisories = khactl_plan::backup::host_advisories(&host.name, &facts);
+        report.advisories = khactl_plan::maintenance::backup::host_advisories(&host.name, &facts);
         report.advisories.extend(self.node.backup.advisories());
         report
             .problems
@@ -458,7 +458,9 @@ fn report(
                     .filter(|p| p.running)
                     .map_or(0, |p| time::boot_ms().saturating_sub(p.started_at_ms)),
                 crash: crash_of(facts, component),
-                unexpected_exits: process.map(|p| p.unexpected_exits.clone()).unwrap_or_default(),
+                unexpected_exits: process
+                    .map(|p| p.unexpected_exits.clone())
+                    .unwrap_or_default(),
             })
         })
         .collect();
@@ -483,7 +485,7 @@ fn report(
             .is_some_and(|probe| probe.failing),
         etcd_generation: facts.etcd_generation,
         etcd_startup_hash: khactl_plan::startup_hash(facts),
-        feature_level: khactl_plan::features::SUPPORTED_LEVEL,
+        feature_level: khactl_plan::spec::features::SUPPORTED_LEVEL,
         ..HostReport::default()
     }
 }

@@ -4,9 +4,8 @@ use khactl_host::etcd::EtcdClient;
 use khactl_model::facts::EtcdMemberFact;
 use khactl_model::spec::Mode;
 use khactl_model::state::{ClusterState, EtcdStage};
-use khactl_plan::agreement::Comparison;
+use khactl_plan::cluster::agreement::{Comparison, repair_needs_members};
 use khactl_plan::effect::Effect;
-use khactl_plan::operation::repair_needs_members;
 use khactl_plan::{ClusterCx, RaftFacts, Status as PlanStatus, fence_majority, plan_cluster};
 use khactl_raft::Peer;
 use std::sync::Arc;
@@ -351,7 +350,12 @@ impl LeaderLoop {
             self.etcd = Some((wanted, client));
         }
         self.etcd.as_ref().map(|(_, client)| client).ok_or_else(|| {
-            AgentError::new("KHA3062", context, "no etcd client is available", "try again")
+            AgentError::new(
+                "KHA3062",
+                context,
+                "no etcd client is available",
+                "try again",
+            )
         })
     }
 

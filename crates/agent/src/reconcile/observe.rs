@@ -4,7 +4,7 @@ use khactl_host::bundle::Bundle;
 use khactl_host::logs;
 use khactl_host::ports::{self, Protocol};
 use khactl_model::component::ComponentName;
-use khactl_model::facts::{Facts, FileFact, CertificateFact, ProcessFact};
+use khactl_model::facts::{CertificateFact, Facts, FileFact, ProcessFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host};
 use khactl_pki::{CertFacts, CertKey, SealingKey};
@@ -276,10 +276,8 @@ impl Observer {
                 continue;
             }
             let wanted = match content {
-                Content::CaKey(name) => {
-                    issue::unseal_ca_key(inputs.state, inputs.sealing, name)
-                        .map(|key| khactl_plan::sha256_hex(key.as_bytes()))
-                }
+                Content::CaKey(name) => issue::unseal_ca_key(inputs.state, inputs.sealing, name)
+                    .map(|key| khactl_plan::sha256_hex(key.as_bytes())),
                 Content::Secret(name) => issue::secret(inputs.state, inputs.sealing, name)
                     .map(|key| khactl_plan::sha256_hex(&key)),
                 _ => continue,
@@ -334,7 +332,10 @@ fn is_replaced_since(paths: &Paths, exit_ms: u64) -> bool {
     member.is_ok_and(|found| found.ctime() * 1000 + found.ctime_nsec() / 1_000_000 > exit_wall_ms)
 }
 
-fn read_certificate(location: &CertificateFiles, state: &ClusterState) -> Result<CertificateFact, &'static str> {
+fn read_certificate(
+    location: &CertificateFiles,
+    state: &ClusterState,
+) -> Result<CertificateFact, &'static str> {
     let read =
         |path: &str| zeroize::Zeroizing::new(std::fs::read_to_string(path).unwrap_or_default());
     let pem = read(&location.cert);

@@ -1,7 +1,7 @@
 //! VIP placement on the leader: evaluates the host reports and has the holder transfer the VIP if another host should hold it. It is
 //! idle on other hosts.
 
-use khactl_plan::{Move, PlacementCx, FitnessHistory, place};
+use khactl_plan::{FitnessHistory, Move, PlacementCx, place};
 use std::sync::Arc;
 use std::time::Duration;
 

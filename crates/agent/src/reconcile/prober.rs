@@ -124,7 +124,7 @@ impl Prober {
                     pid: process.pid,
                     started_at_ms: process.started_at_ms,
                     address: address(component, spec, host),
-                    probes: khactl_plan::upgrade::probes(spec, state, component),
+                    probes: khactl_plan::maintenance::upgrade::probes(spec, state, component),
                     ca_pem: trusted_ca(component, state),
                 });
             slot.target.send_if_modified(|before| {
@@ -307,7 +307,9 @@ fn build_probe(target: &Target, action: &ProbeAction) -> Result<Probe, String> {
                 Ok(Probe::https(at(None), &get.path, tls))
             }
             // Only responsiveness matters, and the certificate is self-signed.
-            HealthScheme::Https => Probe::https_unverified(at(get.port), &get.path).map_err(unusable),
+            HealthScheme::Https => {
+                Probe::https_unverified(at(get.port), &get.path).map_err(unusable)
+            }
         },
     }
 }

@@ -1,7 +1,7 @@
 //! Records this host's own events, and saves them.
 
 use khactl_model::event::{self, Event};
-use khactl_plan::events::{Components, takeover};
+use khactl_plan::monitoring::events::{Components, takeover};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use khactl_model::state::{
     ClusterState, Key, Operation, PENDING_READ_KEYS, READ_KEYS, SealedSecret,
 };
 use khactl_pki::{NONCE_BYTES, SealingKey};
-use khactl_plan::keys::{lacks_encryption, requested, was_aborted, why_not_rewritten};
+use khactl_plan::maintenance::keys::{lacks_encryption, requested, was_aborted, why_not_rewritten};
 use khactl_plan::operation::{CONFIRM_DROP, RotationTask, instructions};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -248,10 +248,7 @@ async fn reencrypt(node: &Node, actor: &str) -> Result<(), String> {
             }
             Some(_) => before.clone_from(&stale),
         }
-        let (api, total) = (
-            &api(node).await.map_err(|error| error.cause)?,
-            stale.len(),
-        );
+        let (api, total) = (&api(node).await.map_err(|error| error.cause)?, stale.len());
         let rewrite = |(secret, key): (String, String)| async move {
             let (namespace, name) = secret.split_once('/').unwrap_or_default();
             match rotation::rewrite_secret(api, namespace, name).await {
@@ -290,7 +287,7 @@ async fn forget_read_keys(node: &Node, actor: &str, scanned: &ClusterState) -> R
     let keys = issue::secret(&state, &node.sealing(), READ_KEYS)
         .ok()
         .filter(|_| undisturbed);
-    if keys.is_some_and(|keys| khactl_plan::encryption::is_for_secrets_alone(&keys)) {
+    if keys.is_some_and(|keys| khactl_plan::spec::encryption::is_for_secrets_alone(&keys)) {
         node.propose_here(actor, delete_secret(READ_KEYS))
             .await
             .map_err(|error| error.cause)?;

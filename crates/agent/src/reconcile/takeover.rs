@@ -1,5 +1,5 @@
 //! Lets another kube-controller-manager or kube-scheduler become leader before the Lease of a dead one expires. `own` handles this
-//! host's processes, and `lost` those of a lost host. Both observe the Lease, let `khactl_plan::takeover` decide, and at most clear it.
+//! host's processes, and `lost` those of a lost host. Both observe the Lease, let `khactl_plan::failover::takeover` decide, and at most clear it.
 //! Nothing waits for them, in particular no component start.
 
 mod lost;

@@ -14,7 +14,7 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, ProcessFact, VipFact, VipMeasured};
 use khactl_model::state::{ClusterState, Key};
 use khactl_plan::effect::{Effect, VipConfig};
-use khactl_plan::{Cx, Paths, Silence, vip_config_digest, plan_khavip, vip_config};
+use khactl_plan::{Cx, Paths, Silence, plan_khavip, vip_config, vip_config_digest};
 use prost::Message;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;

@@ -478,7 +478,10 @@ mod tests {
         let processes = Processes::open(&below("state"), &log).await.unwrap();
         processes.adopt_all("c").await.unwrap();
         for name in [ComponentName::KubeApiserver, ComponentName::Etcd] {
-            processes.ensure(fake_component(name, &stop_order)).await.unwrap();
+            processes
+                .ensure(fake_component(name, &stop_order))
+                .await
+                .unwrap();
             until_up(&log, name).await;
         }
         let config = Config {

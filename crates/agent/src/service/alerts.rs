@@ -7,7 +7,7 @@ mod receivers;
 
 use khactl_model::state::Host;
 use khactl_model::status::ClusterStatus;
-use khactl_plan::alerts::Ledger;
+use khactl_plan::monitoring::alerts::Ledger;
 use khactl_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;

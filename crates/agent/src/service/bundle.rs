@@ -32,7 +32,10 @@ impl BundleService {
     }
 
     /// The first bundle that fits, with its manifest.
-    async fn find(&self, fits: impl Fn(&RequiredBundle, &[u8]) -> bool) -> Option<(RequiredBundle, Vec<u8>)> {
+    async fn find(
+        &self,
+        fits: impl Fn(&RequiredBundle, &[u8]) -> bool,
+    ) -> Option<(RequiredBundle, Vec<u8>)> {
         for wanted in RequiredBundle::all(&self.node.state()) {
             let text = wanted.manifest().await.unwrap_or_default();
             if fits(&wanted, &text) {

@@ -142,14 +142,7 @@ async fn component(State(endpoint): State<Arc<Endpoint>>, Path(name): Path<Strin
             .parse()
             .ok()
     });
-    let issue = || {
-        clients::issue(
-            &node,
-            CaName::Kubernetes,
-            &SCRAPER,
-            "scrape a component",
-        )
-    };
+    let issue = || clients::issue(&node, CaName::Kubernetes, &SCRAPER, "scrape a component");
     let scraped = match (name != ComponentName::Etcd).then(issue).transpose() {
         Ok(identity) => {
             scrape(

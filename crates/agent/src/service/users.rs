@@ -2,7 +2,7 @@
 
 use khactl_model::command::Command;
 use khactl_model::state::{Key, User, UserRole};
-use khactl_pki::{CaName, CERT_LIFETIME};
+use khactl_pki::{CERT_LIFETIME, CaName};
 use khactl_proto::v1::{self, users_server::Users};
 use std::time::Duration;
 use tonic::{Request, Response, Status};

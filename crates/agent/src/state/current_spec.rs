@@ -31,7 +31,9 @@ pub(crate) fn older_specs_in_use(state: &ClusterState) -> impl Iterator<Item = V
 
 /// Every spec whose arguments a host runs with or is about to: the active one and those of a rollout in progress.
 pub(crate) fn running_specs(state: &ClusterState) -> Vec<ValidSpec> {
-    older_specs_in_use(state).chain(state.readable_spec()).collect()
+    older_specs_in_use(state)
+        .chain(state.readable_spec())
+        .collect()
 }
 
 impl CurrentSpec {

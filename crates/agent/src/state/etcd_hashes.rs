@@ -1,10 +1,10 @@
-//! Compares the hashes of etcd's voting members at one revision. `khactl_plan::agreement` draws the conclusions.
+//! Compares the hashes of etcd's voting members at one revision. `khactl_plan::cluster::agreement` draws the conclusions.
 
 use futures::future::join_all;
 use khactl_host::etcd::{EtcdClient, EtcdStatus};
 use khactl_model::etcd::{CORRUPT, EtcdAlarm};
 use khactl_model::state::Host;
-use khactl_plan::agreement::{self, Comparison, Hash};
+use khactl_plan::cluster::agreement::{self, Comparison, Hash};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -73,7 +73,8 @@ pub(crate) async fn compare_briefly(node: &Node) {
 async fn member(node: &Node, host: &Host) -> Option<Member> {
     let endpoint = [host.etcd_client_url()];
     let context = "compare etcd's members";
-    let client = etcd_client::connect_within(&node.config, &endpoint, context, HASH_TIMEOUT).ok()?;
+    let client =
+        etcd_client::connect_within(&node.config, &endpoint, context, HASH_TIMEOUT).ok()?;
     let status = tokio::time::timeout(STATUS_TIMEOUT, client.status()).await;
     Some(Member {
         host_id: host.id,

@@ -3,7 +3,9 @@
 use khactl_model::command::Command;
 use khactl_model::status::{ClusterStatus, HostStatus};
 use khactl_plan::REPORT_FRESH_MS;
-use khactl_plan::features::{Requirement, SUPPORTED_LEVEL, hosts_below, requirement, steps_to};
+use khactl_plan::spec::features::{
+    Requirement, SUPPORTED_LEVEL, hosts_below, requirement, steps_to,
+};
 use khactl_proto::v1;
 
 use crate::error::AgentError;

@@ -3,7 +3,7 @@
 
 use khactl_model::component::ComponentName;
 use khactl_model::facts::HostReport;
-use khactl_plan::takeover::{Armed, Fenced};
+use khactl_plan::failover::takeover::{Armed, Fenced};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

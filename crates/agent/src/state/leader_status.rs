@@ -1,7 +1,7 @@
 //! Asks the leader for the cluster's status.
 
 use khactl_model::status::ClusterStatus;
-use khactl_plan::features::{SUPPORTED_LEVEL, advisories};
+use khactl_plan::spec::features::{SUPPORTED_LEVEL, advisories};
 use khactl_proto::v1;
 use std::time::Duration;
 

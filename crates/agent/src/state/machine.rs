@@ -1,6 +1,6 @@
 //! The cluster state as Raft's state machine.
 
-use khactl_model::state::{Refused, AuditEntry, ClusterState};
+use khactl_model::state::{AuditEntry, ClusterState, Refused};
 use khactl_proto::entry;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use khactl_host::files::{self, Attributes};
 use khactl_model::event::Event;
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
-use khactl_plan::alerts::Ledger;
+use khactl_plan::monitoring::alerts::Ledger;
 use khactl_plan::redact::Redactor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -48,7 +48,7 @@ impl Monitoring {
     /// Adds to the history.
     pub fn record(&self, event: Event) {
         self.events
-            .send_modify(|history| khactl_plan::events::append(history, event));
+            .send_modify(|history| khactl_plan::monitoring::events::append(history, event));
     }
 
     /// A redactor for the secrets in `state`.

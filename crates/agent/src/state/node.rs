@@ -195,7 +195,7 @@ impl Node {
     pub fn choose_backup_host(&self, now_ms: u64) -> Option<u64> {
         let reports = self.reports().aged(now_ms);
         let leading = self.raft_view().leading;
-        khactl_plan::backup::backup_host(&self.state(), &reports, self.member.host_id)
+        khactl_plan::maintenance::backup::backup_host(&self.state(), &reports, self.member.host_id)
             .filter(|_| leading)
     }
 

@@ -5,7 +5,7 @@ use khactl_model::etcd::{Defragmented, EtcdHealth};
 use khactl_model::facts::{EtcdMemberFact, HealthCaFact, HostReport, VipFact};
 use khactl_model::status::Problem;
 use khactl_plan::HostPlan;
-use khactl_plan::agreement::Comparison;
+use khactl_plan::cluster::agreement::Comparison;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The host loop's latest observation and plan.

@@ -70,11 +70,11 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         let has_rsa = state
             .active_key(Key::ServiceAccount)
             .is_some_and(|key| ServiceAccountKeys::is_rsa(&key.public_pem));
-        khactl_plan::keys::describe(&mut status, spec, &state, has_rsa);
-        khactl_plan::keys::requested::describe(&mut status, &state, time::wall_ms());
-        khactl_plan::upgrade::describe(&mut status, &state);
+        khactl_plan::maintenance::keys::describe(&mut status, spec, &state, has_rsa);
+        khactl_plan::maintenance::keys::requested::describe(&mut status, &state, time::wall_ms());
+        khactl_plan::maintenance::upgrade::describe(&mut status, &state);
         if state.runs_etcd() {
-            khactl_plan::etcd_timing::describe(
+            khactl_plan::preflight::etcd_timing::describe(
                 &mut status,
                 spec.control_plane.etcd.profile,
                 &reports,
@@ -100,7 +100,13 @@ pub(crate) fn local(node: &Node) -> ClusterStatus {
         };
         let spec = state.readable_spec();
         let spec = spec.as_ref().and_then(|spec| spec.backup.as_ref());
-        khactl_plan::backup::describe(&mut status, backup, spec, &state, time::wall_ms());
+        khactl_plan::maintenance::backup::describe(
+            &mut status,
+            backup,
+            spec,
+            &state,
+            time::wall_ms(),
+        );
     }
     status
 }

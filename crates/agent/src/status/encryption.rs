@@ -1,7 +1,7 @@
 //! Which keys have encrypted the Secrets in etcd.
 
 use khactl_model::state::Key;
-use khactl_plan::encryption::{FLAG, key_of, storage_prefix};
+use khactl_plan::spec::encryption::{FLAG, key_of, storage_prefix};
 use khactl_proto::v1;
 use std::collections::HashMap;
 

@@ -55,7 +55,9 @@ pub(crate) async fn of_cluster(node: &Node, request: &v1::EventsRequest) -> Hist
             None => history.unreachable.push(host.name.clone()),
         }
     }
-    history.events.extend(khactl_plan::events::of_state(&state));
+    history
+        .events
+        .extend(khactl_plan::monitoring::events::of_state(&state));
     History {
         events: select(history.events, request),
         ..history

@@ -206,7 +206,11 @@ fn lease(out: &mut Samples, status: &v1::VipStatusResponse) {
         out.with(m::LEASE_DATAGRAMS, &[result], float(count));
     }
     for peer in &lease.peers {
-        out.with(m::PEER_UP, &[&peer.host], peer.silent_ms <= LEASE_PEER_TIMEOUT_MS);
+        out.with(
+            m::PEER_UP,
+            &[&peer.host],
+            peer.silent_ms <= LEASE_PEER_TIMEOUT_MS,
+        );
         out.with(
             m::PEER_ROUND_TRIP,
             &[&peer.host],
@@ -289,7 +293,7 @@ fn backups(
             m::BACKUP_DUE,
             spec.backup
                 .as_ref()
-                .and_then(|backup| khactl_plan::backup::full_due_ms(backup, state)),
+                .and_then(|backup| khactl_plan::maintenance::backup::full_due_ms(backup, state)),
         ),
         (m::BACKUP_SHIPPED, shipped_until_ms.filter(|_| continuous)),
         (m::DRILL_LAST, drill.map(|drill| drill.started_at_ms)),

@@ -168,7 +168,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         keys: Vec::new(),
         etcd_timing: None,
     };
-    status.advisories = khactl_plan::features::advisories(&status);
+    status.advisories = khactl_plan::spec::features::advisories(&status);
     status
 }
 

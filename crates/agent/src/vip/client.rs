@@ -7,7 +7,7 @@ use khactl_model::facts::{
     FencedComponent, GateFact, VipFact, VipMeasured, VipPeerFact, VipProblem,
 };
 use khactl_plan::effect::VipConfig;
-use khactl_plan::{vip_config_digest, taken_address};
+use khactl_plan::{taken_address, vip_config_digest};
 use khactl_proto::v1::{self, vip_client::VipClient as Client};
 use prost::Message;
 use std::path::{Path, PathBuf};

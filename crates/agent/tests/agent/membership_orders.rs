@@ -10,7 +10,7 @@ use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::{ClusterState, OperationState, Role};
 use khactl_plan::effect::Effect;
 use khactl_plan::{
-    ClusterCx, LEASE_S_MS, RaftFacts, Verdict, fence_majority, check_removal, plan_cluster,
+    ClusterCx, LEASE_S_MS, RaftFacts, Verdict, check_removal, fence_majority, plan_cluster,
 };
 
 const SEEDS: u64 = 400;
@@ -333,7 +333,10 @@ impl World {
         if !self.has_quorum() || self.state.staying().count() < 2 {
             return;
         }
-        if matches!(self.with_cx(|cx| check_removal(cx, id)), Verdict::LosesQuorum(_)) {
+        if matches!(
+            self.with_cx(|cx| check_removal(cx, id)),
+            Verdict::LosesQuorum(_)
+        ) {
             return;
         }
         if let Some(name) = self.state.host_by_id(id).map(|host| host.name.clone()) {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use khactl_bundle::{Access, Created, BundleOptions, BackoffPolicy, Source, create, digest, host_arch};
+use khactl_bundle::{
+    Access, BackoffPolicy, BundleOptions, Created, Source, create, digest, host_arch,
+};
 
 use crate::upstream::Upstream;
 

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use khactl_bundle::{Access, BundleError, Created, BundleOptions, Source, create, digest, host_arch};
+use khactl_bundle::{
+    Access, BundleError, BundleOptions, Created, Source, create, digest, host_arch,
+};
 
 use crate::binaries::{self, KUBERNETES, SIZE, binary, options, path, site};
 use crate::front::{Ca, Close, serve_tls};

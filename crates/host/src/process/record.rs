@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use khactl_model::component::ComponentName;
-use khactl_model::facts::{ExitFact, FENCED, UnexpectedExits, ProcessFact, STABLE_MS};
+use khactl_model::facts::{ExitFact, FENCED, ProcessFact, STABLE_MS, UnexpectedExits};
 use serde::{Deserialize, Serialize};
 
 use crate::error::HostError;

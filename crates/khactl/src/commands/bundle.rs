@@ -3,7 +3,8 @@
 mod bar;
 
 use khactl_bundle::{
-    Access, BundleError, Imported, BundleOptions, BackoffPolicy, Source, Store, create, host_arch, install,
+    Access, BackoffPolicy, BundleError, BundleOptions, Imported, Source, Store, create, host_arch,
+    install,
 };
 
 use crate::cli::{BundleCommand, BundleCreateArgs, BundleImportArgs};

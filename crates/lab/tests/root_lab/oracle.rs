@@ -6,7 +6,7 @@ use std::os::fd::AsFd;
 use std::thread;
 use std::time::Duration;
 
-use khactl_lab::oracle::{PROBE_INTERVAL, Answers, Oracle};
+use khactl_lab::oracle::{Answers, Oracle, PROBE_INTERVAL};
 use khactl_lab::{Lab, LabOptions};
 use khactl_sys::clock;
 use rustix::net::SendFlags;

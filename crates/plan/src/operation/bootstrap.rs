@@ -8,8 +8,8 @@ use khactl_model::facts::{ComponentState, HostReport, VipFact};
 use khactl_model::state::Host;
 
 use super::{Journal, Run, Scope, StepDef, Table};
-use crate::cluster_cx::ClusterCx;
-use crate::step::Step;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 
 /// A step that a host reports itself: its components have their certificates.
 pub const CERTIFICATES: &str = "certificates";

@@ -12,10 +12,11 @@ use std::collections::BTreeMap;
 use super::conflicts::{Wanted, conflicts};
 use super::rolling::{self, LOST_MS, Policy, Reaction, Rolling};
 use super::{RestartVerdict, Run, StepDef, TURN, Table, advance, unless_stalled};
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::alarms;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::step::Step;
-use crate::{alarms, problem};
+use crate::problem;
 
 /// The journal step for a member without disk space for a second copy of its database.
 pub const SKIP: &str = "skip-no-room";

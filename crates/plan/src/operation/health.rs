@@ -4,8 +4,8 @@ use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentReport, ComponentState};
 use khactl_model::state::{EtcdStage, Host, Role};
 
-use crate::cluster_cx::ClusterCx;
-use crate::membership::quorum::Group;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::membership::quorum::Group;
 
 /// A single exit soon after the start may be transient, such as a port that is still in use.
 const CRASH_LOOP_EXITS: u32 = 2;

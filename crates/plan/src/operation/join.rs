@@ -1,6 +1,6 @@
 //! `join`: an admitted host becomes a member of Raft, etcd and the lease, and serves.
 //!
-//! `crate::membership` makes the membership changes, because a host whose removal was aborted needs them too. These steps wait for the
+//! `crate::cluster::membership` makes the membership changes, because a host whose removal was aborted needs them too. These steps wait for the
 //! changes, report why they stall, and remove a joining host that has stopped reporting.
 
 use khactl_model::command::{Command, OperationKind};
@@ -12,11 +12,11 @@ use super::bootstrap::{
     API_SERVER, CONTROLLER_MANAGER, HAS_CERTIFICATES, KHAVIP, SCHEDULER, present, ready, when,
 };
 use super::{Journal, Run, StepDef, Table};
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::membership::{Verdict, check_removal, etcd, raft};
+use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::lease_profile::LEASE_PEER_TIMEOUT_MS;
-use crate::membership::{Verdict, etcd, check_removal, raft};
-use crate::step::Step;
+use crate::failover::lease_profile::LEASE_PEER_TIMEOUT_MS;
 
 /// A step that a host reports itself: it has the bundle that the spec names.
 pub const BUNDLE: &str = "bundle";
@@ -162,5 +162,9 @@ fn lease(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
 /// Whether no lease member answers the requests that khavip sends every second.
 fn reaches_no_peer(vip: &VipFact) -> bool {
     let peers = &vip.measured.peers;
-    vip.ready && !peers.is_empty() && peers.iter().all(|peer| peer.silent_ms > LEASE_PEER_TIMEOUT_MS)
+    vip.ready
+        && !peers.is_empty()
+        && peers
+            .iter()
+            .all(|peer| peer.silent_ms > LEASE_PEER_TIMEOUT_MS)
 }

@@ -20,12 +20,12 @@ use khactl_model::state::{EtcdStage, Host, IRREVOCABLE, Role};
 
 use super::conflicts::{self, Wanted};
 use super::{Journal, Run, StepDef, Table};
-use crate::cluster_cx::{ClusterCx, REPORT_FRESH_MS};
+use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
+use crate::cluster::etcd_members;
+use crate::cluster::membership::lease;
+use crate::cluster::membership::quorum::Group;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::etcd_members;
-use crate::membership::lease;
-use crate::membership::quorum::Group;
-use crate::step::Step;
 
 pub(super) static TABLE: Table = Table {
     recheck: true,

@@ -1,5 +1,5 @@
 //! `repair`: chooses a damaged host, and rebuilds its Raft store or etcd member from a healthy majority. The damaged member is evicted,
-//! the host sets its data aside, and `crate::membership` adds it again like a new host.
+//! the host sets its data aside, and `crate::cluster::membership` adds it again like a new host.
 
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::state::{
@@ -10,15 +10,15 @@ use std::collections::BTreeMap;
 
 use super::conflicts::{self, Wanted};
 use super::{Journal, Run, StepDef, Table, advance, rolling, unless_stalled};
-use crate::agreement::{self, Doubt, reported_damage};
-use crate::cluster_cx::ClusterCx;
-use crate::comparison::NO_MAJORITY_ADVICE;
+use crate::cluster::agreement::{self, Doubt, reported_damage};
+use crate::cluster::comparison::NO_MAJORITY_ADVICE;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::membership::quorum::Group;
+use crate::cluster::step::Step;
+use crate::cluster::{alarms, etcd_members};
 use crate::effect::Effect;
-use crate::etcd::damage::{advice, is_mismatch};
-use crate::etcd_members;
-use crate::membership::quorum::Group;
-use crate::step::Step;
-use crate::{alarms, problem};
+use crate::host::etcd::damage::{advice, is_mismatch};
+use crate::problem;
 
 pub(super) static TABLE: Table = Table {
     recheck: false,

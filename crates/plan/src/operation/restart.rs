@@ -12,10 +12,10 @@ use super::health::{RestartVerdict, check_host_restart, targets};
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction};
 use super::turns::{Gate, Turns};
 use super::{Run, StepDef, TURN, Table};
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
 use crate::problem;
-use crate::step::Step;
 
 /// Up to Kubernetes 1.32 that certificate is valid for a year from the start of the process.
 const API_SERVER_AGE_MAX_MS: u64 = 300 * 24 * 3_600_000;

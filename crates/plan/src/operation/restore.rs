@@ -9,10 +9,10 @@ use khactl_model::state::{EtcdStage, Host, STOP};
 
 use super::health::is_crash_looping;
 use super::{Journal, Run, StepDef, Table, record};
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
 use crate::problem;
-use crate::step::Step;
 
 /// The parameter with the size of the restored database.
 pub const BYTES: &str = "bytes";
@@ -221,7 +221,7 @@ fn unless_stalled(
 fn database_bytes(cx: &ClusterCx<'_>, run: &Run<'_>) -> u64 {
     let recorded = run.record.and_then(|(_, known)| known.params.get(BYTES));
     let bytes = recorded.and_then(|text| text.parse().ok());
-    bytes.unwrap_or_else(|| crate::etcd::quota_bytes(cx.spec))
+    bytes.unwrap_or_else(|| crate::host::etcd::quota_bytes(cx.spec))
 }
 
 fn quorum(cx: &ClusterCx<'_>) -> Step {

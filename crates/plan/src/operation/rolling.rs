@@ -12,8 +12,8 @@ use khactl_model::state::{Host, Operation, Role};
 use super::conflicts::{self, Wanted};
 use super::health::{failure, is_crash_looping, is_healthy};
 use super::{advance, halt};
-use crate::cluster_cx::{ClusterCx, REPORT_FRESH_MS};
-use crate::step::Step;
+use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
+use crate::cluster::step::Step;
 
 /// A host that has not reported for this long is lost.
 pub(super) const LOST_MS: u64 = 30_000;

@@ -28,14 +28,15 @@ use super::conflicts::{self, Wanted};
 use super::health::{has_exited_repeatedly, is_crash_looping, is_healthy};
 use super::rolling::{self, Policy, Reaction, Rolling};
 use super::{Run, StepDef, TURN, Table};
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::alarms;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::etcd::quota_bytes;
-use crate::spec_change::{
+use crate::host::etcd::quota_bytes;
+use crate::problem;
+use crate::spec::change::{
     encryption_differs, restarted_components, storage_flag_changed, with_arguments_of,
 };
-use crate::step::Step;
-use crate::{alarms, problem};
 
 /// Its entries journal the steps, once for each host. It is not aborted, but superseded by a newer one.
 pub(super) static TABLE: Table = Table {

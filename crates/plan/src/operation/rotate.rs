@@ -13,9 +13,9 @@ use super::health::unready;
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction};
 use super::turns::{Gate, Turns, etcd_leader_last, is_outdated};
 use super::{Run, StepDef, TURN, Table, advance, halt};
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::step::Step;
 
 /// The pause before the switch.
 pub const CONFIRM_SWITCH: &str = "confirm-switch";

@@ -3,10 +3,10 @@
 use khactl_model::status::Problem;
 
 use super::{Run, STALLED_MS, next, table};
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
 use crate::problem;
-use crate::step::Step;
 
 pub(super) fn problem(cx: &ClusterCx<'_>, run: &Run<'_>) -> Option<Problem> {
     // The leader leaves a note when it pauses an operation, and `status` shows that note instead.

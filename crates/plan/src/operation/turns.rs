@@ -9,9 +9,9 @@ use khactl_model::state::{DRAIN, Host, Operation, RESTART};
 
 use super::health::{RestartVerdict, check_host_restart, is_healthy, unready};
 use super::rolling::{self, Policy, Rolling};
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::step::Step;
 
 /// What must hold before a host restarts anything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,9 +14,9 @@ use super::health::{failure, is_crash_looping, is_healthy, unready};
 use super::rolling::{self, Policy, READY_WITHIN_MS, Reaction, Rolling};
 use super::turns::{Gate, Turns, etcd_leader_last, is_outdated};
 use super::{Run, StepDef, TURN, Table, advance, halt};
-use crate::cluster_cx::ClusterCx;
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::step::Step;
 
 /// The step in which every host fetches and verifies the new bundle.
 pub const DISTRIBUTE: &str = "distribute";

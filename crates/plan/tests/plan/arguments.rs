@@ -2,8 +2,8 @@
 
 use khactl_model::component::ComponentName;
 use khactl_model::state::{EtcdStage, Role};
-use khactl_plan::argument_files::{Access, FileUse};
 use khactl_plan::effect::{Effect, ProcessSpec};
+use khactl_plan::spec::argument_files::{Access, FileUse};
 
 use crate::fake::{FakeCluster, parse, spec};
 

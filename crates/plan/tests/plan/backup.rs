@@ -2,7 +2,7 @@
 
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::{BackupRecord, Role};
-use khactl_plan::backup::{backup_host, full_is_due, revision_bump};
+use khactl_plan::maintenance::backup::{backup_host, full_is_due, revision_bump};
 
 use crate::fake::FakeCluster;
 

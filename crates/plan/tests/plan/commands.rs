@@ -4,7 +4,7 @@ use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::state::GENERATION;
 use khactl_model::status::{ClusterStatus, OperationStatus};
-use khactl_plan::backup::restore::{self, Admission};
+use khactl_plan::maintenance::backup::restore::{self, Admission};
 use khactl_plan::operation::{self, RestartVerdict};
 
 use crate::fake::FakeCluster;
@@ -88,7 +88,7 @@ impl FakeCluster {
             Command::Upgrade(_) => (OperationKind::Upgrade, "KHA2704"),
             _ => (OperationKind::Rotate, "KHA2711"),
         };
-        if !khactl_plan::upgrade::unhealthy(&status, kind).is_empty() {
+        if !khactl_plan::maintenance::upgrade::unhealthy(&status, kind).is_empty() {
             return Err(code);
         }
         self.try_propose(command)

@@ -212,7 +212,7 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
             continue;
         };
         if let Effect::Propose(command) = effect {
-            let needs = khactl_plan::features::requirement(command);
+            let needs = khactl_plan::spec::features::requirement(command);
             assert!(
                 needs.is_none_or(|needs| needs.level <= level),
                 "{case}: {command:?}"

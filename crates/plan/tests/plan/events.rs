@@ -12,7 +12,9 @@ fn displayed(command: Command) -> String {
     };
     let mut state = ClusterState::default();
     state.audit.extend(AuditEntry::of(&entry, &Ok(0)));
-    khactl_plan::events::of_state(&state).remove(0).message
+    khactl_plan::monitoring::events::of_state(&state)
+        .remove(0)
+        .message
 }
 
 #[test]

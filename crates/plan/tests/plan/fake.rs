@@ -6,18 +6,18 @@ use khactl_model::command::{
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{Defragmented, EtcdHealth};
 use khactl_model::facts::{
-    ComponentReport, EtcdMemberFact, ExitFact, Facts, FileFact, HostReport, CertificateFact, UnexpectedExits,
-    ProbeFact, ProcessFact, RecoveryFact, STABLE_MS, VipFact, VipPeerFact,
+    CertificateFact, ComponentReport, EtcdMemberFact, ExitFact, Facts, FileFact, HostReport,
+    ProbeFact, ProcessFact, RecoveryFact, STABLE_MS, UnexpectedExits, VipFact, VipPeerFact,
 };
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
 use khactl_model::state::EtcdStage;
 use khactl_model::state::{ClusterState, Host, Role};
-use khactl_plan::agreement::{self, Comparison};
+use khactl_plan::cluster::agreement::{self, Comparison};
 use khactl_plan::effect::{Content, Effect};
 use khactl_plan::operation::is_evicted;
 use khactl_plan::{
-    ClusterCx, Cx, HostPlan, Paths, Plan, RaftFacts, Status, crash_of, digest, vip_config_digest,
-    fence_majority, plan_cluster, plan_host, sha256_hex, startup_hash, with_arguments_of,
+    ClusterCx, Cx, HostPlan, Paths, Plan, RaftFacts, Status, crash_of, digest, fence_majority,
+    plan_cluster, plan_host, sha256_hex, startup_hash, vip_config_digest, with_arguments_of,
 };
 use std::collections::{BTreeMap, BTreeSet};
 

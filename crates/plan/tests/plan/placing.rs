@@ -3,7 +3,7 @@
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::Role;
-use khactl_plan::{Move, PlacementCx, FitnessHistory, place};
+use khactl_plan::{FitnessHistory, Move, PlacementCx, place};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
 

@@ -4,10 +4,11 @@ use khactl_model::command::{ChangeFiles, Command, SealedSecret};
 use khactl_model::component::ComponentName::{self, KubeApiserver, KubeScheduler};
 use khactl_model::spec::{AddressPrefix, HostFactsForSpec, InterfaceFacts, ValidSpec};
 use khactl_model::state::{BackupRecord, SpecRevision};
-use khactl_plan::addresses::{move_fault, next_address, vip_faults, vip_notes};
 use khactl_plan::effect::Effect;
-use khactl_plan::features::spec_requirement;
-use khactl_plan::{confirm_readiness, overrides, spec_files, storage_flag_changed, vip_config};
+use khactl_plan::spec::addresses::{move_fault, next_address, vip_faults, vip_notes};
+use khactl_plan::spec::features::spec_requirement;
+use khactl_plan::spec::{overrides, spec_files};
+use khactl_plan::{confirm_readiness, storage_flag_changed, vip_config};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 

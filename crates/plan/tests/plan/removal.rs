@@ -80,7 +80,10 @@ fn push_and_stop(cluster: &mut FakeCluster) {
     let names: Vec<String> = cluster.state.hosts.keys().cloned().collect();
     for name in names {
         for effect in cluster.plan(&name).effects {
-            if matches!(effect, Effect::PushVipConfig(_) | Effect::StopProcess { .. }) {
+            if matches!(
+                effect,
+                Effect::PushVipConfig(_) | Effect::StopProcess { .. }
+            ) {
                 cluster.carry_out(&name, &effect);
             }
         }
@@ -369,7 +372,10 @@ fn removal_verdicts_give_the_member_counts() {
     // A host that is being removed no longer counts.
     let mut cluster = cluster_of(4);
     remove(&mut cluster, "cp4");
-    assert!(matches!(verdict_for(&cluster, 3), Verdict::ReducesTolerance(_)));
+    assert!(matches!(
+        verdict_for(&cluster, 3),
+        Verdict::ReducesTolerance(_)
+    ));
 }
 
 #[test]

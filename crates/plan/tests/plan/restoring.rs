@@ -6,8 +6,8 @@ use khactl_model::etcd::{EtcdAlarm, EtcdHealth, NOSPACE};
 use khactl_model::facts::{ComponentState, CrashFact, Facts, HostReport, UnexpectedExits};
 use khactl_model::state::{EtcdStage, GENERATION, Operation, OperationState};
 use khactl_model::status::{ClusterStatus, ComponentStatus, EtcdStatus, HostStatus};
-use khactl_plan::backup::host_advisories;
-use khactl_plan::backup::restore::{
+use khactl_plan::maintenance::backup::host_advisories;
+use khactl_plan::maintenance::backup::restore::{
     ARCHIVE, Admission, BYTES, POINT, REPLACED, RESTORED, SOURCE, admit, check_disks,
     is_unserved_copy, remaining, summary,
 };

@@ -4,7 +4,7 @@ use khactl_model::command::{Command, KeyCommand, OperationKind, SealedSecret};
 use khactl_model::component::ComponentName::{Etcd, KubeApiserver};
 use khactl_model::state::Key;
 use khactl_model::status::ClusterStatus;
-use khactl_plan::keys::{requested, why_not_rewritten};
+use khactl_plan::maintenance::keys::{requested, why_not_rewritten};
 
 use crate::fake::FakeCluster;
 

@@ -5,7 +5,7 @@ use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver, KubeCont
 use khactl_model::state::{Release, Stage};
 use khactl_model::status::ClusterStatus;
 use khactl_model::upgrade_plan::UpgradePlan;
-use khactl_plan::upgrade::{Evidence, plan, replacement};
+use khactl_plan::maintenance::upgrade::{Evidence, plan, replacement};
 use khactl_plan::{ClusterCx, plan_cluster};
 
 use crate::fake::{FakeCluster, spec};

@@ -3,7 +3,7 @@
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;
 use khactl_plan::effect::Effect;
-use khactl_plan::{Status, vip_config_digest, plan_khavip, vip_config};
+use khactl_plan::{Status, plan_khavip, vip_config, vip_config_digest};
 use std::collections::BTreeSet;
 
 use crate::fake::{FakeCluster, spec, started, status};
@@ -61,7 +61,10 @@ fn it_is_pushed_again_only_when_it_differs() {
     cluster.state.lease.epoch += 1;
     let plan = cluster.plan("cp1");
     let config = vip_config(&cluster.cx("cp1"));
-    assert_eq!(plan.effects, [Effect::PushVipConfig(Box::new(config.clone()))]);
+    assert_eq!(
+        plan.effects,
+        [Effect::PushVipConfig(Box::new(config.clone()))]
+    );
     assert_eq!(status(&plan, "khavip"), &Status::Ready);
     cluster
         .facts

@@ -33,7 +33,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow, bail};
 use clap::{Parser, Subcommand};
 use khactl_lab::measure::{micros, now_us};
-use khactl_tests::{Machine, Random, bundle_versions, binaries_dir, put_into};
+use khactl_tests::{Machine, Random, binaries_dir, bundle_versions, put_into};
 
 use contender::Contender;
 use fault::Fault;

@@ -178,7 +178,12 @@ pub(crate) fn one_rollout_configures_the_api_servers(cluster: &Cluster, spec: &m
         .components
         .iter()
         .filter(|found| found.name == "kube-apiserver");
-    assert_eq!(api_servers.map(|found| found.unexpected_exits.ends).sum::<u32>(), 0);
+    assert_eq!(
+        api_servers
+            .map(|found| found.unexpected_exits.ends)
+            .sum::<u32>(),
+        0
+    );
     let blind = spec.yaml(cluster) + "  balancer: {health: {path: /nothing}}\n";
     cluster.write("cp1", SPEC, &blind);
     cluster

@@ -6,8 +6,8 @@ use khactl_host::files::Owner;
 use khactl_kube::Api;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
-use khactl_pki::{Ca, CaName, Kubeconfig, CertKey, CertKind, ServiceAccountKeys};
-use khactl_plan::encryption::{self, NO_ENCRYPTION};
+use khactl_pki::{Ca, CaName, CertKey, CertKind, Kubeconfig, ServiceAccountKeys};
+use khactl_plan::spec::encryption::{self, NO_ENCRYPTION};
 use khactl_sys::own_network::{raise_loopback, within_own_network};
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -59,13 +59,8 @@ impl ControlPlane {
         encryption: &[u8],
     ) -> Result<Self, AgentError> {
         let pki = |error| issue::pki_error(CONTEXT, &error);
-        let ca = Ca::generate(
-            CaName::Kubernetes,
-            "drill",
-            time::now_s(),
-            issue::serial()?,
-        )
-        .map_err(pki)?;
+        let ca = Ca::generate(CaName::Kubernetes, "drill", time::now_s(), issue::serial()?)
+            .map_err(pki)?;
         let issue = |kind| -> Result<_, AgentError> {
             let key = CertKey::generate("drill").map_err(pki)?;
             let request = key.request("drill").map_err(pki)?;

@@ -3,7 +3,7 @@
 
 use khactl_host::files::{self, Attributes};
 use khactl_model::spec::{KubernetesVersion, ValidSpec};
-use khactl_plan::encryption::FLAG;
+use khactl_plan::spec::encryption::FLAG;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};

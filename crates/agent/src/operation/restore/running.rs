@@ -6,11 +6,11 @@ use khactl_backup::Point;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{GENERATION, Key, OperationState, PENDING_READ_KEYS, READ_KEYS, STOP};
-use khactl_plan::backup::restore::{
+use khactl_plan::maintenance::backup::restore::{
     self, ARCHIVE, Admission, BYTES, POINT, REPLACED, RESTORED, SOURCE,
 };
-use khactl_plan::encryption::{self, storage_prefix};
-use khactl_plan::features::requirement;
+use khactl_plan::spec::encryption::{self, storage_prefix};
+use khactl_plan::spec::features::requirement;
 use khactl_proto::v1;
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -8,7 +8,9 @@ use khactl_model::facts::VipFact;
 use khactl_model::leader_lease::ELECTING;
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Role};
-use khactl_plan::takeover::{LostCx, Refusal, SILENCE_MS, Verdict, PeerSilence, evaluate_lost_host};
+use khactl_plan::failover::takeover::{
+    LostCx, PeerSilence, Refusal, SILENCE_MS, Verdict, evaluate_lost_host,
+};
 use khactl_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -290,7 +292,11 @@ async fn confirm(node: &Node, inputs: &Inputs<'_>) -> Result<(), String> {
 
 /// Collects how long each member has had no contact with `lost`. The other members are queried only once the local khavip's value
 /// reaches `SILENCE_MS`.
-async fn collect_silences(node: &Node, inputs: &Inputs<'_>, lost: &Host) -> BTreeMap<u64, PeerSilence> {
+async fn collect_silences(
+    node: &Node,
+    inputs: &Inputs<'_>,
+    lost: &Host,
+) -> BTreeMap<u64, PeerSilence> {
     let own_id = node.member.host_id;
     let mut peer_silences = BTreeMap::new();
     let VipSample {

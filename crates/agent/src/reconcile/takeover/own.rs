@@ -9,7 +9,9 @@ use khactl_host::leader_lease::Cleared;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ProcessFact;
 use khactl_model::spec::{Mode, ValidSpec};
-use khactl_plan::takeover::{OwnExit, Refusal, StaleLeaderCheck, Verdict, attribution_blocker, evaluate_own_exit};
+use khactl_plan::failover::takeover::{
+    OwnExit, Refusal, StaleLeaderCheck, Verdict, attribution_blocker, evaluate_own_exit,
+};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -191,7 +193,8 @@ impl OwnLeaseWatcher {
             return;
         };
         let armed = self.node.fences.armed();
-        if attribution_blocker(spec, self.component, host, &self.machine, &state, &armed).is_some() {
+        if attribution_blocker(spec, self.component, host, &self.machine, &state, &armed).is_some()
+        {
             return;
         }
         // The API server's cache may predate this process's acquisition of the Lease.

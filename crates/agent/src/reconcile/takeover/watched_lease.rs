@@ -2,7 +2,7 @@
 
 use khactl_host::leader_lease::{Cleared, LeaseClient, ReadLease};
 use khactl_model::component::ComponentName;
-use khactl_plan::takeover::LeaseHistory;
+use khactl_plan::failover::takeover::LeaseHistory;
 
 use super::client;
 use crate::error::chain;

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use khactl_model::spec::AlertsSpec;
 use khactl_model::status::Problem;
-use khactl_plan::alerts::{Alert, Phase};
+use khactl_plan::monitoring::alerts::{Alert, Phase};
 use khactl_plan::sha256_hex;
 use reqwest::{Certificate, Client};
 use serde_json::{Value, json};

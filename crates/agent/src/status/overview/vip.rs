@@ -46,7 +46,11 @@ pub(super) fn fencing(view: &View<'_>) -> String {
 /// The fastest profile that every reporting host supports.
 pub(super) fn supported_profile(view: &View<'_>) -> String {
     let delays: Vec<_> = fresh(view).filter_map(|(_, vip)| Delay::of(vip)).collect();
-    let all = |profile: &Profile| delays.iter().all(|delay| delay.supports(profile.lease_ms()));
+    let all = |profile: &Profile| {
+        delays
+            .iter()
+            .all(|delay| delay.supports(profile.lease_ms()))
+    };
     [Profile::Fast, Profile::Lan, Profile::Wan]
         .into_iter()
         .find(|profile| !delays.is_empty() && all(profile))

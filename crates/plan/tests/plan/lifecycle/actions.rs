@@ -3,7 +3,7 @@
 use khactl_model::command::{Command, KeyCommand, UpgradeCommand};
 use khactl_model::component::ComponentName::{self, Etcd, KubeApiserver};
 use khactl_model::state::{Key, PENDING_READ_KEYS};
-use khactl_plan::backup::revision_bump;
+use khactl_plan::maintenance::backup::revision_bump;
 use khactl_plan::operation::abort;
 use proptest::prelude::*;
 use proptest::sample::select;

@@ -5,7 +5,7 @@ use khactl_model::command::Command;
 use khactl_model::spec::BackupSpec;
 use khactl_model::state::{BackupRecord, ClusterState};
 use khactl_model::status::{BackupStatus, ClusterStatus};
-use khactl_plan::backup::{describe, full_is_due, is_due, revision_bump};
+use khactl_plan::maintenance::backup::{describe, full_is_due, is_due, revision_bump};
 use std::collections::BTreeMap;
 
 use super::data::{self, Data, Database, keys_of};

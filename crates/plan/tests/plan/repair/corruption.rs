@@ -2,7 +2,7 @@
 
 use khactl_model::component::ComponentName::Etcd;
 use khactl_model::state::{EtcdStage, OperationState, Part, Role};
-use khactl_plan::agreement::{self, Comparison};
+use khactl_plan::cluster::agreement::{self, Comparison};
 use khactl_plan::operation::{RepairRefusal, begin_repair};
 use khactl_plan::{blames_data, startup_hash};
 use std::collections::BTreeMap;

@@ -3,8 +3,8 @@
 use khactl_model::etcd::EtcdHealth;
 use khactl_model::facts::{ComponentState, CrashFact, UnexpectedExits};
 use khactl_model::status::{ClusterStatus, ComponentStatus, EtcdStatus, Problem};
-use khactl_plan::copies::DataCopy::{self, Disputed, Intact, Unknown, Unusable};
-use khactl_plan::copies::{Copies, better_host, copy_of, reset_warning};
+use khactl_plan::maintenance::copies::DataCopy::{self, Disputed, Intact, Unknown, Unusable};
+use khactl_plan::maintenance::copies::{Copies, better_host, copy_of, reset_warning};
 
 fn lost() -> DataCopy {
     Unusable("lost".to_owned())

@@ -1,0 +1,144 @@
+//! Evaluates the etcd members' status on the leader: the quota, the alarms, and which member is corrupt.
+
+use khactl_model::command::OperationKind;
+use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
+use khactl_model::state::{EtcdStage, Host, Part, SET_ASIDE};
+use khactl_model::status::Problem;
+
+use crate::cluster::cx::ClusterCx;
+use crate::cluster::step::Step;
+use crate::effect::Effect;
+use crate::problem;
+
+const WARN_PERCENT: u64 = 80;
+/// NOSPACE would return at once to a fuller database.
+const DISARM_PERCENT: u64 = 90;
+
+/// A voting member that answers.
+pub(crate) type Member<'a> = (&'a Host, &'a EtcdHealth);
+
+pub(crate) fn voters<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
+    let mut hosts = cx.staying();
+    hosts.retain(|host| host.etcd.stage == EtcdStage::Voter);
+    hosts
+}
+
+pub(crate) fn answering<'a>(cx: &ClusterCx<'a>) -> Vec<Member<'a>> {
+    let member = |host: &'a Host| Some((host, cx.etcd_health(host)?));
+    voters(cx).into_iter().filter_map(member).collect()
+}
+
+pub(crate) fn has_alarm(cx: &ClusterCx<'_>, kind: &str) -> bool {
+    let members = answering(cx);
+    members.iter().any(|(_, health)| health.has_alarm(kind))
+}
+
+pub(crate) fn is_near_quota(health: &EtcdHealth) -> bool {
+    health.db_bytes >= health.quota_bytes / 100 * WARN_PERCENT
+}
+
+/// The members whose hash a majority of the voters share, and those with another. The alarm itself is no guide: etcd compares
+/// with its leader, and so names a healthy member if the leader is the corrupt one.
+fn by_hash<'a>(cx: &ClusterCx<'a>) -> Option<(Vec<Member<'a>>, Vec<Member<'a>>)> {
+    let mut members = answering(cx);
+    members.retain(|(_, health)| health.hash.is_some());
+    let split = |hash| -> (Vec<_>, Vec<_>) {
+        let members = members.iter().copied();
+        members.partition(|(_, health)| health.hash == hash)
+    };
+    let mut splits = members.iter().map(|(_, health)| split(health.hash));
+    splits.find(|(same, _)| same.len() > voters(cx).len() / 2)
+}
+
+fn is_named((host, health): &Member<'_>) -> bool {
+    let id = format!("{:x}", host.etcd.member_id);
+    let mut alarms = health.alarms.iter();
+    alarms.any(|alarm| alarm.kind == CORRUPT && alarm.member_id == id)
+}
+
+/// The members to replace under CORRUPT. If all agree, it is the one that the alarm names, which is safe.
+pub(crate) fn corrupt<'a>(cx: &ClusterCx<'a>) -> Vec<&'a Host> {
+    let Some((mut same, other)) = by_hash(cx) else {
+        return Vec::new();
+    };
+    let all_agree = same.len() == voters(cx).len();
+    same.retain(|member| all_agree && is_named(member));
+    other
+        .into_iter()
+        .chain(same)
+        .map(|(host, _)| host)
+        .collect()
+}
+
+/// Disarms an alarm whose cause is gone.
+pub(crate) fn disarm(cx: &ClusterCx<'_>) -> Step {
+    let members = answering(cx);
+    let voters = voters(cx);
+    let has_quorum = members.len() > voters.len() / 2 && members.iter().all(|(_, h)| h.has_leader);
+    let running = voters.iter().filter(|host| cx.etcd_runs(host)).count();
+    let repair = cx.state.running(OperationKind::Repair);
+    let evicted = repair.is_some_and(|(_, repair)| {
+        repair.part() == Some(Part::Etcd) && repair.step_began(SET_ASIDE)
+    });
+    let agree = by_hash(cx).is_some_and(|(same, _)| same.len() == members.len() && same.len() > 1);
+    let unnamed = cx.spec.repair.automatic && !members.iter().any(is_named);
+    let is_below_quota =
+        |(_, health): &Member<'_>| health.db_bytes < health.quota_bytes / 100 * DISARM_PERCENT;
+    // During a turn a member may still run with the earlier quota.
+    let fits = members.iter().all(is_below_quota) && cx.state.host_in_turn().is_none();
+    let kind = if has_quorum && members.len() == voters.len() && agree && (evicted || unnamed) {
+        CORRUPT
+    } else if has_quorum && members.len() >= running && fits && has_alarm(cx, NOSPACE) {
+        NOSPACE
+    } else {
+        return Step::Passed;
+    };
+    let what = format!("etcd's {kind} alarm is disarmed");
+    Step::Do(Effect::EtcdDisarm { kind }, what)
+}
+
+pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let mut add = |code: &str, text: String, advice: &str| {
+        problems.push(Problem {
+            code: code.to_owned(),
+            host: String::new(),
+            text,
+            advice: advice.to_owned(),
+        });
+    };
+    let members = answering(cx);
+    if let Some((host, health)) = members.iter().max_by_key(|(_, health)| health.db_bytes) {
+        let sizes = format!(
+            "the database of {} has {} MiB of its quota of {} MiB, and {} MiB are in use",
+            host.name,
+            health.db_bytes >> 20,
+            health.quota_bytes >> 20,
+            health.used_bytes >> 20
+        );
+        let advice = "`khactl etcd defrag` reclaims unused space; if most is in use, delete objects or raise quota-backend-bytes in spec.controlPlane.etcd.extraArgs";
+        if has_alarm(cx, NOSPACE) {
+            let text = format!("etcd accepts no writes because of its NOSPACE alarm: {sizes}");
+            add(problem::ETCD_NOSPACE, text, advice);
+        } else if is_near_quota(health) {
+            let text = format!("etcd is close to refusing writes: {sizes}");
+            add(problem::ETCD_NEAR_QUOTA, text, advice);
+        }
+    }
+    if has_alarm(cx, CORRUPT) {
+        let names: Vec<_> = corrupt(cx).iter().map(|host| host.name.as_str()).collect();
+        let (cause, advice) = match names.first() {
+            Some(name) => (
+                format!("the member of {} has to be replaced", names.join(" and ")),
+                crate::host::etcd::damage::advice(name),
+            ),
+            None => (
+                "no majority of the members is known to have the same data".to_owned(),
+                crate::cluster::comparison::NO_MAJORITY_ADVICE.to_owned(),
+            ),
+        };
+        let text = format!("etcd rejects requests because of its CORRUPT alarm: {cause}");
+        add(problem::ETCD_CORRUPT, text, &advice);
+    }
+    problems
+}

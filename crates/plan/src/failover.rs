@@ -1,0 +1,6 @@
+//! Moving work away from a failed host: the VIP, the controllers' Leases, and the endpoints of the `kubernetes` Service.
+
+pub mod endpoints;
+pub(crate) mod lease_profile;
+pub(crate) mod placement;
+pub mod takeover;

@@ -1,0 +1,137 @@
+//! Runs this host's etcd member, which the leader adds to the cluster (see `membership`). A member that has been in service is never
+//! started on an empty data directory: it would have lost its votes and acknowledged entries, and the first host's member would create
+//! an empty cluster.
+
+mod args;
+pub(crate) mod damage;
+pub(crate) mod data;
+
+use khactl_model::command::{Command, SetEtcdStage};
+use khactl_model::component::ComponentName;
+use khactl_model::spec::ClusterSpec;
+use khactl_model::state::EtcdStage;
+use khactl_model::status::Problem;
+
+use crate::effect::{Effect, ProcessSpec};
+use crate::host::component::{Component, Plan, Status, hold};
+use crate::host::cx::Cx;
+use crate::host::process;
+use crate::problem;
+
+const DEFAULT_QUOTA: u64 = 2 << 30;
+
+/// The limit of etcd's database.
+pub fn quota_bytes(spec: &ClusterSpec) -> u64 {
+    let given = spec
+        .control_plane
+        .etcd
+        .extra_args
+        .get("quota-backend-bytes");
+    let quota = given.and_then(|bytes| bytes.parse().ok());
+    quota.filter(|bytes| *bytes > 0).unwrap_or(DEFAULT_QUOTA)
+}
+
+#[derive(Debug)]
+pub(crate) struct Etcd;
+
+impl Component for Etcd {
+    fn name(&self) -> &'static str {
+        ComponentName::Etcd.as_str()
+    }
+
+    fn needs(&self) -> &'static [&'static str] {
+        &["pki"]
+    }
+
+    fn plan(&self, cx: &Cx<'_>) -> Plan {
+        if !cx.managed() {
+            return process::absent(cx, ComponentName::Etcd);
+        }
+        if let Some(plan) = data::replacement(cx) {
+            return plan;
+        }
+        let member = &cx.host.etcd;
+        let mut plan = process::keep(cx, spec(cx));
+        if let Some(why) = args::undetermined(cx) {
+            plan = hold(cx, self.name(), plan, why);
+        }
+        if member.stage == EtcdStage::Absent {
+            let why = "the leader has not added this host to etcd yet".to_owned();
+            return hold(cx, self.name(), plan, why);
+        }
+        if member.started && !cx.facts.etcd_data {
+            let why = "its data directory is empty although the member was in service".to_owned();
+            plan = hold(cx, self.name(), plan, why);
+            plan.problems.push(data_lost(cx));
+            return plan;
+        }
+        stop_api_server_first(cx, &mut plan);
+        if plan.status == Status::Ready && !member.started {
+            plan.effects.push(Effect::Propose(in_service(cx)));
+        }
+        let process = cx
+            .process(ComponentName::Etcd)
+            .filter(|found| found.running);
+        if let Some(process) = process.filter(|_| cx.facts.etcd_stalled) {
+            let why = "it does not answer reads from its own database";
+            return process::stop_hung(cx, ComponentName::Etcd, process.pid, why);
+        }
+        damage::consider(cx, plan)
+    }
+}
+
+/// An API server that restarts in the same turn stops first. Its clients then move to other hosts instead of waiting for etcd.
+fn stop_api_server_first(cx: &Cx<'_>, plan: &mut Plan) {
+    let (etcd, server) = (ComponentName::Etcd, ComponentName::KubeApiserver);
+    let together = [etcd, server]
+        .into_iter()
+        .all(|name| cx.runs(name) && cx.state.is_restarting(cx.host.id, name));
+    if together && matches!(plan.effects.first(), Some(Effect::EnsureProcess(_))) {
+        let grace_ms = process::GRACE_MS;
+        plan.effects.insert(
+            0,
+            Effect::StopProcess {
+                name: server,
+                grace_ms,
+            },
+        );
+    }
+}
+
+fn spec(cx: &Cx<'_>) -> ProcessSpec {
+    ProcessSpec {
+        name: ComponentName::Etcd,
+        program: "etcd".to_owned(),
+        args: args::render(cx),
+        env: Vec::new(),
+        user: ComponentName::Etcd.user().map(str::to_owned),
+        bundle: cx.bundle(ComponentName::Etcd),
+    }
+}
+
+/// Marks the member as started. From then on, an empty data directory counts as data loss.
+fn in_service(cx: &Cx<'_>) -> Command {
+    Command::SetEtcdStage(SetEtcdStage {
+        host_name: cx.host.name.clone(),
+        stage: cx.host.etcd.stage,
+        member_id: 0,
+        initial_cluster: String::new(),
+        started: true,
+    })
+}
+
+fn data_lost(cx: &Cx<'_>) -> Problem {
+    let name = &cx.host.name;
+    Problem {
+        code: problem::ETCD_DATA_LOST.to_owned(),
+        host: name.clone(),
+        text: format!(
+            "etcd data lost: {} has no member data, although this host's member was in service",
+            cx.paths.etcd_data()
+        ),
+        advice: format!(
+            "mount or restore that directory and etcd starts automatically; otherwise {}",
+            damage::advice(name)
+        ),
+    }
+}

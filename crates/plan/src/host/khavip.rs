@@ -1,0 +1,139 @@
+//! khavip, which runs the balancer and the VIP. Witnesses run it too, because they vote in the lease. Its complete configuration is
+//! pushed whenever that differs from the active one.
+//!
+//! A dedicated loop executes its effects and waits for no other work, so that when khavip exits, the VIP is released and khavip is
+//! restarted immediately.
+
+mod authenticated;
+mod config;
+mod silence;
+
+use khactl_model::component::ComponentName;
+use khactl_model::status::Problem;
+
+use crate::digest::vip_config_digest;
+use crate::effect::{Effect, ProcessSpec};
+use crate::host::component::{Component, Plan, Status, hold};
+use crate::host::cx::Cx;
+use crate::host::process::{self, BackoffPolicy};
+use crate::problem;
+
+pub use authenticated::confirm_readiness;
+pub use config::vip_config;
+pub use silence::Silence;
+
+/// Makes API clients detect a hung connection within 10 s instead of 45 s.
+pub(crate) const HTTP2_CHECKS: [(&str, &str); 2] = [
+    ("HTTP2_READ_IDLE_TIMEOUT_SECONDS", "5"),
+    ("HTTP2_PING_TIMEOUT_SECONDS", "5"),
+];
+
+/// How long an outdated khavip gets to hand the VIP over and drain its connections.
+const REPLACE_GRACE_MS: u64 = 15_000;
+
+/// The part of `plan_host` that khavip's dedicated loop executes.
+pub fn plan_khavip(cx: &Cx<'_>) -> Plan {
+    Khavip.plan(cx)
+}
+
+#[derive(Debug)]
+pub(crate) struct Khavip;
+
+impl Component for Khavip {
+    fn name(&self) -> &'static str {
+        ComponentName::Khavip.as_str()
+    }
+
+    fn plan(&self, cx: &Cx<'_>) -> Plan {
+        let mut plan = process::keep_with(cx, spec(cx), BackoffPolicy::SHORT);
+        plan.problems.extend(unusable_health_ca(cx));
+        let settled = cx.runs(ComponentName::Khavip) && plan.effects.is_empty();
+        if !settled {
+            return plan;
+        }
+        let Some(vip) = &cx.facts.vip else {
+            plan.status = Status::starting("it does not answer on its socket");
+            return plan;
+        };
+        // Only with a quorum: the next khavip takes part in the lease once its epoch is confirmed.
+        if cx.facts.khavip_outdated && cx.facts.confirmed {
+            plan.status = Status::starting(format!("version {} is being replaced", vip.version));
+            plan.effects.push(Effect::StopProcess {
+                name: ComponentName::Khavip,
+                grace_ms: REPLACE_GRACE_MS,
+            });
+            return plan;
+        }
+        let config = vip_config(cx);
+        plan.status = if vip.fed.is_empty() {
+            Status::starting("it has not received its configuration yet")
+        } else {
+            Status::Ready
+        };
+        if vip.fed != vip_config_digest(&config) {
+            plan.effects.push(Effect::PushVipConfig(Box::new(config)));
+        }
+        plan
+    }
+}
+
+/// Reports a `balancer.health.caFile` that cannot be used.
+fn unusable_health_ca(cx: &Cx<'_>) -> Option<Problem> {
+    let ca = cx
+        .facts
+        .health_ca
+        .as_ref()
+        .filter(|ca| !ca.wrong.is_empty())?;
+    let without = if ca.pem.is_empty() {
+        "no backend passes its health check on this host"
+    } else {
+        "health checks use the file's previous content"
+    };
+    Some(Problem {
+        code: problem::HEALTH_CA_UNUSABLE.to_owned(),
+        host: cx.host.name.clone(),
+        text: format!("balancer.health.caFile: {}; {without}", ca.wrong),
+        advice: format!(
+            "copy the CA of the API servers' certificates, in PEM format, to {} on this host",
+            cx.spec.balancer.health.ca_file
+        ),
+    })
+}
+
+fn spec(cx: &Cx<'_>) -> ProcessSpec {
+    ProcessSpec {
+        name: ComponentName::Khavip,
+        program: "khavip".to_owned(),
+        args: [
+            "run",
+            "--run-dir",
+            &cx.paths.run,
+            "--socket",
+            &cx.paths.vip_socket(),
+        ]
+        .map(str::to_owned)
+        .into(),
+        env: Vec::new(),
+        user: None,
+        bundle: None,
+    }
+}
+
+/// Keeps an API client from starting while no API server is ready. It would exit repeatedly, and its restart backoff would grow.
+pub(crate) fn hold_without_api(cx: &Cx<'_>, component: &str, plan: Plan) -> Plan {
+    // The balancer needs several checks to mark a new API server healthy, but tries all backends while none is healthy. The local probe
+    // is therefore sufficient, and faster.
+    let own = cx
+        .probe(ComponentName::KubeApiserver)
+        .is_some_and(|probe| probe.ready);
+    let any = cx
+        .facts
+        .vip
+        .as_ref()
+        .is_some_and(|vip| vip.backends.iter().any(|(_, healthy)| *healthy));
+    if own || any {
+        plan
+    } else {
+        hold(cx, component, plan, "no API server is ready yet".to_owned())
+    }
+}

@@ -1,0 +1,235 @@
+//! Decisions about backups: which host takes them, when one is due, what `status` shows, and the revision after a restore. Times are
+//! milliseconds since the Unix epoch.
+
+pub mod restore;
+
+use khactl_model::component::ComponentName;
+use khactl_model::facts::{ComponentState, Facts, HostReport};
+use khactl_model::rehearsal;
+use khactl_model::spec::{BackupSpec, Schedule};
+use khactl_model::state::{ClusterState, DrillResult, Host, Role};
+use khactl_model::status::{BackupStatus, ClusterStatus, Problem};
+use std::collections::BTreeMap;
+
+use crate::cluster::cx::REPORT_FRESH_MS;
+use crate::problem;
+
+/// How long a full backup may take to reach a target before it is overdue.
+const GRACE_MS: i64 = 15 * 60_000;
+/// More revisions than a cluster can have served beyond the highest that is known.
+const MIN_BUMP: i64 = 1_000_000_000;
+
+/// The host that takes the backups: the leader, unless it is a witness, which lacks the API server's files.
+pub fn backup_host(
+    state: &ClusterState,
+    reports: &BTreeMap<u64, (HostReport, u64)>,
+    leader_id: u64,
+) -> Option<u64> {
+    let able = |host: &&Host| {
+        let report = reports
+            .get(&host.id)
+            .filter(|(_, age_ms)| *age_ms <= REPORT_FRESH_MS);
+        host.role == Role::ControlPlane
+            && host.removal.is_none()
+            && (host.id == leader_id || report.is_some())
+    };
+    let serves = |host: &Host| {
+        let mut components = reports
+            .get(&host.id)
+            .into_iter()
+            .flat_map(|(report, _)| &report.components);
+        components
+            .any(|found| found.name == ComponentName::Etcd && found.state == ComponentState::Ready)
+    };
+    let hosts = state.hosts.values().filter(able);
+    hosts
+        .min_by_key(|host| (host.id != leader_id, !serves(host), host.id))
+        .map(|host| host.id)
+}
+
+/// Whether something that last ran at `last_ms` is due. Missed runs add up to one. A last run in the future means that a clock
+/// was wrong, and must not suspend the schedule.
+pub fn is_due(schedule: &Schedule, last_ms: i64, now_ms: i64) -> bool {
+    last_ms > now_ms + GRACE_MS
+        || schedule
+            .next_after(last_ms)
+            .is_some_and(|next| next <= now_ms)
+}
+
+/// Whether a full backup is due in every target. `inputs` is the digest of what it would hold besides etcd's data.
+pub fn full_is_due(spec: &BackupSpec, state: &ClusterState, inputs: &str, now_ms: i64) -> bool {
+    state.backups.last_full.as_ref().is_none_or(|last| {
+        last.inputs != inputs || is_due(&spec.schedule, last.created_at_ms, now_ms)
+    })
+}
+
+/// Whether a restore on a clean host is so recent that an original which still runs may have stored no full backup since.
+pub fn is_recent_restore(spec: &BackupSpec, restored_at_ms: i64, now_ms: i64) -> bool {
+    let due_ms = spec.schedule.next_after(restored_at_ms);
+    due_ms.is_some_and(|due_ms| now_ms <= due_ms + GRACE_MS)
+}
+
+/// Whether the scheduled drill is due. The first one follows the first backup.
+pub fn drill_is_due(spec: &BackupSpec, state: &ClusterState, now_ms: i64) -> bool {
+    let last = state.backups.last_drill.as_ref();
+    state.backups.last_full.is_some()
+        && spec.drill_schedule.as_ref().is_some_and(|schedule| {
+            last.is_none_or(|last| is_due(schedule, last.started_at_ms, now_ms))
+        })
+}
+
+/// By how much to raise a snapshot's revision so that it passes every revision ever served. `highest` is the highest that is
+/// known. The clock in microseconds covers those that are not, such as the ones after an earlier restore of the same backup.
+pub fn revision_bump(snapshot_revision: i64, highest: i64, now_ms: i64) -> i64 {
+    let floor = highest.max(snapshot_revision).saturating_add(MIN_BUMP);
+    floor.max(now_ms.saturating_mul(1000)) - snapshot_revision
+}
+
+/// When the next full backup is due. The first one is due at once.
+pub fn full_due_ms(spec: &BackupSpec, state: &ClusterState) -> Option<i64> {
+    match &state.backups.last_full {
+        Some(last) => spec.schedule.next_after(last.created_at_ms),
+        None => state.specs.last().map(|spec| spec.at_ms),
+    }
+}
+
+/// Adds backups to a status. `backup` comes with the signer, the host and how far changes have been shipped.
+pub fn describe(
+    status: &mut ClusterStatus,
+    mut backup: BackupStatus,
+    spec: Option<&BackupSpec>,
+    state: &ClusterState,
+    now_ms: i64,
+) {
+    let backups = &state.backups;
+    backup.last_full.clone_from(&backups.last_full);
+    backup.last_drill.clone_from(&backups.last_drill);
+    // The advice below is wrong for a copy: its former hosts are still in service.
+    if rehearsal::is_rehearsal(state) {
+        status.advisories.insert(0, rehearsal::advisory());
+        status.backup = Some(BackupStatus {
+            host: None,
+            ..backup
+        });
+        return;
+    }
+    if let Some(spec) = spec {
+        let due_ms = full_due_ms(spec, state);
+        backup.next_full_at_ms = due_ms;
+        if let Some(due_ms) = due_ms.filter(|due_ms| now_ms > due_ms + GRACE_MS) {
+            status.problems.push(note(
+                problem::BACKUP_OVERDUE,
+                "",
+                format!(
+                    "a full backup has been overdue for {} minutes",
+                    (now_ms - due_ms) / 60_000
+                ),
+                "run `khactl backup create`, which shows what fails",
+            ));
+        }
+        if let Some(drill) = &backups.last_drill {
+            let text = format!(
+                "the last backup drill {}: {}",
+                drill.result.as_str(),
+                drill.text
+            );
+            let advice = "fix the cause, then run `khactl backup drill`";
+            match drill.result {
+                DrillResult::Passed => {}
+                DrillResult::Failed => status.problems.push(note(
+                    problem::DRILL_FAILED,
+                    &drill.host_name,
+                    text,
+                    advice,
+                )),
+                DrillResult::Skipped => {
+                    let text = format!("the last backup drill was skipped: {}", drill.text);
+                    status.advisories.push(note(
+                        problem::DRILL_SKIPPED,
+                        &drill.host_name,
+                        text,
+                        advice,
+                    ));
+                }
+            }
+        }
+    } else {
+        backup.host = None;
+        status.advisories.push(note(
+            problem::NO_BACKUPS,
+            "",
+            "the cluster has no scheduled backups".to_owned(),
+            "add `spec.backup`; see docs/backup.md",
+        ));
+    }
+    if let Some(origin) = &backups.origin {
+        let former = origin
+            .former_hosts
+            .keys()
+            .cloned()
+            .collect::<Vec<_>>()
+            .join(", ");
+        let mut text = format!(
+            "the cluster was restored on a clean host. If a majority of its former hosts ({former}) returns, it can claim the \
+             VIP, and their Kubernetes credentials stay valid until the CAs are rotated"
+        );
+        for reuse in state
+            .hosts
+            .values()
+            .filter_map(|host| reused_address(state, host))
+        {
+            text = format!("{text}; {reuse}");
+        }
+        let advice = "keep the former hosts switched off, and wipe their disks once you have verified the restored cluster";
+        status
+            .advisories
+            .push(note(problem::RESTORED, "", text, advice));
+    }
+    status.backup = Some(backup);
+}
+
+/// A warning if a host has the address of one that the restored backup knew.
+pub fn reused_address(state: &ClusterState, host: &Host) -> Option<String> {
+    let mut former = state.backups.origin.as_ref()?.former_hosts.iter();
+    let (name, address) = former.find(|(_, address)| **address == host.address)?;
+    Some(format!(
+        "{} reuses {address}, the address of the former host {name}, which would conflict with it if it returned",
+        host.name
+    ))
+}
+
+/// Advisories about what a restore or a recovery has left on a host.
+pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
+    let replaced = facts.etcd_replaced.iter().map(|path| {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        if name.starts_with("staged-") {
+            let text = format!("{path} holds etcd data that a restore or a recovery prepared");
+            let advice = "delete it if it remains when no restore or recovery is running";
+            return note(problem::REPLACED_DATA, host, text, advice);
+        }
+        let text =
+            format!("{path} holds etcd data that a restore, a recovery or a repair set aside");
+        let advice = format!(
+            "it may be the only copy of that data, and `khactl backup restore {path}` on {host} brings it back, but what a \
+             repair set aside is probably damaged; delete it only after you have checked the cluster's data and `khactl backup verify` has passed for a newer backup"
+        );
+        note(problem::REPLACED_DATA, host, text, &advice)
+    });
+    let not_bumped = facts.etcd_recovery.iter().filter_map(|recovery| {
+        let text = format!(
+            "the last recovery could not raise etcd's revision, so resource versions may have gone backwards: {}",
+            recovery.not_bumped.as_ref()?
+        );
+        Some(note(problem::NOT_BUMPED, host, text, "restart every kubelet, controller and operator once"))
+    });
+    replaced.chain(not_bumped).collect()
+}
+
+fn note(code: &str, host: &str, text: String, advice: &str) -> Problem {
+    Problem {
+        code: code.to_owned(),
+        host: host.to_owned(),
+        text,
+        advice: advice.to_owned(),
+    }
+}

@@ -1,0 +1,4 @@
+//! Alerts and events, derived from statuses, reports and the cluster state.
+
+pub mod alerts;
+pub mod events;

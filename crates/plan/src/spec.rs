@@ -1,0 +1,10 @@
+//! What a spec implies and which changes are safe: addresses, arguments, files, encryption and feature levels.
+
+pub mod addresses;
+pub mod argument_files;
+pub(crate) mod change;
+pub mod encryption;
+pub mod features;
+pub mod kubeadm;
+pub mod overrides;
+pub mod spec_files;
