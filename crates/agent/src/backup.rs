@@ -28,6 +28,7 @@ mod spool;
 pub(crate) mod targets;
 pub(crate) mod work;
 
+use khactl_errors::codes;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::ClusterState;
 use std::path::Path;
@@ -46,7 +47,7 @@ pub(crate) fn backup_error(context: &str, error: &khactl_backup::Error) -> Agent
 pub(crate) fn io_error(context: &str, path: &Path, error: &std::io::Error) -> AgentError {
     let cause = format!("{}: {error}", path.display());
     AgentError::new(
-        "KHA2514",
+        codes::BACKUP_IO,
         context,
         cause,
         "check the path, its permissions and the free disk space",
@@ -60,7 +61,7 @@ pub(crate) fn io_error(context: &str, path: &Path, error: &std::io::Error) -> Ag
 pub(crate) fn managed_spec(context: &str, state: &ClusterState) -> Result<ValidSpec, AgentError> {
     state.spec_of_data().filter(|_| state.runs_etcd()).ok_or_else(|| {
         AgentError::new(
-            "KHA2532",
+            codes::BACKUP_UNSUPPORTED_HERE,
             context,
             "khactl does not run this cluster's etcd, or this host has not received the cluster's state yet",
             "in external mode, use the tool that runs etcd; otherwise wait until `khactl status` shows this host as ready",

@@ -1,5 +1,6 @@
 //! The agent's error type: a code, the attempted action, the cause and a next step.
 
+use khactl_errors::{chain, codes};
 use khactl_model::status::Problem;
 use khactl_proto::v1;
 use std::fmt;
@@ -65,7 +66,7 @@ impl AgentError {
             },
             None => Self {
                 kind: status.code(),
-                code: "KHA3010".into(),
+                code: codes::PEER_CALL_FAILED.into(),
                 context: context.to_owned(),
                 cause: status.message().to_owned(),
                 advice: "check that the other host is up and reachable on port 9443".into(),
@@ -100,22 +101,10 @@ impl From<AgentError> for Status {
     }
 }
 
-/// An error with all its causes in one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text.push_str(": ");
-        text.push_str(&cause.to_string());
-        source = cause.source();
-    }
-    text
-}
-
 /// Converts an error of `khactl_host`.
 pub(crate) fn host_error(context: &str, error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
-        "KHA3061",
+        codes::HOST_ACTION_FAILED,
         context,
         chain(error),
         "fix the error above; the agent retries its own work, but you must run a failed command again",

@@ -22,6 +22,7 @@ mod seed;
 pub(crate) mod upgrade;
 pub(crate) mod worker_token;
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::state::{ClusterState, OperationState};
 use khactl_proto::v1::peer_client::PeerClient;
@@ -126,7 +127,7 @@ where
 
 fn no_host(context: &str, name: &str) -> AgentError {
     AgentError::new(
-        "KHA2020",
+        codes::HOST_NOT_FOUND,
         context,
         format!("there is no host {name}"),
         "`khactl status` lists the hosts",
@@ -157,7 +158,7 @@ async fn lock_membership<'a>(
         }
     }
     Err(AgentError::new(
-        "KHA2060",
+        codes::HOST_BUSY,
         context,
         other,
         "wait until it has finished; `khactl status` shows what it is waiting for",
@@ -194,7 +195,7 @@ async fn applied(
         }
         if khactl_sys::clock::boottime() >= deadline {
             return Err(AgentError::new(
-                "KHA2064",
+                codes::LOG_NOT_CAUGHT_UP,
                 context,
                 format!(
                     "this host's Raft log did not catch up within {} s",

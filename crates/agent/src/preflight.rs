@@ -19,6 +19,7 @@ pub(crate) mod spec_files;
 mod vip;
 pub(crate) mod vip_change;
 
+use khactl_errors::{chain, codes};
 use khactl_host::bundle::host_arch;
 use khactl_host::network;
 use khactl_host::ports::{self, Protocol};
@@ -32,7 +33,7 @@ use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::config::sibling_binary;
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::state::agent::Agent;
 
 pub(crate) use options::Options;
@@ -50,7 +51,7 @@ const DISK_RECOMMENDED: u64 = 4 << 30;
 pub(crate) fn own_address(agent: &Agent, context: &str) -> Result<IpAddr, AgentError> {
     agent.config.advertise_address.ok_or_else(|| {
         AgentError::new(
-            "KHA1101",
+            codes::NO_DEFAULT_ROUTE,
             context,
             "cannot determine this host's address: it has no default route",
             "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
@@ -205,7 +206,7 @@ pub(crate) fn parse_spec(
 pub(crate) fn spec_error(problems: &SpecProblems, file: &str, context: &str) -> AgentError {
     let code = match problems.problems.as_slice() {
         [only] => only.code.to_string(),
-        _ => "KHA1000".to_owned(),
+        _ => codes::SPEC_ERRORS.to_owned(),
     };
     let name = if file.is_empty() {
         "cluster.yaml"
@@ -239,7 +240,7 @@ fn refuse(findings: Vec<Finding>, context: &str) -> Result<(), AgentError> {
             only.cure.clone(),
         )),
         _ => Err(AgentError::new(
-            "KHA1100",
+            codes::PREFLIGHT_FAILED,
             context,
             lines(|f| &f.finding),
             lines(|f| &f.cure),
@@ -311,7 +312,7 @@ fn address(agent: &Agent) -> Finding {
     let Some(address) = agent.config.advertise_address else {
         return blocking(
             "address",
-            "KHA1101",
+            codes::NO_DEFAULT_ROUTE,
             "cannot determine this host's address: it has no default route",
             "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
         );
@@ -319,7 +320,12 @@ fn address(agent: &Agent) -> Finding {
     let interfaces = match network::interfaces() {
         Ok(interfaces) => interfaces,
         Err(error) => {
-            return blocking("address", "KHA1102", chain(&error), "run khad as root");
+            return blocking(
+                "address",
+                codes::ADDRESS_NOT_ON_HOST,
+                chain(&error),
+                "run khad as root",
+            );
         }
     };
     match network::interface_of(&interfaces, address) {
@@ -329,7 +335,7 @@ fn address(agent: &Agent) -> Finding {
         ),
         None => blocking(
             "address",
-            "KHA1102",
+            codes::ADDRESS_NOT_ON_HOST,
             format!("no interface of this host has {address}"),
             "set advertiseAddress in /etc/khactl/khad.yaml to an address of this host, then run `systemctl restart khad`",
         ),
@@ -340,7 +346,7 @@ fn disk(agent: &Agent) -> Vec<Finding> {
     match network::disk_space(&agent.config.data_dir) {
         Ok(space) if space.free < DISK_MIN => vec![blocking(
             "disk",
-            "KHA1103",
+            codes::DATA_DISK_FULL,
             format!(
                 "{} has {} MiB free, and {} MiB are needed",
                 agent.config.data_dir.display(),
@@ -354,12 +360,12 @@ fn disk(agent: &Agent) -> Vec<Finding> {
             check: "disk".into(),
             finding: format!("only {} MiB are free for data", space.free >> 20),
             cure: "provide several GiB: etcd alone can grow to 2 GiB".into(),
-            code: "KHA1104".into(),
+            code: codes::DATA_DISK_LOW.into(),
         }],
         Ok(space) => vec![passed("disk", format!("{} GiB free", space.free >> 30))],
         Err(error) => vec![blocking(
             "disk",
-            "KHA1103",
+            codes::DATA_DISK_FULL,
             chain(&error),
             "check that the directory is readable",
         )],
@@ -413,13 +419,13 @@ async fn free_ports(agent: &Agent, spec: Option<&ValidSpec>, which: Ports) -> Ve
             }
             Ok(Some(holder)) => findings.push(blocking(
                 "ports",
-                "KHA1105",
+                codes::PORT_IN_USE,
                 format!("port {port} is needed for {component}, but is in use by {holder}"),
                 "stop that process, or move it to another port",
             )),
             Err(error) => findings.push(blocking(
                 "ports",
-                "KHA1105",
+                codes::PORT_IN_USE,
                 chain(&error),
                 "run khad as root",
             )),

@@ -4,6 +4,8 @@ use std::fmt::Display;
 use std::io;
 use std::time::Duration;
 
+use khactl_errors::codes;
+
 use crate::{History, Range};
 
 /// The result of every fallible function in this crate.
@@ -165,11 +167,6 @@ pub enum Error {
 }
 
 impl Error {
-    /// The code of [`Error::NotMounted`].
-    pub const NOT_MOUNTED: &str = "KHA2550";
-    /// The code of [`Error::TargetFull`].
-    pub const TARGET_FULL: &str = "KHA2551";
-
     /// The operation `what` failed on a target.
     pub fn target(what: impl Display, cause: impl Display) -> Self {
         Self::Target {
@@ -202,24 +199,24 @@ impl Error {
     /// The code in docs/errors.md.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::WrongKey { .. } => "KHA2501",
-            Self::Truncated { .. } => "KHA2502",
-            Self::Altered { .. } => "KHA2503",
-            Self::Newer { .. } => "KHA2504",
-            Self::NotAnArchive { .. } => "KHA2505",
-            Self::WrongSigner { .. } => "KHA2506",
-            Self::MissingSegment { .. } | Self::NotConsecutive { .. } => "KHA2507",
-            Self::OutOfRange { .. } => "KHA2508",
-            Self::NoBackup => "KHA2509",
-            Self::SeveralClusters { .. } => "KHA2510",
-            Self::DiskShort { .. } => "KHA2511",
-            Self::Target { .. } => "KHA2512",
-            Self::NotMounted { .. } => Self::NOT_MOUNTED,
-            Self::TargetFull { .. } => Self::TARGET_FULL,
-            Self::Stalled { .. } => "KHA2552",
-            Self::BadKey { .. } => "KHA2513",
-            Self::Io { .. } => "KHA2514",
-            Self::SeveralHistories { .. } | Self::NoSuchHistory { .. } => "KHA2515",
+            Self::WrongKey { .. } => codes::BACKUP_KEY_MISSING,
+            Self::Truncated { .. } => codes::BACKUP_TRUNCATED,
+            Self::Altered { .. } => codes::BACKUP_CORRUPT,
+            Self::Newer { .. } => codes::BACKUP_TOO_NEW,
+            Self::NotAnArchive { .. } => codes::NOT_A_BACKUP,
+            Self::WrongSigner { .. } => codes::BACKUP_SIGNER_MISMATCH,
+            Self::MissingSegment { .. } | Self::NotConsecutive { .. } => codes::SEGMENT_MISSING,
+            Self::OutOfRange { .. } => codes::POINT_NOT_RESTORABLE,
+            Self::NoBackup => codes::NO_FULL_BACKUP,
+            Self::SeveralClusters { .. } => codes::SEVERAL_CLUSTERS,
+            Self::DiskShort { .. } => codes::INSUFFICIENT_DISK_SPACE,
+            Self::Target { .. } => codes::TARGET_ERROR,
+            Self::NotMounted { .. } => codes::TARGET_NOT_MOUNTED,
+            Self::TargetFull { .. } => codes::TARGET_FULL,
+            Self::Stalled { .. } => codes::TARGET_UNRESPONSIVE,
+            Self::BadKey { .. } => codes::BACKUP_KEY_MALFORMED,
+            Self::Io { .. } => codes::BACKUP_IO,
+            Self::SeveralHistories { .. } | Self::NoSuchHistory { .. } => codes::SEVERAL_HISTORIES,
         }
     }
 

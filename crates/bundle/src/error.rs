@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use khactl_errors::codes;
+
 /// Why a bundle could not be created or imported.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -129,21 +131,21 @@ impl BundleError {
     /// `KHA12…`; docs/errors.md has a row for each.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::File { .. } => "KHA1200",
-            Self::Argument { .. } => "KHA1201",
-            Self::Download { .. } => "KHA1202",
-            Self::NotFound { .. } => "KHA1203",
-            Self::NoSum { .. } => "KHA1204",
-            Self::WrongSum { .. } => "KHA1205",
-            Self::BinaryMissing { .. } => "KHA1206",
-            Self::Damaged { .. } => "KHA1207",
-            Self::Unsafe { .. } => "KHA1208",
-            Self::Manifest { .. } => "KHA1209",
-            Self::Altered { .. } => "KHA1210",
-            Self::WrongArchitecture { .. } => "KHA1211",
-            Self::WrongDigest { .. } => "KHA1212",
-            Self::NameTaken { .. } => "KHA1213",
-            Self::Untrusted { .. } => "KHA1214",
+            Self::File { .. } => codes::BUNDLE_IO,
+            Self::Argument { .. } => codes::BUNDLE_ARGUMENT_INVALID,
+            Self::Download { .. } => codes::DOWNLOAD_FAILED,
+            Self::NotFound { .. } => codes::DOWNLOAD_NOT_FOUND,
+            Self::NoSum { .. } => codes::CHECKSUM_NOT_LISTED,
+            Self::WrongSum { .. } => codes::CHECKSUM_MISMATCH,
+            Self::BinaryMissing { .. } => codes::BUNDLE_BINARY_MISSING,
+            Self::Damaged { .. } => codes::BUNDLE_CORRUPT,
+            Self::Unsafe { .. } => codes::BUNDLE_ENTRY_FORBIDDEN,
+            Self::Manifest { .. } => codes::BUNDLE_MANIFEST_INVALID,
+            Self::Altered { .. } => codes::BUNDLE_MODIFIED,
+            Self::WrongArchitecture { .. } => codes::BUNDLE_WRONG_ARCHITECTURE,
+            Self::WrongDigest { .. } => codes::BUNDLE_DIGEST_MISMATCH,
+            Self::NameTaken { .. } => codes::BUNDLE_DESTINATION_IN_USE,
+            Self::Untrusted { .. } => codes::MIRROR_CERTIFICATE_INVALID,
         }
     }
 

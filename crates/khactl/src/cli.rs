@@ -184,6 +184,11 @@ pub enum Command {
     Lab(LabCommand),
     /// Print the version of khactl, and the default versions of Kubernetes and etcd
     Version,
+    /// Print the meaning of an error code, and what to do about it
+    Explain {
+        /// The code, such as KHA2094
+        code: String,
+    },
     /// Print a completion script
     Completion {
         /// The shell to generate the script for

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use khactl_errors::{chain, codes};
 use khactl_proto::v1::admin_client::AdminClient;
 use khactl_proto::v1::backups_client::BackupsClient;
 use khactl_proto::v1::keys_client::KeysClient;
@@ -23,7 +24,7 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use crate::cli::Cli;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::identity;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -111,18 +112,23 @@ async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
         .await
         .map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => Failure::new(
-                "KHA0901",
+                codes::AGENT_NOT_RUNNING,
                 &doing,
                 "no agent is listening on this socket",
                 "run `systemctl start khad`; if khad exits again, see `journalctl -u khad -e`",
             ),
             io::ErrorKind::PermissionDenied => Failure::new(
-                "KHA0902",
+                codes::SOCKET_NEEDS_ROOT,
                 &doing,
                 "permission denied",
                 "run khactl as root (sudo)",
             ),
-            _ => Failure::new("KHA0901", &doing, chain(&error), "check the socket's path"),
+            _ => Failure::new(
+                codes::AGENT_NOT_RUNNING,
+                &doing,
+                chain(&error),
+                "check the socket's path",
+            ),
         })?;
     let mut first = Some(first);
     Endpoint::from_static("http://khad")
@@ -139,7 +145,7 @@ async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
         .await
         .map_err(|error| {
             Failure::new(
-                "KHA0901",
+                codes::AGENT_NOT_RUNNING,
                 &doing,
                 format!("the socket does not belong to an agent: {}", chain(&error)),
                 "check the socket's path",
@@ -152,7 +158,7 @@ async fn network_channel(endpoint: String, config: Arc<ClientConfig>) -> Result<
         let doing = format!("connect to the agent at {endpoint}");
         move |wrong: String| {
             Failure::new(
-                "KHA0905",
+                codes::ENDPOINT_UNREACHABLE,
                 doing.clone(),
                 wrong,
                 "check the address, that khad is running, and that the identity file is for that \

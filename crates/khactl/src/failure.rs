@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use khactl_errors::{chain, codes};
 use serde::Serialize;
 
 use crate::cli::Format;
@@ -51,7 +52,7 @@ impl Failure {
         Self {
             exit: Exit::Usage,
             ..Self::new(
-                "KHA0900",
+                codes::INVALID_COMMAND_LINE,
                 "read the command line",
                 wrong,
                 "run `khactl help` for usage",
@@ -75,7 +76,7 @@ impl Failure {
                 _ => Exit::Failed,
             },
             ..Self::new(
-                "KHA0911",
+                codes::OUTPUT_NOT_WRITTEN,
                 "print the result",
                 chain(error),
                 "check that the output file or pipe is writable",
@@ -134,20 +135,6 @@ pub(crate) fn code_suffix(text: &str, code: &str) -> String {
     } else {
         suffix
     }
-}
-
-/// An error with all its causes in one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let next = error.to_string();
-        if !text.ends_with(&next) {
-            text = format!("{text}: {next}");
-        }
-        cause = error.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -3,11 +3,12 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use khactl_errors::{chain, codes};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 const DOING: &str = "read the identity file";
 
@@ -15,7 +16,7 @@ const DOING: &str = "read the identity file";
 pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, Failure> {
     let unusable = |wrong: String| {
         Failure::new(
-            "KHA0904",
+            codes::IDENTITY_INVALID,
             format!("{DOING} {}", path.display()),
             wrong,
             "pass a readable PEM file with a client certificate, its key and the agents' CA certificate",

@@ -3,10 +3,11 @@
 use std::io::{self, IsTerminal, Write};
 
 use comfy_table::{ContentArrangement, Table, TableStyle};
+use khactl_errors::{chain, codes};
 use serde::Serialize;
 
 use crate::cli::Format;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 /// stdout, in the format that was asked for.
 #[derive(Debug, Clone, Copy)]
@@ -81,7 +82,7 @@ pub(crate) fn table(header: &[&str], rows: impl IntoIterator<Item = Vec<String>>
 
 fn unprintable(error: &dyn std::error::Error) -> Failure {
     Failure::new(
-        "KHA0910",
+        codes::OUTPUT_FORMAT_UNSUPPORTED,
         "print the result",
         chain(error),
         "choose another output format with -o",

@@ -1,5 +1,6 @@
 //! Converts a rejected or failed gRPC call into a `Failure`.
 
+use khactl_errors::codes;
 use khactl_proto::v1::Refusal;
 use prost::Message;
 use tonic::{Code, Status};
@@ -26,19 +27,19 @@ pub(crate) fn failure(agent: &Agent, doing: &str, status: &Status) -> Failure {
     }
     match status.code() {
         Code::Unavailable | Code::Cancelled | Code::Unknown => Failure::new(
-            "KHA0907",
+            codes::AGENT_DISCONNECTED,
             doing,
             format!("the connection to the agent at {agent} was closed"),
             "check that khad is running (systemctl status khad), then rerun the command",
         ),
         Code::Unimplemented => Failure::new(
-            "KHA0908",
+            codes::CLIENT_VERSION_MISMATCH,
             doing,
             format!("the agent at {agent} does not support this command"),
             "install the same version of khactl and khad",
         ),
         code => Failure::new(
-            "KHA0909",
+            codes::UNSPECIFIED_AGENT_ERROR,
             doing,
             format!(
                 "the agent at {agent} returned {code:?}: {}",
@@ -53,7 +54,7 @@ pub(crate) fn failure(agent: &Agent, doing: &str, status: &Status) -> Failure {
 pub(crate) fn parse<T: serde::de::DeserializeOwned>(doing: &str, json: &str) -> Result<T, Failure> {
     serde_json::from_str(json).map_err(|error| {
         Failure::new(
-            "KHA0909",
+            codes::UNSPECIFIED_AGENT_ERROR,
             doing,
             format!("the agent's answer cannot be read: {error}"),
             "install the same version of khactl and khad",

@@ -631,6 +631,32 @@ fn unusable_identity_is_named() {
 }
 
 #[test]
+fn explain_prints_an_entry_without_an_agent() {
+    let fixture = Fixture::new();
+    let explain = |code: &str| fixture.raw_at("gone.sock", &format!("explain {code}"));
+    for code in ["KHA0401", "(kha0401)", "401"] {
+        let text = String::from_utf8(explain(code).stdout).unwrap();
+        assert!(text.starts_with("KHA0401: The caller may not"), "{text}");
+        assert!(
+            text.contains("role (docs/remote-access.md#roles)")
+                && text.contains("\n  try: Ask an admin"),
+            "{text}"
+        );
+    }
+    let entry: serde_json::Value =
+        serde_json::from_slice(&explain("KHA2094 -o json").stdout).unwrap();
+    assert!(
+        entry["meaning"]
+            .as_str()
+            .unwrap()
+            .contains("has a Raft quorum")
+    );
+    for unknown in ["KHA9999", "quorum", "KHA"] {
+        assert_eq!(explain(unknown).status.code(), Some(2), "{unknown}");
+    }
+}
+
+#[test]
 fn version_and_config_init_need_no_agent() {
     let fixture = Fixture::new();
     let printed = |line: &str| {

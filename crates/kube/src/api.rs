@@ -80,7 +80,7 @@ impl Api {
         for cluster in file.clusters.iter_mut().filter_map(|c| c.cluster.as_mut()) {
             cluster.proxy_url = Some("http://unused.invalid".to_owned());
         }
-        let invalid = |error: &dyn std::error::Error| ApiError::Invalid(chain(error));
+        let invalid = |error: &dyn std::error::Error| ApiError::Invalid(root_cause(error));
         let mut config = kube::Config::from_custom_kubeconfig(file, &KubeConfigOptions::default())
             .await
             .map_err(|error| invalid(&error))?;
@@ -217,7 +217,7 @@ impl Api {
                 code: status.code,
                 message: status.message,
             }),
-            Ok(Err(error)) => Err(ApiError::Unreachable(chain(&error))),
+            Ok(Err(error)) => Err(ApiError::Unreachable(root_cause(&error))),
             Err(_) => Err(ApiError::Unreachable(format!(
                 "timed out after {} s",
                 timeout.as_secs()
@@ -276,7 +276,7 @@ pub(crate) fn escape(text: &str) -> String {
 }
 
 /// Returns the innermost cause, because the outer layers only name libraries.
-fn chain(error: &dyn std::error::Error) -> String {
+fn root_cause(error: &dyn std::error::Error) -> String {
     let innermost = std::iter::successors(Some(error), |error| error.source()).last();
     innermost.unwrap_or(error).to_string()
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use khactl_errors::codes;
 use khactl_model::status::Problem;
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -104,7 +105,10 @@ fn unavailable(service: &Value) -> Option<Finding> {
         "check the Pods behind the Service {}, and that every control-plane host is a Ready node; if it is no longer needed: `kubectl delete apiservice {name}`",
         backend.service()
     );
-    Some((backend.user, problem("KHA3200", "", text, advice)))
+    Some((
+        backend.user,
+        problem(codes::API_SERVICE_UNAVAILABLE, "", text, advice),
+    ))
 }
 
 fn without_endpoint(backend: &Backend) -> Finding {
@@ -119,7 +123,7 @@ fn without_endpoint(backend: &Backend) -> Finding {
     );
     (
         format!("{} {}", backend.user, backend.service()),
-        problem("KHA3201", "", text, advice),
+        problem(codes::WEBHOOK_WITHOUT_ENDPOINT, "", text, advice),
     )
 }
 
@@ -134,7 +138,7 @@ fn unreachable(host: &str, backend: &Backend, address: SocketAddr, why: &str) ->
     );
     (
         format!("{service}:{}", backend.port),
-        problem("KHA3202", host, text, advice),
+        problem(codes::SERVICE_UNREACHABLE, host, text, advice),
     )
 }
 

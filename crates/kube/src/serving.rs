@@ -6,6 +6,7 @@ mod decide;
 use std::collections::BTreeMap;
 
 use http::Method;
+use khactl_errors::codes;
 use khactl_model::status::Problem;
 use serde_json::{Value, json};
 
@@ -131,7 +132,7 @@ async fn approve(api: &Api, request: &Value) -> Result<(), ApiError> {
 
 fn problem(node: &str, request: &str, why: &str) -> Problem {
     Problem {
-        code: "KHA3204".to_owned(),
+        code: codes::SERVING_CERTIFICATE_NOT_APPROVED.to_owned(),
         host: String::new(),
         text: format!(
             "the serving certificate of node {node} is not approved, so `kubectl logs` and `exec` may fail there: {why}"

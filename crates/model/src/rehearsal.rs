@@ -3,13 +3,13 @@
 //! Its stored spec has no VIP, backup target or alert receiver (`ValidSpec::for_rehearsal`), so no loop needs to know about
 //! rehearsals. The marker keeps later specs that way, and keeps other hosts out.
 
+use khactl_errors::codes;
+
 use crate::state::ClusterState;
 use crate::status::Problem;
 
 /// The secret that marks a rehearsal copy. Unlike the parameters of an operation, a secret never leaves the state.
 pub const MARKER: &str = "rehearsal";
-/// An advisory: the cluster is a rehearsal copy.
-pub const REHEARSAL: &str = "KHA3280";
 /// What sets a rehearsal copy apart, for messages.
 pub const LIMITS: &str =
     "writes to no backup target, sends no alerts, claims no VIP and accepts no joins";
@@ -22,7 +22,7 @@ pub fn is_rehearsal(state: &ClusterState) -> bool {
 /// The advisory that the status shows for a rehearsal copy.
 pub fn advisory() -> Problem {
     Problem {
-        code: REHEARSAL.to_owned(),
+        code: codes::REHEARSAL_COPY.to_owned(),
         host: String::new(),
         text: format!("this is a rehearsal copy, restored from a backup: it {LIMITS}"),
         advice: "when the rehearsal is over, run `khactl reset` on the copy's host, because it holds the original cluster's keys"

@@ -1,5 +1,6 @@
 //! The leader's plan: the next step of an operation or a membership change, by priority, and the cluster's problems.
 
+use khactl_errors::codes;
 use khactl_model::spec::Mode;
 use khactl_model::status::Problem;
 
@@ -9,7 +10,6 @@ use crate::cluster::step::Step;
 use crate::cluster::{agreement, alarms};
 use crate::host::component::{Plan, Status};
 use crate::operation;
-use crate::problem;
 
 /// Plans the next step of an operation or a membership change. Only the leader executes it.
 pub fn plan_cluster(cx: &ClusterCx<'_>) -> Plan {
@@ -66,7 +66,7 @@ fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     if hosts > 0 && hosts.is_multiple_of(2) {
         let loses = (hosts - 1) / 2;
         problems.push(Problem {
-            code: problem::EVEN_HOSTS.to_owned(),
+            code: codes::EVEN_HOSTS.to_owned(),
             host: String::new(),
             text: if hosts == 2 {
                 "two hosts: if either fails, the cluster loses quorum, so it is less available than a single host"

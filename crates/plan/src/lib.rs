@@ -17,7 +17,6 @@ pub mod maintenance;
 pub mod monitoring;
 pub mod operation;
 pub mod preflight;
-pub mod problem;
 pub mod redact;
 pub mod spec;
 mod version;

@@ -1,5 +1,6 @@
 //! The format of stored records: one version byte, then a prost message.
 
+use khactl_errors::chain;
 use prost::Message;
 
 /// The only format so far. A change that an older agent would misread gets the next number.
@@ -28,18 +29,6 @@ impl CodecError {
             format!("{what}: {}", chain(&self)),
         )
     }
-}
-
-/// An error and its causes on one line: openraft and gRPC carry text only.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        text.push_str(": ");
-        text.push_str(&inner.to_string());
-        cause = inner.source();
-    }
-    text
 }
 
 /// The message with its version byte in front.

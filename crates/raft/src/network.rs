@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use khactl_errors::chain;
 use khactl_proto::v1;
 use khactl_proto::v1::raft_client::RaftClient;
 use openraft::errors::{
@@ -140,7 +141,7 @@ fn with_deadline<T>(message: T, limit: Duration) -> Request<T> {
 
 /// Classifies a failed call. openraft backs off after `Unreachable`, and retries immediately after a network error.
 fn rpc_error(status: &Status) -> RPCError<Types> {
-    let text = codec::chain(status);
+    let text = chain(status);
     match status.code() {
         Code::Cancelled | Code::DeadlineExceeded | Code::Aborted => {
             RPCError::Network(NetworkError::from_string(text))
@@ -150,7 +151,7 @@ fn rpc_error(status: &Status) -> RPCError<Types> {
 }
 
 fn malformed(error: &CodecError) -> RPCError<Types> {
-    RPCError::Network(NetworkError::from_string(codec::chain(error)))
+    RPCError::Network(NetworkError::from_string(chain(error)))
 }
 
 fn vote_request(route: v1::RaftRoute, request: &VoteRequest<Types>) -> v1::RaftVoteRequest {

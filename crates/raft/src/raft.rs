@@ -10,6 +10,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use khactl_errors::chain;
 use khactl_proto::v1::raft_server::RaftServer;
 use khactl_sys::clock;
 use openraft::Instant as _;
@@ -23,7 +24,6 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 use crate::acknowledged::Acknowledged;
-use crate::codec;
 use crate::config::MAX_COMMAND_BYTES;
 use crate::headroom::Headroom;
 use crate::heartbeats;
@@ -190,7 +190,7 @@ impl Raft {
                 | Err(RaftError::APIError(openraft::errors::InitializeError::NotAllowed(_))) => {}
                 Err(error) => {
                     return Err(Error::Change {
-                        reason: codec::chain(&error),
+                        reason: chain(&error),
                     });
                 }
             }
@@ -354,7 +354,7 @@ impl Raft {
     pub async fn shutdown(&self) -> Result<(), Error> {
         let member = &self.inner.member;
         if let Err(error) = member.raft.shutdown().await {
-            tracing::warn!(error = %codec::chain(&error), "Raft stopped with an error");
+            tracing::warn!(error = %chain(&error), "Raft stopped with an error");
         }
         self.inner
             .tasks
@@ -444,7 +444,7 @@ async fn publish_status(raft: openraft::Raft<Types, StateMachine>, publish: watc
 
 pub(crate) fn stopped(error: &Fatal<Types>) -> Error {
     Error::Stopped {
-        reason: codec::chain(error),
+        reason: chain(error),
     }
 }
 
@@ -471,11 +471,11 @@ pub(crate) fn write_error(error: RaftError<Types, ClientWriteError<Types>>) -> E
                 id: missing.node_id,
             },
             other => Error::Change {
-                reason: codec::chain(&other),
+                reason: chain(&other),
             },
         },
         RaftError::APIError(error) => Error::Change {
-            reason: codec::chain(&error),
+            reason: chain(&error),
         },
     }
 }

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use khactl_errors::chain;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::vote::RaftLeaderId as _;
 use openraft::{BasicNode, EntryPayload};
 
-use crate::codec;
 use crate::convert::{log_id_from, vote_from};
 use crate::raft::stopped;
 use crate::types::{Command, Entry, Membership};
@@ -66,7 +66,7 @@ impl Raft {
             BTreeMap::from([(id, BasicNode::new(&me.address))]),
         )
         .map_err(|error| Error::Change {
-            reason: codec::chain(&error),
+            reason: chain(&error),
         })?;
         let response = raft
             .append_entries(AppendEntriesRequest {
@@ -90,7 +90,7 @@ impl Raft {
             })
             .await
             .map_err(|error| Error::Change {
-                reason: codec::chain(&error),
+                reason: chain(&error),
             })?;
         if !matches!(response, AppendEntriesResponse::Success) {
             return Err(Error::Change {

@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use khactl_errors::chain;
 use khactl_proto::v1;
 use khactl_proto::v1::raft_server::{Raft as Served, RaftServer};
 use openraft::EntryPayload;
@@ -215,7 +216,7 @@ impl Service {
         self.member
             .headroom
             .check(bytes)
-            .map_err(|error| Status::resource_exhausted(codec::chain(&error)))
+            .map_err(|error| Status::resource_exhausted(chain(&error)))
     }
 }
 
@@ -223,17 +224,14 @@ fn refuse(error: &CodecError) -> Status {
     match error {
         CodecError::Newer { .. } => Status::failed_precondition(format!(
             "the message was rejected: {}; upgrade khad on this host",
-            codec::chain(error)
+            chain(error)
         )),
-        _ => Status::invalid_argument(codec::chain(error)),
+        _ => Status::invalid_argument(chain(error)),
     }
 }
 
 fn stopped(error: &dyn std::error::Error) -> Status {
-    Status::unavailable(format!(
-        "Raft has stopped on this host: {}",
-        codec::chain(error)
-    ))
+    Status::unavailable(format!("Raft has stopped on this host: {}", chain(error)))
 }
 
 fn vote_response(response: &VoteResponse<Types>) -> Response<v1::RaftVoteResponse> {
@@ -347,7 +345,7 @@ impl Served for Service {
             },
             Err(error) => v1::RaftTransferResponse {
                 accepted: false,
-                reason: codec::chain(&error),
+                reason: chain(&error),
             },
         }))
     }

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use khactl_errors::chain;
 use openraft::RaftMetrics;
 
+use crate::Peer;
 use crate::types::{LogId, Types};
-use crate::{Peer, codec};
 
 /// A member's view of the group, as of its last change.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -71,7 +72,7 @@ impl Status {
                 .running_state
                 .as_ref()
                 .err()
-                .map(|error| codec::chain(error)),
+                .map(|error| chain(error)),
         }
     }
 

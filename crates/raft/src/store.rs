@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use khactl_errors::chain;
 use khactl_proto::v1;
 use prost::Message;
 use rocksdb::{
@@ -201,7 +202,7 @@ impl Store {
     }
 
     fn unreadable(&self, what: &str, error: &CodecError) -> Error {
-        let (path, what, reason) = (self.path.clone(), what.to_owned(), codec::chain(error));
+        let (path, what, reason) = (self.path.clone(), what.to_owned(), chain(error));
         match error {
             CodecError::Newer { .. } => Error::Newer { path, what, reason },
             _ => Error::Damaged { path, what, reason },

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use khactl_balancer::{Balancer, Suspension};
+use khactl_errors::chain;
 use khactl_proto::v1;
 use khactl_sys::clock::boottime;
 use khactl_sys::realtime::uninterrupted;
@@ -23,7 +24,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::address::{HostSettings, Leftover, Netlink, Target, Vip, clear_neighbours};
 use crate::config::Wanted;
-use crate::error::{VipError, chain};
+use crate::error::VipError;
 use crate::gate::Gate;
 use crate::instance::{Instance, InstanceSpec};
 use crate::lease::Fitness;

@@ -7,11 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use khactl_errors::chain;
 use tokio::sync::watch;
 
 use crate::address::{Hold, Keeper, Observed, PeerConfig, Port, Target};
 use crate::config::WantedLease;
-use crate::error::{VipError, chain};
+use crate::error::VipError;
 use crate::fence::{FencedProcess, ProcessId};
 use crate::gate::{GateKind, GateWatch};
 use crate::lease::{

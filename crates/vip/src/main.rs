@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use clap::Parser;
 use khactl_daemons::khavip::{Arguments, Command, GateCommand};
+use khactl_errors::chain;
 use khactl_vip::address::who_has;
-use khactl_vip::error::{VipError, chain};
+use khactl_vip::error::VipError;
 use khactl_vip::gate::{GateStatus, GateWatch};
 use khactl_vip::hand_over::hand_over;
 use khactl_vip::release::{release, remove_gate};

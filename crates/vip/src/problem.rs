@@ -2,7 +2,9 @@
 
 use std::io;
 
-use crate::error::{VipError, chain};
+use khactl_errors::{chain, codes};
+
+use crate::error::VipError;
 
 /// A problem that status shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -13,17 +15,9 @@ pub struct Problem {
     pub text: String,
 }
 
-/// One that has no code of its own.
-const OTHER: &str = "KHA3002";
-const NO_INTERFACE: &str = "KHA3006";
-const IN_USE: &str = "KHA3007";
-const NO_CARRIER: &str = "KHA3008";
-const NOT_ADDED: &str = "KHA3009";
-const NOT_PERMITTED: &str = "KHA3018";
-
 impl Problem {
     pub(crate) fn other(text: impl Into<String>) -> Self {
-        Self::new(OTHER, text.into())
+        Self::new(codes::KHAVIP_PROBLEM, text.into())
     }
 
     /// Another machine has the VIP.
@@ -32,17 +26,17 @@ impl Problem {
             "{conflict}, which is not a cluster host that this host can reach on 9443/udp: remove \
              the address from that machine, or choose another VIP"
         );
-        Self::new(IN_USE, text)
+        Self::new(codes::VIP_ADDRESS_CONFLICT, text)
     }
 
     /// The kernel did not take the VIP's address.
     pub(crate) fn not_added(why: &str) -> Self {
-        Self::new(NOT_ADDED, why.to_owned())
+        Self::new(codes::VIP_NOT_ADDED, why.to_owned())
     }
 
     pub(crate) fn no_carrier(interface: &str) -> Self {
         let text = format!("{interface}, the VIP's interface, has no carrier");
-        Self::new(NO_CARRIER, text)
+        Self::new(codes::VIP_NO_CARRIER, text)
     }
 
     fn new(code: &'static str, text: String) -> Self {
@@ -55,13 +49,13 @@ impl From<&VipError> for Problem {
         let code = match error {
             VipError::NoInterface { .. }
             | VipError::NoNetwork { .. }
-            | VipError::NoEthernet { .. } => NO_INTERFACE,
+            | VipError::NoEthernet { .. } => codes::VIP_INTERFACE_MISSING,
             VipError::Netlink { cause, .. } | VipError::Lease { cause, .. }
                 if cause.kind() == io::ErrorKind::PermissionDenied =>
             {
-                NOT_PERMITTED
+                codes::KHAVIP_PRIVILEGE_MISSING
             }
-            _ => OTHER,
+            _ => codes::KHAVIP_PROBLEM,
         };
         Self::new(code, chain(error))
     }

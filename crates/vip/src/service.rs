@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use khactl_errors::chain;
 use khactl_proto::v1;
 use tonic::{Request, Response, Status};
 
 use crate::control::{Control, Snapshot};
-use crate::error::chain;
 use crate::lease::LeaseStatus;
 
 const NS_PER_MS: u64 = 1_000_000;

@@ -1,6 +1,7 @@
 //! Checks the documentation against the code: error codes, command lines, links, paths and the generated reference. No documented
 //! command is executed.
 
+mod codes;
 mod printed_paths;
 mod reference;
 mod schema;
@@ -15,47 +16,7 @@ use clap::error::ErrorKind;
 use clap::{Command as CommandLine, CommandFactory};
 use khactl::cli::Cli;
 use khactl_daemons::{khad, khavip};
-use khactl_model::spec::{ClusterSpec, Code};
-
-/// Where a source file's tests begin: they stand last.
-const TESTS_BEGIN: &str = "#[cfg(test)]\nmod ";
-/// "KHA" and four digits.
-const CODE_LEN: usize = 7;
-
-#[test]
-fn every_code_of_the_sources_is_explained_and_no_other() {
-    let sources = codes_of_the_sources();
-    assert!(sources.len() > 100, "only {} codes found", sources.len());
-    let document = read(&root().join("docs/errors.md"));
-    let rows: Vec<String> = document
-        .lines()
-        .filter_map(|line| line.strip_prefix("| KHA"))
-        .map(|rest| format!("KHA{}", rest.chars().take(4).collect::<String>()))
-        .collect();
-    let explained: BTreeSet<String> = rows.iter().cloned().collect();
-    assert_eq!(rows.len(), explained.len(), "a code has two rows");
-
-    let missing: Vec<_> = sources.difference(&explained).collect();
-    assert!(missing.is_empty(), "not in docs/errors.md: {missing:?}");
-    let gone: Vec<_> = explained.difference(&sources).collect();
-    assert!(gone.is_empty(), "in docs/errors.md alone: {gone:?}");
-    for file in documents() {
-        let unknown: Vec<_> = codes(&read(&file)).difference(&sources).cloned().collect();
-        assert!(unknown.is_empty(), "{}: {unknown:?}", file.display());
-    }
-}
-
-#[test]
-fn every_row_of_a_code_says_what_it_means_and_what_to_do() {
-    let path = root().join("docs/errors.md");
-    for row in read(&path).lines().filter(|l| l.starts_with("| KHA")) {
-        let cells: Vec<_> = row.trim_matches('|').split(" | ").map(str::trim).collect();
-        assert!(
-            cells.len() == 3 && cells.iter().all(|cell| cell.len() > 3),
-            "not three cells: {row}"
-        );
-    }
-}
+use khactl_model::spec::ClusterSpec;
 
 #[test]
 fn documented_command_lines_parse() {
@@ -338,34 +299,6 @@ fn anchors(file: &Path) -> BTreeSet<String> {
                 .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'))
                 .map(|c| if c == ' ' { '-' } else { c })
                 .collect()
-        })
-        .collect()
-}
-
-/// Every code in the crates' sources outside tests.
-fn codes_of_the_sources() -> BTreeSet<String> {
-    let mut found: BTreeSet<String> = Code::ALL.iter().map(ToString::to_string).collect();
-    for crate_dir in entries(&root().join("crates")) {
-        for file in files(&crate_dir.join("src"), "rs") {
-            if file.file_name().is_some_and(|name| name == "tests.rs") {
-                continue;
-            }
-            let text = read(&file);
-            let shipped = text.split(TESTS_BEGIN).next().unwrap_or(&text);
-            found.extend(codes(shipped));
-        }
-    }
-    found
-}
-
-/// `KHA` with exactly four digits.
-fn codes(text: &str) -> BTreeSet<String> {
-    text.match_indices("KHA")
-        .filter_map(|(at, _)| {
-            let code = text.get(at..at + CODE_LEN)?;
-            let digits = code.bytes().skip(3).all(|b| b.is_ascii_digit());
-            let ends = !text[at + CODE_LEN..].starts_with(|c: char| c.is_ascii_digit());
-            (digits && ends).then(|| code.to_owned())
         })
         .collect()
 }

@@ -387,7 +387,7 @@ fn cell(text: &str) -> String {
 }
 
 /// Compares a page with the one in the repository, or writes it.
-fn check_or_write(name: &str, page: &str) {
+pub(super) fn check_or_write(name: &str, page: &str) {
     let path = super::root().join("docs/reference").join(name);
     if std::env::var_os(WRITE).is_some() {
         fs::write(&path, page).unwrap_or_else(|error| panic!("{}: {error}", path.display()));

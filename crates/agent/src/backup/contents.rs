@@ -1,6 +1,7 @@
 //! What an archive holds besides etcd's data: the cluster state, its sealing key, and the files that arguments name or
 //! that those refer to.
 
+use khactl_errors::codes;
 use khactl_host::access;
 use khactl_host::files::{self, Attributes};
 use khactl_model::component::ComponentName;
@@ -161,7 +162,7 @@ impl Contents {
         let unreadable = |name: &str, why: &dyn std::fmt::Display| {
             let cause = format!("the archive's {name} cannot be read: {why}");
             AgentError::new(
-                "KHA2504",
+                codes::BACKUP_TOO_NEW,
                 context,
                 cause,
                 "use the version of khactl that took the backup, or a newer one",
@@ -327,7 +328,7 @@ pub(crate) fn refuse_second_encryption(context: &str, spec: &ValidSpec) -> Resul
         "khactl manages the encryption of this cluster's Secrets, and extraArgs sets {FLAG}"
     );
     Err(AgentError::new(
-        "KHA2714",
+        codes::ENCRYPTION_ARGUMENT_CONFLICT,
         context,
         cause,
         "remove that argument; nothing was changed",
@@ -456,7 +457,7 @@ pub(crate) fn encryption_file(path: &str, content: Secret) -> ArgumentFile {
 }
 
 fn conflict(context: &str, cause: &str, advice: &str) -> AgentError {
-    AgentError::new("KHA2527", context, cause, advice)
+    AgentError::new(codes::BACKUP_SETTINGS_CONFLICT, context, cause, advice)
 }
 
 #[cfg(test)]

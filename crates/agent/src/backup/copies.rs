@@ -1,6 +1,7 @@
 //! Another host's directory as a backup target. `service::backup_copies` is the server side.
 
 use khactl_backup::{Error, Target};
+use khactl_errors::codes;
 use khactl_model::state::Host;
 use khactl_proto::v1::{self, backup_copies_client::BackupCopiesClient};
 use std::path::Path;
@@ -47,9 +48,9 @@ impl PeerCopies {
         let error = AgentError::from_status("", status);
         let cause = format!("{}: {}", self.host, error.cause);
         match error.code.as_str() {
-            Error::NOT_MOUNTED => Error::NotMounted { cause },
+            codes::TARGET_NOT_MOUNTED => Error::NotMounted { cause },
             // Version 0.2.0 reports a full disk with the general code.
-            Error::TARGET_FULL | "KHA2511" => Error::TargetFull { cause },
+            codes::TARGET_FULL | codes::INSUFFICIENT_DISK_SPACE => Error::TargetFull { cause },
             _ => Error::target(&self.host, error.cause),
         }
     }

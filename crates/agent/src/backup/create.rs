@@ -1,6 +1,7 @@
 //! Takes a full backup. The snapshot goes from etcd through compression and encryption without touching a disk.
 
 use khactl_backup::{Description, FullKind, Keys, Manifest, Recipients, Signer, write_archive};
+use khactl_errors::codes;
 use khactl_host::bundle::{MANIFEST, Manifest as BundleManifest};
 use khactl_host::etcd::EtcdClient;
 use khactl_model::spec::ValidSpec;
@@ -70,7 +71,7 @@ fn etcd_without(
     if endpoints.is_empty() && !excluded.is_empty() {
         let cause = "etcd has a CORRUPT alarm or members with different data, and no majority shows which data is good";
         return Err(AgentError::new(
-            "KHA2540",
+            codes::ETCD_DATA_SUSPECT,
             context,
             cause,
             NO_MAJORITY_ADVICE,
@@ -146,7 +147,7 @@ pub(crate) fn bundle_facts(spec: &ValidSpec) -> (String, String) {
 pub(crate) fn require_control_plane(context: &str, node: &Node) -> Result<(), AgentError> {
     if node.host().is_some_and(|host| host.role == Role::Witness) {
         return Err(AgentError::new(
-            "KHA2532",
+            codes::BACKUP_UNSUPPORTED_HERE,
             context,
             "this host is a witness",
             "run the command on a control-plane host",

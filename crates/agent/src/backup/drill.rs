@@ -3,6 +3,7 @@
 mod control_plane;
 
 use khactl_backup::{Catalog, Keys, Signer};
+use khactl_errors::codes;
 use khactl_model::command::Command;
 use khactl_model::spec::BackupSpec;
 use khactl_model::state::{DrillRecord, DrillResult};
@@ -19,9 +20,6 @@ use crate::state::node::Node;
 use crate::time;
 
 pub(crate) const CONTEXT: &str = "run a backup drill";
-pub(crate) const SKIPPED: &str = "KHA2531";
-const DISK_SHORT: &str = "KHA2511";
-const NO_BACKUP: &str = "KHA2509";
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Memory used by etcd and kube-apiserver without data. They also need about five times the database's size.
 const MEMORY_BASE: u64 = 600 << 20;
@@ -58,7 +56,7 @@ pub(crate) async fn run(
     let _guard = node.backup.drill.lock().await;
     let (started_at_ms, began_ms) = (time::wall_ms(), time::boot_ms());
     let mut outcome = Err(AgentError::new(
-        NO_BACKUP,
+        codes::NO_FULL_BACKUP,
         CONTEXT,
         "this host cannot read any backup target",
         "",
@@ -77,13 +75,19 @@ pub(crate) async fn run(
             continue;
         }
         outcome = restore(agent, node, target, detail).await.map_err(named);
-        if !outcome.as_ref().is_err_and(|error| error.code == NO_BACKUP) {
+        if !outcome
+            .as_ref()
+            .is_err_and(|error| error.code == codes::NO_FULL_BACKUP)
+        {
             break;
         }
     }
     let (result, text) = match outcome {
         Ok(text) => (DrillResult::Passed, text),
-        Err(error) if [SKIPPED, DISK_SHORT].contains(&error.code.as_str()) => {
+        Err(error)
+            if [codes::DRILL_SKIPPED, codes::INSUFFICIENT_DISK_SPACE]
+                .contains(&error.code.as_str()) =>
+        {
             (DrillResult::Skipped, error.cause)
         }
         Err(error) => (DrillResult::Failed, error.cause),
@@ -156,7 +160,7 @@ async fn restore(
             "the API server lists {namespaces} namespaces, and {secrets} of the {} stored Secrets",
             rebuilt.secrets
         );
-        return Err(AgentError::new("KHA2530", CONTEXT, cause, ""));
+        return Err(AgentError::new(codes::DRILL_FAILED, CONTEXT, cause, ""));
     }
     Ok(format!(
         "restored revision {revision} of {} from target {}, and read {namespaces} namespaces and {secrets} Secrets",
@@ -183,7 +187,7 @@ fn require_memory(available: Option<u64>, database_bytes: u64) -> Result<(), Age
                 needed >> 20,
                 available >> 20
             );
-            Err(AgentError::new(SKIPPED, CONTEXT, cause, ""))
+            Err(AgentError::new(codes::DRILL_SKIPPED, CONTEXT, cause, ""))
         }
     }
 }
@@ -196,7 +200,7 @@ mod tests {
     fn a_drill_is_skipped_where_it_would_take_the_control_planes_memory() {
         assert!(require_memory(Some(2 << 30), 200 << 20).is_ok());
         let error = require_memory(Some(2 << 30), 400 << 20).unwrap_err();
-        assert_eq!(error.code, SKIPPED);
+        assert_eq!(error.code, codes::DRILL_SKIPPED);
         assert!(
             error.cause.contains("2600 MiB") && error.cause.contains("2048 MiB"),
             "{error}"

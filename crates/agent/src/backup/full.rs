@@ -3,7 +3,8 @@
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
-use khactl_backup::{Error, FullKind, FullName, Manifest};
+use khactl_backup::{FullKind, FullName, Manifest};
+use khactl_errors::codes;
 use khactl_host::files::Owner;
 use khactl_model::command::Command;
 use khactl_model::spec::BackupSpec;
@@ -183,13 +184,13 @@ async fn upload(
         put().await
     } else {
         Err(AgentError::new(
-            "KHA2552",
+            codes::TARGET_UNRESPONSIVE,
             CONTEXT,
             "it is still receiving an earlier backup",
             "check the target's speed, or take full backups less often",
         ))
     };
-    let is_full = |failure: &AgentError| failure.code == Error::TARGET_FULL;
+    let is_full = |failure: &AgentError| failure.code == codes::TARGET_FULL;
     if stored.as_ref().is_err_and(is_full) && prune(node, spec, target, Newest::Unverified).await {
         stored = put().await;
     }

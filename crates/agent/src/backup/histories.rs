@@ -1,10 +1,10 @@
 //! Backups that another cluster with this cluster's ID has written to a target: the problem in `status`, and deleting them.
 
 use khactl_backup::{Ancestor, Catalog, History};
+use khactl_errors::codes;
 use khactl_model::spec::BackupSpec;
 use khactl_model::status::Problem;
 use khactl_plan::maintenance::backup::is_recent_restore;
-use khactl_plan::problem::FOREIGN_HISTORY;
 
 use super::ancestors;
 use super::targets::BackupTarget;
@@ -14,7 +14,6 @@ use crate::state::node::Node;
 use crate::time;
 
 pub(crate) const CONTEXT: &str = "delete a foreign backup history";
-const REFUSED: &str = "KHA2516";
 /// A history written within this period counts as active. A running cluster writes segments far more often.
 const ACTIVE_MS: i64 = 120_000;
 
@@ -39,7 +38,7 @@ pub(super) async fn report(node: &Node, spec: &BackupSpec, target: &BackupTarget
     let foreign = catalog.foreign(&ancestors);
     let ids: Vec<&str> = foreign.iter().map(|(history, _)| &*history.id).collect();
     let found = (!ids.is_empty()).then(|| Problem {
-        code: FOREIGN_HISTORY.to_owned(),
+        code: codes::FOREIGN_HISTORY.to_owned(),
         host: node.member.host_name.clone(),
         text: format!(
             "target {} holds backups that another cluster with this ID wrote: history {}",
@@ -68,7 +67,12 @@ pub(crate) async fn delete(
     if !complete {
         let cause = "etcd does not answer, so this cluster's own history is not known for certain";
         let advice = "run the command again once etcd serves; nothing was changed";
-        return Err(AgentError::new(REFUSED, CONTEXT, cause, advice));
+        return Err(AgentError::new(
+            codes::HISTORY_NOT_DELETED,
+            CONTEXT,
+            cause,
+            advice,
+        ));
     }
     let (mut found, mut unlisted) = (Vec::new(), Vec::new());
     for target in targets {
@@ -88,7 +92,7 @@ pub(crate) async fn delete(
         unlisted.insert(0, format!("no target has a foreign history {id:?}"));
         let advice = "`khactl backup list` shows the foreign histories; this cluster's own cannot be deleted";
         return Err(AgentError::new(
-            REFUSED,
+            codes::HISTORY_NOT_DELETED,
             CONTEXT,
             unlisted.join("; "),
             advice,
@@ -111,7 +115,12 @@ pub(crate) async fn delete(
             }
         );
         let advice = "run the command again with `--yes`; nothing was changed";
-        return Err(AgentError::new("KHA2520", CONTEXT, cause, advice));
+        return Err(AgentError::new(
+            codes::RESTORE_NOT_CONFIRMED,
+            CONTEXT,
+            cause,
+            advice,
+        ));
     }
     for (target, _, objects) in found {
         // Full backups last: `status` reports the history until they are gone.
@@ -144,7 +153,12 @@ fn deletable(
     if found.is_some() && catalog.own(ancestors).fulls.is_empty() {
         let cause = format!("target {target} would be left without a backup of this cluster");
         let advice = "run `khactl backup create` first; nothing was changed";
-        return Err(AgentError::new(REFUSED, CONTEXT, cause, advice));
+        return Err(AgentError::new(
+            codes::HISTORY_NOT_DELETED,
+            CONTEXT,
+            cause,
+            advice,
+        ));
     }
     Ok(found)
 }

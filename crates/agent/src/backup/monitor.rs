@@ -1,6 +1,6 @@
 //! Probes each target on the backup host, so that `status` names a failing one even while nothing is written to it.
 
-use khactl_backup::Error;
+use khactl_errors::codes;
 use khactl_model::spec::BackupSpec;
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub(super) async fn run(node: &Node, spec: &BackupSpec, target: &BackupTarget) {
         let failure = probe.await.err();
         let is_full = failure
             .as_ref()
-            .is_some_and(|failure| failure.code == Error::TARGET_FULL);
+            .is_some_and(|failure| failure.code == codes::TARGET_FULL);
         // An upload uses extra space until the backup that it replaces has been pruned.
         if !(is_full && target.is_uploading()) {
             // A single failure is not reported: another host's agent may be restarting.

@@ -1,5 +1,6 @@
 //! An etcd that only khad can reach: it listens on Unix sockets in a private directory.
 
+use khactl_errors::{chain, codes};
 use khactl_host::bundle::DigestCache;
 use khactl_host::etcd::EtcdClient;
 use khactl_host::files::Owner;
@@ -10,7 +11,7 @@ use std::time::Duration;
 
 use super::private_process::{PrivateProcess, binary};
 use super::work::{self, WorkDir};
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 
 /// etcd names a socket's file after the host and port of its URL.
 const CLIENT_SOCKET: &str = "client:0";
@@ -66,7 +67,7 @@ impl EtcdTools {
         if !process.finish().await?.contains("--bump-revision") {
             let advice = "use a bundle with etcd 3.5.16 or later";
             return Err(AgentError::new(
-                "KHA2523",
+                codes::RESTORE_BUNDLE_UNSUITABLE,
                 "check etcdutl",
                 "the bundle's etcd cannot bump revisions",
                 advice,

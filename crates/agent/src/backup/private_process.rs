@@ -1,5 +1,6 @@
 //! A short-lived process of a restore, a recovery or a drill. It runs as its component's user, and never outlives khad.
 
+use khactl_errors::{chain, codes};
 use khactl_host::bundle::{Bundle, DigestCache};
 use khactl_host::files::Owner;
 use khactl_model::spec::ValidSpec;
@@ -12,7 +13,7 @@ use tokio::process::{Child, Command};
 
 use super::io_error;
 use super::work::WorkDir;
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::time;
 
 const POLL_EVERY: Duration = Duration::from_millis(50);
@@ -32,7 +33,7 @@ pub(super) async fn binary(
     let verified = async { Bundle::open(&directory, digests).await?.verify(name).await };
     verified.await.map(|found| found.path).map_err(|error| {
         AgentError::new(
-            "KHA2523",
+            codes::RESTORE_BUNDLE_UNSUITABLE,
             format!("find {name}"),
             chain(&error),
             format!("put the bundle into {directory}, for example with `khactl bundle import`; it needs etcd 3.5.16 or later"),
@@ -158,7 +159,7 @@ impl PrivateProcess {
         lines.reverse();
         let advice = "check this host's memory and disk space, and that the bundle matches the backup's versions";
         AgentError::new(
-            "KHA2528",
+            codes::PRIVATE_PROCESS_FAILED,
             format!("run a private {}", self.name),
             lines.join("\n"),
             advice,

@@ -4,6 +4,7 @@
 //! leases do not exist. Only the last change of each key is written, on top of a revision that no client has ever seen.
 
 use khactl_backup::{check_snapshot, read_changes};
+use khactl_errors::{chain, codes};
 use khactl_host::etcd::{EtcdClient, KeyChange};
 use khactl_model::spec::ValidSpec;
 use khactl_plan::maintenance::backup::revision_bump;
@@ -16,7 +17,7 @@ use super::private_etcd::{DATA, PrivateEtcd};
 use super::private_process::PrivateProcess;
 use super::work::{self, WorkDir, require_space};
 use super::{ProgressText, backup_error, blocking, io_error};
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::time;
 
 const CONTEXT: &str = "prepare etcd's data";
@@ -100,7 +101,12 @@ impl Data {
         );
         let advice = "raise quota-backend-bytes in `spec.controlPlane.etcd.extraArgs`, with `khactl config apply` or, on a \
                       clean host, with `--file`; nothing was changed";
-        Err(AgentError::new("KHA2571", CONTEXT, cause, advice))
+        Err(AgentError::new(
+            codes::RESTORE_EXCEEDS_QUOTA,
+            CONTEXT,
+            cause,
+            advice,
+        ))
     }
 
     /// [`Self::rebuild`] without the limit of the quota.
@@ -251,7 +257,7 @@ async fn replay(
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 pub(super) fn etcd_error(error: khactl_host::HostError) -> AgentError {
     AgentError::new(
-        "KHA2528",
+        codes::PRIVATE_PROCESS_FAILED,
         CONTEXT,
         chain(&error),
         "check this host's memory and disk space; nothing was changed",

@@ -3,11 +3,11 @@
 use futures::StreamExt;
 use futures::future::join_all;
 use khactl_backup::{Catalog, FullKind};
+use khactl_errors::codes;
 use khactl_model::spec::{BackupSpec, Schedule, ValidSpec};
 use khactl_model::state::BackupRecord;
 use khactl_model::status::Problem;
 use khactl_plan::maintenance::backup::{self, full_is_due};
-use khactl_plan::problem::BACKUP_FAILING;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 
@@ -22,8 +22,6 @@ use crate::state::backup::Activity;
 use crate::state::node::Node;
 use crate::time;
 
-/// An advisory: full backups lack a file that a component needs.
-const FILE_LEFT_OUT: &str = "KHA3265";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the files that arguments name are read for changes.
 const INPUTS_EVERY_MS: u64 = 30_000;
@@ -173,7 +171,7 @@ async fn take<'a>(
 /// Shows in `status` which files the backups lack.
 fn advise(node: &Node, warnings: Vec<String>) {
     let advisories = warnings.into_iter().map(|text| Problem {
-        code: FILE_LEFT_OUT.to_owned(),
+        code: codes::FILE_NOT_BACKED_UP.to_owned(),
         host: node.member.host_name.clone(),
         text,
         advice: "make the file readable or move it to `spec.files`; otherwise keep a copy, which a restore on a clean host needs"
@@ -185,7 +183,7 @@ fn advise(node: &Node, warnings: Vec<String>) {
 /// Sets or clears the problem that a backup cannot be taken from etcd.
 pub(super) fn report_failure(node: &Node, activity: Activity, failure: Option<AgentError>) {
     let found = failure.map(|mut failure| {
-        BACKUP_FAILING.clone_into(&mut failure.code);
+        codes::BACKUP_FAILING.clone_into(&mut failure.code);
         problem(&node.member.host_name, &failure)
     });
     node.backup.note("", activity, found);

@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use khactl_backup::{Catalog, Change, Mark, Recipients, SegmentBuilder, Signer};
+use khactl_errors::codes;
 use khactl_host::etcd::{EtcdClient, KeyChange, Position, Watched};
 use khactl_model::spec::{BackupSpec, ValidSpec};
 use khactl_model::state::ClusterState;
@@ -130,7 +131,7 @@ fn require_version(etcd: &str) -> Result<(), AgentError> {
         return Ok(());
     }
     Err(AgentError::new(
-        khactl_plan::problem::BACKUP_FAILING,
+        codes::BACKUP_FAILING,
         CONTEXT,
         format!("it requires etcd 3.5.16 or later, and the bundle has {etcd:?}"),
         "set spec.backup.continuous to false; full backups are still taken, but restoring one also requires that etcd \
@@ -187,7 +188,7 @@ impl Shipper<'_> {
             let now_ms = time::boot_ms();
             if now_ms > current_ms + STALL_MS {
                 return Err(AgentError::new(
-                    "KHA3061",
+                    codes::HOST_ACTION_FAILED,
                     CONTEXT,
                     "etcd's watch has stalled",
                     "see `khactl logs etcd`",

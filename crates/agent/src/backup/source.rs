@@ -1,6 +1,7 @@
 //! Fetches a backup and verifies all of it. Nothing but a temporary directory is written.
 
 use khactl_backup::{Ancestor, Catalog, Chain, Keys, Manifest, Point, Target, fold, read_archive};
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -16,9 +17,13 @@ use crate::error::AgentError;
 const CONTEXT: &str = "verify the backup";
 const DOWNLOAD: &str = "archive";
 /// The codes of an archive that is truncated, altered or no archive at all.
-const DAMAGED: [&str; 3] = ["KHA2502", "KHA2503", "KHA2505"];
+const DAMAGED: [&str; 3] = [
+    codes::BACKUP_TRUNCATED,
+    codes::BACKUP_CORRUPT,
+    codes::NOT_A_BACKUP,
+];
 /// The codes of a bad sector or a damaged age header. If a second archive has one too, the cause is the disk or the key.
-const UNREADABLE: [&str; 2] = ["KHA2501", "KHA2514"];
+const UNREADABLE: [&str; 2] = [codes::BACKUP_KEY_MISSING, codes::BACKUP_IO];
 
 /// Where a backup comes from.
 #[derive(Debug)]
@@ -72,7 +77,7 @@ pub(crate) async fn verify(
         Source::Target(target) => verify_target(work, &**target, &wanted, note).await,
         Source::File(_) if wanted.point.is_some_and(|point| point != Point::Latest) => {
             Err(AgentError::new(
-                "KHA2508",
+                codes::POINT_NOT_RESTORABLE,
                 CONTEXT,
                 "a single archive can be restored only to the time at which it was taken",
                 "specify the directory or bucket that contains the archive and its segments",
@@ -244,7 +249,12 @@ async fn add_segments(
     );
     if !is_newest {
         let advice = "restore from another target, or choose a time before that key was added";
-        return Err(AgentError::new("KHA2503", CONTEXT, text, advice));
+        return Err(AgentError::new(
+            codes::BACKUP_CORRUPT,
+            CONTEXT,
+            text,
+            advice,
+        ));
     }
     verified
         .warnings
@@ -259,7 +269,7 @@ async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String,
         .map_err(|error| backup_error(CONTEXT, &error))?;
     match (wanted, found.as_slice()) {
         (_, []) => Err(AgentError::new(
-            "KHA2509",
+            codes::NO_FULL_BACKUP,
             CONTEXT,
             "the source holds no backup",
             "check the path or URL, including its prefix",
@@ -268,7 +278,7 @@ async fn cluster_in(target: &dyn Target, wanted: Option<&str>) -> Result<String,
         (Some(id), _) => Err(other_cluster(&found.join(", "), id)),
         (None, [only]) => Ok(only.clone()),
         (None, _) => Err(AgentError::new(
-            "KHA2510",
+            codes::SEVERAL_CLUSTERS,
             CONTEXT,
             format!(
                 "the source holds backups of several clusters: {}",
@@ -317,7 +327,7 @@ async fn unpack(
         .filter(|signer| digits(signer) != digits(&manifest.signer))
     {
         return Err(AgentError::new(
-            "KHA2506",
+            codes::BACKUP_SIGNER_MISMATCH,
             CONTEXT,
             format!(
                 "the archive is signed by {}, and not by {signer}",
@@ -332,7 +342,7 @@ async fn unpack(
 
 pub(crate) fn other_cluster(found: &str, wanted: &str) -> AgentError {
     AgentError::new(
-        "KHA2521",
+        codes::BACKUP_OF_OTHER_CLUSTER,
         CONTEXT,
         format!("the backup belongs to another cluster: {found}, not {wanted}"),
         "use a backup of this cluster, or restore the other one on a clean host; nothing was changed",

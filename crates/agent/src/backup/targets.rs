@@ -3,10 +3,11 @@
 use khactl_backup::{
     Directory, Reserve, S3, S3Credentials, S3Options, Safeguards, Supervised, Target,
 };
+use khactl_errors::codes;
 use khactl_model::spec::{BackupSpec, S3Spec, TargetSpec, ValidSpec};
 use khactl_model::state::Role;
 use khactl_model::status::Problem;
-use khactl_plan::{etcd_quota_bytes, problem};
+use khactl_plan::etcd_quota_bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -61,11 +62,8 @@ impl BackupTarget {
         failure: Option<&AgentError>,
     ) {
         let (code, what) = match activity {
-            Activity::Prune => (
-                problem::PRUNING_FAILED,
-                "old backups cannot be deleted from",
-            ),
-            _ => (problem::TARGET_FAILING, "backups do not reach"),
+            Activity::Prune => (codes::PRUNING_FAILED, "old backups cannot be deleted from"),
+            _ => (codes::TARGET_FAILING, "backups do not reach"),
         };
         // Only the backup host tries again, so nothing would clear the problem elsewhere. A command shows the failure itself.
         let retried = activity == Activity::Upload
@@ -105,7 +103,7 @@ pub(crate) fn configured<'a>(
 ) -> Result<&'a BackupSpec, AgentError> {
     spec.backup.as_ref().ok_or_else(|| {
         AgentError::new(
-            "KHA2525",
+            codes::TARGET_NOT_FOUND,
             context,
             "the spec has no backup targets",
             "add `spec.backup` (docs/backup.md), or write a single archive with `khactl backup create --out FILE --recipient KEY`",
@@ -213,7 +211,7 @@ pub(crate) fn credentials(
     if !state.secrets.contains_key(&secret) {
         let advice = format!("run `khactl backup credentials set {name} -f FILE`");
         return Err(AgentError::new(
-            "KHA2526",
+            codes::TARGET_CREDENTIALS_MISSING,
             CONTEXT,
             "it has no credentials",
             advice,

@@ -1,5 +1,6 @@
 //! Temporary files of backups, restores and drills. They are private, and are removed when their work ends or khad starts.
 
+use khactl_errors::codes;
 use khactl_host::files::Owner;
 use khactl_host::{network, users};
 use khactl_model::component::ComponentName;
@@ -49,7 +50,7 @@ pub(crate) fn require_space(context: &str, path: &Path, needed: u64) -> Result<(
         usable_space >> 20
     );
     Err(AgentError::new(
-        "KHA2511",
+        codes::INSUFFICIENT_DISK_SPACE,
         context,
         cause,
         "free disk space there; nothing was changed",

@@ -1,13 +1,12 @@
 //! What upgrades leave on a host: bundles that are no longer used, and the safety backup.
 
+use khactl_errors::{chain, codes};
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
-use khactl_plan::problem::UPGRADE_LEFTOVERS;
 use std::path::{Path, PathBuf};
 
 use super::{RequiredBundle, fetched};
 use crate::config::Config;
-use crate::error::chain;
 use crate::state::local_store::SAFETY_BACKUP;
 
 /// Oldest first.
@@ -60,7 +59,7 @@ pub(crate) fn advisory(config: &Config, state: &ClusterState, host: &str) -> Opt
         })
         .collect();
     (!kept.is_empty()).then(|| Problem {
-        code: UPGRADE_LEFTOVERS.to_owned(),
+        code: codes::UPGRADE_LEFTOVERS.to_owned(),
         host: host.to_owned(),
         text: format!("upgrades have left {}", kept.join(", ")),
         advice: "delete them once you no longer need to roll back; a safety backup contains the cluster's keys unencrypted".to_owned(),

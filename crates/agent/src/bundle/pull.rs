@@ -3,6 +3,7 @@
 //! Downloaded data is used only after its digest is verified, so a member that sends corrupt data only causes a delay.
 
 use khactl_bundle::{FETCHED, Staging, Store};
+use khactl_errors::{chain, codes};
 use khactl_host::bundle::{Bundle, DigestCache, Manifest};
 use khactl_model::component::ComponentName;
 use khactl_model::state::{ClusterState, Stage};
@@ -17,7 +18,7 @@ use std::time::Duration;
 use tonic::transport::Channel;
 
 use super::{IMPORT_LOCALLY_ADVICE, RequiredBundle, fetched, former, write_blocker};
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 use crate::time;
@@ -107,7 +108,12 @@ async fn ensure_bundles(
             "move {} away on this host, which then fetches it from another; or run {otherwise}",
             to.bundle
         );
-        AgentError::new("KHA3071", "verify the bundle of the upgrade", why, advice)
+        AgentError::new(
+            codes::BUNDLE_FETCH_FAILED,
+            "verify the bundle of the upgrade",
+            why,
+            advice,
+        )
     };
     let bundle = Bundle::open(&to.bundle, digests)
         .await
@@ -139,7 +145,7 @@ async fn check_manifest(state: &ClusterState, digests: &DigestCache) -> Result<(
              or import it again with `khactl bundle import`",
             directory.display()
         );
-        AgentError::new("KHA3272", "read the bundle's manifest", chain(&error), advice)
+        AgentError::new(codes::BUNDLE_MANIFEST_DAMAGED, "read the bundle's manifest", chain(&error), advice)
     })
 }
 
@@ -162,7 +168,7 @@ async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
     if let Some(why) = write_blocker(&wanted.directory) {
         let cause = format!("{} does not exist, and {why}", wanted.directory.display());
         return Err(AgentError::new(
-            "KHA3071",
+            codes::BUNDLE_FETCH_FAILED,
             CONTEXT,
             cause,
             IMPORT_LOCALLY_ADVICE,
@@ -171,7 +177,7 @@ async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
     // Fail early: the completed download would not be allowed to overwrite the existing files.
     if std::fs::read_dir(&wanted.directory).is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(AgentError::new(
-            "KHA3071",
+            codes::BUNDLE_FETCH_FAILED,
             CONTEXT,
             format!("{} exists but has no manifest", wanted.directory.display()),
             "remove that directory; this host then fetches the bundle automatically",
@@ -182,7 +188,7 @@ async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
     let reserved = blocking(move || store.reserve()).await;
     let to_error = |why: String| {
         let advice = "this host retries automatically every few seconds";
-        AgentError::new("KHA3071", CONTEXT, why, advice)
+        AgentError::new(codes::BUNDLE_FETCH_FAILED, CONTEXT, why, advice)
     };
     let Some(_lock) = reserved.map_err(to_error)? else {
         return Err(to_error(format!(
@@ -212,7 +218,7 @@ async fn fetch(node: &Node, wanted: &RequiredBundle) -> Result<(), AgentError> {
         why.join("; ")
     };
     Err(AgentError::new(
-        "KHA3071",
+        codes::BUNDLE_FETCH_FAILED,
         CONTEXT,
         format!("{} does not exist. {why}", wanted.directory.display()),
         "import the bundle on one host with `khactl bundle import`; the other hosts fetch it automatically",

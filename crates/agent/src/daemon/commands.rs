@@ -15,6 +15,7 @@ use crate::net::{NetError, UnixSocket};
 use crate::time;
 use anyhow::{Context, bail};
 use hyper_util::rt::TokioIo;
+use khactl_errors::{chain, codes};
 use khactl_host::process::Processes;
 use khactl_proto::v1::EndComponentsRequest;
 use khactl_proto::v1::admin_client::AdminClient;
@@ -90,7 +91,7 @@ async fn lock_store(config: &Config) -> Result<Option<File>, AgentError> {
 
 fn runs_elsewhere() -> AgentError {
     AgentError::new(
-        "KHA2097",
+        codes::RESET_OTHER_RUN_DIR,
         CLEANING,
         "khad is running on this host with a different socket",
         "pass `--socket` with the khad.sock in khad's runDir, or stop khad first with `systemctl stop khad`",
@@ -99,9 +100,9 @@ fn runs_elsewhere() -> AgentError {
 
 fn failed(error: &dyn std::error::Error) -> AgentError {
     AgentError::new(
-        "KHA2093",
+        codes::RESET_INCOMPLETE,
         CLEANING,
-        crate::error::chain(error),
+        chain(error),
         "fix the error above, then run the command again",
     )
 }

@@ -1,8 +1,8 @@
 //! Starts and stops this host's cluster member and its gRPC services.
 
+use khactl_errors::{chain, codes};
 use khactl_model::state::ClusterState;
 use khactl_pki::CertFacts;
-use khactl_plan::problem::{REPAIRING, STORE_DAMAGED};
 use khactl_proto::v1::admin_server::AdminServer;
 use khactl_proto::v1::backup_copies_server::BackupCopiesServer;
 use khactl_proto::v1::backups_server::BackupsServer;
@@ -27,7 +27,7 @@ use tonic::transport::Channel;
 use super::quarantine;
 use crate::backup::runner;
 use crate::bundle;
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::lifecycle::membership::require_member;
 use crate::lifecycle::{address, membership, post_removal};
 use crate::net::{LiveCertificate, NetError, Peers, TlsListener, UnixSocket};
@@ -218,7 +218,7 @@ async fn start_member(
     let files = agent.store.tls().await?;
     let net = |error: crate::net::NetError| {
         AgentError::new(
-            "KHA3040",
+            codes::AGENT_CANNOT_LISTEN,
             context,
             chain(&error),
             "fix the error above; if this host has a new address, set advertiseAddress in /etc/khactl/khad.yaml",
@@ -269,7 +269,7 @@ async fn start_member(
              `khactl remove {name} --force` there, and only once that has succeeded, `khactl reset --force` and `khactl join` \
              here. Without another host, copy /var/lib/khactl/etcd to a safe place before you restore a backup"
         );
-        AgentError::new(STORE_DAMAGED, context, chain(&error), advice)
+        AgentError::new(codes::STORE_DAMAGED, context, chain(&error), advice)
     })?;
     // Record that the store exists before serving any peer: from then on it holds votes and entries that must not be lost.
     if is_first {
@@ -312,7 +312,7 @@ fn start_loops_when_caught_up(
     } else {
         "wait a moment"
     };
-    let rejoining = AgentError::new(REPAIRING, "start as a member", cause, advice);
+    let rejoining = AgentError::new(codes::HOST_REPAIRING, "start as a member", cause, advice);
     agent.damage.send_replace(Some(rejoining));
     let stopping = agent.tasks.stopping();
     let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));

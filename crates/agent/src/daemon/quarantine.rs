@@ -2,20 +2,20 @@
 //! Raft store is reported to the other hosts until their leader has evicted this one; it is then set aside and rebuilt.
 
 use futures::future::join_all;
-use khactl_plan::problem::STORE_DAMAGED;
+use khactl_errors::{chain, codes};
 use khactl_proto::v1::{self, peer_client::PeerClient};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::member;
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::net::{self, LiveCertificate, Peers};
 use crate::state::agent::Agent;
 use crate::state::local_store::IDENTITY_LOST;
 use crate::state::member::{Contact, Member};
-use crate::state::removal::{REMOVED, RemovalRecord};
+use crate::state::removal::RemovalRecord;
 use crate::time;
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const REPORTS_PER_START: usize = 5;
 
 /// Whether the start failed because of what is on the disk.
 pub(super) fn is_damage(error: &AgentError) -> bool {
-    error.code == STORE_DAMAGED || IDENTITY_LOST.contains(&error.code.as_str())
+    error.code == codes::STORE_DAMAGED || IDENTITY_LOST.contains(&error.code.as_str())
 }
 
 /// Keeps trying to start as a member.
@@ -51,7 +51,10 @@ async fn run(agent: &Arc<Agent>, configured: Option<IpAddr>, mut damage: AgentEr
     loop {
         let reporter = Reporter::new(agent).await;
         for _ in 0..REPORTS_PER_START {
-            match reporter.as_ref().filter(|_| damage.code == STORE_DAMAGED) {
+            match reporter
+                .as_ref()
+                .filter(|_| damage.code == codes::STORE_DAMAGED)
+            {
                 Some(reporter) if reporter.is_evicted(agent, &damage.cause).await => {
                     match khactl_raft::set_aside(&agent.config.data("raft")) {
                         Ok(()) => break,
@@ -117,7 +120,10 @@ impl Reporter {
             answers.push(report(leader).await);
         }
         let errors = answers.iter().filter_map(|answer| answer.as_ref().err());
-        if let Some(removed) = errors.filter_map(net::refusal).find(|r| r.code == REMOVED) {
+        if let Some(removed) = errors
+            .filter_map(net::refusal)
+            .find(|r| r.code == codes::HOST_REMOVED)
+        {
             agent.damage.send_replace(None);
             post_removal::clean_up(agent, RemovalRecord::of(&self.member, &removed.wrong)).await;
             return false;

@@ -7,6 +7,7 @@
 //! Every step can be repeated, and `member.json` is saved last, so a khad that crashes starts over.
 
 use futures::future::join_all;
+use khactl_errors::codes;
 use khactl_host::network;
 use khactl_model::AGENT_PORT;
 use khactl_model::command::Command;
@@ -58,7 +59,12 @@ pub(crate) fn spawn(agent: &Arc<Agent>, node: &Arc<Node>, started_on_new: bool) 
     if !started_on_new && !is_recorded_elsewhere {
         return;
     }
-    let waiting = AgentError::new("KHA3270", CONTEXT, "the components are stopping", "wait");
+    let waiting = AgentError::new(
+        codes::NEW_ADDRESS_NOT_RECORDED,
+        CONTEXT,
+        "the components are stopping",
+        "wait",
+    );
     report(node, Some(&waiting));
     let stopping = agent.tasks.stopping();
     let (tasks, agent, node) = (&agent.tasks, Arc::clone(agent), Arc::clone(node));
@@ -150,7 +156,7 @@ async fn record(agent: &Agent, node: &Node) -> Result<(), AgentError> {
         _ if is_recorded() => Ok(()),
         Some(r) => Err(AgentError::new(&r.code, r.doing, r.wrong, r.advice)),
         None => Err(AgentError::new(
-            "KHA3270",
+            codes::NEW_ADDRESS_NOT_RECORDED,
             CONTEXT,
             "no leader has confirmed it",
             "check that a majority of the hosts runs khad 0.2.0 or later; if the others are permanently lost, run `khactl \
@@ -208,8 +214,14 @@ pub(crate) async fn accept(
         address,
     };
     features::require(node, CONTEXT, requirement(&command)).await?;
-    let to_error =
-        |cause: String, advice: &str| Err(AgentError::new("KHA2365", CONTEXT, cause, advice));
+    let to_error = |cause: String, advice: &str| {
+        Err(AgentError::new(
+            codes::ADDRESS_CHANGE_REFUSED,
+            CONTEXT,
+            cause,
+            advice,
+        ))
+    };
     if let Some(fault) = move_fault(&state, &spec, host, address) {
         return to_error(
             fault,

@@ -7,6 +7,7 @@
 //! member ──a host refuses it with KHA3021──▶ removed (see `post_removal`)
 //! ```
 
+use khactl_errors::codes;
 use khactl_model::state::Host;
 use khactl_proto::v1;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::lifecycle::post_removal;
 use crate::net;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
-use crate::state::removal::{REJOIN_ADVICE, REMOVED, RemovalRecord};
+use crate::state::removal::{REJOIN_ADVICE, RemovalRecord};
 use crate::time;
 
 /// How often a host that has lost contact probes one of its peers.
@@ -47,7 +48,7 @@ pub(crate) fn require_member<T>(node: &Node, request: &Request<T>) -> Result<Str
     match removed {
         None => Ok(name),
         Some(host) => Err(AgentError::new(
-            REMOVED,
+            codes::HOST_REMOVED,
             "handle a request from another agent",
             format!(
                 "{} was removed from cluster {} at {}",
@@ -70,11 +71,16 @@ fn of_another_incarnation(node: &Node, name: &str, restored_at_ms: i64) -> Agent
     let at = time::utc_text(restored_at_ms.max(node.restored_at_ms));
     if restored_at_ms < node.restored_at_ms {
         let cause = format!("cluster {cluster} was restored without {name} at {at}");
-        return AgentError::new(REMOVED, context, cause, REJOIN_ADVICE);
+        return AgentError::new(codes::HOST_REMOVED, context, cause, REJOIN_ADVICE);
     }
     let cause =
         format!("this host belonged to cluster {cluster} before the cluster was restored at {at}");
-    AgentError::new("KHA3020", context, cause, "shut down the former host")
+    AgentError::new(
+        codes::CALLER_NOT_MEMBER,
+        context,
+        cause,
+        "shut down the former host",
+    )
 }
 
 /// Determines whether this host was removed, from a quorum read or a peer's rejection.

@@ -8,6 +8,7 @@
 //!
 //! etcd's data, the Raft log and files written by others are not touched here; see `khactl reset`.
 
+use khactl_errors::{chain, codes};
 use khactl_model::component::ComponentName;
 use std::path::Path;
 use std::process::Stdio;
@@ -15,7 +16,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use crate::config::sibling_binary;
-use crate::error::{AgentError, chain, host_error};
+use crate::error::{AgentError, host_error};
 use crate::state::agent::Agent;
 use crate::state::removal::RemovalRecord;
 use crate::time;
@@ -39,7 +40,7 @@ pub(crate) fn refuse(agent: &Agent, context: &str) -> Result<(), AgentError> {
     match agent.post_removal.known() {
         None => Ok(()),
         Some(removal) => Err(AgentError::new(
-            "KHA2092",
+            codes::OLD_CLUSTER_DATA,
             context,
             format!(
                 "this host was a member of cluster {} and still has data from it",
@@ -133,7 +134,7 @@ async fn remove_gate_when_unlocked(
 async fn remove_gate(khavip: &Path, run_dir: &Path) -> Result<(), AgentError> {
     let failed = |cause: String| {
         AgentError::new(
-            "KHA3022",
+            codes::VIP_CLEANUP_FAILED,
             "remove khavip's kernel state",
             cause,
             "fix the error above; khad retries automatically. To clean up manually, run `khavip gate remove`",

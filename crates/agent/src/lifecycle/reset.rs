@@ -7,6 +7,7 @@
 //!
 //! It keeps user accounts, `/etc/khactl`, imported bundles, backups, unknown files, and, without `--logs`, the logs.
 
+use khactl_errors::{chain, codes};
 use khactl_host::HostError;
 use khactl_host::files::{self, Attributes};
 use khactl_host::process::Processes;
@@ -19,7 +20,7 @@ use std::time::Duration;
 
 use crate::bundle::fetched;
 use crate::config::{BACKUP_SPOOL, BACKUP_WORK, Config};
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::lifecycle::post_removal::clear_kernel;
 use crate::lifecycle::{copies, membership};
 use crate::state::agent::Agent;
@@ -102,11 +103,16 @@ pub(crate) async fn check(agent: &Agent, force: bool) -> Result<(), AgentError> 
     }
     if let Some(warning) = warning(agent).await {
         let advice = "keep this host's data: see docs/troubleshooting.md, A lost quorum. Use `--force` only to destroy the cluster";
-        return Err(AgentError::new("KHA2090", CONTEXT, warning, advice));
+        return Err(AgentError::new(
+            codes::RESET_HOST_NEEDED,
+            CONTEXT,
+            warning,
+            advice,
+        ));
     }
     let (hosts, rest) = (state.hosts.len(), state.hosts.len() - 1);
     Err(AgentError::new(
-        "KHA2090",
+        codes::RESET_HOST_NEEDED,
         CONTEXT,
         format!(
             "{name} is one of {hosts} hosts of the running cluster {}. After a reset it would remain an unreachable \
@@ -143,7 +149,7 @@ pub(crate) async fn check_offline(config: &Config, force: bool) -> Result<(), Ag
 
 fn membership_unknown(why: &str) -> AgentError {
     AgentError::new(
-        "KHA2091",
+        codes::RESET_MEMBERSHIP_UNKNOWN,
         CONTEXT,
         format!("{why}: cannot determine whether the other hosts need it for quorum"),
         "run `khactl leave` or `khactl reset` once khad is running and can reach them; or use `--force` if this host was \
@@ -253,8 +259,14 @@ fn single_files(config: &Config, logs: bool) -> Vec<PathBuf> {
 /// Refuses a reset that would cross into a mounted file system or follow a symbolic link. One of khactl's own directories may
 /// be a mount point, such as a dedicated disk for etcd: it is emptied.
 fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
-    let unreadable =
-        |error| AgentError::new("KHA2093", CONTEXT, error, "check that /proc is mounted");
+    let unreadable = |error| {
+        AgentError::new(
+            codes::RESET_INCOMPLETE,
+            CONTEXT,
+            error,
+            "check that /proc is mounted",
+        )
+    };
     let mut mounts = BTreeSet::new();
     for below in OWNED_DIRECTORIES.into_iter().chain(["state"]) {
         mounts.extend(tree::nested_mount(&config.data(below)).map_err(unreadable)?);
@@ -278,7 +290,7 @@ fn refuse_foreign_files(config: &Config, logs: bool) -> Result<(), AgentError> {
         return Ok(());
     }
     Err(AgentError::new(
-        "KHA2098",
+        codes::RESET_FOREIGN_FILES,
         CONTEXT,
         format!(
             "a reset would delete files that may not be khactl's: {}",
@@ -337,7 +349,7 @@ async fn remove(path: &Path) -> Result<(), AgentError> {
 
 fn failed(error: &HostError) -> AgentError {
     AgentError::new(
-        "KHA2093",
+        codes::RESET_INCOMPLETE,
         CONTEXT,
         chain(error),
         "fix the error above, then run the command again to resume",

@@ -6,6 +6,7 @@ use tonic::{Code, Request, Status};
 
 use super::identity::Identity;
 use super::refusal::status;
+use khactl_errors::codes;
 use khactl_proto::v1::Refusal;
 
 /// The other end of the connection that a request came over.
@@ -56,7 +57,7 @@ pub fn denied(who: &Identity, needed: &str, advice: &str) -> Status {
     status(
         Code::PermissionDenied,
         &Refusal {
-            code: "KHA0401".into(),
+            code: codes::PERMISSION_DENIED.into(),
             doing: "check the caller's role".into(),
             wrong: format!("this call needs {needed}; the caller is {who}"),
             advice: advice.into(),

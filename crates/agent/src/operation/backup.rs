@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use khactl_backup::{FullKind, Listing, Manifest};
+use khactl_errors::codes;
 use khactl_model::command::Command;
 use khactl_model::spec::TargetSpec;
 use khactl_model::state::DrillResult;
@@ -56,7 +57,7 @@ pub(crate) async fn create(
     if !request.stream {
         if request.unencrypted || !request.recipients.is_empty() {
             return Err(AgentError::new(
-                "KHA2524",
+                codes::BACKUP_RECIPIENTS_INVALID,
                 context,
                 "backups in targets are encrypted to the spec's recipients",
                 "add `--out FILE`",
@@ -84,7 +85,7 @@ pub(crate) async fn create(
         None => {
             let advice = "specify an age public key with `--recipient`, or write an unencrypted local file with `--unencrypted`";
             return Err(AgentError::new(
-                "KHA2524",
+                codes::BACKUP_RECIPIENTS_INVALID,
                 context,
                 "a backup holds the cluster's keys, and needs a recipient",
                 advice,
@@ -207,7 +208,7 @@ pub(crate) async fn drill(
     targets.retain(|target| name.is_empty() || target.id.split('@').next() == Some(name));
     if targets.is_empty() {
         return Err(AgentError::new(
-            "KHA2525",
+            codes::TARGET_NOT_FOUND,
             context,
             format!("the spec has no target {name:?}"),
             "`khactl backup list` shows the targets",
@@ -225,13 +226,13 @@ pub(crate) async fn drill(
             Ok(())
         }
         DrillResult::Failed => Err(AgentError::new(
-            "KHA2530",
+            codes::DRILL_FAILED,
             context,
             record.text,
             "fix the cause, run `khactl backup create`, and run the drill again",
         )),
         DrillResult::Skipped => Err(AgentError::new(
-            drill::SKIPPED,
+            codes::DRILL_SKIPPED,
             context,
             record.text,
             "free memory or disk space, or run the drill on another host",
@@ -255,7 +256,7 @@ pub(crate) async fn set_credentials(
     );
     let refuse = |cause: String| {
         Err(AgentError::new(
-            "KHA2526",
+            codes::TARGET_CREDENTIALS_MISSING,
             context,
             cause,
             "use the name of an S3 target in `spec.backup.targets`",
@@ -275,7 +276,7 @@ pub(crate) async fn set_credentials(
         }
         if text.len() > CREDENTIALS_BYTES_MAX {
             return Err(AgentError::new(
-                "KHA2526",
+                codes::TARGET_CREDENTIALS_MISSING,
                 context,
                 "the credentials are larger than 16 KiB",
                 "use a file that contains only the credentials",

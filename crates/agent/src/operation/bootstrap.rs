@@ -1,6 +1,7 @@
 //! The initial CAs, secrets and host certificate of a new cluster. They are sealed in a file (see `path`) until they are in the Raft
 //! log, so that an interrupted init resumes with the same keys. External mode has no Kubernetes keys.
 
+use khactl_errors::{chain, codes};
 use khactl_host::files::{self, Attributes};
 use khactl_model::carried_keys::{InterruptedRotation, split_secrets};
 use khactl_model::command::{SealedCa, SealedSecret};
@@ -13,7 +14,7 @@ use std::path::PathBuf;
 
 use super::rerun::Params;
 use super::seed::Seed;
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::net::TlsFiles;
 use crate::pki::issue;
 use crate::state::agent::Agent;
@@ -98,7 +99,7 @@ impl Bootstrap {
         }
         if running.is_some() {
             return Err(AgentError::new(
-                "KHA2061",
+                codes::INCOMPLETE_INIT_DIFFERS,
                 CONTEXT,
                 "an init or a restore with another source, spec, host name or address was started on this host and is not \
                  complete",
@@ -168,7 +169,7 @@ impl Bootstrap {
 
 fn disk_error(error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
-        "KHA3042",
+        codes::AGENT_IO,
         CONTEXT,
         chain(error),
         "check that the disk has free space and that the directory is owned by root",

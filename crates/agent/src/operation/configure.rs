@@ -1,5 +1,6 @@
 //! Reads, compares and applies revisions of a running cluster's spec.
 
+use khactl_errors::codes;
 use khactl_host::bundle::DigestCache;
 use khactl_model::command::Command;
 use khactl_model::rehearsal::is_rehearsal;
@@ -68,7 +69,7 @@ pub(crate) async fn apply(
     let (revision, present) = active_spec(&state)?;
     if request.based_on != 0 && request.based_on != revision {
         return Err(AgentError::new(
-            "KHA2302",
+            codes::SPEC_REVISION_CHANGED,
             CONTEXT,
             format!(
                 "revision {revision} is active, but the spec is based on revision {}",
@@ -168,7 +169,7 @@ fn active_spec(state: &ClusterState) -> Result<(u64, ValidSpec), AgentError> {
         .and_then(|spec| Some((spec.revision, ClusterSpec::parse_stored(&spec.yaml).ok()?)))
         .ok_or_else(|| {
             AgentError::new(
-                "KHA2301",
+                codes::SPEC_TOO_NEW,
                 CONTEXT,
                 "this khad cannot read the active spec",
                 "upgrade khad on this host, or run the command on a host with a newer khad",
@@ -184,7 +185,7 @@ fn refuse(changes: &[SpecChange]) -> Result<(), AgentError> {
     let code = match rejected.as_slice() {
         [] => return Ok(()),
         [(_, only)] => only.code,
-        _ => "KHA2300",
+        _ => codes::IMMUTABLE_FIELDS,
     };
     let lines: Vec<_> = rejected
         .iter()

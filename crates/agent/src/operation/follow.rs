@@ -1,5 +1,6 @@
 //! Reports the progress of a journaled operation to its client. The leader drives the operation whether or not it is followed.
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind, StepState};
 use khactl_model::state::{ABORTED, Operation, OperationState};
 use khactl_model::status::ClusterStatus;
@@ -15,8 +16,6 @@ use crate::status::cluster_status;
 /// Polling is needed because a host learns of its own removal without a log entry.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONTEXT: &str = "follow the operation";
-/// The leader has paused the operation for an operator.
-pub(super) const HALTED: &str = "KHA2705";
 
 /// Follows one operation, whose entry this host has applied.
 pub(super) struct Follower<'a> {
@@ -151,7 +150,7 @@ impl<'a> Follower<'a> {
                     self.id
                 );
                 return Err(AgentError::new(
-                    HALTED,
+                    codes::FOLLOWED_OPERATION_HALTED,
                     CONTEXT,
                     format!("it is paused: {}", record.note),
                     advice,
@@ -183,7 +182,7 @@ impl<'a> Follower<'a> {
             .cloned()
             .ok_or_else(|| {
                 AgentError::new(
-                    "KHA2001",
+                    codes::OPERATION_NOT_FOUND,
                     CONTEXT,
                     format!("operation {} is not in the journal", self.id),
                     "`khactl status` shows the state of the cluster",
@@ -224,7 +223,7 @@ fn has_joined_under_older_leader(status: &ClusterStatus, record: &Operation) -> 
 fn aborted(record: &Operation) -> AgentError {
     let step = record.steps.iter().find(|step| step.name == ABORTED);
     AgentError::new(
-        "KHA2086",
+        codes::OPERATION_FAILED,
         CONTEXT,
         format!("it was aborted {}", step.map_or("", |step| &step.text)),
         "`khactl operation list` shows it; run the command again to start over",

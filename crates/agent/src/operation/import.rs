@@ -1,6 +1,7 @@
 //! `khactl init --from-kubeadm`: a new cluster with the CAs, the service-account key and the data of a kubeadm cluster.
 
 use khactl_backup::check_snapshot;
+use khactl_errors::{chain, codes};
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{Mode, ValidSpec};
 use khactl_model::state::READ_KEYS;
@@ -21,7 +22,7 @@ use crate::backup::contents::{self, ArgumentFile};
 use crate::backup::rebuild::{Data, SNAPSHOT};
 use crate::backup::work::{self, WorkDir, require_space};
 use crate::backup::{backup_error, blocking, io_error};
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::preflight::argument_files;
 use crate::state::agent::Agent;
 use crate::time;
@@ -112,7 +113,7 @@ impl Import {
             manager.and_then(|pod| KubeadmPod::parse(pod.as_bytes())?.pod_network_conflict(spec))
         {
             return Err(AgentError::new(
-                "KHA2529",
+                codes::KUBEADM_IMPORT_INVALID,
                 CONTEXT,
                 conflict,
                 "set spec.network.podCidr to match; nothing was changed",
@@ -135,7 +136,7 @@ impl Import {
             .adapt(spec, encryption.as_ref().map(|_| ENCRYPTION_FILE))
             .map_err(|conflicts| {
                 AgentError::new(
-                    "KHA2529",
+                    codes::KUBEADM_IMPORT_INVALID,
                     CONTEXT,
                     conflicts.join("\n"),
                     "make the spec match the cluster; nothing was changed",
@@ -270,5 +271,5 @@ fn text(directory: &Path, name: &str) -> Result<Zeroizing<String>, AgentError> {
 
 fn unusable(cause: impl Display) -> AgentError {
     let advice = "specify /etc/kubernetes of a control-plane node, or a complete copy of it; nothing was changed";
-    AgentError::new("KHA2529", CONTEXT, cause, advice)
+    AgentError::new(codes::KUBEADM_IMPORT_INVALID, CONTEXT, cause, advice)
 }

@@ -8,6 +8,7 @@
 //!
 //! There is no Raft journal before the first entry, so `Bootstrap` persists, sealed, whatever a rerun must reuse.
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, CreateCluster, INIT_ON_RECORD, OperationKind};
 use khactl_model::spec::{ClusterSpec, Mode, ValidSpec};
 use khactl_model::state::{ClusterState, OperationState};
@@ -203,7 +204,7 @@ fn may_resume(
 ) -> Result<(), AgentError> {
     let member = |name: &str| {
         AgentError::new(
-            "KHA2002",
+            codes::ALREADY_MEMBER,
             CONTEXT,
             format!("this host is already a member of cluster {name}"),
             "use `khactl status` to see it",
@@ -238,7 +239,7 @@ fn may_resume(
         Err(member(&cluster.name))
     } else {
         Err(AgentError::new(
-            "KHA2061",
+            codes::INCOMPLETE_INIT_DIFFERS,
             CONTEXT,
             format!(
                 "an init of cluster {} with another spec was started on this host and is not complete",

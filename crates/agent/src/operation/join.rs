@@ -8,6 +8,7 @@
 //! The host becomes a Raft learner and voter, an etcd learner and voter, and then a VIP lease member. The leader drives these steps;
 //! this host only reports their progress.
 
+use khactl_errors::{chain, codes};
 use khactl_model::command::OperationKind;
 use khactl_model::spec::ClusterSpec;
 use khactl_pki::{CertKey, JoinToken};
@@ -22,7 +23,7 @@ use super::progress::Progress;
 use super::{
     LOG_TIMEOUT, applied, caught_up, count_warning, lock_membership, own_operation, resumable,
 };
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::lifecycle::post_removal;
 use crate::net::{DialError, ProbeResponder, TlsFiles, connect_pinned};
 use crate::operation::ProgressSender;
@@ -51,7 +52,7 @@ pub(crate) async fn run(
     post_removal::refuse(agent, CONTEXT)?;
     let token = JoinToken::parse(&request.token).map_err(|error| {
         AgentError::new(
-            "KHA2065",
+            codes::TOKEN_MALFORMED,
             CONTEXT,
             chain(&error),
             "copy the whole token as `khactl token create` printed it",
@@ -123,7 +124,7 @@ fn may_resume(node: &Node, unreported: bool) -> Result<(), AgentError> {
         return Ok(());
     }
     Err(AgentError::new(
-        "KHA2002",
+        codes::ALREADY_MEMBER,
         CONTEXT,
         format!(
             "this host is already a member of cluster {}",
@@ -182,7 +183,7 @@ async fn enrol(
         .await
         .map_err(|error| {
             AgentError::new(
-                "KHA2066",
+                codes::CALLBACK_PORT_UNAVAILABLE,
                 CONTEXT,
                 chain(&error),
                 "fix the error above, then run the command again",
@@ -197,7 +198,7 @@ async fn enrol(
             .await?;
         let files: JoinCheck = serde_json::from_str(&dry_run.files_json).map_err(|error| {
             AgentError::new(
-                "KHA3011",
+                codes::ENTRY_UNDECODABLE,
                 CONTEXT,
                 error,
                 "run the same version of khad on all hosts",
@@ -268,18 +269,18 @@ async fn admit(
 
 fn dial_code(error: &DialError) -> &'static str {
     match error {
-        DialError::Endpoint { .. } | DialError::Resolve { .. } => "KHA2067",
-        DialError::WrongPin { .. } => "KHA2068",
+        DialError::Endpoint { .. } | DialError::Resolve { .. } => codes::MEMBER_ADDRESS_INVALID,
+        DialError::WrongPin { .. } => codes::CA_PIN_MISMATCH,
         DialError::Refused { .. } | DialError::TimedOut { .. } | DialError::Unreachable { .. } => {
-            "KHA2069"
+            codes::MEMBER_UNREACHABLE
         }
-        _ => "KHA2070",
+        _ => codes::MEMBER_HANDSHAKE_FAILED,
     }
 }
 
 fn key_error(error: &khactl_pki::PkiError) -> AgentError {
     AgentError::new(
-        "KHA3044",
+        codes::PKI_ERROR,
         CONTEXT,
         chain(error),
         "report this as a bug if it persists",

@@ -8,6 +8,7 @@
 //! This is the same removal as `khactl remove`. This host requests it and reports progress. Once the other hosts report it as removed,
 //! it stops its components and deletes its keys (see `post_removal`), even if no client is waiting.
 
+use khactl_errors::codes;
 use khactl_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +43,7 @@ pub(crate) async fn run(
     if agent.post_removal.known().is_none() {
         let node = agent.node().ok_or_else(|| {
             AgentError::new(
-                "KHA3050",
+                codes::NOT_A_MEMBER,
                 CONTEXT,
                 "this host is not a member of a cluster",
                 "nothing to do",
@@ -69,7 +70,7 @@ async fn begin(node: &Node, actor: &str, force: bool) -> Result<u64, AgentError>
     let name = &node.member.host_name;
     if node.state().staying().all(|host| host.name == *name) && node.state().hosts.len() == 1 {
         return Err(AgentError::new(
-            "KHA2080",
+            codes::LAST_HOST,
             CONTEXT,
             format!("{name} is the last host of the cluster"),
             "join another host first; or run `khactl reset` to destroy the cluster and its data",

@@ -1,5 +1,6 @@
 //! `khactl repair` and `khactl etcd defrag`: the leader validates and begins them, and this host follows.
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::state::EVICT;
 use khactl_plan::operation::{self as plan, RepairRefusal, RestartVerdict, SKIP};
@@ -108,7 +109,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
     let host = state.hosts.get(name);
     let unsafe_error = |why: String| {
         let advice = "nothing was changed; resolve that, then run the command again";
-        AgentError::new("KHA2601", context, why, advice)
+        AgentError::new(codes::MAINTENANCE_UNSAFE, context, why, advice)
     };
     let command = match (work, host) {
         (Work::Repair(request), Some(host)) => {
@@ -119,7 +120,7 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
             verdict.map_err(|refusal| match refusal {
                 RepairRefusal::Unsafe(why) => unsafe_error(why),
                 RepairRefusal::NoDamage => AgentError::new(
-                    "KHA2600",
+                    codes::NO_DAMAGE_FOUND,
                     context,
                     format!("no damage was found on {name}"),
                     "`khactl status` shows other problems; `--force` rebuilds the host's etcd member anyway",
@@ -135,7 +136,12 @@ pub(crate) async fn begin(node: &Node, actor: &str, work: &Work) -> Result<u64, 
                 (RestartVerdict::Unsafe(why), _) => return Err(unsafe_error(why)),
                 (RestartVerdict::Interrupts(why), _) if !request.accept_interruption => {
                     let advice = "run the command again with `--yes`";
-                    return Err(AgentError::new("KHA2353", context, why, advice));
+                    return Err(AgentError::new(
+                        codes::INTERRUPTION_NOT_CONFIRMED,
+                        context,
+                        why,
+                        advice,
+                    ));
                 }
                 (_, command) => command,
             }
@@ -152,7 +158,7 @@ fn require_etcd(node: &Node, context: &str) -> Result<(), AgentError> {
     }
     let cause = "khactl does not run etcd in external mode";
     Err(AgentError::new(
-        "KHA2602",
+        codes::ETCD_EXTERNAL_MODE,
         context,
         cause,
         "use the tools that manage this cluster's etcd",

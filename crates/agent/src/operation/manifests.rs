@@ -1,5 +1,6 @@
 //! `khactl manifests apply` and `delete`: they change the cluster state, and the leader does the rest.
 
+use khactl_errors::codes;
 use khactl_kube::manifest::{Package, PackageError};
 use khactl_model::manifests::RESERVED_PREFIX;
 use khactl_plan::spec::features::Requirement;
@@ -77,7 +78,7 @@ pub(super) async fn require_api(
     node.barrier().await.map_err(|r| r.with_context(context))?;
     if !node.state().runs_etcd() {
         return Err(AgentError::new(
-            "KHA2406",
+            codes::MANIFESTS_EXTERNAL_MODE,
             context,
             "the cluster is in external mode, so khactl has no access to its API",
             "use kubectl, or the tool that runs the control plane",
@@ -89,11 +90,14 @@ pub(super) async fn require_api(
 
 fn package_error(context: &str, error: &PackageError) -> AgentError {
     match error {
-        PackageError::TooLarge(_) => {
-            AgentError::new("KHA2402", context, error, "split it into several sets")
-        }
+        PackageError::TooLarge(_) => AgentError::new(
+            codes::SET_TOO_LARGE,
+            context,
+            error,
+            "split it into several sets",
+        ),
         _ => AgentError::new(
-            "KHA2401",
+            codes::SET_OBJECTS_UNREADABLE,
             context,
             error,
             "use the same version of khactl as khad; nothing was changed",
@@ -120,5 +124,10 @@ fn check_name(context: &str, name: &str) -> Result<(), AgentError> {
     } else {
         return Ok(());
     };
-    Err(AgentError::new("KHA2400", context, cause, advice))
+    Err(AgentError::new(
+        codes::SET_NAME_INVALID,
+        context,
+        cause,
+        advice,
+    ))
 }

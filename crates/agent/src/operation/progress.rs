@@ -1,5 +1,6 @@
 //! Streams a command's progress to the operator. Only the leader writes the journal.
 
+use khactl_errors::codes;
 use khactl_proto::v1::{self, progress::State};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -137,7 +138,7 @@ impl<'a> StepDeadline<'a> {
         self.reported_at = khactl_sys::clock::boottime();
         if self.reported_at >= self.deadline {
             return Err(AgentError::new(
-                "KHA2063",
+                codes::STEP_TIMED_OUT,
                 format!("wait for {}", self.step),
                 reason,
                 "fix the cause above; the operation resumes automatically, and you can run the same command to follow it",

@@ -11,6 +11,7 @@
 //! any of them responds. A former host that returns learns from this one that it was removed, and cleans up.
 
 use futures::future::join_all;
+use khactl_errors::codes;
 use khactl_model::command::{Command, Entry, OperationKind, Recover, SealedSecret};
 use khactl_model::facts::Facts;
 use khactl_model::state::{ClusterState, Host, Role};
@@ -65,7 +66,7 @@ pub(crate) async fn run(
     post_removal::refuse(agent, CONTEXT)?;
     let node = agent.node().ok_or_else(|| {
         AgentError::new(
-            "KHA3050",
+            codes::NOT_A_MEMBER,
             CONTEXT,
             "this host is not a member of a cluster",
             "run the command on a host that was a member of the cluster and still has its data",
@@ -175,7 +176,7 @@ async fn become_sole_member(
     applied(node, CONTEXT, LOG_TIMEOUT, |state| state.hosts.len() == 1).await?;
     resumable(&node.state(), node, OperationKind::Recover, true).ok_or_else(|| {
         AgentError::new(
-            "KHA2064",
+            codes::LOG_NOT_CAUGHT_UP,
             CONTEXT,
             "it is not in the journal",
             "run the command again",
@@ -212,7 +213,7 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
             "the etcd members have different data, and no majority shows whether that of {name} or {other} is good"
         );
         return Err(AgentError::new(
-            "KHA2540",
+            codes::ETCD_DATA_SUSPECT,
             CONTEXT,
             cause,
             NO_MAJORITY_ADVICE,
@@ -228,13 +229,23 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
                     .to_owned()
             });
             let cause = format!("the etcd data on {name} cannot be used: {why}");
-            Err(AgentError::new("KHA2541", CONTEXT, cause, advice))
+            Err(AgentError::new(
+                codes::RECOVER_DATA_DAMAGED,
+                CONTEXT,
+                cause,
+                advice,
+            ))
         }
         (Some(_), Some(advice)) => {
             let cause = format!(
                 "the etcd member on {name} is behind that of another host, or is not running"
             );
-            Err(AgentError::new("KHA2542", CONTEXT, cause, advice))
+            Err(AgentError::new(
+                codes::RECOVER_DATA_BEHIND,
+                CONTEXT,
+                cause,
+                advice,
+            ))
         }
         _ => Ok(()),
     }
@@ -244,7 +255,7 @@ fn check_data(node: &Node, copies: &Copies) -> Result<(), AgentError> {
 async fn require_lost_majority(node: &Node) -> Result<(), AgentError> {
     if node.barrier().await.is_ok() {
         return Err(AgentError::new(
-            "KHA2094",
+            codes::RECOVER_HAS_QUORUM,
             CONTEXT,
             format!("cluster {} has a majority", node.member.cluster_name),
             format!(
@@ -277,7 +288,7 @@ async fn refuse_if_reachable(node: &Node, reachable: &[String]) -> Result<(), Ag
     let (term, index) = last.map_err(|error| raft_error(CONTEXT, &error))?;
     let etcd = own_etcd(node).await;
     Err(AgentError::new(
-        "KHA2095",
+        codes::RECOVER_HOSTS_RESPOND,
         CONTEXT,
         format!(
             "{}: this host would miss any changes made there. The last entry in this host's log has term {term}, index \

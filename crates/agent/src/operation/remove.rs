@@ -7,6 +7,7 @@
 //!
 //! This host only requests the removal and reports progress. The removal continues without it.
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::facts::HostReport;
 use khactl_model::state::{ClusterState, Host, OperationState};
@@ -45,7 +46,7 @@ pub(crate) async fn run(
     progress.begin("check").await;
     let node = agent.node().ok_or_else(|| {
         AgentError::new(
-            "KHA3050",
+            codes::NOT_A_MEMBER,
             CONTEXT,
             "this host is not a member of a cluster",
             "run the command on a host that remains in the cluster",
@@ -53,7 +54,7 @@ pub(crate) async fn run(
     })?;
     if *name == node.member.host_name {
         return Err(AgentError::new(
-            "KHA2083",
+            codes::SELF_REMOVAL,
             CONTEXT,
             format!("{name} is the local host"),
             "run the command on a host that remains in the cluster, or run `khactl leave` on this host",
@@ -143,7 +144,12 @@ async fn refuse_loss_of_good_data(
         blocks_removal(cx, host, removal.force)
     })?;
     blocker.map_or(Ok(()), |(why, advice)| {
-        Err(AgentError::new("KHA2543", removal.context(), why, advice))
+        Err(AgentError::new(
+            codes::REMOVAL_LOSES_GOOD_COPY,
+            removal.context(),
+            why,
+            advice,
+        ))
     })
 }
 
@@ -168,13 +174,13 @@ impl RemovalRequest {
             Verdict::Harmless => Ok(()),
             Verdict::ReducesTolerance(_) if self.force => Ok(()),
             Verdict::ReducesTolerance(numbers) => Err(AgentError::new(
-                "KHA2085",
+                codes::REMOVAL_REDUCES_TOLERANCE,
                 self.context(),
                 format!("removing {host_name} reduces fault tolerance: {numbers}"),
                 "join another host first, or use `--force` to proceed anyway",
             )),
             Verdict::LosesQuorum(numbers) => Err(AgentError::new(
-                "KHA2084",
+                codes::REMOVAL_LOSES_QUORUM,
                 self.context(),
                 format!("without {host_name}, {numbers}"),
                 "start the other hosts first, or join another one. If etcd has permanently lost its majority, see \

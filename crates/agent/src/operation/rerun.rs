@@ -1,5 +1,6 @@
 //! Records an init's data source as operation parameters, so that only an identical request can resume an unfinished init.
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::state::OperationState;
 use khactl_plan::sha256_hex;
@@ -41,7 +42,7 @@ pub(super) fn refuse_different(
         return Ok(());
     }
     Err(AgentError::new(
-        "KHA2580",
+        codes::INCOMPLETE_RESTORE_DIFFERS,
         context,
         format!(
             "operation {id}, an init, import or restore with other settings, is not complete on this host:\n{}",

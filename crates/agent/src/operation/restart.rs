@@ -1,5 +1,6 @@
 //! `khactl restart`: the leader validates and begins it, and this host follows it.
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
 use khactl_plan::operation::{RestartVerdict, begin_restart, check_restart};
@@ -97,11 +98,11 @@ pub(crate) async fn begin(
             RestartVerdict::Unsafe(why) => {
                 let advice = "nothing was restarted; wait until `khactl status` shows all hosts ready and no operation, or select a \
                  single host with `--host`";
-                return Err(AgentError::new("KHA2351", CONTEXT, why, advice));
+                return Err(AgentError::new(codes::RESTART_UNSAFE, CONTEXT, why, advice));
             }
             RestartVerdict::Interrupts(why) if !request.accept_interruption => {
                 return Err(AgentError::new(
-                    "KHA2353",
+                    codes::INTERRUPTION_NOT_CONFIRMED,
                     CONTEXT,
                     why,
                     "run the command again with `--yes`",
@@ -120,7 +121,7 @@ fn component_of(request: &v1::RestartRequest) -> Result<ComponentName, AgentErro
     ComponentName::parse(&request.component).ok_or_else(|| {
         let known = ComponentName::ALL.map(ComponentName::as_str).join(", ");
         AgentError::new(
-            "KHA2350",
+            codes::RESTART_COMPONENT_UNKNOWN,
             CONTEXT,
             format!("there is no component {:?}", request.component),
             format!("use one of {known}"),

@@ -9,6 +9,7 @@ mod clean;
 mod running;
 
 use khactl_backup::{Directory, Keys, Point, S3Credentials};
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::spec::{S3Spec, TargetSpec, ValidSpec};
@@ -86,7 +87,7 @@ fn not_clean(node: &Node) -> AgentError {
             "run the command on a host that is in no cluster, or test the backups here with `khactl backup drill`; nothing was changed",
         )
     };
-    AgentError::new("KHA2581", CONTEXT, cause, advice)
+    AgentError::new(codes::REHEARSAL_NEEDS_CLEAN_HOST, CONTEXT, cause, advice)
 }
 
 /// Whether a clean-host restore was interrupted on this host.
@@ -207,7 +208,7 @@ fn bucket(
         None => {
             let advice = "specify a credentials file with `--s3-credentials FILE`";
             return Err(AgentError::new(
-                "KHA2526",
+                codes::TARGET_CREDENTIALS_MISSING,
                 CONTEXT,
                 "the bucket needs credentials",
                 advice,
@@ -241,7 +242,7 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Agent
             "the backup is from Kubernetes {theirs}, whose data {ours} may not be able to read"
         );
         return Err(AgentError::new(
-            "KHA2523",
+            codes::RESTORE_BUNDLE_UNSUITABLE,
             CONTEXT,
             cause,
             "restore it on a clean host with a bundle of its minor version",
@@ -253,7 +254,7 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Agent
         let cause =
             "the backup's Nodes and Services have addresses from other networks than the spec's";
         return Err(AgentError::new(
-            "KHA2527",
+            codes::BACKUP_SETTINGS_CONFLICT,
             CONTEXT,
             cause,
             "keep `spec.network` as it was",
@@ -262,7 +263,7 @@ fn require_compatible(verified: &Verified, spec: &ValidSpec) -> Result<(), Agent
     if storage_prefix(&then) != storage_prefix(spec) {
         let cause = "the backup was taken with other values of --etcd-prefix or --etcd-servers";
         return Err(AgentError::new(
-            "KHA2527",
+            codes::BACKUP_SETTINGS_CONFLICT,
             CONTEXT,
             cause,
             "restore it on a clean host with its own spec",
@@ -283,7 +284,7 @@ fn described(verified: &Verified) -> String {
 
 fn unconfirmed(what: String) -> AgentError {
     AgentError::new(
-        "KHA2520",
+        codes::RESTORE_NOT_CONFIRMED,
         CONTEXT,
         what,
         "run the command again with `--yes`; nothing was changed",

@@ -1,5 +1,6 @@
 //! `khactl certs rotate-ca`, `continue` and `renew`: this host generates the keys and begins the operation, which the leader drives.
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, KeyCommand, OperationKind};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Key, Role, SealedSecret, TRUST};
@@ -11,7 +12,7 @@ use khactl_proto::v1;
 use zeroize::Zeroizing;
 
 use super::ProgressSender;
-use super::follow::{Follower, HALTED, propose_and_follow};
+use super::follow::{Follower, propose_and_follow};
 use super::progress::Progress;
 use crate::error::AgentError;
 use crate::pki::{issue, new_keys};
@@ -163,7 +164,7 @@ pub(crate) async fn resume(
     let state = node.state();
     let (operation, record) = state.running(OperationKind::Rotate).ok_or_else(|| {
         AgentError::new(
-            "KHA2713",
+            codes::ROTATION_WRONG_PHASE,
             CONTEXT,
             "no rotation is in progress",
             "start one with `khactl certs rotate-ca NAME`",
@@ -244,7 +245,7 @@ async fn report_outcome(
                 .is_some_and(|step| [CONFIRM_SWITCH, CONFIRM_DROP].contains(&step.name.as_str()))
         });
     let text = match (outcome, paused) {
-        (Err(error), Some(record)) if error.code == HALTED => {
+        (Err(error), Some(record)) if error.code == codes::FOLLOWED_OPERATION_HALTED => {
             format!(
                 "the rotation is paused: {}. Then run `{}`",
                 record.note,
@@ -281,7 +282,7 @@ fn named(
             _ => format!("specify `all`, or one or more of {}", names(&keys)),
         };
         return Err(AgentError::new(
-            "KHA2710",
+            codes::KEY_NOT_FOUND,
             CONTEXT,
             format!("the cluster has no key {name:?}"),
             advice,
@@ -311,7 +312,7 @@ async fn check(
         let advice =
             "fix that first, and remove any host that is permanently lost; nothing was changed";
         return Err(AgentError::new(
-            "KHA2711",
+            codes::ROTATION_CHECKS_FAILED,
             CONTEXT,
             found.join("\n"),
             advice,
@@ -324,7 +325,7 @@ async fn check(
             outsiders.join(", ")
         );
         return Err(AgentError::new(
-            "KHA2712",
+            codes::SEALING_KEY_EXPOSED,
             CONTEXT,
             cause,
             "run `khactl certs rotate-ca sealing-key` first; nothing was changed",
@@ -342,7 +343,7 @@ async fn check(
     if keys.iter().any(interrupts) && !accept_interruption {
         let cause = "the API is unavailable during the restarts of this rotation, because the cluster has too few hosts";
         return Err(AgentError::new(
-            "KHA2353",
+            codes::INTERRUPTION_NOT_CONFIRMED,
             CONTEXT,
             cause,
             "run the command again with `--yes`",

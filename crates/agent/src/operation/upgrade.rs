@@ -4,6 +4,7 @@
 mod checks;
 
 use khactl_backup::FullKind;
+use khactl_errors::codes;
 use khactl_host::files::{self, Attributes};
 use khactl_model::command::{Command, OperationKind, UpgradeCommand};
 use khactl_model::spec::{KubernetesVersion, ValidSpec};
@@ -154,7 +155,7 @@ pub(crate) async fn refuse_newer_kubelets(
         .map(|kubelets| kubelet_skew(&kubelets, old))
     {
         Ok(Some(skew)) => Err(AgentError::new(
-            "KHA2703",
+            codes::UPGRADE_IRREVERSIBLE,
             context,
             skew,
             "downgrade or delete those Nodes, or finalize the upgrade",
@@ -193,7 +194,7 @@ fn refuse(blockers: &[String]) -> Result<(), AgentError> {
         return Ok(());
     }
     Err(AgentError::new(
-        "KHA2704",
+        codes::UPGRADE_CHECKS_FAILED,
         CONTEXT,
         blockers.join("\n"),
         "fix that first; nothing was changed",
@@ -214,14 +215,16 @@ async fn follow(
         let advice =
             "the cluster runs the previous binaries; fix the cause, then run the command again";
         AgentError::new(
-            "KHA2706",
+            codes::UPGRADE_ROLLED_BACK,
             CONTEXT,
             format!("it was rolled back {why}"),
             advice,
         )
     };
     outcome.map_err(|error| match &state.upgrades.last_failure {
-        why if error.code == "KHA2086" && !why.is_empty() => rolled_back(&format!("because {why}")),
+        why if error.code == codes::OPERATION_FAILED && !why.is_empty() => {
+            rolled_back(&format!("because {why}"))
+        }
         _ => error,
     })?;
     let plane = state.readable_spec().map(|spec| spec.control_plane.clone());

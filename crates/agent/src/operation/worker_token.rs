@@ -1,5 +1,6 @@
 //! Worker tokens. They are Secrets in Kubernetes, not part of the cluster state.
 
+use khactl_errors::codes;
 use khactl_kube::builtin::KUBEADM;
 use khactl_kube::token::{self, WorkerToken};
 use khactl_kube::{ApiError, health};
@@ -41,7 +42,7 @@ pub(crate) async fn create(
 ) -> Result<v1::CreateTokenResponse, AgentError> {
     if request.uses != 0 || !request.host_name.is_empty() {
         return Err(AgentError::new(
-            "KHA2043",
+            codes::WORKER_TOKEN_LIMITED,
             CREATE,
             "a worker token is a Kubernetes Secret, which any host can use any number of times until it expires",
             "omit --uses and --host; use a short --ttl, or revoke the token after the join",
@@ -139,7 +140,7 @@ async fn await_objects(node: &Node) -> Result<Option<Problem>, AgentError> {
         };
         if is_final || time::boot_ms() >= deadline {
             return Err(AgentError::new(
-                "KHA2044",
+                codes::JOIN_OBJECTS_NOT_APPLIED,
                 CREATE,
                 format!(
                     "the objects that `kubeadm join` needs are not applied: {}",
@@ -204,5 +205,5 @@ pub(crate) async fn revoke(node: &Node, actor: &str, id: &str) -> Result<bool, A
 fn api_error(context: &str, error: &ApiError) -> AgentError {
     let advice =
         "worker tokens are stored in Kubernetes; see `khactl status`, then run the command again";
-    AgentError::new("KHA2045", context, error, advice)
+    AgentError::new(codes::WORKER_TOKEN_FAILED, context, error, advice)
 }

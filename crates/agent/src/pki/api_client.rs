@@ -1,6 +1,7 @@
 //! The agent's own client of the Kubernetes API. A witness can lead and has no `admin.crt`, so the certificate is signed with
 //! the sealed CA and stays in memory.
 
+use khactl_errors::codes;
 use khactl_kube::Api;
 use khactl_pki::CERT_LIFETIME;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -50,5 +51,5 @@ pub(crate) async fn api_at(node: &Node, address: SocketAddr) -> Result<Api, Agen
     let issued = kubeconfig::issue(node, &format!("https://{address}"), &client);
     let (yaml, _) = issued.map_err(|error| error.with_context(CONTEXT))?;
     let api = Api::from_kubeconfig(&yaml).await;
-    api.map_err(|error| AgentError::new("KHA3044", CONTEXT, error, "report this as a bug"))
+    api.map_err(|error| AgentError::new(codes::PKI_ERROR, CONTEXT, error, "report this as a bug"))
 }

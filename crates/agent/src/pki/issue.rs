@@ -1,5 +1,6 @@
 //! Signs the certificates that a host is entitled to, with the sealed CAs in the cluster state. Only the leader signs for other hosts.
 
+use khactl_errors::{chain, codes};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Key, Role, SealedSecret};
 use khactl_pki::{
@@ -12,7 +13,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 use zeroize::Zeroizing;
 
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::state::node::Node;
 use crate::time;
 use crate::time::now_s;
@@ -32,7 +33,7 @@ pub(crate) fn entropy<const N: usize>() -> Result<[u8; N], AgentError> {
     let mut bytes = [0; N];
     khactl_sys::entropy::fill(&mut bytes).map_err(|error| {
         AgentError::new(
-            "KHA3045",
+            codes::NO_RANDOM_BYTES,
             "read random bytes from the kernel",
             error,
             "try again after the kernel has initialized its random number generator",
@@ -139,7 +140,7 @@ pub(crate) fn sign(
     let context = format!("sign a certificate `{cert_kind}` for host {host_name}");
     let kind: CertKind = cert_kind.parse().map_err(|_| {
         AgentError::new(
-            "KHA3046",
+            codes::CERTIFICATE_KIND_UNKNOWN,
             &context,
             "there is no such certificate type",
             "run the same version of khad on all hosts",
@@ -147,7 +148,7 @@ pub(crate) fn sign(
     })?;
     let host = state.hosts.get(host_name).ok_or_else(|| {
         AgentError::new(
-            "KHA2020",
+            codes::HOST_NOT_FOUND,
             &context,
             "there is no such host",
             "join the host to the cluster first",
@@ -158,7 +159,7 @@ pub(crate) fn sign(
         && (state.runs_etcd() || kind.issuer() == CaName::Agents);
     if !entitled {
         return Err(AgentError::new(
-            "KHA3049",
+            codes::CERTIFICATE_NOT_ALLOWED,
             &context,
             format!(
                 "a {} host of this cluster is not entitled to it",
@@ -173,7 +174,7 @@ pub(crate) fn sign(
     // The agent's key must not change, because the other hosts identify the host by it.
     if kind == CertKind::Agent && key_pin(csr_pem)? != host.key_pin {
         return Err(AgentError::new(
-            "KHA3049",
+            codes::CERTIFICATE_NOT_ALLOWED,
             &context,
             "the request uses a different key than the one that the host joined with",
             "no action is needed: khad never sends this request",
@@ -322,7 +323,7 @@ pub(crate) fn unseal(
 
 pub(crate) fn pki_error(context: &str, error: &PkiError) -> AgentError {
     AgentError::new(
-        "KHA3044",
+        codes::PKI_ERROR,
         context,
         chain(error),
         "run the same version of khad on all hosts; if they already match, report this as a bug",
@@ -332,7 +333,7 @@ pub(crate) fn pki_error(context: &str, error: &PkiError) -> AgentError {
 /// The error for a cluster state that lacks a CA, a secret or the spec.
 pub(crate) fn missing_from_state(name: &str) -> AgentError {
     AgentError::new(
-        "KHA3048",
+        codes::STATE_INCOMPLETE,
         "use the cluster's CAs",
         format!("the cluster state has no {name} yet"),
         "wait until this host has caught up with the others, then try again",

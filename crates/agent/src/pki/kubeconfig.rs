@@ -1,5 +1,6 @@
 //! Kubeconfigs for users and for khad itself.
 
+use khactl_errors::codes;
 use khactl_model::spec::Mode;
 use khactl_model::state::Key;
 use khactl_pki::{CERT_LIFETIME, CaName, Kubeconfig};
@@ -37,7 +38,7 @@ pub(crate) fn for_user(
     let server = format!("https://{}", spec.api_endpoint());
     if spec.control_plane.mode == Mode::External {
         return Err(AgentError::new(
-            "KHA2051",
+            codes::KUBECONFIG_EXTERNAL_MODE,
             CONTEXT,
             "khactl does not run this cluster's API servers, so it has neither their CA nor a user",
             format!(
@@ -87,7 +88,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
         return match user {
             ADMIN => Ok(None),
             _ => Err(AgentError::new(
-                "KHA2050",
+                codes::KUBECONFIG_ADMIN_ONLY,
                 CONTEXT,
                 format!("there is no user `{user}`"),
                 advice,
@@ -102,7 +103,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
             "use at most {NAME_BYTES_MAX} bytes, without control characters or surrounding spaces"
         );
         return Err(AgentError::new(
-            "KHA2052",
+            codes::KUBECONFIG_REQUEST_INVALID,
             CONTEXT,
             "the name of the user or the group is invalid",
             advice,
@@ -115,7 +116,7 @@ fn requested(request: &v1::KubeconfigRequest) -> Result<Option<Client<'_>>, Agen
     };
     if !(Duration::from_secs(1)..=CERT_LIFETIME).contains(&life) {
         return Err(AgentError::new(
-            "KHA2052",
+            codes::KUBECONFIG_REQUEST_INVALID,
             CONTEXT,
             "the lifetime is out of range",
             "set `--ttl` to between 1s and 8760h",
@@ -169,7 +170,7 @@ fn read(node: &Node, file: &str) -> Result<String, AgentError> {
     let path = node.config.data(&format!("pki/khad/{file}"));
     std::fs::read_to_string(&path).map_err(|error| {
         AgentError::new(
-            "KHA3047",
+            codes::ADMIN_CERTIFICATE_UNREADABLE,
             CONTEXT,
             format!("{}: {error}", path.display()),
             "run the command on a control-plane host; a witness has no administrator certificate",

@@ -10,6 +10,7 @@
 //! Local signing lets a cluster recover if all certificates expired while its hosts were off. A host whose clock is wrong until NTP
 //! sets it (no real-time clock, for example) keeps its current certificate.
 
+use khactl_errors::{chain, codes};
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
 use khactl_pki::{CertFacts, CertKey, CertKind, Pin};
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::net::{LiveCertificate, TlsFiles};
 use crate::pki::{issue, trust};
 use crate::state::agent::Agent;
@@ -177,7 +178,7 @@ async fn renew_if_due(
         }
         _ if node.raft.leader().is_none() => {
             return Err(AgentError::new(
-                "KHA3014",
+                codes::NO_QUORUM,
                 CONTEXT,
                 "the agents have no leader to sign it",
                 "run `khactl status` to check the agents",
@@ -224,7 +225,7 @@ async fn install(
     store.save_certificate(&files.cert_pem).await?;
     live.replace(&files).map_err(|error| {
         AgentError::new(
-            "KHA3040",
+            codes::AGENT_CANNOT_LISTEN,
             CONTEXT,
             chain(&error),
             "report this as a bug if it persists",
@@ -251,7 +252,7 @@ pub(crate) fn require_fresh(
 
 fn validity_error(context: &str, new: &CertFacts, now_s: i64) -> AgentError {
     AgentError::new(
-        "KHA3064",
+        codes::CERTIFICATE_DISCARDED,
         context,
         format!(
             "the new certificate is valid from {} to {}, but this host's time is {}",
@@ -274,7 +275,7 @@ fn require_clock_after_ca_start(ca: &CertFacts, now_s: i64) -> Result<(), AgentE
         return Ok(());
     }
     Err(AgentError::new(
-        "KHA3064",
+        codes::CERTIFICATE_DISCARDED,
         CONTEXT,
         format!(
             "this host's time is {}, but the cluster's CA is valid only from {}",
@@ -313,11 +314,11 @@ fn publish(node: &Node, outcome: Result<i64, AgentError>, revision: Option<u64>)
 }
 
 fn problem(host: &str, error: &AgentError) -> Problem {
-    if error.code == trust::NO_SEALING_KEY {
+    if error.code == codes::NO_SEALING_KEY {
         return crate::error::problem(host, error);
     }
     Problem {
-        code: "KHA3063".to_owned(),
+        code: codes::AGENT_RENEWAL_FAILING.to_owned(),
         host: host.to_owned(),
         text: format!(
             "the agent's own certificate is due for renewal, but has not been renewed: {} ({})",

@@ -1,17 +1,17 @@
 //! Updates khad's own sealing keys and trusted agent CAs during a rotation.
 
+use khactl_errors::{chain, codes};
 use khactl_model::state::{ClusterState, Key};
 use khactl_pki::SealingKey;
 use khactl_proto::v1;
 use std::time::Duration;
 
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::net::{LiveCertificate, TlsFiles};
 use crate::state::local_store::LocalStore;
 use crate::state::node::Node;
 use crate::time;
 
-pub(super) const NO_SEALING_KEY: &str = "KHA3307";
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const END: &str = "-----END CERTIFICATE-----";
 
@@ -47,7 +47,7 @@ pub(super) async fn fetch_sealing_keys(
             }
         }
         return Err(AgentError::new(
-            NO_SEALING_KEY,
+            codes::NO_SEALING_KEY,
             "fetch the new sealing key",
             "no reachable host has the new sealing key",
             "start the host on which the rotation was started, or abort the rotation with `khactl operation abort`",
@@ -83,7 +83,7 @@ pub(super) async fn follow_cas(
     store.save_certificate(&wanted.cert_pem).await?;
     live.replace(&wanted).map_err(|error| {
         AgentError::new(
-            "KHA3040",
+            codes::AGENT_CANNOT_LISTEN,
             "trust the agents' CAs",
             chain(&error),
             "report this as a bug if it persists",

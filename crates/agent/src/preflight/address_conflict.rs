@@ -1,5 +1,6 @@
 //! Detects address conflicts with `khavip who-has`.
 
+use khactl_errors::codes;
 use khactl_proto::v1::Finding;
 use std::net::IpAddr;
 use std::process::Stdio;
@@ -37,7 +38,7 @@ pub(super) async fn finding(own: Option<IpAddr>) -> Option<Finding> {
         .filter(|others| !others.is_empty())?;
     Some(blocking(
         "address",
-        "KHA1138",
+        codes::ADDRESS_CONFLICT,
         format!(
             "another machine also uses this host's address {address}: {}",
             others.join(", ")

@@ -1,6 +1,7 @@
 //! Checks the files that components' arguments name, on every host, before any component starts with them.
 
 use futures::future::join_all;
+use khactl_errors::codes;
 use khactl_host::access;
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{ClusterState, Host, Role};
@@ -246,7 +247,7 @@ fn refuse(context: &str, lines: &[String]) -> Result<(), AgentError> {
         return Ok(());
     }
     Err(AgentError::new(
-        "KHA2333",
+        codes::ARGUMENT_FILE_UNUSABLE,
         context,
         lines.join("\n"),
         "put each file on the named hosts, accessible to the component's user or one of its groups, or put it into spec.files, then run the \

@@ -1,5 +1,6 @@
 //! Checks that the spec's bundle is present, has the right version, is intact, and contains compatible components.
 
+use khactl_errors::{chain, codes};
 use khactl_host::HostError;
 use khactl_host::bundle::{Bundle, DigestCache, Manifest, is_noexec};
 use khactl_host::probe::{Probe, Readiness};
@@ -13,16 +14,7 @@ use std::time::Duration;
 
 use super::{blocking, passed, to_proto};
 use crate::bundle::{IMPORT_LOCALLY_ADVICE, is_fetchable, write_blocker};
-use crate::error::chain;
 
-/// The bundle cannot be opened.
-const MISSING: &str = "KHA1106";
-/// The bundle is missing and will be fetched from a member.
-const WILL_BE_FETCHED: &str = "KHA1112";
-/// The bundle is missing, and khad may not write to its directory.
-const NOT_WRITABLE: &str = "KHA1114";
-/// The bundle's binaries cannot be executed on this host.
-const NOT_EXECUTABLE: &str = "KHA1170";
 /// For `etcd --version` on a busy host.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -34,7 +26,10 @@ pub(super) async fn allow_fetchable(findings: &mut [Finding], spec: &ValidSpec, 
         let why = write_blocker(Path::new(directory));
         let noexec = noexec(directory, Path::new(directory)).await;
         let noexec = noexec.filter(|_| why.is_none());
-        for finding in findings.iter_mut().filter(|f| f.code == MISSING) {
+        for finding in findings
+            .iter_mut()
+            .filter(|f| f.code == codes::BUNDLE_UNUSABLE)
+        {
             *finding = noexec
                 .clone()
                 .unwrap_or_else(|| fetch_finding(directory, why.as_deref()));
@@ -46,7 +41,12 @@ pub(super) async fn allow_fetchable(findings: &mut [Finding], spec: &ValidSpec, 
 fn fetch_finding(directory: &str, write_blocker: Option<&str>) -> Finding {
     if let Some(why) = write_blocker {
         let finding = format!("the bundle {directory} is not on this host, and {why}");
-        return blocking("bundle", NOT_WRITABLE, finding, IMPORT_LOCALLY_ADVICE);
+        return blocking(
+            "bundle",
+            codes::BUNDLE_PATH_READ_ONLY,
+            finding,
+            IMPORT_LOCALLY_ADVICE,
+        );
     }
     Finding {
         level: Level::Info.into(),
@@ -55,7 +55,7 @@ fn fetch_finding(directory: &str, write_blocker: Option<&str>) -> Finding {
         cure: "no action is needed: this host fetches the bundle when it joins; you can also run `khactl bundle import` here \
          first"
             .into(),
-        code: WILL_BE_FETCHED.into(),
+        code: codes::BUNDLE_WILL_BE_FETCHED.into(),
     }
 }
 
@@ -73,7 +73,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
     };
     let bundle = match Bundle::open(directory, digests).await {
         Ok(bundle) => bundle,
-        Err(error) => return vec![invalid(MISSING, chain(&error))],
+        Err(error) => return vec![invalid(codes::BUNDLE_UNUSABLE, chain(&error))],
     };
     let declared = spec
         .control_plane
@@ -83,7 +83,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
     let contained = &bundle.manifest().kubernetes;
     if *contained != declared {
         return vec![invalid(
-            "KHA1107",
+            codes::BUNDLE_VERSION_MISMATCH,
             format!(
                 "the spec requires Kubernetes {declared}, but the bundle {directory} contains {contained}"
             ),
@@ -94,8 +94,8 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         .iter()
         .map(|error| {
             let code = match error {
-                HostError::BinaryAltered { .. } => "KHA1109",
-                _ => "KHA1108",
+                HostError::BinaryAltered { .. } => codes::BINARY_DIGEST_MISMATCH,
+                _ => codes::BINARY_UNUSABLE,
             };
             invalid(code, chain(error))
         })
@@ -104,7 +104,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
         let path = path.display();
         findings.push(blocking(
             "bundle",
-            "KHA1113",
+            codes::BINARY_INACCESSIBLE,
             format!(
                 "{path} is not accessible to the users that run the components of the bundle {directory}"
             ),
@@ -119,7 +119,7 @@ pub(crate) async fn findings(spec: &ValidSpec, digests: &DigestCache) -> Vec<Fin
     ] {
         if !bundle.manifest().programs.contains_key(binary) {
             findings.push(invalid(
-                "KHA1108",
+                codes::BINARY_UNUSABLE,
                 format!("the bundle {directory} does not list {binary}"),
             ));
         }
@@ -142,7 +142,7 @@ async fn noexec(directory: &str, path: &Path) -> Option<Finding> {
     is_noexec(path).await.then(|| {
         blocking(
             "bundle",
-            NOT_EXECUTABLE,
+            codes::BUNDLE_NOT_EXECUTABLE,
             format!(
                 "the bundle {directory} cannot be executed: {} is on a file system that is mounted noexec",
                 path.display()
@@ -171,7 +171,7 @@ async fn not_executable(directory: &str, bundle: &Bundle) -> Option<Finding> {
         Readiness::Ready => None,
         Readiness::NotReady { reason } => Some(blocking(
             "bundle",
-            NOT_EXECUTABLE,
+            codes::BUNDLE_NOT_EXECUTABLE,
             format!("the bundle {directory} cannot be executed: `etcd --version` failed: {reason}"),
             "allow its binaries in this host's security policy (SELinux, AppArmor, fapolicyd), or use a bundle that was built for this host",
         )),
@@ -210,7 +210,12 @@ mod tests {
         );
         let spec = ClusterSpec::parse(&spec).unwrap_or_else(|problems| panic!("{problems}"));
         let mut findings = [
-            blocking("bundle", MISSING, "no manifest", "put it there"),
+            blocking(
+                "bundle",
+                codes::BUNDLE_UNUSABLE,
+                "no manifest",
+                "put it there",
+            ),
             blocking("ports", "KHA1105", "taken", "free it"),
         ];
         allow_fetchable(&mut findings, &spec, host_arch()).await;
@@ -224,7 +229,7 @@ mod tests {
         let [bundle, port] = join_findings(&directory).await;
         assert_eq!(
             (bundle.level(), bundle.code.as_str()),
-            (Level::Info, WILL_BE_FETCHED)
+            (Level::Info, codes::BUNDLE_WILL_BE_FETCHED)
         );
         assert!(
             bundle.finding.contains(&directory.display().to_string()),
@@ -241,7 +246,7 @@ mod tests {
         let [bundle, _] = join_findings(Path::new("/proc/sys/khactl/v1.20.2")).await;
         assert_eq!(
             (bundle.level(), bundle.code.as_str()),
-            (Level::Blocking, NOT_WRITABLE)
+            (Level::Blocking, codes::BUNDLE_PATH_READ_ONLY)
         );
         assert!(bundle.finding.contains("may not write"), "{bundle:?}");
         assert!(bundle.cure.contains("--store"), "{bundle:?}");

@@ -1,6 +1,7 @@
 //! Checks that externally managed API servers respond, both directly and through the VIP. `preflight`, `init` and `join` report the
 //! results to the user. Routing depends only on khavip's own health checks.
 
+use khactl_errors::{chain, codes};
 use khactl_host::HostError;
 use khactl_host::probe::{Probe, Readiness};
 use khactl_host::tls::{Alpn, TlsMaterial};
@@ -10,7 +11,6 @@ use khactl_proto::v1::{Finding, finding::Level};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use crate::error::chain;
 use crate::state::node::Node;
 use crate::vip::health_ca;
 
@@ -39,7 +39,7 @@ pub(crate) async fn findings(spec: &ValidSpec, own: Option<IpAddr>) -> Vec<Findi
             finding: format!("spec.balancer.health.caFile: {reason}"),
             cure: "put the API servers' CA certificate at that path, in PEM format, on every host"
                 .into(),
-            code: "KHA1110".into(),
+            code: codes::HEALTH_CA_FILE_INVALID.into(),
         });
         return findings;
     }
@@ -60,7 +60,7 @@ pub(crate) async fn findings(spec: &ValidSpec, own: Option<IpAddr>) -> Vec<Findi
                 finding: format!("the API server at {address} fails its health check: {reason}"),
                 cure: "no action is needed if it starts later: init finishes when one API server responds"
                     .into(),
-                code: "KHA1111".into(),
+                code: codes::BACKEND_CHECK_FAILED.into(),
             },
         });
     }

@@ -1,6 +1,7 @@
 //! Validates arguments with the component's own binary before any host applies them. Each binary parses its arguments before it handles
 //! `--version`, without reading any file or starting anything.
 
+use khactl_errors::{chain, codes};
 use khactl_host::bundle::{Bundle, DigestCache};
 use khactl_host::probe::{Probe, Readiness};
 use khactl_host::users;
@@ -10,7 +11,7 @@ use khactl_plan::SpecChange;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 
 /// Far longer than a binary takes to print its version.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -75,7 +76,7 @@ pub(crate) async fn refuse_unknown(
         return Ok(());
     }
     Err(AgentError::new(
-        "KHA2331",
+        codes::ARGUMENTS_REJECTED,
         context,
         rejected.join("\n"),
         "correct or remove these arguments; nothing was changed",

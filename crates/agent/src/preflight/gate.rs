@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
+use khactl_errors::codes;
 use khactl_proto::v1::{Finding, finding::Level};
 use tokio::process::Command;
 
@@ -57,7 +58,7 @@ fn weak(reason: &str) -> Finding {
         ),
         cure: "run khad as root on Linux 5.8 or newer, or install nftables on Linux 5.16 or newer"
             .into(),
-        code: "KHA1190".into(),
+        code: codes::GATE_UNAVAILABLE.into(),
     }
 }
 

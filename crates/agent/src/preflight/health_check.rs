@@ -1,6 +1,7 @@
 //! Tries a changed health check against the API servers before any balancer uses it. A check that no API server passes would take them
 //! all out of service, on every host at once.
 
+use khactl_errors::{chain, codes};
 use khactl_host::probe::{Probe, Readiness};
 use khactl_host::tls::{Alpn, TlsMaterial};
 use khactl_model::spec::{HealthSpec, Mode, ValidSpec};
@@ -8,7 +9,7 @@ use khactl_model::state::{ClusterState, Key, Role};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::pki::health_client;
 use crate::preflight::external;
 use crate::state::node::Node;
@@ -44,7 +45,7 @@ pub(crate) async fn validate_change(
             .is_ok()
         {
             return Err(AgentError::new(
-                "KHA2332",
+                codes::HEALTH_CHECK_FAILS_EVERYWHERE,
                 context,
                 format!(
                     "no API server passes the new check in spec.balancer.health, but {address} passes the current one\n{}",

@@ -1,6 +1,7 @@
 //! Gathers facts about the host's kernel, clock, disk, name resolution, users and leftovers of other tools. `khactl_plan` evaluates
 //! them.
 
+use khactl_errors::{chain, codes};
 use khactl_host::network;
 use khactl_host::preflight::{self as gather, MachineFacts};
 use khactl_model::spec::ValidSpec;
@@ -11,7 +12,6 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use super::to_proto;
-use crate::error::chain;
 use crate::state::agent::Agent;
 
 /// The checks that need no measurement.
@@ -77,7 +77,7 @@ async fn disk(agent: &Agent) -> (Finding, Option<u32>) {
             check: "fsync".into(),
             finding: format!("disk latency could not be measured: {}", chain(&error)),
             cure: "check that the data directory is writable, then try again".into(),
-            code: "KHA1119".into(),
+            code: codes::DISK_LATENCY_UNKNOWN.into(),
         },
     };
     (finding, p99_us)

@@ -1,5 +1,6 @@
 //! Validates a preflight request.
 
+use khactl_errors::codes;
 use khactl_proto::v1::PreflightRequest;
 use std::net::IpAddr;
 
@@ -26,7 +27,7 @@ impl TryFrom<PreflightRequest> for Options {
     fn try_from(request: PreflightRequest) -> Result<Self, AgentError> {
         let to_error = |cause: String| {
             let advice = format!("specify the IP addresses of at most {PEERS_MAX} hosts");
-            AgentError::new("KHA1118", "check this host", cause, advice)
+            AgentError::new(codes::PEERS_INVALID, "check this host", cause, advice)
         };
         if request.peers.len() > PEERS_MAX {
             return Err(to_error(format!(

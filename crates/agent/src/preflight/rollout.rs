@@ -1,5 +1,6 @@
 //! Preconditions for rolling out changed arguments: their files are usable on every host, and no stored data becomes unreadable.
 
+use khactl_errors::codes;
 use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{ClusterSpec, ValidSpec};
@@ -80,8 +81,9 @@ pub(crate) async fn check(
     if let Some((own, restored)) = own.zip(read_keys.as_ref()) {
         let advice =
             "give the key a name that the restored backup does not use; nothing was changed";
-        encryption::with_read_keys(&own, restored)
-            .map_err(|why| AgentError::new("KHA2527", context, why, advice))?;
+        encryption::with_read_keys(&own, restored).map_err(|why| {
+            AgentError::new(codes::BACKUP_SETTINGS_CONFLICT, context, why, advice)
+        })?;
     }
     let after = match read_keys.and_then(|text| EncryptionConfig::parse(&text)) {
         Some(restored) => {
@@ -174,7 +176,7 @@ fn configs(
         .collect();
     if configs.is_empty() && !found.is_empty() {
         return Err(AgentError::new(
-            "KHA2335",
+            codes::ENCRYPTION_KEY_IN_USE,
             context,
             format!(
                 "no host has a usable {}, so the keys that the running API servers use are unknown",
@@ -205,7 +207,7 @@ async fn count_stored(node: &Node, state: &ClusterState) -> Result<Stored, Strin
 
 fn unchecked(context: &str, hosts: &str) -> AgentError {
     AgentError::new(
-        "KHA2334",
+        codes::ENCRYPTION_CHANGE_UNCHECKED,
         context,
         format!("a change to encryption must be checked on every host, and cannot be on {hosts}"),
         "upgrade and start khad there, or remove any host that is permanently lost; nothing was changed",
@@ -214,7 +216,7 @@ fn unchecked(context: &str, hosts: &str) -> AgentError {
 
 fn unreadable(context: &str, lost: &[String]) -> AgentError {
     AgentError::new(
-        "KHA2335",
+        codes::ENCRYPTION_KEY_IN_USE,
         context,
         format!(
             "the API servers would lose an encryption provider or key that is still in use:\n{}",

@@ -2,6 +2,7 @@
 //! repeatedly and records its worst wake-up latency. The round trip comes from probing the peers in the request. On a member, khavip
 //! measures both continuously.
 
+use khactl_errors::codes;
 use khactl_model::spec::Profile;
 use khactl_plan::Delay;
 use khactl_proto::v1::{Finding, finding::Level};
@@ -106,7 +107,7 @@ pub(super) fn finding(measured: &Measured, lease_ms: Option<u32>) -> Finding {
         check: "delay".into(),
         finding,
         cure: cure.into(),
-        code: "KHA1191".into(),
+        code: codes::LEASE_TIMING_UNSUPPORTED.into(),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Validates `spec.files` and the arguments that override khactl's own, before any component starts with them.
 
+use khactl_errors::codes;
 use khactl_model::command::ChangeFiles;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::{FileSpec, ValidSpec};
@@ -122,7 +123,7 @@ pub(crate) fn refuse(context: &str, lines: &[String]) -> Result<(), AgentError> 
     let advice =
         "correct spec.files or the argument, and give each file its `content`; nothing was changed";
     Err(AgentError::new(
-        "KHA2361",
+        codes::SPEC_FILE_INVALID,
         context,
         lines.join("\n"),
         advice,
@@ -174,7 +175,7 @@ fn check_overrides(
     }
     let advice = "correct these entries of extraArgs, or remove them; nothing was changed";
     Err(AgentError::new(
-        "KHA2360",
+        codes::ARGUMENT_BREAKS_KHACTL,
         context,
         lines.join("\n"),
         advice,

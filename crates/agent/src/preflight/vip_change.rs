@@ -1,6 +1,7 @@
 //! Checks that every host could hold the new VIPs before any host releases the current ones.
 
 use futures::future::join_all;
+use khactl_errors::codes;
 use khactl_model::spec::{HostFactsForSpec, ValidSpec};
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::spec::addresses::{vip_faults, vips_only_in};
@@ -57,7 +58,7 @@ pub(crate) async fn check(
     let advice = "choose a free address in the hosts' network, and start, upgrade or remove hosts that do not respond; nothing was \
      changed";
     Err(AgentError::new(
-        "KHA2311",
+        codes::NEW_VIP_UNUSABLE,
         context,
         lines.join("\n"),
         advice,

@@ -2,6 +2,7 @@
 //! the agents to elect a leader. The rules are in `khactl_plan::failover::endpoints`.
 
 use futures::future::join_all;
+use khactl_errors::chain;
 use khactl_host::etcd::KeyChange;
 use khactl_plan::failover::endpoints::{Condition, conditions, lease_prefix, may_withdraw};
 use std::collections::BTreeMap;
@@ -11,7 +12,6 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::error::chain;
 use crate::pki::api_client::api_at;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;

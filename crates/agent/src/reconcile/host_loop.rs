@@ -6,6 +6,7 @@
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use khactl_errors::{chain, codes};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentReport, ComponentState, Facts, HostReport};
 use khactl_model::status::Problem;
@@ -383,7 +384,7 @@ impl HostLoop {
         }
         self.rotated_ms = now_ms;
         if let Err(error) = khactl_host::logs::rotate(&self.agent.config.log_dir).await {
-            tracing::warn!(error = %crate::error::chain(&error), "logs were not rotated");
+            tracing::warn!(error = %chain(&error), "logs were not rotated");
         }
     }
 }
@@ -492,7 +493,7 @@ fn report(
 
 fn kept_store(host: &str, path: &std::path::Path) -> Problem {
     Problem {
-        code: khactl_plan::problem::REPLACED_DATA.to_owned(),
+        code: codes::REPLACED_DATA.to_owned(),
         host: host.to_owned(),
         text: format!(
             "{} contains a Raft store that a repair quarantined",
@@ -504,7 +505,7 @@ fn kept_store(host: &str, path: &std::path::Path) -> Problem {
 
 fn full_disk(host: &str) -> Problem {
     Problem {
-        code: "KHA3016".to_owned(),
+        code: codes::RAFT_DISK_FULL.to_owned(),
         host: host.to_owned(),
         text: "the disk with the Raft store is full: this host cannot accept cluster changes".to_owned(),
         advice: "free disk space in khad's data directory (dataDir in khad.yaml, /var/lib/khactl by default)".to_owned(),

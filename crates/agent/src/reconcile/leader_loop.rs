@@ -1,5 +1,6 @@
 //! The leader's reconcile loop: plans and executes cluster-wide changes (Raft, etcd and lease membership). It is idle on other hosts.
 
+use khactl_errors::{chain, codes};
 use khactl_host::etcd::EtcdClient;
 use khactl_model::facts::EtcdMemberFact;
 use khactl_model::spec::Mode;
@@ -237,7 +238,7 @@ impl LeaderLoop {
             })
             .ok_or_else(|| {
                 AgentError::new(
-                    "KHA2020",
+                    codes::HOST_NOT_FOUND,
                     "change the Raft membership",
                     format!("there is no host with id {host_id}"),
                     "report this as a bug",
@@ -351,7 +352,7 @@ impl LeaderLoop {
         }
         self.etcd.as_ref().map(|(_, client)| client).ok_or_else(|| {
             AgentError::new(
-                "KHA3062",
+                codes::ETCD_CERTIFICATE_MISSING,
                 context,
                 "no etcd client is available",
                 "try again",
@@ -376,7 +377,7 @@ impl LeaderLoop {
             Err(error) => {
                 // A renewed certificate is read again with a new client.
                 self.etcd = None;
-                tracing::debug!(error = %crate::error::chain(&error), "etcd did not list its members");
+                tracing::debug!(error = %chain(&error), "etcd did not list its members");
                 None
             }
         }
@@ -402,7 +403,7 @@ pub(crate) fn with_cluster_cx<T>(
     let state = node.state();
     let spec = state.readable_spec().ok_or_else(|| {
         AgentError::new(
-            "KHA3048",
+            codes::STATE_INCOMPLETE,
             context,
             "the cluster state has no spec yet",
             "wait until this host has caught up with the others, then try again",

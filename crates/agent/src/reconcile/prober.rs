@@ -4,6 +4,7 @@
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use khactl_errors::chain;
 use khactl_host::probe::{Probe, Readiness, RepeatedProbe};
 use khactl_host::tls::{Alpn, TlsMaterial};
 use khactl_model::component::ComponentName;
@@ -287,7 +288,7 @@ fn build_probe(target: &Target, action: &ProbeAction) -> Result<Probe, String> {
             port.unwrap_or_else(|| target.address.port()),
         )
     };
-    let unusable = |error: khactl_host::HostError| crate::error::chain(&error);
+    let unusable = |error: khactl_host::HostError| chain(&error);
     match action {
         ProbeAction::TcpSocket(socket) => Ok(Probe::tcp(at(socket.port))),
         ProbeAction::Exec(exec) => Ok(Probe::exec(

@@ -10,6 +10,7 @@
 //!
 //! An unresponsive khavip is killed ([`Silence`]) and then handled like any other exit.
 
+use khactl_errors::{chain, codes};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{Facts, ProcessFact, VipFact, VipMeasured};
 use khactl_model::state::{ClusterState, Key};
@@ -25,7 +26,7 @@ use tokio::sync::oneshot;
 use zeroize::Zeroizing;
 
 use crate::config::sibling_binary;
-use crate::error::{AgentError, chain, problem};
+use crate::error::{AgentError, problem};
 use crate::pki::health_client::HealthClient;
 use crate::pki::issue;
 use crate::pki::issue::LEASE_KEY;
@@ -340,7 +341,7 @@ impl VipLoop {
             .await
             .map_err(|error| {
                 AgentError::new(
-                    "KHA3060",
+                    codes::CONFIG_PUSH_FAILED,
                     "push the configuration to khavip",
                     chain(&error),
                     "see `khactl logs khavip`",

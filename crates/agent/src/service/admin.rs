@@ -1,5 +1,6 @@
 //! Serves user requests over the Unix socket or port 9443. `access` has already checked the caller's role.
 
+use khactl_errors::codes;
 use khactl_model::command::Command;
 use khactl_model::status::JournalEntry;
 use khactl_proto::v1::{self, admin_server::Admin};
@@ -45,7 +46,7 @@ impl AdminService {
                 return AgentError::new(&problem.code, context, problem.text, problem.advice);
             }
             AgentError::new(
-                "KHA3050",
+                codes::NOT_A_MEMBER,
                 context,
                 "this host is not a member of a cluster",
                 "create a cluster with `khactl init --vip ADDRESS`, or join one with the command that `khactl token create --print-join-command` prints on a member",
@@ -230,8 +231,14 @@ impl Admin for AdminService {
             .rev()
             .map(|(id, operation)| JournalEntry { id, operation })
             .collect();
-        let json = serde_json::to_string(&entries)
-            .map_err(|error| AgentError::new("KHA3051", context, error, "report this as a bug"))?;
+        let json = serde_json::to_string(&entries).map_err(|error| {
+            AgentError::new(
+                codes::STATUS_NOT_ENCODED,
+                context,
+                error,
+                "report this as a bug",
+            )
+        })?;
         let json = self.redacted_json(&request, json);
         Ok(Response::new(v1::ReadJournalResponse { json }))
     }
@@ -434,7 +441,7 @@ impl Admin for AdminService {
         let khavip = VipClient::new(&self.agent.config.vip_socket());
         let balancer = khavip.balancer().await.ok_or_else(|| {
             AgentError::new(
-                "KHA3052",
+                codes::KHAVIP_UNREACHABLE,
                 "show the balancer",
                 "this host's khavip does not respond",
                 "see `khactl logs khavip`; `khactl status` shows whether it should be running",

@@ -1,6 +1,7 @@
 //! Keeps the copies of backups that the backup host sends. Only the spec says where: a caller names a target, never a directory.
 
 use khactl_backup::{Directory, Target};
+use khactl_errors::codes;
 use khactl_model::spec::TargetSpec;
 use khactl_proto::v1::{self, backup_copies_server::BackupCopies};
 use std::sync::Arc;
@@ -51,7 +52,7 @@ impl BackupCopiesService {
             _ => {
                 let cause = format!("this host's spec has no target {name:?} on all hosts");
                 Err(AgentError::new(
-                    "KHA2525",
+                    codes::TARGET_NOT_FOUND,
                     CONTEXT,
                     cause,
                     "wait until this host has caught up",

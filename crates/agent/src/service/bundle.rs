@@ -1,5 +1,6 @@
 //! Serves this host's bundles to other hosts. Only the files of the spec's bundle or of an upgrade in progress are accessible.
 
+use khactl_errors::{chain, codes};
 use khactl_host::bundle::Manifest;
 use khactl_host::digest;
 use khactl_proto::v1::{self, bundle_server::Bundle};
@@ -13,7 +14,7 @@ use tokio_stream::Stream;
 use tonic::{Request, Response, Status};
 
 use crate::bundle::RequiredBundle;
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::lifecycle::membership::require_member;
 use crate::state::node::Node;
 
@@ -121,7 +122,7 @@ fn chunks(file: File) -> impl Stream<Item = Result<v1::ProgramChunk, Status>> + 
 
 fn unavailable(cause: impl std::fmt::Display) -> AgentError {
     AgentError::new(
-        "KHA3070",
+        codes::BUNDLE_NOT_ON_HOST,
         CONTEXT,
         cause,
         "the requesting host tries another host automatically",

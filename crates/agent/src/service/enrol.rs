@@ -1,5 +1,6 @@
 //! Admits joining hosts. The leader decides; other hosts forward the request to it.
 
+use khactl_errors::{chain, codes};
 use khactl_model::command::{AdmitHost, Command, OperationKind};
 use khactl_model::rehearsal::is_rehearsal;
 use khactl_model::state::{ClusterState, Key};
@@ -37,7 +38,7 @@ impl EnrolService {
         let received_ms = time::wall_ms();
         let address: IpAddr = request.address.parse().map_err(|_| {
             AgentError::new(
-                "KHA2030",
+                codes::JOIN_ADDRESS_INVALID,
                 CONTEXT,
                 format!("`{}` is not an IP address", request.address),
                 "set advertiseAddress in /etc/khactl/khad.yaml, then run `systemctl restart khad`",
@@ -45,7 +46,7 @@ impl EnrolService {
         })?;
         if !is_dns_label(&request.host_name) {
             return Err(AgentError::new(
-                "KHA2034",
+                codes::HOST_NAME_INVALID,
                 CONTEXT,
                 "the host's name is not a DNS label",
                 "set hostName in its /etc/khactl/khad.yaml, using lowercase letters, digits and hyphens",
@@ -58,7 +59,7 @@ impl EnrolService {
         });
         if !token_valid {
             return Err(AgentError::new(
-                "KHA2010",
+                codes::TOKEN_UNKNOWN,
                 CONTEXT,
                 "the token is not known to this cluster",
                 "create a new token on a member with `khactl token create`",
@@ -68,7 +69,7 @@ impl EnrolService {
         // This also keeps out a host that does not support the cluster's feature level.
         if request.version != env!("CARGO_PKG_VERSION") {
             return Err(AgentError::new(
-                "KHA2031",
+                codes::JOIN_VERSION_MISMATCH,
                 CONTEXT,
                 format!(
                     "the host runs khad {}, but the cluster runs {}",
@@ -80,7 +81,7 @@ impl EnrolService {
         }
         if request.clock_ms.abs_diff(received_ms) > CLOCK_SKEW_MAX_MS {
             return Err(AgentError::new(
-                "KHA2032",
+                codes::JOIN_CLOCK_SKEW,
                 CONTEXT,
                 format!(
                     "the clocks differ: {} on the joining host, {} on this member",
@@ -110,11 +111,11 @@ impl EnrolService {
         if !state.hosts.contains_key(&request.host_name) {
             net::probe_back(back, &key_pin).await.map_err(|error| {
                 AgentError::new(
-                    "KHA2033",
+                    codes::JOINER_UNREACHABLE,
                     CONTEXT,
                     format!(
                         "the joining host is not reachable at its advertised address {back}: {}",
-                        crate::error::chain(&error)
+                        chain(&error)
                     ),
                     "check advertiseAddress in its /etc/khactl/khad.yaml, and that port 9443 is open between the hosts",
                 )
@@ -200,7 +201,7 @@ pub(super) fn refuse_in_rehearsal(context: &str, state: &ClusterState) -> Result
         return Ok(());
     }
     Err(AgentError::new(
-        "KHA2582",
+        codes::REHEARSAL_ACCEPTS_NO_JOINS,
         context,
         "the cluster is a rehearsal copy, which accepts no joins",
         "use a host of the original cluster; if that cluster is lost, restore it on a clean host without `--rehearsal`",

@@ -6,6 +6,7 @@ use axum::http::{StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use khactl_errors::{chain, codes};
 use khactl_host::metrics::{ETCD_PORT, scrape};
 use khactl_model::component::ComponentName;
 use khactl_model::metrics::PORT;
@@ -20,7 +21,6 @@ use tokio::sync::Semaphore;
 use tonic::service::Routes;
 
 use super::access::{self, Level};
-use crate::error::chain;
 use crate::net::{Caller, LiveCertificate, LoopbackListener, NetError, TlsListener};
 use crate::pki::clients::{self, Client};
 use crate::state::agent::Agent;
@@ -180,7 +180,7 @@ async fn bind<T, F: Future<Output = Result<T, NetError>>>(
             }
             Err(error) => agent.metrics_faults.send_modify(|faults| {
                 let problem = Problem {
-                    code: khactl_plan::problem::METRICS_PORT.to_owned(),
+                    code: codes::METRICS_PORT_UNAVAILABLE.to_owned(),
                     host: agent.config.host_name.clone(),
                     text: format!("the metrics are not served: {}", chain(&error)),
                     advice: format!(

@@ -1,6 +1,7 @@
 //! Events, logs and support bundles.
 
 use futures::StreamExt;
+use khactl_errors::codes;
 use khactl_model::event::{self, Event};
 use khactl_model::state::UserRole;
 use khactl_proto::v1::{self, monitoring_server::Monitoring};
@@ -86,7 +87,7 @@ impl AdminService {
         let node = self.node(context)?;
         let Some(host) = node.state().hosts.get(&request.host).cloned() else {
             return Err(AgentError::new(
-                "KHA2020",
+                codes::HOST_NOT_FOUND,
                 context,
                 format!("there is no host {}", request.host),
                 "`khactl status` lists the hosts",

@@ -1,5 +1,6 @@
 //! The `Peer` service, which the other agents call.
 
+use khactl_errors::codes;
 use khactl_model::facts::HostReport;
 use khactl_model::spec::ClusterSpec;
 use khactl_proto::entry;
@@ -51,7 +52,7 @@ impl PeerService {
             Ok(name)
         } else {
             Err(AgentError::new(
-                "KHA3020",
+                codes::CALLER_NOT_MEMBER,
                 "handle a request from another agent",
                 format!("{name} is not a host of this cluster"),
                 "join the host to the cluster again",
@@ -69,8 +70,9 @@ impl Peer for PeerService {
     ) -> Result<Response<v1::ProposeResponse>, Status> {
         let context = "forward a change to the leader";
         let caller = self.caller(&request)?;
-        let mut entry = entry::decode(&request.into_inner().entry)
-            .map_err(|error| AgentError::new("KHA3011", context, error, "upgrade khad"))?;
+        let mut entry = entry::decode(&request.into_inner().entry).map_err(|error| {
+            AgentError::new(codes::ENTRY_UNDECODABLE, context, error, "upgrade khad")
+        })?;
         features::check(&self.node, context, &entry.command).await?;
         rollout::check_forwarded(&self.node, &caller, &entry.command)?;
         entry.actor = actor_of(&caller, entry.actor);

@@ -1,5 +1,6 @@
 //! Creates, lists and revokes join tokens for the `Admin` service.
 
+use khactl_errors::codes;
 use khactl_model::command::{AddToken, Command};
 use khactl_model::state::Role;
 use khactl_pki::JoinToken;
@@ -26,7 +27,7 @@ pub(super) async fn create(
     super::enrol::refuse_in_rehearsal(CREATE, &node.state())?;
     if request.ttl_ms == 0 || request.ttl_ms > TTL_MAX_MS {
         return Err(AgentError::new(
-            "KHA2041",
+            codes::TOKEN_TTL_INVALID,
             CREATE,
             format!("a TTL of {} ms is out of range", request.ttl_ms),
             "set `--ttl` to between 1s and 168h",
@@ -42,7 +43,7 @@ pub(super) async fn create(
     };
     let Some(role) = role else {
         return Err(AgentError::new(
-            "KHA2040",
+            codes::TOKEN_ROLE_UNKNOWN,
             CREATE,
             format!("there is no role `{}`", request.role),
             "use control-plane, witness or worker",
@@ -50,7 +51,7 @@ pub(super) async fn create(
     };
     if request.uses == 0 || request.uses > USES_MAX {
         return Err(AgentError::new(
-            "KHA2042",
+            codes::TOKEN_USES_INVALID,
             CREATE,
             format!("{} uses is out of range", request.uses),
             format!("set `--uses` to between 1 and {USES_MAX}"),

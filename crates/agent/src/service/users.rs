@@ -1,5 +1,6 @@
 //! Issues, lists and revokes identities for remote access.
 
+use khactl_errors::codes;
 use khactl_model::command::Command;
 use khactl_model::state::{Key, User, UserRole};
 use khactl_pki::{CERT_LIFETIME, CaName};
@@ -17,7 +18,8 @@ const NAME_BYTES_MAX: usize = 63;
 
 /// `root` is the Unix socket's name in the audit trail.
 fn validate(request: &v1::AddUserRequest) -> Result<(UserRole, Duration), AgentError> {
-    let invalid = |cause: &str, advice: &str| AgentError::new("KHA2800", ADD, cause, advice);
+    let invalid =
+        |cause: &str, advice: &str| AgentError::new(codes::USER_INVALID, ADD, cause, advice);
     let name = &request.name;
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
     if name.len() > NAME_BYTES_MAX

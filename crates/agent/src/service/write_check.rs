@@ -1,5 +1,6 @@
 //! `khactl status` tries a write. Components can pass every probe while a webhook or etcd refuses all writes.
 
+use khactl_errors::codes;
 use khactl_kube::ApiError;
 use khactl_model::status::Problem;
 use serde_json::Value;
@@ -53,7 +54,7 @@ pub(super) async fn complete(node: &Node, json: String) -> String {
         "see the other problems, `khactl etcd status` and `khactl logs kube-apiserver`; an admission webhook that hangs has this effect too"
     };
     let problem = Problem {
-        code: khactl_plan::problem::NO_WRITES.to_owned(),
+        code: codes::WRITES_REJECTED.to_owned(),
         host: String::new(),
         text: format!("the Kubernetes API does not accept writes: {cause}"),
         advice: advice.to_owned(),

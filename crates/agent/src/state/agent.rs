@@ -4,6 +4,7 @@
 //! idle ──init / join──► member ──(next start)──► member
 //! ```
 
+use khactl_errors::codes;
 use khactl_host::bundle::DigestCache;
 use khactl_host::process::Processes;
 use khactl_model::status::Problem;
@@ -109,7 +110,7 @@ impl Agent {
         let _ = self.start.send((member, answer)).await;
         answered.await.unwrap_or_else(|_| {
             Err(AgentError::new(
-                "KHA3040",
+                codes::AGENT_CANNOT_LISTEN,
                 "start as a member",
                 "khad is shutting down",
                 "run the command again once khad is running",

@@ -2,6 +2,7 @@
 //!
 //! An agent that cannot parse the active spec uses the newest revision that it can parse.
 
+use khactl_errors::codes;
 use khactl_model::spec::{ClusterSpec, ValidSpec};
 use khactl_model::state::ClusterState;
 use khactl_model::status::Problem;
@@ -64,7 +65,7 @@ impl CurrentSpec {
     /// The problem to report if this host has fallen back to an older revision.
     pub(crate) fn problem(&self, host: &str) -> Option<Problem> {
         Some(Problem {
-            code: khactl_plan::problem::SPEC_UNREADABLE.to_owned(),
+            code: codes::SPEC_UNREADABLE.to_owned(),
             host: host.to_owned(),
             text: format!(
                 "khad {} cannot read spec revision {}, and keeps using revision {} on this host",

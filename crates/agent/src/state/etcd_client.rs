@@ -1,5 +1,6 @@
 //! The agent's own client of the cluster's etcd.
 
+use khactl_errors::codes;
 use khactl_host::etcd::EtcdClient;
 use khactl_host::tls::{Alpn, TlsMaterial};
 use khactl_model::state::{ClusterState, EtcdStage, Host};
@@ -48,7 +49,7 @@ pub(crate) fn connect_within(
         let path = config.data(&format!("pki/khad/{file}"));
         std::fs::read(&path).map_err(|error| {
             AgentError::new(
-                "KHA3062",
+                codes::ETCD_CERTIFICATE_MISSING,
                 context,
                 format!("{}: {error}", path.display()),
                 "wait until this host's certificates are issued",

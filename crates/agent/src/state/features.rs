@@ -1,5 +1,6 @@
 //! Keeps commands that some agent could not decode out of the Raft log, and raises the feature level.
 
+use khactl_errors::codes;
 use khactl_model::command::Command;
 use khactl_model::status::{ClusterStatus, HostStatus};
 use khactl_plan::REPORT_FRESH_MS;
@@ -43,7 +44,7 @@ pub(crate) async fn require(
         return Ok(());
     };
     Err(AgentError::new(
-        "KHA2340",
+        codes::FEATURE_LEVEL_TOO_LOW,
         context,
         format!("{feature} requires feature level {level}, and the cluster is at level {present}"),
         steps_to(&host_levels(node).await, level),
@@ -60,7 +61,7 @@ async fn check_hosts(node: &Node, level: u32) -> Result<(), AgentError> {
         return Ok(());
     }
     Err(AgentError::new(
-        "KHA2341",
+        codes::FEATURE_LEVEL_UNSUPPORTED,
         RAISE,
         format!(
             "not every host is known to support feature level {level}: {}",

@@ -10,6 +10,7 @@
 //! identity/copy           from feature level 1 on: a second copy of all these but departed.json
 //! ```
 
+use khactl_errors::{chain, codes};
 use khactl_host::files::{self, Attributes, Owner};
 use khactl_model::command::OperationKind;
 use std::path::PathBuf;
@@ -18,7 +19,7 @@ use tokio::sync::Mutex;
 use zeroize::Zeroizing;
 
 use crate::config::Config;
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::net::TlsFiles;
 use crate::state::identity_copy::{FILES, IdentityCopy};
 use crate::state::member::{Contact, Member};
@@ -26,7 +27,8 @@ use crate::state::removal::RemovalRecord;
 use khactl_pki::SealingKey;
 
 /// The error codes for a lost or damaged host identity.
-pub(crate) const IDENTITY_LOST: [&str; 2] = ["KHA3041", "KHA3043"];
+pub(crate) const IDENTITY_LOST: [&str; 2] =
+    [codes::MEMBER_FILE_CORRUPT, codes::IDENTITY_FILE_DAMAGED];
 /// The directory of the identity's copy.
 pub(crate) const IDENTITY: &str = "identity";
 /// The directory of the unencrypted backup that an upgrade takes if the spec has no backup targets.
@@ -392,7 +394,7 @@ pub(crate) fn own_user() -> Owner {
 
 fn store_error(context: &str, error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
-        "KHA3042",
+        codes::AGENT_IO,
         context,
         chain(error),
         "check that the disk has free space and that the directory is owned by root",

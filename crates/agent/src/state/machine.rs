@@ -1,5 +1,6 @@
 //! The cluster state as Raft's state machine.
 
+use khactl_errors::codes;
 use khactl_model::state::{AuditEntry, ClusterState, Refused};
 use khactl_proto::entry;
 use serde::{Deserialize, Serialize};
@@ -69,7 +70,7 @@ impl khactl_raft::Machine for ClusterMachine {
             }
             // `check_command` keeps such an entry out of every log that this build accepts.
             Err(error) => Err(Refused {
-                code: "KHA2003",
+                code: codes::ENTRY_TOO_NEW,
                 wrong: error.to_string(),
                 advice: "upgrade khad on this host".to_owned(),
             }),

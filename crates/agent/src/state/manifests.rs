@@ -2,13 +2,14 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use khactl_errors::{chain, codes};
 use khactl_kube::manifest::Package;
 use khactl_model::command::Command;
 use khactl_model::manifests::{Activate, CHUNK_BYTES, ManifestCommand, ManifestSet};
 use khactl_pki::{NONCE_BYTES, SealingKey};
 use khactl_proto::v1::ChangeManifestsResponse;
 
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::state::node::Node;
 
 const CONTEXT: &str = "store manifests";
@@ -83,7 +84,7 @@ pub(crate) async fn reseal(
         return Ok(false);
     }
     let bytes = open(node, name, set)
-        .map_err(|why| AgentError::new("KHA3044", CONTEXT, why, "apply the set again"))?;
+        .map_err(|why| AgentError::new(codes::PKI_ERROR, CONTEXT, why, "apply the set again"))?;
     let resealed = ManifestSet {
         payload: seal(node, name, nonce, &bytes)?.as_str().into(),
         ..set.clone()
@@ -102,7 +103,12 @@ fn seal(
         .sealing()
         .seal(&node.member.cluster_id, &sealed_name(name), nonce, bytes);
     let sealed = sealed.map_err(|error| {
-        AgentError::new("KHA3044", CONTEXT, chain(&error), "report this as a bug")
+        AgentError::new(
+            codes::PKI_ERROR,
+            CONTEXT,
+            chain(&error),
+            "report this as a bug",
+        )
     })?;
     Ok(STANDARD.encode(sealed))
 }

@@ -1,5 +1,6 @@
 //! What this member keeps for events, alerts and metrics. None of it is replicated, so it works without a quorum.
 
+use khactl_errors::chain;
 use khactl_host::files::{self, Attributes};
 use khactl_model::event::Event;
 use khactl_model::state::ClusterState;
@@ -13,7 +14,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::error::chain;
 
 /// Relative to the data directory.
 pub(crate) const EVENTS_FILE: &str = "state/events.json";

@@ -2,6 +2,7 @@
 //!
 //! Every change to the replicated state goes through [`Node::propose`], which forwards it if another host is the leader.
 
+use khactl_errors::{chain, codes};
 use khactl_model::command::{Command, Entry};
 use khactl_model::facts::HostReport;
 use khactl_model::state::{ClusterState, Host};
@@ -17,7 +18,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 use crate::config::Config;
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::net::Peers;
 use crate::state::addresses::Announced;
 use crate::state::backup::BackupView;
@@ -376,7 +377,7 @@ impl Node {
             .and_then(|r| r.map(drop).map_err(|_| ()))
             .map_err(|()| {
                 AgentError::new(
-                    "KHA3012",
+                    codes::HOST_LAGGING,
                     context,
                     "this host is behind the others",
                     "wait until it has caught up",
@@ -397,7 +398,7 @@ fn decode_result(context: &str, answer: &[u8]) -> Result<u64, AgentError> {
             rejected.advice,
         )),
         Err(error) => Err(AgentError::new(
-            "KHA3011",
+            codes::ENTRY_UNDECODABLE,
             context,
             chain(&error),
             "run the same version of khad on all hosts",
@@ -409,11 +410,11 @@ fn decode_result(context: &str, answer: &[u8]) -> Result<u64, AgentError> {
 pub(crate) fn raft_error(context: &str, error: &khactl_raft::Error) -> AgentError {
     use khactl_raft::Error;
     let (kind, code) = match error {
-        Error::NotLeader { .. } => (tonic::Code::Aborted, "KHA3013"),
-        Error::NoQuorum { .. } => (tonic::Code::Unavailable, "KHA3014"),
-        Error::OutcomeUnknown => (tonic::Code::Unknown, "KHA3015"),
-        Error::DiskFull { .. } => (tonic::Code::ResourceExhausted, "KHA3016"),
-        _ => (tonic::Code::Internal, "KHA3017"),
+        Error::NotLeader { .. } => (tonic::Code::Aborted, codes::LEADER_NOT_FOUND),
+        Error::NoQuorum { .. } => (tonic::Code::Unavailable, codes::NO_QUORUM),
+        Error::OutcomeUnknown => (tonic::Code::Unknown, codes::LEADER_CHANGED),
+        Error::DiskFull { .. } => (tonic::Code::ResourceExhausted, codes::RAFT_DISK_FULL),
+        _ => (tonic::Code::Internal, codes::RAFT_ERROR),
     };
     let mut failure = AgentError::new(
         code,

@@ -1,5 +1,6 @@
 //! What this host knows of its own removal from the cluster.
 
+use khactl_errors::codes;
 use khactl_model::status::{ClusterStatus, Problem};
 use serde::{Deserialize, Serialize};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,8 +11,6 @@ use crate::error::AgentError;
 use crate::net;
 use crate::state::member::Member;
 
-/// The error code that a removed host receives from its peers and shows in its status.
-pub(crate) const REMOVED: &str = "KHA3021";
 /// Advice on adding a removed host again.
 pub(crate) const REJOIN_ADVICE: &str = "to add the host again, run `khactl reset` on it, then join it with a new token. If a recovery or a restore removed it, it may \
      have newer data than the cluster: first copy /var/lib/khactl/etcd to a safe place";
@@ -49,13 +48,15 @@ impl MembershipStatus {
     /// Records that a peer rejected a call or did not respond.
     pub fn record_failure(&self, status: &Status) {
         self.leader_contact.store(false, Ordering::Relaxed);
-        let Some(refusal) = net::refusal(status).filter(|refusal| refusal.code == REMOVED) else {
+        let Some(refusal) =
+            net::refusal(status).filter(|refusal| refusal.code == codes::HOST_REMOVED)
+        else {
             return;
         };
         let why = refusal.wrong;
         if self.removed.set(why.clone()).is_ok() {
             tracing::error!(
-                code = REMOVED,
+                code = codes::HOST_REMOVED,
                 why,
                 "this host was removed from the cluster; cleaning up"
             );
@@ -106,7 +107,7 @@ impl RemovalRecord {
 
     pub fn problem(&self) -> Problem {
         Problem {
-            code: REMOVED.to_owned(),
+            code: codes::HOST_REMOVED.to_owned(),
             host: self.host_name.clone(),
             text: self.why.clone(),
             advice: REJOIN_ADVICE.to_owned(),

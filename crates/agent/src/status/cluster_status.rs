@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use khactl_backup::Signer;
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::state::Key;
 use khactl_model::status::{BackupStatus, ClusterStatus};
@@ -161,6 +162,11 @@ pub(crate) async fn local_json(node: &Node) -> Result<String, AgentError> {
 /// None in practice: the status has no foreign types.
 pub(crate) fn to_json(status: &ClusterStatus) -> Result<String, AgentError> {
     serde_json::to_string(status).map_err(|error| {
-        AgentError::new("KHA3051", "show the status", error, "report this as a bug")
+        AgentError::new(
+            codes::STATUS_NOT_ENCODED,
+            "show the status",
+            error,
+            "report this as a bug",
+        )
     })
 }

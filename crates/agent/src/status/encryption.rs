@@ -1,5 +1,6 @@
 //! Which keys have encrypted the Secrets in etcd.
 
+use khactl_errors::codes;
 use khactl_model::state::Key;
 use khactl_plan::spec::encryption::{FLAG, key_of, storage_prefix};
 use khactl_proto::v1;
@@ -24,7 +25,7 @@ pub(crate) async fn scan(
     let prefix = spec.and_then(|spec| storage_prefix(&spec)).ok_or_else(|| {
         let cause = "the API servers keep their data in an etcd that khactl does not run";
         AgentError::new(
-            "KHA2715",
+            codes::SECRETS_IN_EXTERNAL_ETCD,
             CONTEXT,
             cause,
             "use an encryption configuration of your own; see docs/encryption.md",

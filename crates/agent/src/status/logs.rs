@@ -1,5 +1,6 @@
 //! A component's log as a stream.
 
+use khactl_errors::{chain, codes};
 use khactl_host::logs;
 use khactl_model::component::ComponentName;
 use khactl_proto::v1;
@@ -9,7 +10,7 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 use crate::config::Config;
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 
 /// A stream of a log's bytes.
 pub(crate) type LogStream = Pin<Box<dyn Stream<Item = Result<v1::LogChunk, Status>> + Send>>;
@@ -30,7 +31,7 @@ pub(crate) async fn read(
 ) -> Result<LogStream, AgentError> {
     let Some(component) = ComponentName::parse(&request.component) else {
         return Err(AgentError::new(
-            "KHA3030",
+            codes::COMPONENT_UNKNOWN,
             CONTEXT,
             format!("there is no component `{}`", request.component),
             format!(
@@ -89,7 +90,7 @@ fn following(follow: logs::Follow) -> impl Stream<Item = Result<v1::LogChunk, St
 
 fn unreadable(error: &khactl_host::HostError) -> AgentError {
     AgentError::new(
-        "KHA3031",
+        codes::LOG_UNREADABLE,
         CONTEXT,
         chain(error),
         "a component that has never been started here has no log",

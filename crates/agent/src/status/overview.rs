@@ -3,13 +3,13 @@
 
 mod vip;
 
+use khactl_errors::codes;
 use khactl_model::facts::{ComponentState, HostReport};
 use khactl_model::state::{ClusterState, EtcdStage, Host, OperationState, Role};
 use khactl_model::status::{
     CertificateStatus, ClusterStatus, ComponentStatus, EtcdStatus, HostStatus, OperationStatus,
     Problem, VipStatus,
 };
-use khactl_plan::problem::{DEGRADED, REPAIRING, STORE_DAMAGED};
 use std::collections::BTreeMap;
 
 use crate::state::views::RaftView;
@@ -53,7 +53,8 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         let fresh = report.filter(|(_, age)| *age < SILENT_MS).map(|(r, _)| r);
         let mut status = host_status(view, host, fresh);
         let damaged = view.problems.iter().any(|found| {
-            found.host == host.name && [STORE_DAMAGED, REPAIRING].contains(&found.code.as_str())
+            found.host == host.name
+                && [codes::STORE_DAMAGED, codes::HOST_REPAIRING].contains(&found.code.as_str())
         });
         if damaged && host.removal.is_none() {
             "degraded".clone_into(&mut status.state);
@@ -61,7 +62,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
         let degraded = status.state == "degraded";
         if status.state == "silent" && view.raft.leading {
             problems.push(Problem {
-                code: "KHA3001".into(),
+                code: codes::AGENT_NOT_REPORTING.into(),
                 host: host.name.clone(),
                 text: "its agent is not reporting".into(),
                 advice: format!(
@@ -114,7 +115,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
     }
     if has_no_holder(view) {
         problems.push(Problem {
-            code: "KHA3023".into(),
+            code: codes::VIP_NOT_HELD.into(),
             host: String::new(),
             text: "no host of this cluster holds the VIP".into(),
             advice:
@@ -174,7 +175,7 @@ pub(crate) fn overview(view: &View<'_>) -> ClusterStatus {
 
 pub(crate) fn no_leader() -> Problem {
     Problem {
-        code: "KHA3003".into(),
+        code: codes::NO_LEADER.into(),
         host: String::new(),
         text:
             "the agents have no leader: the cluster cannot be changed, but components keep running"
@@ -189,7 +190,7 @@ fn not_serving(host: &Host, report: &HostReport) -> Option<Problem> {
     let found =
         components.find(|c| !matches!(c.state, ComponentState::Ready | ComponentState::Absent))?;
     Some(Problem {
-        code: DEGRADED.into(),
+        code: codes::HOST_DEGRADED.into(),
         host: host.name.clone(),
         text: format!(
             "the host is degraded: {} is not ready: {}",
@@ -204,7 +205,7 @@ fn not_serving(host: &Host, report: &HostReport) -> Option<Problem> {
 
 fn replication_stuck(host: &Host, behind: u64) -> Problem {
     Problem {
-        code: khactl_plan::problem::REPLICATION_STUCK.into(),
+        code: codes::REPLICATION_STUCK.into(),
         host: host.name.clone(),
         text: format!(
             "replication is stuck: the host lacks {behind} of the leader's log entries, so it receives no cluster changes \

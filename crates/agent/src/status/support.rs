@@ -1,6 +1,7 @@
 //! The files of a support bundle. Each host removes the secrets from its own logs before they leave it.
 
 use futures::future::join_all;
+use khactl_errors::chain;
 use khactl_model::component::ComponentName;
 use khactl_plan::redact::Redactor;
 use khactl_proto::v1;
@@ -10,7 +11,6 @@ use std::time::Duration;
 
 use super::{cluster_status, events};
 use crate::config::Config;
-use crate::error::chain;
 use crate::state::agent::Agent;
 use crate::state::node::Node;
 

@@ -1,5 +1,6 @@
 //! The state of the manifest sets, and the workload part of `status`.
 
+use khactl_errors::codes;
 use khactl_kube::health;
 use khactl_model::manifests::{ManifestSet, ObjectState, ObjectStatus, RESERVED_PREFIX, SetStatus};
 use khactl_model::spec::ClusterSpec;
@@ -60,8 +61,14 @@ pub(crate) async fn list_here(
             (set, seen) => vec![set_status(name, set, seen)],
         }
     };
-    let json = serde_json::to_string(&sets)
-        .map_err(|error| AgentError::new("KHA3051", CONTEXT, error, "report this as a bug"))?;
+    let json = serde_json::to_string(&sets).map_err(|error| {
+        AgentError::new(
+            codes::STATUS_NOT_ENCODED,
+            CONTEXT,
+            error,
+            "report this as a bug",
+        )
+    })?;
     Ok(v1::ListManifestsResponse { json })
 }
 
@@ -69,7 +76,7 @@ pub(crate) async fn list_here(
 pub(crate) fn no_such_set(context: &str, name: &str) -> AgentError {
     let cause = format!("there is no manifest set {name}");
     AgentError::new(
-        "KHA2405",
+        codes::SET_NOT_FOUND,
         context,
         cause,
         "`khactl manifests list` shows the sets",
@@ -122,9 +129,12 @@ pub(super) fn complete(status: &mut ClusterStatus, node: &Node, spec: &ClusterSp
         status.vip.holder = None;
         status.vip.fencing.clear();
         status.hosts.iter_mut().for_each(|host| host.vip.clear());
-        status
-            .problems
-            .retain(|problem| !matches!(problem.code.as_str(), "KHA3023" | "KHA3004"));
+        status.problems.retain(|problem| {
+            !matches!(
+                problem.code.as_str(),
+                codes::VIP_NOT_HELD | codes::FENCING_WEAK
+            )
+        });
     }
     let state = node.state();
     let view = node.workloads.leader.borrow();
@@ -168,7 +178,7 @@ fn failed(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {
         "the manifest"
     };
     Some(Problem {
-        code: "KHA3203".to_owned(),
+        code: codes::OBJECT_NOT_APPLIED.to_owned(),
         host: String::new(),
         text: format!(
             "in the manifest set {name}, {}{more} failed: {}",
@@ -187,7 +197,7 @@ pub(crate) fn kept(name: &str, objects: &[ObjectStatus]) -> Option<Problem> {
         .filter(|object| object.state == ObjectState::Kept);
     let kept: Vec<String> = kept.map(|status| status.object.to_string()).collect();
     (!kept.is_empty()).then(|| Problem {
-        code: "KHA3213".to_owned(),
+        code: codes::OBJECT_NOT_OWNED.to_owned(),
         host: String::new(),
         text: format!("{name} does not modify objects that khactl did not create: {}", kept.join(", ")),
         advice: "set spec.addons.takeOver to overwrite these objects, or delete them, or disable the add-on".to_owned(),

@@ -2,6 +2,7 @@
 //! report a duration.
 
 use futures::future::join_all;
+use khactl_errors::{chain, codes};
 use khactl_model::facts::VipFact;
 use khactl_model::state::{ClusterState, Host, Role};
 use khactl_plan::REPORT_FRESH_MS;
@@ -10,7 +11,7 @@ use khactl_raft::Error;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::state::node::{Node, raft_error};
 use crate::time;
 use crate::vip::client::VipClient;
@@ -42,7 +43,7 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
         .is_some_and(|spec| spec.vip.addresses.is_empty())
     {
         return Err(AgentError::new(
-            "KHA2407",
+            codes::CLUSTER_HAS_NO_VIP,
             VIP,
             "this cluster has no VIP: clients use spec.endpoint",
             "take the host out of rotation at your load balancer",
@@ -51,7 +52,7 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
     let target = target(&state, host_name, VIP)?;
     if target.role == Role::Witness {
         return Err(AgentError::new(
-            "KHA2201",
+            codes::VIP_TARGET_IS_WITNESS,
             VIP,
             format!("{host_name} is a witness: it votes and never holds the VIP"),
             "specify a control-plane host",
@@ -59,7 +60,7 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
     }
     if !state.lease.members.contains(&target.id) {
         return Err(AgentError::new(
-            "KHA2202",
+            codes::VIP_TARGET_NOT_MEMBER,
             VIP,
             format!("{host_name} is not a member of the lease"),
             "wait until `khactl status` shows it as a member of the lease",
@@ -105,7 +106,7 @@ pub(crate) async fn vip(node: &Node, host_name: &str) -> Result<v1::TransferResp
 
 fn no_holder() -> AgentError {
     AgentError::new(
-        "KHA2203",
+        codes::VIP_TRANSFER_WITHOUT_HOLDER,
         VIP,
         "no reachable host holds the VIP",
         "`khactl status` shows why each host does not hold it",
@@ -114,7 +115,7 @@ fn no_holder() -> AgentError {
 
 fn keeps_moving(holder: &Host) -> AgentError {
     AgentError::new(
-        "KHA2203",
+        codes::VIP_TRANSFER_WITHOUT_HOLDER,
         VIP,
         format!(
             "the VIP keeps moving between hosts; {} held it last",
@@ -126,7 +127,7 @@ fn keeps_moving(holder: &Host) -> AgentError {
 
 fn not_acquired(target: &Host) -> AgentError {
     AgentError::new(
-        "KHA2207",
+        codes::VIP_NOT_ACQUIRED,
         VIP,
         format!(
             "the VIP was released, but {} did not acquire it",
@@ -145,7 +146,7 @@ pub(crate) async fn own_view(node: &Node) -> Option<VipFact> {
 fn target(state: &ClusterState, host_name: &str, context: &str) -> Result<Host, AgentError> {
     state.hosts.get(host_name).cloned().ok_or_else(|| {
         AgentError::new(
-            "KHA2020",
+            codes::HOST_NOT_FOUND,
             context,
             format!("there is no host {host_name}"),
             "`khactl status` lists the hosts",
@@ -157,7 +158,7 @@ fn refuse_unfit(target: &Host, view: Option<&VipFact>) -> Result<(), AgentError>
     let name = &target.name;
     let Some(view) = view else {
         return Err(AgentError::new(
-            "KHA2204",
+            codes::VIP_TARGET_UNREACHABLE,
             VIP,
             format!("khavip on {name} does not respond"),
             format!("check that {name} is up, and see `khactl logs khavip --host {name}`"),
@@ -172,7 +173,7 @@ fn refuse_unfit(target: &Host, view: Option<&VipFact>) -> Result<(), AgentError>
         reason => reason,
     };
     Err(AgentError::new(
-        "KHA2205",
+        codes::VIP_TARGET_INELIGIBLE,
         VIP,
         format!("{name} cannot hold the VIP now: {why}"),
         format!("fix the cause; see `khactl logs khavip --host {name}` for details"),
@@ -264,9 +265,9 @@ pub(crate) async fn own_hand_over(node: &Node, successor_id: u64) -> Result<bool
         .await
         .map_err(|error| {
             AgentError::new(
-                "KHA2206",
+                codes::VIP_HOLDER_REFUSED,
                 VIP,
-                crate::error::chain(&error),
+                chain(&error),
                 "see `khactl logs khavip`",
             )
         })
@@ -311,7 +312,7 @@ pub(crate) async fn leader_here(
     }
     if !node.raft.status().borrow().is_voter(target.id) {
         return Err(AgentError::new(
-            "KHA2211",
+            codes::LEADER_TARGET_NOT_VOTER,
             LEADER,
             format!("{host_name} is not a Raft voter"),
             "wait until `khactl status` shows it as a voter",
@@ -320,13 +321,13 @@ pub(crate) async fn leader_here(
     match node.raft.transfer_leader(target.id).await {
         Ok(()) => Ok(v1::TransferResponse { moved: true, from }),
         Err(error @ Error::Behind { .. }) => Err(AgentError::new(
-            "KHA2212",
+            codes::LEADER_TARGET_BEHIND,
             LEADER,
             &error,
             format!("check that {host_name} is up and reachable, then try again"),
         )),
         Err(error @ Error::Transfer { .. }) => Err(AgentError::new(
-            "KHA2213",
+            codes::LEADER_TRANSFER_FAILED,
             LEADER,
             &error,
             "check the current leader with `khactl status`, then try again",

@@ -9,6 +9,7 @@ mod list;
 mod restore;
 mod source;
 
+use khactl_errors::codes;
 use khactl_proto::v1::{DrillRequest, ListBackupsRequest};
 use serde::de::DeserializeOwned;
 use tonic::Code;
@@ -19,9 +20,6 @@ use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::refusal::failure;
-
-/// The agent's error code for a valid but unconfirmed request. The message describes what the request would do.
-const NEEDS_CONFIRMATION: &str = "KHA2520";
 
 pub(super) async fn run(
     agent: &Agent,
@@ -65,7 +63,7 @@ fn failed(doing: &str) -> impl Fn(khactl_backup::Error) -> Failure {
 fn parse_answer<T: DeserializeOwned>(doing: &str, json: &str) -> Result<T, Failure> {
     serde_json::from_str(json).map_err(|error| {
         Failure::new(
-            "KHA0908",
+            codes::CLIENT_VERSION_MISMATCH,
             doing,
             format!("cannot parse the agent's response: {error}"),
             "install the same version of khactl and khad",

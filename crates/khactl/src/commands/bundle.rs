@@ -6,10 +6,11 @@ use khactl_bundle::{
     Access, BackoffPolicy, BundleError, BundleOptions, Imported, Source, Store, create, host_arch,
     install,
 };
+use khactl_errors::chain;
 
 use crate::cli::{BundleCommand, BundleCreateArgs, BundleImportArgs};
 use crate::commands::new_spec::Bundle;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::{Output, table};
 use bar::Bar;
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use jiff::Timestamp;
+use khactl_errors::codes;
 use khactl_proto::v1::apply_config_request::Mode;
 use khactl_proto::v1::{
     ApplyConfigRequest, ApplyConfigResponse, ConfigChange, ReadConfigRequest, SpecRevision,
@@ -163,7 +164,7 @@ async fn rollback(agent: &Agent, revision: u64, output: Output) -> Result<(), Fa
     let present = known.last().cloned().unwrap_or_default();
     let Some(spec) = known.into_iter().find(|spec| spec.revision == revision) else {
         return Err(Failure::new(
-            "KHA2303",
+            codes::SPEC_REVISION_NOT_FOUND,
             CHANGE,
             format!("there is no revision {revision}"),
             "`khactl config history` lists the stored revisions",

@@ -2,11 +2,14 @@
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
+use khactl_errors::codes;
+
 use crate::failure::Failure;
 
 /// `what` describes the consequence, and `word` is what the user must type.
 pub(super) fn confirm(doing: &str, what: &str, word: &str) -> Result<(), Failure> {
-    let refused = |wrong: &str, advice: &str| Failure::new("KHA0914", doing, wrong, advice);
+    let refused =
+        |wrong: &str, advice: &str| Failure::new(codes::NOT_CONFIRMED, doing, wrong, advice);
     if !io::stdin().is_terminal() {
         let wrong = "this cannot be undone, and standard input is not a terminal";
         return Err(refused(wrong, "rerun with --yes to confirm"));

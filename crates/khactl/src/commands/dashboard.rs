@@ -10,6 +10,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use khactl_errors::{chain, codes};
 use khactl_proto::v1::{EventsRequest, StatusRequest};
 use serde_json::json;
 use subtle::ConstantTimeEq;
@@ -18,7 +19,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 
 use crate::cli::DashboardArgs;
 use crate::connection::Agent;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::Output;
 use crate::refusal::failure;
 
@@ -71,7 +72,7 @@ struct Dashboard {
 pub(super) async fn run(agent: Agent, args: &DashboardArgs, output: Output) -> Result<(), Failure> {
     let failed = |error: &dyn std::error::Error| {
         Failure::new(
-            "KHA0960",
+            codes::DASHBOARD_NOT_SERVED,
             DOING,
             chain(error),
             "choose another --port, or omit it",
@@ -166,7 +167,7 @@ impl Dashboard {
         }
         let late = |_| {
             Err(Failure::new(
-                "KHA0907",
+                codes::AGENT_DISCONNECTED,
                 DOING,
                 format!("the agent at {} does not answer", self.agent),
                 "check that host, or use --endpoint with another one",

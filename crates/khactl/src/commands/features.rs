@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
+use khactl_errors::codes;
 use khactl_proto::v1::{UpgradeFeaturesRequest, UpgradeFeaturesResponse};
 use serde::Serialize;
 
@@ -59,7 +60,7 @@ async fn ask(agent: &Agent, dry_run: bool) -> Result<UpgradeFeaturesResponse, Fa
     match answer.await {
         Ok(answer) => Ok(answer.into_inner()),
         Err(status) if status.code() == tonic::Code::Unimplemented => Err(Failure::new(
-            "KHA2341",
+            codes::FEATURE_LEVEL_UNSUPPORTED,
             DOING,
             "the connected khad is older than 0.2.0",
             "upgrade khad on every host, then run `khactl upgrade features`",

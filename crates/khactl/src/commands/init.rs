@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use khactl_bundle::Store;
+use khactl_errors::codes;
 use khactl_model::command::INIT_ON_RECORD;
 use khactl_proto::v1::finding::Level;
 use khactl_proto::v1::{Finding, InitRequest, PreflightRequest, ReadConfigRequest};
@@ -18,8 +19,6 @@ use crate::refusal::failure;
 const CHECKING: &str = "check this host";
 /// The preflight checks that `init` also enforces, and that do not depend on the bundle.
 const EARLY_CHECKS: [&str; 4] = ["spec", "vip", "address", "ports"];
-/// The data directory lacks space.
-const DISK_FULL: &str = "KHA1103";
 
 const NEXT_STEPS: &str = "
 To add two hosts, run this here, and then run the command that it prints on each of them:
@@ -108,12 +107,14 @@ fn refuse_blocking(findings: &[Finding]) -> Result<(), Failure> {
     let blocking: Vec<_> = findings
         .iter()
         .filter(|found| found.level() == Level::Blocking)
-        .filter(|found| EARLY_CHECKS.contains(&found.check.as_str()) || found.code == DISK_FULL)
+        .filter(|found| {
+            EARLY_CHECKS.contains(&found.check.as_str()) || found.code == codes::DATA_DISK_FULL
+        })
         .collect();
     let code = match blocking.as_slice() {
         [] => return Ok(()),
         [only] => only.code.as_str(),
-        _ => "KHA1100",
+        _ => codes::PREFLIGHT_FAILED,
     };
     let (wrong, mut advice): (Vec<_>, Vec<_>) = blocking
         .iter()
@@ -150,7 +151,7 @@ mod tests {
         assert_eq!(refuse_blocking(&findings), Ok(()));
         findings.push(finding(Level::Blocking, "vip", "KHA1136"));
         assert_eq!(refuse_blocking(&findings).unwrap_err().code, "KHA1136");
-        findings.push(finding(Level::Blocking, "disk", DISK_FULL));
+        findings.push(finding(Level::Blocking, "disk", codes::DATA_DISK_FULL));
         assert_eq!(refuse_blocking(&findings).unwrap_err().code, "KHA1100");
     }
 }

@@ -4,7 +4,9 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use crate::failure::{Failure, chain};
+use khactl_errors::{chain, codes};
+
+use crate::failure::Failure;
 
 /// Far more than keys or CA certificates need; guards against a wrong file name.
 const BYTES_MAX: usize = 1 << 20;
@@ -48,7 +50,7 @@ pub(super) fn absolute(path: &Path) -> Result<String, Failure> {
 
 pub(super) fn unreadable(path: &Path, wrong: impl Into<String>) -> Failure {
     Failure::new(
-        "KHA0940",
+        codes::INPUT_FILE_UNUSABLE,
         format!("read {}", path.display()),
         wrong,
         CHECK_PATH,

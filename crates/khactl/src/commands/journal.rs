@@ -1,5 +1,6 @@
 //! `khactl operation`: the journal.
 
+use khactl_errors::{chain, codes};
 use khactl_model::command::OperationKind;
 use khactl_model::state::{Operation, OperationState};
 use khactl_model::status::JournalEntry;
@@ -8,7 +9,7 @@ use serde_json::json;
 
 use crate::cli::OperationCommand;
 use crate::connection::Agent;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::{Output, table};
 use crate::refusal::failure;
 
@@ -26,7 +27,7 @@ pub(super) async fn run(
             let entries = read(agent).await?;
             let Some(entry) = entries.into_iter().find(|entry| entry.id == *id) else {
                 return Err(Failure::new(
-                    "KHA2001",
+                    codes::OPERATION_NOT_FOUND,
                     "show an operation",
                     format!("operation {id} is not in the journal"),
                     "`khactl operation list` lists the operations; the journal keeps the last 200",
@@ -78,7 +79,7 @@ async fn read(agent: &Agent) -> Result<Vec<JournalEntry>, Failure> {
         .map_err(|status| failure(agent, doing, &status))?;
     serde_json::from_str(&answer.into_inner().json).map_err(|error| {
         Failure::new(
-            "KHA0908",
+            codes::CLIENT_VERSION_MISMATCH,
             doing,
             chain(&error),
             "install the same version of khactl and khad",

@@ -1,5 +1,6 @@
 //! `khactl kubeconfig`.
 
+use khactl_errors::codes;
 use khactl_proto::v1::KubeconfigRequest;
 use serde::Serialize;
 
@@ -41,7 +42,7 @@ pub(super) async fn run(
     if answer.expires_at_ms == 0 && (args.group.is_some() || args.ttl.is_some()) {
         let wrong = "the connected khad is older than 0.2.0, and cannot issue such a certificate";
         return Err(Failure::new(
-            "KHA2052",
+            codes::KUBECONFIG_REQUEST_INVALID,
             "create a kubeconfig",
             wrong,
             "upgrade khad on that host",

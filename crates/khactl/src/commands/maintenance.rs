@@ -1,6 +1,7 @@
 //! `khactl repair` and `khactl etcd`.
 
 use indicatif::HumanBytes;
+use khactl_errors::codes;
 use khactl_model::status::{ClusterStatus, EtcdStatus};
 use khactl_proto::v1::{DefragmentRequest, DisarmRequest, RepairRequest};
 use serde::Serialize;
@@ -41,7 +42,7 @@ pub(super) async fn etcd(
             if members.iter().all(|member| member.health.is_none()) {
                 let advice = "`khactl status` shows why";
                 return Err(Failure::new(
-                    "KHA2601",
+                    codes::MAINTENANCE_UNSAFE,
                     "list etcd's alarms",
                     "no etcd member responds",
                     advice,
@@ -85,7 +86,7 @@ async fn members(agent: &Agent) -> Result<Vec<EtcdStatus>, Failure> {
             Err(Failure::new(&only.code, doing, &only.text, &only.advice))
         }
         _ if etcd.is_empty() => Err(Failure::new(
-            "KHA2602",
+            codes::ETCD_EXTERNAL_MODE,
             doing,
             "khactl does not run etcd in external mode",
             "use the tools that manage this cluster's etcd",

@@ -4,6 +4,7 @@ mod files;
 
 use std::time::Duration;
 
+use khactl_errors::{chain, codes};
 use khactl_model::manifests::{ObjectState, SetStatus};
 use khactl_proto::v1::{
     ApplyManifestsRequest, ChangeManifestsResponse, DeleteManifestsRequest, ListManifestsRequest,
@@ -13,7 +14,7 @@ use serde_json::json;
 
 use crate::cli::{ManifestsCommand, ManifestsOptions};
 use crate::connection::Agent;
-use crate::failure::{Exit, Failure, chain};
+use crate::failure::{Exit, Failure};
 use crate::output::{Output, table};
 use crate::refusal::failure;
 use crate::timespan;
@@ -24,7 +25,6 @@ const LIST: &str = "list the manifests";
 const POLL: Duration = Duration::from_millis(250);
 /// A failure of an unchanged set may predate its fix: the leader retries within this time.
 const RETRIED_WITHIN: Duration = Duration::from_secs(17);
-const NO_SUCH_SET: &str = "KHA2405";
 
 #[derive(Serialize)]
 struct Outcome {
@@ -83,7 +83,7 @@ async fn list(agent: &Agent, name: &str) -> Result<Vec<SetStatus>, Failure> {
         .json;
     serde_json::from_str(&json).map_err(|error| {
         Failure::new(
-            "KHA0908",
+            codes::CLIENT_VERSION_MISMATCH,
             LIST,
             chain(&error),
             "install the same version of khactl and khad",
@@ -128,7 +128,7 @@ async fn follow(
                         _ => {}
                     }
                 }
-                Err(failure) if failure.code == NO_SUCH_SET => {
+                Err(failure) if failure.code == codes::SET_NOT_FOUND => {
                     set = bare("deleted");
                     return;
                 }
@@ -163,7 +163,7 @@ fn verdict(doing: &str, set: &SetStatus, timed_out: Option<Duration>) -> Result<
         let advice = format!(
             "the leader keeps trying; see `khactl manifests list {name}` and `khactl status`"
         );
-        return Err(Failure::new("KHA0933", doing, wrong, advice).not_ready());
+        return Err(Failure::new(codes::MANIFESTS_TIMED_OUT, doing, wrong, advice).not_ready());
     }
     let failed = set
         .objects
@@ -176,7 +176,12 @@ fn verdict(doing: &str, set: &SetStatus, timed_out: Option<Duration>) -> Result<
         return Ok(());
     }
     let advice = "the set is stored, and the leader keeps trying; correct the manifest, or delete an object whose immutable field has changed";
-    Err(Failure::new("KHA0932", doing, failed.join("\n"), advice))
+    Err(Failure::new(
+        codes::MANIFESTS_REJECTED,
+        doing,
+        failed.join("\n"),
+        advice,
+    ))
 }
 
 fn render_sets(sets: &[SetStatus]) -> String {

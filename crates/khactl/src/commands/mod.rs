@@ -8,6 +8,7 @@ mod config;
 mod confirmation;
 mod dashboard;
 mod events;
+mod explain;
 mod features;
 mod init;
 mod input;
@@ -41,9 +42,11 @@ mod version;
 use std::future::Future;
 use std::process::ExitCode;
 
+use khactl_errors::{chain, codes};
+
 use crate::cli::{Cli, Command};
 use crate::connection::Agent;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::Output;
 
 pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
@@ -85,6 +88,7 @@ pub(crate) fn run(cli: &Cli) -> Result<ExitCode, Failure> {
         Command::SupportBundle(args) => block_on(support_bundle::run(&agent()?, args, output)),
         Command::User(command) => block_on(user::run(&agent()?, command, output)),
         Command::Lab(command) => return lab::run(command, output),
+        Command::Explain { code } => explain::run(code, output),
         Command::Version => version::run(output),
         Command::Completion { shell } => completion::run(*shell),
         Command::Manual { into } => manual::run(into),
@@ -99,7 +103,7 @@ fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<T, F
         .build()
         .map_err(|error| {
             Failure::new(
-                "KHA0912",
+                codes::RUNTIME_NOT_STARTED,
                 "start",
                 chain(&error),
                 "check whether this host is out of memory or file descriptors",

@@ -5,10 +5,11 @@ use std::io::{self, Write};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
+use khactl_errors::{chain, codes};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags};
 use tempfile::{NamedTempFile, TempPath};
 
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 /// Mode 0600. If it is dropped before [`NewFile::finish`], nothing remains.
 pub(super) struct NewFile {
@@ -72,10 +73,15 @@ fn unwritable(path: &Path, error: &io::Error) -> Failure {
     let doing = format!("write {}", path.display());
     if error.kind() == io::ErrorKind::AlreadyExists {
         let advice = "choose another name, or delete the file first";
-        return Failure::new("KHA0941", doing, "it already exists", advice);
+        return Failure::new(
+            codes::OUTPUT_FILE_EXISTS,
+            doing,
+            "it already exists",
+            advice,
+        );
     }
     let advice = "check that the directory exists, is writable and has free space";
-    Failure::new("KHA0942", doing, chain(error), advice)
+    Failure::new(codes::OUTPUT_FILE_UNWRITABLE, doing, chain(error), advice)
 }
 
 #[cfg(test)]

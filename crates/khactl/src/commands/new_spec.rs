@@ -4,11 +4,12 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use khactl_bundle::{BundleError, Imported, MANIFEST, Manifest, Store, host_arch};
+use khactl_errors::{chain, codes};
 use khactl_model::spec::{ClusterSpec, RECOMMENDED_SECURITY};
 
 use crate::cli::{DEFAULT_ETCD, NewSpecArgs, Vip};
 use crate::commands::input;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 /// Stands for the file name in messages.
 pub(super) const FILE: &str = "generated spec";
@@ -138,7 +139,7 @@ fn validate(yaml: &str) -> Result<(), Failure> {
     };
     let code = match found.problems.as_slice() {
         [only] => only.code.to_string(),
-        _ => "KHA1000".to_owned(),
+        _ => codes::SPEC_ERRORS.to_owned(),
     };
     let (wrong, advice): (Vec<_>, Vec<_>) = found
         .problems

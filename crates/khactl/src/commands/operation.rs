@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use khactl_errors::codes;
 use khactl_lab::measure::now_us;
 use khactl_proto::v1::Progress;
 use khactl_proto::v1::progress::State;
@@ -61,7 +62,7 @@ pub(super) async fn follow_until(
             }
         }
         Err(Failure::new(
-            "KHA0907",
+            codes::AGENT_DISCONNECTED,
             operation,
             "the agent stopped before the operation finished",
             format!("rerun the same {operation} command to resume"),
@@ -70,7 +71,7 @@ pub(super) async fn follow_until(
     match tokio::time::timeout(timeout, following).await {
         Ok(outcome) => outcome,
         Err(_) => Err(Failure::new(
-            "KHA0906",
+            codes::COMMAND_TIMED_OUT,
             operation,
             format!("not ready after {}", timespan::show(timeout)),
             format!(

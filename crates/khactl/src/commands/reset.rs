@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Output as ProcessOutput, Stdio};
 use std::time::Duration;
 
+use khactl_errors::{chain, codes};
 use khactl_proto::v1::{CheckResetRequest, ResetRequest, StatusRequest};
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -13,16 +14,12 @@ use tokio::process::Command;
 use crate::cli::{ResetArgs, SOCKET};
 use crate::commands::confirmation::confirm;
 use crate::connection::Agent;
-use crate::failure::{Exit, Failure, chain};
+use crate::failure::{Exit, Failure};
 use crate::output::Output;
 use crate::refusal::failure;
 use crate::timespan;
 
 const DOING: &str = "reset this host";
-/// The error code of an agent that is not a member.
-const IDLE: &str = "KHA3050";
-/// The error code when no agent listens on the socket.
-const NO_AGENT: &str = "KHA0901";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -81,7 +78,7 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
                     kept: answer.into_inner().kept,
                 })
             }
-            Err(failure) if failure.code == NO_AGENT => offline(socket, args).await,
+            Err(failure) if failure.code == codes::AGENT_NOT_RUNNING => offline(socket, args).await,
             Err(failure) => Err(failure),
         }
     };
@@ -89,7 +86,7 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
         .await
         .map_err(|_| {
             Failure::new(
-                "KHA0915",
+                codes::RESET_TIMED_OUT,
                 DOING,
                 format!(
                     "the reset has not finished, or khad has not restarted, after {}",
@@ -122,7 +119,7 @@ async fn wait_until_idle(agent: &Agent) {
     loop {
         if let Ok(mut client) = agent.connect().await
             && let Err(status) = client.status(StatusRequest {}).await
-            && failure(agent, DOING, &status).code == IDLE
+            && failure(agent, DOING, &status).code == codes::NOT_A_MEMBER
         {
             return;
         }
@@ -133,7 +130,7 @@ async fn wait_until_idle(agent: &Agent) {
 async fn offline(socket: &Path, args: &ResetArgs) -> Result<Cleaned, Failure> {
     let unable = |wrong: String| {
         Failure::new(
-            "KHA0916",
+            codes::KHAD_BINARY_MISSING,
             DOING,
             wrong,
             "install khad in the same directory as khactl, or run `systemctl start khad`",

@@ -2,6 +2,7 @@
 
 use std::io::{self, IsTerminal};
 
+use khactl_errors::codes;
 use khactl_proto::v1::RestartRequest;
 
 use crate::cli::RestartArgs;
@@ -10,9 +11,6 @@ use crate::commands::operation;
 use crate::connection::Agent;
 use crate::failure::Failure;
 use crate::output::Output;
-
-/// The agent's error code if the restart would interrupt service.
-const NEEDS_CONFIRMATION: &str = "KHA2353";
 
 pub(super) async fn run(agent: &Agent, args: &RestartArgs, output: Output) -> Result<(), Failure> {
     let restart = async |accept_interruption| {
@@ -34,7 +32,9 @@ pub(super) async fn confirm_interruption(
     run: impl AsyncFn(bool) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     match run(accepted).await {
-        Err(refusal) if refusal.code == NEEDS_CONFIRMATION && io::stdin().is_terminal() => {
+        Err(refusal)
+            if refusal.code == codes::INTERRUPTION_NOT_CONFIRMED && io::stdin().is_terminal() =>
+        {
             confirm(&refusal.doing, &refusal.wrong, word)?;
             run(true).await
         }

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
+use khactl_errors::{chain, codes};
+
 use crate::commands::input;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 /// Far more than a spec needs; guards against a wrong file name.
 const BYTES_MAX: u64 = 1 << 20;
@@ -13,7 +15,7 @@ pub(super) fn read(path: &Path) -> Result<(String, String), Failure> {
     if path == Path::new("-") {
         let text = input::text(path).map_err(|failure| {
             Failure::new(
-                "KHA0903",
+                codes::INPUT_UNREADABLE,
                 "read the spec from standard input",
                 failure.wrong,
                 "pipe a spec into the command, or pass a file name to -f",
@@ -23,7 +25,12 @@ pub(super) fn read(path: &Path) -> Result<(String, String), Failure> {
     }
     let name = path.display().to_string();
     let failure = |wrong: String, advice: &str| {
-        Failure::new("KHA0903", format!("read {name}"), wrong, advice)
+        Failure::new(
+            codes::INPUT_UNREADABLE,
+            format!("read {name}"),
+            wrong,
+            advice,
+        )
     };
     let unreadable = |error: std::io::Error| failure(chain(&error), input::CHECK_PATH);
     let size = std::fs::metadata(path).map_err(unreadable)?.len();

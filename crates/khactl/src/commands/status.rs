@@ -6,12 +6,13 @@ mod page;
 use std::io::Write as _;
 use std::time::Duration;
 
+use khactl_errors::{chain, codes};
 use khactl_model::status::ClusterStatus;
 use khactl_proto::v1::StatusRequest;
 
 use crate::cli::{Format, StatusArgs};
 use crate::connection::Agent;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::{Output, line};
 use crate::refusal::failure;
 use crate::timestamp;
@@ -60,7 +61,7 @@ async fn fetch_json(agent: &Agent) -> Result<String, Failure> {
         .await
         .unwrap_or_else(|_| {
             Err(Failure::new(
-                "KHA0907",
+                codes::AGENT_DISCONNECTED,
                 doing,
                 format!("khad has not responded for {} s", RESPONSE_TIMEOUT.as_secs()),
                 "check for a stalled disk, and see `systemctl status khad` and `journalctl -u khad -e`; the components keep running",
@@ -102,7 +103,7 @@ fn redraw(page: &str) -> Result<(), Failure> {
 
 fn unparsable(error: &serde_json::Error) -> Failure {
     Failure::new(
-        "KHA0908",
+        codes::CLIENT_VERSION_MISMATCH,
         "read the agent's status",
         chain(error),
         "install the same version of khactl and khad",

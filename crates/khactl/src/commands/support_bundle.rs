@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use khactl_errors::codes;
 use khactl_proto::v1::SupportFilesRequest;
 use serde_json::json;
 
@@ -54,7 +55,7 @@ pub(super) async fn run(
     }
     let archive = pack(&name, &files, now.as_second().unsigned_abs()).map_err(|error| {
         Failure::new(
-            "KHA0909",
+            codes::UNSPECIFIED_AGENT_ERROR,
             DOING,
             error.to_string(),
             "install the same version of khactl and khad",

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use khactl_errors::codes;
 use khactl_proto::v1::{TransferRequest, TransferResponse};
 use serde::Serialize;
 use tonic::{Response, Status};
@@ -92,7 +93,7 @@ async fn wait(
 
 fn timed_out(messages: &Messages, waited: Duration) -> Failure {
     Failure::new(
-        "KHA0913",
+        codes::TRANSFER_TIMED_OUT,
         messages.doing,
         format!("no response within {} ms", waited.as_millis()),
         "`khactl status` shows the current VIP holder and leader",

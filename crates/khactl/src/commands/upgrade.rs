@@ -4,6 +4,7 @@ use std::fmt::Write;
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
+use khactl_errors::codes;
 use khactl_model::status::UpgradeStatus;
 use khactl_model::upgrade_plan::UpgradePlan;
 use khactl_proto::v1::{FinalizeUpgradeRequest, RollBackUpgradeRequest, UpgradeRequest};
@@ -116,7 +117,7 @@ async fn plan(agent: &Agent, target: &UpgradeTarget) -> Result<UpgradePlan, Fail
         .json;
     serde_json::from_str(&json).map_err(|error| {
         Failure::new(
-            "KHA3011",
+            codes::ENTRY_UNDECODABLE,
             DOING,
             error.to_string(),
             "install the same version of khactl and khad",
@@ -129,7 +130,7 @@ fn refuse_blocked(plan: &UpgradePlan) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::new(
-        "KHA2704",
+        codes::UPGRADE_CHECKS_FAILED,
         DOING,
         plan.blockers.join("\n"),
         "fix the errors above and rerun the command; nothing was changed",

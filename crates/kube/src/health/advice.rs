@@ -1,5 +1,6 @@
 //! Advisories about workloads: nothing has failed yet.
 
+use khactl_errors::codes;
 use khactl_model::spec::{ClusterSpec, Mode};
 use khactl_model::state::{Host, Role};
 use khactl_model::status::Problem;
@@ -39,7 +40,7 @@ pub fn hosts_without_node<'a>(
         .map(|host| {
             let text = "it is not a Ready node, so its API server may not reach webhooks and aggregated APIs in Pods";
             let advice = "join it as a tainted node, as docs/workers.md describes; if it is one, check its kubelet";
-            problem("KHA3210", &host.name, text.to_owned(), advice.to_owned())
+            problem(codes::HOST_NOT_A_NODE, &host.name, text.to_owned(), advice.to_owned())
         })
         .collect()
 }
@@ -54,7 +55,7 @@ pub fn node_restriction_dropped(spec: &ClusterSpec) -> Option<Problem> {
     (!kept).then(|| {
         let text = "enable-admission-plugins in apiServer.extraArgs drops NodeRestriction, so any kubelet can modify other Nodes and their Pods";
         let advice = "add NodeRestriction to that list, then run `khactl config apply`";
-        problem("KHA3211", "", text.to_owned(), advice.to_owned())
+        problem(codes::NODE_RESTRICTION_DROPPED, "", text.to_owned(), advice.to_owned())
     })
 }
 
@@ -63,6 +64,6 @@ pub fn no_addons(spec: &ClusterSpec) -> Option<Problem> {
     (spec.control_plane.mode == Mode::Managed && spec.addons.is_unset()).then(|| {
         let text = "the spec has no addons, so khactl installs neither CoreDNS nor kube-proxy";
         let advice = "add `addons: {coredns: {}, kubeProxy: {}}` to the spec; set `enabled: false` in each if you install them yourself";
-        problem("KHA3212", "", text.to_owned(), advice.to_owned())
+        problem(codes::NO_ADDONS, "", text.to_owned(), advice.to_owned())
     })
 }

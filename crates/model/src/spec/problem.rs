@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use khactl_errors::codes;
 use serde::Serialize;
 
 use super::Position;
@@ -59,66 +60,38 @@ pub enum Code {
 }
 
 impl Code {
-    /// Every code, for the documentation's completeness test.
-    pub const ALL: [Self; 23] = [
-        Self::Syntax,
-        Self::UnknownField,
-        Self::Malformed,
-        Self::Missing,
-        Self::Duplicate,
-        Self::WrongKind,
-        Self::OutOfRange,
-        Self::UnusableVip,
-        Self::TwoVipsPerFamily,
-        Self::NetworkConflict,
-        Self::PortConflict,
-        Self::Exclusive,
-        Self::TimingOrder,
-        Self::ModeConflict,
-        Self::VipInsideClusterNetwork,
-        Self::BackendIsBalancer,
-        Self::VipIsHostAddress,
-        Self::VipOutsideNetwork,
-        Self::InterfaceMissing,
-        Self::InterfaceDown,
-        Self::HostInsideClusterNetwork,
-        Self::PortTaken,
-        Self::HostFamilyMismatch,
-    ];
-
-    /// The number after `KHA`.
-    pub const fn number(self) -> u16 {
+    pub const fn as_str(self) -> &'static str {
         match self {
-            Self::Syntax => 1001,
-            Self::UnknownField => 1002,
-            Self::Malformed => 1003,
-            Self::Missing => 1004,
-            Self::Duplicate => 1005,
-            Self::WrongKind => 1006,
-            Self::OutOfRange => 1007,
-            Self::UnusableVip => 1008,
-            Self::TwoVipsPerFamily => 1009,
-            Self::NetworkConflict => 1010,
-            Self::PortConflict => 1011,
-            Self::Exclusive => 1012,
-            Self::TimingOrder => 1013,
-            Self::ModeConflict => 1014,
-            Self::VipInsideClusterNetwork => 1015,
-            Self::BackendIsBalancer => 1016,
-            Self::VipIsHostAddress => 1020,
-            Self::VipOutsideNetwork => 1021,
-            Self::InterfaceMissing => 1022,
-            Self::InterfaceDown => 1023,
-            Self::HostInsideClusterNetwork => 1024,
-            Self::PortTaken => 1025,
-            Self::HostFamilyMismatch => 1026,
+            Self::Syntax => codes::SPEC_SYNTAX,
+            Self::UnknownField => codes::SPEC_UNKNOWN_FIELD,
+            Self::Malformed => codes::SPEC_WRONG_TYPE,
+            Self::Missing => codes::SPEC_MISSING_FIELD,
+            Self::Duplicate => codes::SPEC_DUPLICATE,
+            Self::WrongKind => codes::SPEC_WRONG_KIND,
+            Self::OutOfRange => codes::SPEC_OUT_OF_RANGE,
+            Self::UnusableVip => codes::SPEC_VIP_INVALID,
+            Self::TwoVipsPerFamily => codes::SPEC_VIP_FAMILY_REPEATED,
+            Self::NetworkConflict => codes::SPEC_NETWORKS_CONFLICT,
+            Self::PortConflict => codes::SPEC_PORT_RESERVED,
+            Self::Exclusive => codes::SPEC_FIELDS_CONFLICT,
+            Self::TimingOrder => codes::SPEC_RAFT_TIMEOUTS,
+            Self::ModeConflict => codes::SPEC_WRONG_MODE,
+            Self::VipInsideClusterNetwork => codes::SPEC_VIP_NETWORK_OVERLAPS,
+            Self::BackendIsBalancer => codes::SPEC_BACKEND_LOOP,
+            Self::VipIsHostAddress => codes::VIP_IS_HOST_ADDRESS,
+            Self::VipOutsideNetwork => codes::VIP_OUTSIDE_NETWORK,
+            Self::InterfaceMissing => codes::INTERFACE_NOT_FOUND,
+            Self::InterfaceDown => codes::INTERFACE_DOWN,
+            Self::HostInsideClusterNetwork => codes::HOST_IN_CLUSTER_NETWORK,
+            Self::PortTaken => codes::WILDCARD_PORT_IN_USE,
+            Self::HostFamilyMismatch => codes::ADDRESS_FAMILY_MISMATCH,
         }
     }
 }
 
 impl fmt::Display for Code {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "KHA{}", self.number())
+        f.write_str(self.as_str())
     }
 }
 

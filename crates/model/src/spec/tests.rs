@@ -77,7 +77,7 @@ fn codes(text: &str) -> Vec<u16> {
     refused(text)
         .problems
         .iter()
-        .map(|problem| problem.code.number())
+        .map(|problem| problem.code.as_str()[3..].parse::<u16>().unwrap())
         .collect()
 }
 
@@ -349,7 +349,7 @@ fn on_host(text: &str, host: &HostFactsForSpec) -> Vec<u16> {
     let spec = valid(text);
     check_on_host(&spec, host)
         .iter()
-        .map(|problem| problem.code.number())
+        .map(|problem| problem.code.as_str()[3..].parse::<u16>().unwrap())
         .collect()
 }
 

@@ -1,5 +1,7 @@
 //! Applies one entry to the state, or refuses it and changes nothing but the audit trail.
 
+use khactl_errors::codes;
+
 use super::{AUDIT_MAX, AuditEntry, ClusterState, Refused};
 use crate::command::{Command, Entry};
 
@@ -100,7 +102,7 @@ impl ClusterState {
             } => {
                 let known = self.operations.get_mut(operation).ok_or_else(|| {
                     Refused::new(
-                        "KHA2001",
+                        codes::OPERATION_NOT_FOUND,
                         format!("operation {operation} is not in the journal"),
                         "run the command again",
                     )

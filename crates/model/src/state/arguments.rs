@@ -9,6 +9,7 @@
 //! The leader decides which host is next and whether it keeps the new arguments. This module guarantees that only one host is updated
 //! at a time, even across leader changes.
 
+use khactl_errors::codes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -191,7 +192,7 @@ impl ClusterState {
 
 fn refused(wrong: String) -> Refused {
     Refused::new(
-        "KHA2330",
+        codes::ROLLOUT_STEP_REJECTED,
         wrong,
         "no action is needed: the leader plans again",
     )

@@ -1,5 +1,6 @@
 //! What the cluster remembers of backups and restores. The backups themselves are listed in their targets, never here.
 
+use khactl_errors::codes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -153,7 +154,7 @@ impl ClusterState {
             self.secrets.remove(&secret.name);
         } else if count >= SECRETS_MAX && !self.secrets.contains_key(&secret.name) {
             return Err(Refused::new(
-                "KHA2526",
+                codes::TARGET_CREDENTIALS_MISSING,
                 format!("the cluster state holds {SECRETS_MAX} secrets, which is the limit"),
                 "delete the credentials of targets that are no longer used",
             ));
@@ -214,7 +215,7 @@ impl ClusterState {
             }
             _ => {
                 return Err(Refused::new(
-                    "KHA2355",
+                    codes::STEP_OUTDATED,
                     format!("operation {id} has changed since the leader read it"),
                     "no action is needed: the leader plans again",
                 ));

@@ -1,5 +1,7 @@
 //! Raising the cluster's feature level.
 
+use khactl_errors::codes;
+
 use super::{ClusterState, Refused};
 use crate::command::Entry;
 
@@ -14,7 +16,7 @@ impl ClusterState {
         if level > self.feature_level {
             if let Some(host) = self.hosts.values().find(|h| !host_ids.contains(&h.id)) {
                 return Err(Refused::new(
-                    "KHA2342",
+                    codes::FEATURE_LEVEL_HOSTS_CHANGED,
                     format!("{} joined while the hosts were being checked", host.name),
                     "run `khactl upgrade features` again",
                 ));

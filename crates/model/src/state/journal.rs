@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use khactl_errors::codes;
+
 use super::{ClusterState, Operation, OperationState, Part, Refused, SET_ASIDE};
 use crate::command::{Advance, Entry, OperationKind, StepState};
 use crate::component::ComponentName;
@@ -76,7 +78,7 @@ impl ClusterState {
     pub(super) fn refuse_beside(&self, kind: OperationKind) -> Result<(), Refused> {
         self.running(kind).map_or(Ok(()), |(id, _)| {
             Err(Refused::new(
-                "KHA2701",
+                codes::UPGRADE_CONFLICT,
                 format!("operation {id} ({}) is still running", kind.as_str()),
                 format!("`khactl operation show {id}` shows what it waits for; complete it first"),
             ))
@@ -142,7 +144,7 @@ impl ClusterState {
                 return Ok(id);
             }
             return Err(Refused::new(
-                "KHA2352",
+                codes::OPERATION_ALREADY_RUNNING,
                 format!(
                     "operation {id}, another {}, is still running",
                     kind.as_str()
@@ -236,14 +238,14 @@ impl ClusterState {
         let advice = "`khactl operation list` shows the operations";
         let Some(known) = self.operations.get_mut(&id) else {
             return Err(Refused::new(
-                "KHA2001",
+                codes::OPERATION_NOT_FOUND,
                 format!("operation {id} is not in the journal"),
                 advice,
             ));
         };
         if known.state != OperationState::Running {
             return Err(Refused::new(
-                "KHA2088",
+                codes::OPERATION_FINISHED,
                 format!("operation {id} is no longer running"),
                 advice,
             ));
@@ -253,7 +255,7 @@ impl ClusterState {
             OperationKind::Init | OperationKind::Join | OperationKind::Recover
         ) {
             return Err(Refused::new(
-                "KHA2354",
+                codes::OPERATION_NOT_PAUSABLE,
                 format!(
                     "operation {id} ({}) cannot be paused: its host starts the components by itself",
                     known.kind.as_str()
@@ -322,7 +324,7 @@ impl ClusterState {
 
 pub(super) fn outdated(wrong: String) -> Refused {
     Refused::new(
-        "KHA2355",
+        codes::STEP_OUTDATED,
         wrong,
         "no action is needed: the leader plans again",
     )

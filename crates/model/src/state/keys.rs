@@ -8,6 +8,7 @@
 //! The second key is an entry of `secrets`, so backups and restores carry it. It is sealed under the plain name, so a switch only
 //! moves entries. The entries of the sealing key hold nothing but a fingerprint: the key itself is never in the log.
 
+use khactl_errors::codes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -233,7 +234,7 @@ impl ClusterState {
             KeyCommand::Discard { operation } => {
                 let keys = self.keys_at(*operation, TRUST, true).map_err(|_| {
                     Refused::new(
-                        "KHA2713",
+                        codes::ROTATION_WRONG_PHASE,
                         format!("operation {operation} has no new key left to discard: it is already in use, or gone"),
                         "complete it with `khactl certs continue`",
                     )

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use khactl_errors::codes;
+
 use super::{ClusterState, Refused};
 use crate::manifests::{
     Activate, ManifestCommand, ManifestSet, Manifests, OBJECTS_MAX, ObjectRef, Payload,
@@ -145,7 +147,7 @@ impl Manifests {
         .find(|(count, limit, _)| count > limit);
         exceeded.map_or(Ok(()), |(count, limit, what)| {
             Err(Refused::new(
-                "KHA2402",
+                codes::SET_TOO_LARGE,
                 format!("the cluster would hold {count} {what}, and the limit is {limit}"),
                 "`khactl manifests list` shows the sets; delete one, or apply this one with kubectl",
             ))
@@ -168,7 +170,7 @@ impl Manifests {
                 "keep the object in one of the two sets"
             };
             let wrong = format!("{object} belongs to the set {set}");
-            Err(Refused::new("KHA2403", wrong, advice))
+            Err(Refused::new(codes::OBJECT_IN_OTHER_SET, wrong, advice))
         })
     }
 
@@ -197,7 +199,7 @@ fn check_set_size(bytes: usize) -> Result<(), Refused> {
         return Ok(());
     }
     Err(Refused::new(
-        "KHA2402",
+        codes::SET_TOO_LARGE,
         format!(
             "the set is larger than {} MiB after compression",
             SET_BYTES_MAX >> 20
@@ -208,7 +210,7 @@ fn check_set_size(bytes: usize) -> Result<(), Refused> {
 
 fn interrupted() -> Refused {
     Refused::new(
-        "KHA2404",
+        codes::UPLOAD_INTERRUPTED,
         "the upload was interrupted, and its first parts were dropped",
         "run the command again; nothing was changed",
     )

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use khactl_errors::codes;
+
 use super::{
     Cluster, ClusterState, EtcdMember, EtcdStage, Host, LeaseMembership, Refused, Role,
     SpecRevision, Token, TokenFault,
@@ -20,7 +22,7 @@ impl ClusterState {
     ) -> Result<u64, Refused> {
         if let Some(cluster) = &self.cluster {
             return Err(Refused::new(
-                "KHA2002",
+                codes::ALREADY_MEMBER,
                 format!("this host is already a member of cluster {}", cluster.name),
                 "use `khactl status` to see it",
             ));
@@ -77,7 +79,7 @@ impl ClusterState {
     pub(super) fn admit_host(&mut self, admit: &AdmitHost, now_ms: i64) -> Result<u64, Refused> {
         let Some(token) = self.tokens.get(&admit.token_id) else {
             return Err(Refused::new(
-                "KHA2010",
+                codes::TOKEN_UNKNOWN,
                 format!("token {} is not known", admit.token_id),
                 "create a new token on a member: `khactl token create`",
             ));
@@ -88,7 +90,7 @@ impl ClusterState {
             let same = host.key_pin == admit.key_pin && host.address == admit.address;
             return if host.removal.is_some() {
                 Err(Refused::new(
-                    "KHA2082",
+                    codes::HOST_BEING_REMOVED,
                     format!("{} is being removed from the cluster", host.name),
                     "wait until `khactl status` no longer shows it",
                 ))
@@ -98,7 +100,7 @@ impl ClusterState {
                 Ok(host.id)
             } else {
                 Err(Refused::new(
-                    "KHA2014",
+                    codes::HOST_NAME_TAKEN,
                     format!(
                         "a host named {} is already a member, at {}",
                         host.name, host.address
@@ -109,7 +111,7 @@ impl ClusterState {
         }
         if let Some(host) = self.hosts.values().find(|h| h.address == admit.address) {
             return Err(Refused::new(
-                "KHA2015",
+                codes::HOST_ADDRESS_TAKEN,
                 format!(
                     "{} is already the address of host {}",
                     admit.address, host.name
@@ -122,7 +124,7 @@ impl ClusterState {
         }
         if self.hosts.len() >= HOSTS_MAX {
             return Err(Refused::new(
-                "KHA2016",
+                codes::TOO_MANY_HOSTS,
                 format!("the cluster has {HOSTS_MAX} hosts, which is the limit"),
                 "remove a host first; three or five hosts are recommended",
             ));
@@ -166,7 +168,7 @@ impl ClusterState {
     ) -> Result<u64, Refused> {
         let host = self.hosts.get_mut(&set.host_name).ok_or_else(|| {
             Refused::new(
-                "KHA2020",
+                codes::HOST_NOT_FOUND,
                 format!("there is no host {}", set.host_name),
                 "`khactl status` lists the hosts",
             )
@@ -202,7 +204,7 @@ impl ClusterState {
     ) -> Result<u64, Refused> {
         if epoch != self.lease.epoch + 1 {
             return Err(Refused::new(
-                "KHA2021",
+                codes::LEASE_CHANGE_SUPERSEDED,
                 format!(
                     "lease epoch {epoch} does not follow the current epoch, {}",
                     self.lease.epoch
@@ -216,7 +218,7 @@ impl ClusterState {
             !stays && !self.lease.members.contains(id)
         }) {
             return Err(Refused::new(
-                "KHA2022",
+                codes::LEASE_CHANGE_TOO_LARGE,
                 format!(
                     "the lease change adds host id {host}, which is leaving or is not in the cluster"
                 ),
@@ -236,7 +238,7 @@ impl ClusterState {
             .count();
         if added + removed != 1 || members.is_empty() {
             return Err(Refused::new(
-                "KHA2022",
+                codes::LEASE_CHANGE_TOO_LARGE,
                 format!("the lease change adds {added} and removes {removed} members"),
                 "change one member at a time",
             ));
@@ -259,11 +261,23 @@ fn token_refused(token: &Token, fault: TokenFault, host_name: &str) -> Refused {
     let id = &token.id;
     let again = "create a new token on a member: `khactl token create`";
     match fault {
-        TokenFault::Expired => Refused::new("KHA2011", format!("token {id} has expired"), again),
-        TokenFault::Revoked => Refused::new("KHA2012", format!("token {id} was revoked"), again),
-        TokenFault::Used => Refused::new("KHA2013", format!("token {id} has no uses left"), again),
+        TokenFault::Expired => Refused::new(
+            codes::TOKEN_EXPIRED,
+            format!("token {id} has expired"),
+            again,
+        ),
+        TokenFault::Revoked => Refused::new(
+            codes::TOKEN_REVOKED,
+            format!("token {id} was revoked"),
+            again,
+        ),
+        TokenFault::Used => Refused::new(
+            codes::TOKEN_USED_UP,
+            format!("token {id} has no uses left"),
+            again,
+        ),
         TokenFault::OtherHost => Refused::new(
-            "KHA2019",
+            codes::TOKEN_FOR_OTHER_HOST,
             format!(
                 "token {id} is for host {}, not for {host_name}",
                 token.host_name.as_deref().unwrap_or("?")

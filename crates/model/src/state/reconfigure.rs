@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use khactl_errors::codes;
+
 use super::{ClusterState, Refused, SpecRevision};
 use crate::command::{ChangeFiles, Entry};
 use crate::spec::FILE_SECRET;
@@ -20,7 +22,7 @@ impl ClusterState {
         let present = self.specs.last().map_or(0, |spec| spec.revision);
         if based_on != present {
             return Err(Refused::new(
-                "KHA2302",
+                codes::SPEC_REVISION_CHANGED,
                 format!(
                     "revision {present} is active, but the change is based on revision {based_on}"
                 ),
@@ -58,7 +60,8 @@ impl ClusterState {
     }
 
     pub(super) fn move_host(&mut self, host_id: u64, address: IpAddr) -> Result<u64, Refused> {
-        let refused = |wrong, advice| Err(Refused::new("KHA2365", wrong, advice));
+        let refused =
+            |wrong, advice| Err(Refused::new(codes::ADDRESS_CHANGE_REFUSED, wrong, advice));
         let mut others = self.hosts.values().filter(|host| host.id != host_id);
         if let Some(other) = others.find(|host| host.address == address) {
             let wrong = format!("{address} is the address of host {}", other.name);

@@ -1,5 +1,7 @@
 //! Reduces the cluster to one host after the permanent loss of a majority (docs/lease.md, M4).
 
+use khactl_errors::codes;
+
 use super::{ABORTED, ClusterState, EtcdStage, LeaseMembership, OperationState, Refused};
 use crate::command::{Entry, OperationKind, Recover, StepState};
 
@@ -9,7 +11,7 @@ impl ClusterState {
     pub(super) fn recover(&mut self, entry: &Entry, recover: &Recover) -> Result<u64, Refused> {
         let Some(host) = self.host_by_id(recover.host_id) else {
             return Err(Refused::new(
-                "KHA2020",
+                codes::HOST_NOT_FOUND,
                 format!("there is no host with id {}", recover.host_id),
                 "`khactl status` lists the hosts",
             ));
@@ -17,7 +19,7 @@ impl ClusterState {
         let (id, name) = (host.id, host.name.clone());
         if self.runs_etcd() && host.etcd.stage != EtcdStage::Voter {
             return Err(Refused::new(
-                "KHA2096",
+                codes::RECOVER_ON_LEARNER,
                 format!(
                     "the etcd member on {name} never became a voter, and may lack much of the data"
                 ),

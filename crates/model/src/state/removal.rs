@@ -1,5 +1,6 @@
 //! Host removal, and the record of removed hosts. A removed host never rejoins automatically.
 
+use khactl_errors::codes;
 use serde::{Deserialize, Serialize};
 
 use super::{ABORTED, ClusterState, Host, OperationState, Refused, Removal};
@@ -42,7 +43,7 @@ impl ClusterState {
     ) -> Result<u64, Refused> {
         let host = self.hosts.get(host_name).ok_or_else(|| {
             Refused::new(
-                "KHA2020",
+                codes::HOST_NOT_FOUND,
                 format!("there is no host {host_name}"),
                 "`khactl status` lists the hosts",
             )
@@ -53,7 +54,7 @@ impl ClusterState {
         }
         if self.staying().all(|other| other.name == host_name) {
             return Err(Refused::new(
-                "KHA2080",
+                codes::LAST_HOST,
                 format!("{host_name} is the last host of the cluster"),
                 "join another host first; `khactl reset` on the last host deletes the cluster",
             ));
@@ -122,7 +123,10 @@ impl ClusterState {
             Err(Refused::new(code, wrong, advice))
         };
         let Some(operation) = self.operations.get(&id) else {
-            return refused("KHA2001", format!("operation {id} is not in the journal"));
+            return refused(
+                codes::OPERATION_NOT_FOUND,
+                format!("operation {id} is not in the journal"),
+            );
         };
         let name = &operation.host_name;
         let what = format!("{} of {name}", operation.kind.as_str());
@@ -130,17 +134,20 @@ impl ClusterState {
             // A retry after a lost response.
             OperationState::Failed if operation.step_began(ABORTED) => return Ok(id),
             OperationState::Done | OperationState::Failed => {
-                return refused("KHA2088", format!("the {what} is no longer running"));
+                return refused(
+                    codes::OPERATION_FINISHED,
+                    format!("the {what} is no longer running"),
+                );
             }
             OperationState::Running => {}
         }
         if operation.kind == OperationKind::Restore {
             let wrong = format!("operation {id} has committed: the restored data is being served");
-            return refused("KHA2089", wrong);
+            return refused(codes::OPERATION_IRREVERSIBLE, wrong);
         }
         let Some(removal) = self.hosts.get(name).and_then(|host| host.removal.clone()) else {
             return refused(
-                "KHA2087",
+                codes::OPERATION_NOT_ABORTABLE,
                 format!(
                     "operation {id} ({}) cannot be aborted, only a removal, a restart, a defragmentation, a restore, an upgrade or a rotation can; `khactl config rollback` replaces a rollout, and `khactl remove` undoes a join",
                     operation.kind.as_str()
@@ -149,7 +156,7 @@ impl ClusterState {
         };
         if removal.operation != id || !self.is_revocable(&removal) {
             return refused(
-                "KHA2089",
+                codes::OPERATION_IRREVERSIBLE,
                 format!(
                     "the {what} is past the point of no return: its etcd member or its Raft vote is being removed"
                 ),
@@ -171,7 +178,7 @@ impl ClusterState {
         }
         let too_early = |wrong: String| {
             Refused::new(
-                "KHA2081",
+                codes::HOST_STILL_IN_GROUPS,
                 wrong,
                 "no action is needed: the leader plans again",
             )

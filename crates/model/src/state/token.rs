@@ -1,5 +1,6 @@
 //! Join tokens as the state holds them: never the secret, only its hash.
 
+use khactl_errors::codes;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Refused, Role};
@@ -68,14 +69,14 @@ impl ClusterState {
         }
         if self.tokens.len() >= TOKENS_MAX {
             return Err(Refused::new(
-                "KHA2017",
+                codes::TOO_MANY_TOKENS,
                 format!("there are {TOKENS_MAX} tokens, which is the limit"),
                 "revoke some, or wait until they expire",
             ));
         }
         if self.tokens.contains_key(&add.id) {
             return Err(Refused::new(
-                "KHA2018",
+                codes::TOKEN_ID_TAKEN,
                 format!("token {} already exists", add.id),
                 "run the command again",
             ));
@@ -99,7 +100,7 @@ impl ClusterState {
     pub(super) fn drop_token(&mut self, id: &str) -> Result<u64, Refused> {
         let token = self.tokens.get_mut(id).ok_or_else(|| {
             Refused::new(
-                "KHA2010",
+                codes::TOKEN_UNKNOWN,
                 format!("token {id} is not known"),
                 "`khactl token list` lists the tokens",
             )

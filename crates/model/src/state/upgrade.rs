@@ -3,6 +3,7 @@
 //! The spec keeps naming the old bundle until every component runs the new one without emulation. Everything that is rendered
 //! from the spec, such as the add-ons, therefore moves last.
 
+use khactl_errors::codes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -305,7 +306,7 @@ impl ClusterState {
             }
             (UpgradeCommand::Begin { .. }, Some(upgrade)) => {
                 return Err(Refused::new(
-                    "KHA2701",
+                    codes::UPGRADE_CONFLICT,
                     format!("the upgrade to {} is not finished", upgrade.to.bundle),
                     "`khactl status` shows its state; finalize it or roll it back first",
                 ));
@@ -318,7 +319,7 @@ impl ClusterState {
             }
             (UpgradeCommand::RollBack { .. }, Some(_)) => {
                 return Err(Refused::new(
-                    "KHA2703",
+                    codes::UPGRADE_IRREVERSIBLE,
                     "the upgrade has passed an irreversible step: stored data may already be in the new version's format",
                     "complete it, or restore the backup that was taken before it on a clean host; see docs/upgrades.md",
                 ));
@@ -331,14 +332,14 @@ impl ClusterState {
             }
             (UpgradeCommand::Finalize, Some(_)) => {
                 return Err(Refused::new(
-                    "KHA2702",
+                    codes::UPGRADE_WRONG_PHASE,
                     "not every component runs the new binaries yet",
                     "complete `khactl upgrade apply` first",
                 ));
             }
             _ => {
                 return Err(Refused::new(
-                    "KHA2702",
+                    codes::UPGRADE_WRONG_PHASE,
                     "no upgrade is in progress or awaits finalizing",
                     "to go back to an earlier patch release, run `khactl upgrade apply` with its bundle",
                 ));
@@ -372,7 +373,7 @@ impl ClusterState {
             .and_then(|spec| spec.control_plane.bundle.clone());
         if active.as_ref() != Some(&from.bundle) || self.running(OperationKind::Upgrade).is_some() {
             return Err(Refused::new(
-                "KHA2701",
+                codes::UPGRADE_CONFLICT,
                 "another upgrade has taken place since this one was checked",
                 "run the command again",
             ));

@@ -1,5 +1,6 @@
 //! The users that may call the agents remotely. A certificate alone grants nothing: its key must be listed here.
 
+use khactl_errors::codes;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterState, Refused};
@@ -68,14 +69,14 @@ impl ClusterState {
                 user.name
             );
             return Err(Refused::new(
-                "KHA2801",
+                codes::USER_EXISTS,
                 format!("user {} already exists", user.name),
                 advice,
             ));
         }
         if self.users.values().filter(|known| valid(known)).count() >= USERS_MAX {
             return Err(Refused::new(
-                "KHA2802",
+                codes::TOO_MANY_USERS,
                 format!("the cluster already has {USERS_MAX} users"),
                 "revoke those that are no longer needed",
             ));
@@ -88,7 +89,7 @@ impl ClusterState {
     pub(super) fn revoke_user(&mut self, name: &str) -> Result<u64, Refused> {
         let unknown = || {
             Refused::new(
-                "KHA2803",
+                codes::USER_NOT_FOUND,
                 format!("there is no user {name}"),
                 "see `khactl user list`",
             )

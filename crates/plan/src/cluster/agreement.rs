@@ -3,6 +3,7 @@
 //! Data counts as good only if a majority of the voters shares its hash. etcd's own checks compare two members, so they show that
 //! one of the two is corrupt, but not which.
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::etcd::CORRUPT;
 use khactl_model::facts::HostReport;
@@ -15,7 +16,6 @@ use crate::cluster::cx::{ClusterCx, REPORT_FRESH_MS};
 use crate::cluster::step::Step;
 use crate::cluster::{alarms, etcd_members};
 use crate::effect::Effect;
-use crate::problem;
 
 pub use crate::cluster::comparison::{
     Comparison, NO_MAJORITY_ADVICE, comparable, generations, voters,
@@ -42,9 +42,9 @@ pub fn startup_hashes(
 
 pub(crate) fn reported_damage(report: &HostReport) -> Option<&Problem> {
     let codes = [
-        problem::ETCD_DATA_LOST,
-        problem::ETCD_DAMAGED,
-        problem::ETCD_MISMATCH,
+        codes::ETCD_DATA_LOST,
+        codes::ETCD_DAMAGED,
+        codes::ETCD_MISMATCH,
     ];
     let mut problems = report.problems.iter();
     problems.find(|found| codes.contains(&found.code.as_str()))
@@ -194,7 +194,7 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let hashes = found.describe(cx.state);
     if found.majority().is_empty() {
         return vec![Problem {
-            code: problem::ETCD_NO_MAJORITY.to_owned(),
+            code: codes::ETCD_NO_MAJORITY.to_owned(),
             host: String::new(),
             text: format!("the etcd members have different data, and no majority agrees: {hashes}"),
             advice: NO_MAJORITY_ADVICE.to_owned(),
@@ -204,7 +204,7 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     outvoted
         .filter(|host| is_outvoted(cx, host))
         .map(|host| Problem {
-            code: problem::ETCD_OUTVOTED.to_owned(),
+            code: codes::ETCD_OUTVOTED.to_owned(),
             host: host.name.clone(),
             text: format!("the etcd member's data differs from that of the majority: {hashes}"),
             advice: crate::host::etcd::damage::advice(&host.name),

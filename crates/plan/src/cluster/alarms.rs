@@ -1,5 +1,6 @@
 //! Evaluates the etcd members' status on the leader: the quota, the alarms, and which member is corrupt.
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
 use khactl_model::state::{EtcdStage, Host, Part, SET_ASIDE};
@@ -8,7 +9,6 @@ use khactl_model::status::Problem;
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::problem;
 
 const WARN_PERCENT: u64 = 80;
 /// NOSPACE would return at once to a fuller database.
@@ -119,10 +119,10 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
         let advice = "`khactl etcd defrag` reclaims unused space; if most is in use, delete objects or raise quota-backend-bytes in spec.controlPlane.etcd.extraArgs";
         if has_alarm(cx, NOSPACE) {
             let text = format!("etcd accepts no writes because of its NOSPACE alarm: {sizes}");
-            add(problem::ETCD_NOSPACE, text, advice);
+            add(codes::ETCD_NOSPACE, text, advice);
         } else if is_near_quota(health) {
             let text = format!("etcd is close to refusing writes: {sizes}");
-            add(problem::ETCD_NEAR_QUOTA, text, advice);
+            add(codes::ETCD_NEAR_QUOTA, text, advice);
         }
     }
     if has_alarm(cx, CORRUPT) {
@@ -138,7 +138,7 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
             ),
         };
         let text = format!("etcd rejects requests because of its CORRUPT alarm: {cause}");
-        add(problem::ETCD_CORRUPT, text, &advice);
+        add(codes::ETCD_CORRUPT, text, &advice);
     }
     problems
 }

@@ -1,6 +1,7 @@
 //! Infers why a process exited, from its exit status and last log lines. The result is only shown to operators; no decision depends on
 //! it. Only long-stable messages of etcd and Kubernetes are matched, because no cause is better than a wrong one.
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::CauseFact;
 use std::net::SocketAddr;
@@ -20,20 +21,20 @@ struct Cause {
 /// The first match wins, so specific causes come before their possible consequences.
 const CAUSES: [Cause; 8] = [
     Cause {
-        code: PORT_TAKEN,
+        code: codes::CRASH_PORT_IN_USE,
         text: "its port is in use",
         advice: "find the process with `ss -ltnp` on that host and stop it; khactl stops only its own processes",
         patterns: &[IN_USE],
     },
     Cause {
-        code: NOT_VALID,
+        code: codes::CRASH_CERTIFICATE_INVALID,
         text: "a certificate has expired or is not yet valid",
         advice: "check the host's clock; `khactl status` shows when certificates expire, and they are renewed \
             while there is a leader",
         patterns: &["certificate has expired", "is not yet valid"],
     },
     Cause {
-        code: "KHA3123",
+        code: codes::CRASH_DISK_UNWRITABLE,
         text: "a disk is full or not writable",
         advice: "check `df -h` and `df -i` for /var/lib/khactl and /var/log/khactl on that host; free space, or \
             remount a read-only file system",
@@ -44,13 +45,13 @@ const CAUSES: [Cause; 8] = [
         ],
     },
     Cause {
-        code: "KHA3131",
+        code: codes::ETCD_NOSPACE,
         text: "etcd's database has reached its quota, regardless of free disk space",
         advice: "`khactl etcd status` shows its size, and `khactl etcd defrag` reclaims unused space",
         patterns: &["database space exceeded"],
     },
     Cause {
-        code: "KHA3124",
+        code: codes::CRASH_FLAG_REJECTED,
         text: "it rejects a flag or a flag's value",
         advice: "correct extraArgs of this component in the spec and apply it: `khactl config apply -f cluster.yaml`",
         patterns: &[
@@ -65,7 +66,7 @@ const CAUSES: [Cause; 8] = [
         ],
     },
     Cause {
-        code: NO_ETCD,
+        code: codes::CRASH_ETCD_UNREACHABLE,
         text: "etcd is not reachable",
         advice: "check etcd on this host first, because the component depends on it",
         patterns: &[
@@ -77,24 +78,18 @@ const CAUSES: [Cause; 8] = [
         ],
     },
     Cause {
-        code: "KHA3126",
+        code: codes::CRASH_OUT_OF_MEMORY,
         text: "it ran out of memory",
         advice: "add memory to the host, or move other workloads off it",
         patterns: &["out of memory", "cannot allocate memory"],
     },
     Cause {
-        code: "KHA3127",
+        code: codes::CRASH_FILE_UNREADABLE,
         text: "a file is missing or not readable",
         advice: "khactl recreates its own files; files named in extraArgs must exist on every host and be owned by the component's user",
         patterns: &["no such file or directory", "permission denied"],
     },
 ];
-
-const PORT_TAKEN: &str = "KHA3121";
-/// A certificate is outside its validity period.
-const NOT_VALID: &str = "KHA3122";
-/// etcd is unreachable.
-const NO_ETCD: &str = "KHA3125";
 
 /// The address in an "address already in use" line, so that the caller can look up the process that has bound it.
 pub fn taken_address(line: &str) -> Option<SocketAddr> {
@@ -118,11 +113,12 @@ pub fn probable_cause(
         let lower = line.to_lowercase();
         let cause = CAUSES.iter().find(|cause| {
             // "etcd is not reachable" does not apply to etcd itself.
-            let about_etcd = cause.code == NO_ETCD && component == ComponentName::Etcd;
+            let about_etcd =
+                cause.code == codes::CRASH_ETCD_UNREACHABLE && component == ComponentName::Etcd;
             !about_etcd && cause.patterns.iter().any(|token| lower.contains(token))
         })?;
         let by = port_owner
-            .filter(|_| cause.code == PORT_TAKEN)
+            .filter(|_| cause.code == codes::CRASH_PORT_IN_USE)
             .map(|port_owner| format!(" by {port_owner}"))
             .unwrap_or_default();
         Some(CauseFact {
@@ -133,8 +129,9 @@ pub fn probable_cause(
     });
     let newest = matched.next()?;
     // An API server's last line only reports that etcd is unreachable; the warnings before it give the reason.
-    if newest.code == NO_ETCD
-        && let Some(root_cause) = matched.find(|cause| cause.code == NOT_VALID)
+    if newest.code == codes::CRASH_ETCD_UNREACHABLE
+        && let Some(root_cause) =
+            matched.find(|cause| cause.code == codes::CRASH_CERTIFICATE_INVALID)
     {
         return Some(root_cause);
     }

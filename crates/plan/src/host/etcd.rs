@@ -6,6 +6,7 @@ mod args;
 pub(crate) mod damage;
 pub(crate) mod data;
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, SetEtcdStage};
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ClusterSpec;
@@ -16,7 +17,6 @@ use crate::effect::{Effect, ProcessSpec};
 use crate::host::component::{Component, Plan, Status, hold};
 use crate::host::cx::Cx;
 use crate::host::process;
-use crate::problem;
 
 const DEFAULT_QUOTA: u64 = 2 << 30;
 
@@ -123,7 +123,7 @@ fn in_service(cx: &Cx<'_>) -> Command {
 fn data_lost(cx: &Cx<'_>) -> Problem {
     let name = &cx.host.name;
     Problem {
-        code: problem::ETCD_DATA_LOST.to_owned(),
+        code: codes::ETCD_DATA_LOST.to_owned(),
         host: name.clone(),
         text: format!(
             "etcd data lost: {} has no member data, although this host's member was in service",

@@ -8,6 +8,7 @@ mod authenticated;
 mod config;
 mod silence;
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::status::Problem;
 
@@ -16,7 +17,6 @@ use crate::effect::{Effect, ProcessSpec};
 use crate::host::component::{Component, Plan, Status, hold};
 use crate::host::cx::Cx;
 use crate::host::process::{self, BackoffPolicy};
-use crate::problem;
 
 pub use authenticated::confirm_readiness;
 pub use config::vip_config;
@@ -90,7 +90,7 @@ fn unusable_health_ca(cx: &Cx<'_>) -> Option<Problem> {
         "health checks use the file's previous content"
     };
     Some(Problem {
-        code: problem::HEALTH_CA_UNUSABLE.to_owned(),
+        code: codes::HEALTH_CA_UNUSABLE.to_owned(),
         host: cx.host.name.clone(),
         text: format!("balancer.health.caFile: {}; {without}", ca.wrong),
         advice: format!(

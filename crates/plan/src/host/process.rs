@@ -14,6 +14,7 @@
 //! scheduler for their first consecutive SIGKILLs, which self-fencing sends whenever the host is partitioned. A hung API server is
 //! stopped later if no other one is healthy, because all may lack the same resource.
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{CrashFact, FENCED, Facts, ProbeFact, ProcessFact, STABLE_MS};
@@ -25,7 +26,6 @@ use crate::effect::{Effect, ProcessSpec};
 use crate::host::cause::probable_cause;
 use crate::host::component::{Plan, Status};
 use crate::host::cx::Cx;
-use crate::problem;
 
 /// Short enough that a single unexpected exit is hardly noticed.
 const DELAY_FIRST_MS: u64 = 250;
@@ -245,7 +245,7 @@ pub(crate) fn stop_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -
         effect,
     );
     plan.problems.push(Problem {
-        code: problem::HANGS.to_owned(),
+        code: codes::COMPONENT_HUNG.to_owned(),
         host: cx.host.name.clone(),
         text: format!("{name} is unresponsive and is being restarted: {why}"),
         advice: format!(
@@ -258,7 +258,7 @@ pub(crate) fn stop_hung(cx: &Cx<'_>, name: ComponentName, pid: u32, why: &str) -
 
 fn wrong_probe(cx: &Cx<'_>, name: ComponentName, why: &str) -> Problem {
     Problem {
-        code: problem::PROBE_DOUBTED.to_owned(),
+        code: codes::PROBE_NEVER_PASSED.to_owned(),
         host: cx.host.name.clone(),
         text: format!("{name}'s liveness probe has never passed, and is ignored: {why}"),
         advice: "correct the probe in the spec, then run `khactl config apply -f cluster.yaml`"
@@ -269,7 +269,7 @@ fn wrong_probe(cx: &Cx<'_>, name: ComponentName, why: &str) -> Problem {
 fn outdated_arguments(cx: &Cx<'_>, name: ComponentName) -> Problem {
     let host = &cx.host.name;
     Problem {
-        code: problem::AWAITS_TURN.to_owned(),
+        code: codes::RESTART_PENDING.to_owned(),
         host: host.clone(),
         text: format!(
             "{name} runs with the configuration from another version of khad, until the rolling update reaches \
@@ -283,7 +283,7 @@ fn outdated_arguments(cx: &Cx<'_>, name: ComponentName) -> Problem {
 fn does_not_serve(cx: &Cx<'_>, name: ComponentName, why: &str) -> Problem {
     let host = &cx.host.name;
     Problem {
-        code: problem::DOES_NOT_SERVE.to_owned(),
+        code: codes::COMPONENT_NOT_READY.to_owned(),
         host: host.clone(),
         text: format!("{name} is running but not ready: {why}"),
         advice: format!("`khactl logs {name} --host {host}` shows its last output"),
@@ -359,7 +359,7 @@ fn crash_loop(cx: &Cx<'_>, name: ComponentName, how: &str) -> Problem {
     let (code, why, advice) = match cause {
         Some(cause) => (cause.code, cause.text, cause.advice),
         None => (
-            problem::CRASH_LOOP.to_owned(),
+            codes::CRASH_LOOP.to_owned(),
             how.to_owned(),
             format!(
                 "`khactl logs {name} --host {}` shows its last output",

@@ -3,6 +3,7 @@
 
 pub mod restore;
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{ComponentState, Facts, HostReport};
 use khactl_model::rehearsal;
@@ -12,7 +13,6 @@ use khactl_model::status::{BackupStatus, ClusterStatus, Problem};
 use std::collections::BTreeMap;
 
 use crate::cluster::cx::REPORT_FRESH_MS;
-use crate::problem;
 
 /// How long a full backup may take to reach a target before it is overdue.
 const GRACE_MS: i64 = 15 * 60_000;
@@ -118,7 +118,7 @@ pub fn describe(
         backup.next_full_at_ms = due_ms;
         if let Some(due_ms) = due_ms.filter(|due_ms| now_ms > due_ms + GRACE_MS) {
             status.problems.push(note(
-                problem::BACKUP_OVERDUE,
+                codes::BACKUP_OVERDUE,
                 "",
                 format!(
                     "a full backup has been overdue for {} minutes",
@@ -137,7 +137,7 @@ pub fn describe(
             match drill.result {
                 DrillResult::Passed => {}
                 DrillResult::Failed => status.problems.push(note(
-                    problem::DRILL_FAILED,
+                    codes::LAST_DRILL_FAILED,
                     &drill.host_name,
                     text,
                     advice,
@@ -145,7 +145,7 @@ pub fn describe(
                 DrillResult::Skipped => {
                     let text = format!("the last backup drill was skipped: {}", drill.text);
                     status.advisories.push(note(
-                        problem::DRILL_SKIPPED,
+                        codes::LAST_DRILL_SKIPPED,
                         &drill.host_name,
                         text,
                         advice,
@@ -156,7 +156,7 @@ pub fn describe(
     } else {
         backup.host = None;
         status.advisories.push(note(
-            problem::NO_BACKUPS,
+            codes::NO_SCHEDULED_BACKUPS,
             "",
             "the cluster has no scheduled backups".to_owned(),
             "add `spec.backup`; see docs/backup.md",
@@ -183,7 +183,7 @@ pub fn describe(
         let advice = "keep the former hosts switched off, and wipe their disks once you have verified the restored cluster";
         status
             .advisories
-            .push(note(problem::RESTORED, "", text, advice));
+            .push(note(codes::CLUSTER_RESTORED, "", text, advice));
     }
     status.backup = Some(backup);
 }
@@ -205,7 +205,7 @@ pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
         if name.starts_with("staged-") {
             let text = format!("{path} holds etcd data that a restore or a recovery prepared");
             let advice = "delete it if it remains when no restore or recovery is running";
-            return note(problem::REPLACED_DATA, host, text, advice);
+            return note(codes::REPLACED_DATA, host, text, advice);
         }
         let text =
             format!("{path} holds etcd data that a restore, a recovery or a repair set aside");
@@ -213,14 +213,14 @@ pub fn host_advisories(host: &str, facts: &Facts) -> Vec<Problem> {
             "it may be the only copy of that data, and `khactl backup restore {path}` on {host} brings it back, but what a \
              repair set aside is probably damaged; delete it only after you have checked the cluster's data and `khactl backup verify` has passed for a newer backup"
         );
-        note(problem::REPLACED_DATA, host, text, &advice)
+        note(codes::REPLACED_DATA, host, text, &advice)
     });
     let not_bumped = facts.etcd_recovery.iter().filter_map(|recovery| {
         let text = format!(
             "the last recovery could not raise etcd's revision, so resource versions may have gone backwards: {}",
             recovery.not_bumped.as_ref()?
         );
-        Some(note(problem::NOT_BUMPED, host, text, "restart every kubelet, controller and operator once"))
+        Some(note(codes::REVISION_NOT_BUMPED, host, text, "restart every kubelet, controller and operator once"))
     });
     replaced.chain(not_bumped).collect()
 }

@@ -1,12 +1,12 @@
 //! Which hosts have usable etcd data. `recover` and `reset` ask this before they advise or do something that loses a copy.
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
 use khactl_model::status::{ClusterStatus, ComponentStatus, Problem};
 use std::collections::BTreeMap;
 
 use crate::host::etcd::damage::{blames_data, blames_host, is_mismatch};
-use crate::problem;
 
 /// The state of one host's etcd data.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,11 +27,11 @@ pub enum DataCopy {
 pub type Copies = BTreeMap<String, DataCopy>;
 
 const UNUSABLE: [&str; 3] = [
-    problem::ETCD_DATA_LOST,
-    problem::ETCD_DAMAGED,
-    problem::ETCD_OUTVOTED,
+    codes::ETCD_DATA_LOST,
+    codes::ETCD_DAMAGED,
+    codes::ETCD_OUTVOTED,
 ];
-const DIFFERENT: [&str; 2] = [problem::ETCD_MISMATCH, problem::ETCD_NO_MAJORITY];
+const DIFFERENT: [&str; 2] = [codes::ETCD_MISMATCH, codes::ETCD_NO_MAJORITY];
 
 /// Classifies a host's data from the statuses of several agents. Each agent knows its own host, and the leader also knows the hashes.
 pub fn copy_of(host: &str, statuses: &[ClusterStatus]) -> DataCopy {
@@ -52,7 +52,7 @@ pub fn copy_of(host: &str, statuses: &[ClusterStatus]) -> DataCopy {
     let differ = stopped_by_check
         || problems().any(|p| DIFFERENT.contains(&p.code.as_str()) || is_mismatch(&p.text));
     let etcd = components.find(|found| found.host == host && is_etcd(found));
-    if differ && !problems().any(|p| p.code == problem::ETCD_OUTVOTED) {
+    if differ && !problems().any(|p| p.code == codes::ETCD_OUTVOTED) {
         return etcd.map_or(DataCopy::Unknown, |_| DataCopy::Disputed);
     }
     let members = statuses.iter().flat_map(|status| &status.etcd);

@@ -2,6 +2,7 @@
 
 pub mod requested;
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::component::ComponentName::{
     self, KubeApiserver, KubeControllerManager, KubeScheduler,
@@ -11,7 +12,6 @@ use khactl_model::state::{ClusterState, Key, Operation, OperationState};
 use khactl_model::status::{ClusterStatus, Problem};
 
 use crate::operation::{CONFIRM_DROP, CONFIRM_SWITCH};
-use crate::problem;
 
 /// Prefixes of the flags that replace khactl's files for a key.
 const OVERRIDES: [(Key, &str); 8] = [
@@ -151,11 +151,11 @@ pub fn describe(
             Some(CONFIRM_SWITCH | CONFIRM_DROP) => {
                 status
                     .advisories
-                    .push(found(problem::ROTATION_WAITS, text, advice));
+                    .push(found(codes::ROTATION_WAITS, text, advice));
             }
             _ => status
                 .problems
-                .push(found(problem::OPERATION_HALTED, text, advice)),
+                .push(found(codes::OPERATION_HALTED, text, advice)),
         }
     }
     if spec.control_plane.mode != Mode::Managed {
@@ -194,7 +194,7 @@ pub fn describe(
             lacking.join(", ")
         );
         status.advisories.push(found(
-            problem::NOT_HARDENED,
+            codes::NOT_HARDENED,
             text,
             "set them in spec.security; see docs/security.md",
         ));

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 
+use khactl_errors::codes;
 use khactl_model::event::{self, Event};
 use khactl_model::status::{ClusterStatus, Problem};
 use serde::{Deserialize, Serialize};
-
-use crate::problem;
 
 /// Alertmanager resolves an alert that is not repeated.
 const REPEAT_MS: i64 = 60_000;
@@ -97,7 +96,7 @@ impl Ledger {
                 .iter()
                 .any(|known| known.name == *host && known.state == "silent");
             // The trial write is inconclusive while a host is not ready.
-            let untested = code == problem::NO_WRITES
+            let untested = code == codes::WRITES_REJECTED
                 && status.hosts.iter().any(|known| known.state != "ready");
             let hidden = status.leader.is_none() || silent || untested;
             match (alert.phase, present.contains_key(key)) {

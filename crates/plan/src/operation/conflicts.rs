@@ -2,6 +2,7 @@
 //!
 //! `apply` repeats the refusals that two concurrent commands could both pass, because only the log orders them.
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind::{
     self, Defrag, Join, Leave, Remove, Repair, Restart, Restore, Rollout, Rotate, Upgrade,
 };
@@ -78,7 +79,7 @@ pub static RULES: &[Rule] = {
     }
     &[
         rule(New(OperationKind::Recover), ANY, Always, PreEmpts("is aborted")),
-        rule(New(Restore), &[Restore], Always, Refused("KHA2352")),
+        rule(New(Restore), &[Restore], Always, Refused(codes::OPERATION_ALREADY_RUNNING)),
         rule(New(Restore), &[Join, Remove, Leave, Rollout, Restart, Defrag, Upgrade, Rotate], Always, PreEmpts("waits for the commit")),
         rule(New(Join), &[Restore], Uncommitted, Waits),
         rule(New(Remove), &[Restore], Uncommitted, Waits),
@@ -89,23 +90,23 @@ pub static RULES: &[Rule] = {
         // A turn that waited for a broken binary would keep the upgrade from rolling that binary back.
         rule(New(Rollout), &[Upgrade], Unpaused, Waits),
         // The other operation may be paused, and a restart that waited for it would take place unattended.
-        rule(New(Restart), &[Restart], Always, Refused("KHA2352")),
-        rule(New(Restart), REMOVALS, Always, Refused("KHA2351")),
-        rule(New(Restart), ROLLING, Turn, Refused("KHA2351")),
-        rule(New(Defrag), &[Repair, Remove, Leave], Always, Refused("KHA2601")),
+        rule(New(Restart), &[Restart], Always, Refused(codes::OPERATION_ALREADY_RUNNING)),
+        rule(New(Restart), REMOVALS, Always, Refused(codes::RESTART_UNSAFE)),
+        rule(New(Restart), ROLLING, Turn, Refused(codes::RESTART_UNSAFE)),
+        rule(New(Defrag), &[Repair, Remove, Leave], Always, Refused(codes::MAINTENANCE_UNSAFE)),
         // A committed restore may be waiting for the defragmentation.
-        rule(New(Defrag), &[Restore], Uncommitted, Refused("KHA2601")),
-        rule(New(Defrag), ROLLING, Turn, Refused("KHA2601")),
-        rule(New(Defrag), &[Defrag], Always, Refused("KHA2352")),
-        rule(New(Upgrade), ANY, Always, Refused("KHA2704")),
-        rule(New(Rotate), ANY, Always, Refused("KHA2711")),
+        rule(New(Defrag), &[Restore], Uncommitted, Refused(codes::MAINTENANCE_UNSAFE)),
+        rule(New(Defrag), ROLLING, Turn, Refused(codes::MAINTENANCE_UNSAFE)),
+        rule(New(Defrag), &[Defrag], Always, Refused(codes::OPERATION_ALREADY_RUNNING)),
+        rule(New(Upgrade), ANY, Always, Refused(codes::UPGRADE_CHECKS_FAILED)),
+        rule(New(Rotate), ANY, Always, Refused(codes::ROTATION_CHECKS_FAILED)),
         // A repair of real damage waits for no turn, because the damage may be what blocks that turn.
-        rule(New(Repair), &[Repair], Always, Refused("KHA2601")),
-        rule(EtcdRepair, &[Restore], Uncommitted, Refused("KHA2601")),
+        rule(New(Repair), &[Repair], Always, Refused(codes::MAINTENANCE_UNSAFE)),
+        rule(EtcdRepair, &[Restore], Uncommitted, Refused(codes::MAINTENANCE_UNSAFE)),
         // The new etcd binary may be the cause, and a rollback then fixes it.
         rule(AutomaticEtcdRepair, &[Upgrade], Unpaused, Waits),
-        rule(ForcedEtcdRepair, REMOVALS, Always, Refused("KHA2601")),
-        rule(ForcedEtcdRepair, ROLLING, Turn, Refused("KHA2601")),
+        rule(ForcedEtcdRepair, REMOVALS, Always, Refused(codes::MAINTENANCE_UNSAFE)),
+        rule(ForcedEtcdRepair, ROLLING, Turn, Refused(codes::MAINTENANCE_UNSAFE)),
         rule(NextTurn, &[Restore], Uncommitted, Waits),
         // A host that leaves stops its components whenever it is ready to.
         rule(NextTurn, REMOVALS, Always, Waits),
@@ -128,7 +129,7 @@ pub struct Conflict {
 impl Conflict {
     /// Whether the refusal is left to `apply`, which rejects a second operation of one kind with a code of its own.
     pub(crate) fn is_refused_by_apply(&self) -> bool {
-        self.outcome == Outcome::Refused("KHA2352")
+        self.outcome == Outcome::Refused(codes::OPERATION_ALREADY_RUNNING)
     }
 }
 

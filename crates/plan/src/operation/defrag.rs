@@ -1,6 +1,7 @@
 //! `defrag`: etcd's members rewrite their databases one at a time, the leader last. A member serves nothing meanwhile, so its host
 //! is drained, etcd's leadership moves away, and its API server stops, which sends the open connections elsewhere.
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::{CORRUPT, EtcdHealth, NOSPACE};
@@ -16,7 +17,6 @@ use crate::cluster::alarms;
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::problem;
 
 /// The journal step for a member without disk space for a second copy of its database.
 pub const SKIP: &str = "skip-no-room";
@@ -265,7 +265,7 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     let mut members = alarms::answering(cx);
     members.retain(|(_, h)| !has_disk_space(h) && (is_fragmented(h) || h.has_alarm(NOSPACE)));
     let skipped = members.into_iter().map(|(host, health)| Problem {
-        code: problem::NO_SPACE_TO_DEFRAGMENT.to_owned(),
+        code: codes::NO_SPACE_TO_DEFRAGMENT.to_owned(),
         host: host.name.clone(),
         text: format!(
             "etcd is not defragmented: that needs {} MiB of disk space, and {} MiB are free",

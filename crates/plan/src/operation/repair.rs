@@ -1,6 +1,7 @@
 //! `repair`: chooses a damaged host, and rebuilds its Raft store or etcd member from a healthy majority. The damaged member is evicted,
 //! the host sets its data aside, and `crate::cluster::membership` adds it again like a new host.
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::state::{
     CAUSE, EVICT, EtcdStage, GENERATION, Host, OUTVOTED, Operation, PART, Part, SET_ASIDE,
@@ -18,7 +19,6 @@ use crate::cluster::step::Step;
 use crate::cluster::{alarms, etcd_members};
 use crate::effect::Effect;
 use crate::host::etcd::damage::{advice, is_mismatch};
-use crate::problem;
 
 pub(super) static TABLE: Table = Table {
     recheck: false,
@@ -59,7 +59,7 @@ fn damage(cx: &ClusterCx<'_>, host: &Host) -> Option<(Part, String)> {
     }
     // A failed startup check counts against this member only if no other one can be the cause. Older agents report it as damage.
     let reported = reported_damage(report).filter(|found| {
-        let mismatch = found.code == problem::ETCD_MISMATCH || is_mismatch(&found.text);
+        let mismatch = found.code == codes::ETCD_MISMATCH || is_mismatch(&found.text);
         !mismatch || agreement::all_others_agree(cx, host)
     });
     let outvoted = || {
@@ -430,7 +430,7 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
         };
         if let Some(cause) = cx.quarantined.get(&host.id) {
             let text = format!("the agent does not vote or supervise: {cause}");
-            add(problem::STORE_DAMAGED, text, advice(&host.name));
+            add(codes::STORE_DAMAGED, text, advice(&host.name));
         }
         let running = cx.state.running(OperationKind::Repair);
         if let Some((id, repair)) = running.filter(|(_, repair)| repair.host_name == host.name) {
@@ -438,7 +438,7 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
             let advice =
                 format!("no action is needed; `khactl operation show {id}` shows the progress");
             add(
-                problem::REPAIRING,
+                codes::HOST_REPAIRING,
                 format!("the host is being repaired: {cause}"),
                 advice,
             );
@@ -446,7 +446,7 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
             && let Some((why, advice)) = not_automatic(cx, host, part)
         {
             let text = format!("its {} is not being repaired: {why}", part.noun());
-            add(problem::NOT_REPAIRED, text, advice);
+            add(codes::HOST_NOT_REPAIRED, text, advice);
         }
     }
     problems

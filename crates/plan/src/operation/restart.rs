@@ -1,6 +1,7 @@
 //! `restart`: one component restarts on one host after the other. The leader also begins it by itself, before the in-memory
 //! loopback certificate of an API server expires.
 
+use khactl_errors::codes;
 use khactl_model::command::{COMPONENT, Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::state::{CAUSE, DRAIN, Host, OperationState, RESTART};
@@ -15,7 +16,6 @@ use super::{Run, StepDef, TURN, Table};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::problem;
 
 /// Up to Kubernetes 1.32 that certificate is valid for a year from the start of the process.
 const API_SERVER_AGE_MAX_MS: u64 = 300 * 24 * 3_600_000;
@@ -163,7 +163,7 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
         .into_iter()
         .filter(|host| !may_restart(cx, host) || overdue.contains(host));
     left.map(|host| Problem {
-        code: problem::LOOPBACK_EXPIRES.to_owned(),
+        code: codes::LOOPBACK_EXPIRES.to_owned(),
         host: host.name.clone(),
         text: "kube-apiserver has run for more than 300 days, and its loopback certificate can expire after one year".to_owned(),
         advice: if cx.state.feature_level == 0 {

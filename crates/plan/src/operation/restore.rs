@@ -2,6 +2,7 @@
 //! others join it like new hosts. Every host keeps its earlier data, and no API server runs until the commit, so an abort, a
 //! failure or a stall before then loses nothing. After the commit, a restore is never rolled back and blocks nothing.
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind, RestoreStep, StepState};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
@@ -12,7 +13,6 @@ use super::{Journal, Run, StepDef, Table, record};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::problem;
 
 /// The parameter with the size of the restored database.
 pub const BYTES: &str = "bytes";
@@ -137,7 +137,7 @@ fn etcd(cx: &ClusterCx<'_>, run: &Run<'_>) -> Step {
         let lost = report
             .problems
             .iter()
-            .any(|found| found.code == problem::ETCD_DATA_LOST);
+            .any(|found| found.code == codes::ETCD_DATA_LOST);
         if lost
             || cx
                 .component(host.id, ComponentName::Etcd)

@@ -15,6 +15,7 @@
 //!                                                                           ChangeArguments
 //! ```
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::component::ComponentName;
 use khactl_model::etcd::NOSPACE;
@@ -33,7 +34,6 @@ use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
 use crate::host::etcd::quota_bytes;
-use crate::problem;
 use crate::spec::change::{
     encryption_differs, restarted_components, storage_flag_changed, with_arguments_of,
 };
@@ -193,7 +193,7 @@ fn renewal(cx: &ClusterCx<'_>) -> Option<Step> {
 /// Whether components of a host run with arguments that another khad version rendered.
 fn awaits_turn(report: &HostReport) -> bool {
     let mut problems = report.problems.iter();
-    problems.any(|problem| problem.code == problem::AWAITS_TURN)
+    problems.any(|problem| problem.code == codes::RESTART_PENDING)
 }
 
 /// Reports a rollout that has halted or was rolled back.
@@ -218,7 +218,7 @@ fn halted(cx: &ClusterCx<'_>) -> Option<Problem> {
         Some((host, failing.name, flag))
     })?;
     Some(Problem {
-        code: problem::ROLLOUT_HALTED.to_owned(),
+        code: codes::ROLLOUT_HALTED.to_owned(),
         host: host.name.clone(),
         text: format!(
             "the rollout of spec revision {} has halted because {failing} keeps exiting; it is not rolled back, because \
@@ -236,7 +236,7 @@ fn halted(cx: &ClusterCx<'_>) -> Option<Problem> {
 fn rolled_back(cx: &ClusterCx<'_>) -> Option<Problem> {
     let rollback = cx.state.arguments.rolled_back.as_ref()?;
     Some(Problem {
-        code: problem::ARGUMENTS_ROLLED_BACK.to_owned(),
+        code: codes::ARGUMENTS_ROLLED_BACK.to_owned(),
         host: String::new(),
         text: format!(
             "the arguments of spec revision {} were rolled back: {}",
@@ -455,7 +455,7 @@ fn unhealthy_reason(
         return Some(format!("{} is not reporting", host.name));
     };
     let mut problems = report.problems.iter();
-    if problems.any(|found| found.code == problem::SPEC_UNREADABLE) {
+    if problems.any(|found| found.code == codes::SPEC_UNREADABLE) {
         return Some(format!("{} cannot read the active spec", host.name));
     }
     let exempt = |found: &ComponentReport| {
@@ -499,7 +499,7 @@ fn failing(cx: &ClusterCx<'_>, host: &Host) -> BTreeSet<ComponentName> {
 fn does_not_serve(report: &HostReport, component: &ComponentReport) -> bool {
     let mut problems = report.problems.iter();
     problems.any(|found| {
-        found.code == problem::DOES_NOT_SERVE && found.text.starts_with(component.name.as_str())
+        found.code == codes::COMPONENT_NOT_READY && found.text.starts_with(component.name.as_str())
     })
 }
 

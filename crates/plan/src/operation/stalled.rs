@@ -1,12 +1,12 @@
 //! Reports operations that make no progress, so that none waits unnoticed.
 
+use khactl_errors::codes;
 use khactl_model::status::Problem;
 
 use super::{Run, STALLED_MS, next, table};
 use crate::cluster::cx::ClusterCx;
 use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::problem;
 
 pub(super) fn problem(cx: &ClusterCx<'_>, run: &Run<'_>) -> Option<Problem> {
     // The leader leaves a note when it pauses an operation, and `status` shows that note instead.
@@ -31,7 +31,7 @@ pub(super) fn problem(cx: &ClusterCx<'_>, run: &Run<'_>) -> Option<Problem> {
         _ => "it continues once the cause is fixed".to_owned(),
     };
     Some(Problem {
-        code: problem::OPERATION_STALLED.to_owned(),
+        code: codes::OPERATION_STALLED.to_owned(),
         host: run.host.map(|host| host.name.clone()).unwrap_or_default(),
         text: format!("{subject} has completed no step for ten minutes: {cause}"),
         advice: format!("{first}; {}", way_out.replace("ID", &id)),

@@ -1,24 +1,13 @@
 //! Whether the versions in a bundle are compatible with each other and with khactl. Opening the bundle verifies that it matches the
 //! spec, and that its binaries match its manifest.
 
+use khactl_errors::codes;
 use khactl_model::preflight::BundleVersions;
 
 use super::{Finding, Level};
 use crate::version::{Release, numbers, plain};
 
 const CHECK: &str = "versions";
-/// This etcd cannot be a member here.
-const ETCD_OLD: &str = "KHA1151";
-/// Upstream advises against this etcd.
-const ETCD_BAD: &str = "KHA1152";
-/// The bundle's binaries have different versions.
-const MIXED: &str = "KHA1153";
-/// This etcd does not know the arguments that it would get.
-const ETCD_NEW: &str = "KHA1154";
-/// This etcd has known bugs in joins, recovery or defragmentation.
-const ETCD_BUGS: &str = "KHA1171";
-/// API servers cannot request watch progress from this etcd.
-const ETCD_NO_PROGRESS: &str = "KHA1172";
 
 /// Members join as learners, which came with 3.4.
 const ETCD_OLDEST: (u32, u32) = (3, 4);
@@ -63,7 +52,7 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
         return Some(Finding::new(
             Level::Blocking,
             CHECK,
-            ETCD_OLD,
+            codes::ETCD_TOO_OLD,
             format!(
                 "the bundle {directory} contains etcd {etcd}, and joining hosts requires {}.{} or later",
                 ETCD_OLDEST.0, ETCD_OLDEST.1
@@ -76,7 +65,7 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
         return Some(Finding::new(
             Level::Blocking,
             CHECK,
-            ETCD_NEW,
+            codes::ETCD_TOO_NEW,
             format!(
                 "the bundle {directory} contains etcd {etcd}, and this khactl supports etcd only up to {major}.{minor}"
             ),
@@ -90,7 +79,7 @@ fn etcd(bundle: &BundleVersions) -> Option<Finding> {
         Finding::new(
             Level::Warning,
             CHECK,
-            ETCD_BAD,
+            codes::ETCD_VERSION_UNSAFE,
             format!(
                 "the bundle {directory} contains etcd {etcd}, whose members can become inconsistent when they are killed"
             ),
@@ -105,12 +94,12 @@ fn outdated_patch(bundle: &BundleVersions) -> impl Iterator<Item = Finding> {
     } = bundle;
     let rules = [
         (
-            ETCD_BUGS,
+            codes::ETCD_KNOWN_BUGS,
             ETCD_RECOMMENDED,
             "has known bugs in joining, recovery or defragmentation",
         ),
         (
-            ETCD_NO_PROGRESS,
+            codes::ETCD_LACKS_WATCH_PROGRESS,
             ETCD_WATCH_PROGRESS,
             "keeps API servers from serving consistent reads from their cache",
         ),
@@ -141,7 +130,7 @@ fn mixed(bundle: &BundleVersions) -> Option<Finding> {
         Finding::new(
             Level::Warning,
             CHECK,
-            MIXED,
+            codes::BUNDLE_VERSIONS_MIXED,
             format!(
                 "the manifest of the bundle {} is inconsistent: {}",
                 bundle.directory,

@@ -1,14 +1,11 @@
 //! Whether components get their own cgroups, and with them a share of the CPU.
 
+use khactl_errors::codes;
 use khactl_model::preflight::CgroupFacts;
 
 use super::{Finding, Level};
 
 const CHECK: &str = "cgroups";
-/// There is no unified hierarchy for the components.
-const NONE: &str = "KHA1120";
-/// The unified hierarchy lacks a controller.
-const CONTROLLER: &str = "KHA1121";
 
 /// The controllers that give the heartbeats of the lease and of etcd priority.
 const WANTED: [&str; 2] = ["cpu", "io"];
@@ -33,7 +30,7 @@ pub fn check(facts: &CgroupFacts) -> Finding {
     Finding::new(
         Level::Info,
         CHECK,
-        CONTROLLER,
+        codes::CGROUP_CONTROLLER_MISSING,
         format!(
             "components get their own cgroups under {unified}, but these controllers are unavailable: {}; \
              cgroup v1 may be using them",
@@ -47,7 +44,7 @@ fn none(why: &str) -> Finding {
     Finding::new(
         Level::Warning,
         CHECK,
-        NONE,
+        codes::CGROUPS_UNAVAILABLE,
         format!(
             "components do not get their own cgroups: {why}; they run in process groups, and a busy host may delay heartbeats"
         ),

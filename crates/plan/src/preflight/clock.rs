@@ -3,15 +3,12 @@
 //! Tokens, certificates and the joining host's clock (KHA2032) need the time of day. The lease needs only that clocks run
 //! at about the same rate: docs/lease.md, RHO.
 
+use khactl_errors::codes;
 use khactl_model::preflight::ClockFacts;
 
 use super::{Finding, Level};
 
 const CHECK: &str = "clock";
-/// The clock is not synchronized.
-const UNSYNCHRONIZED: &str = "KHA1123";
-/// The clock is slewed, or may be, by more than the lease allows for.
-const SLEWED: &str = "KHA1124";
 
 /// Half of the lease's RHO (2 %): two hosts may be slewed against each other.
 const SLEW_PPM_MAX: u32 = 10_000;
@@ -29,7 +26,13 @@ fn synchronization(facts: &ClockFacts) -> Finding {
     let services: Vec<&str> = facts.services.iter().map(String::as_str).collect();
     let services = services.join(", ");
     let unsynchronized = |finding: String, cure: &str| {
-        Finding::new(Level::Warning, CHECK, UNSYNCHRONIZED, finding, cure)
+        Finding::new(
+            Level::Warning,
+            CHECK,
+            codes::CLOCK_UNSYNCHRONIZED,
+            finding,
+            cure,
+        )
     };
     match (facts.kernel, services.as_str()) {
         (Some(kernel), by) if kernel.synchronized => {
@@ -66,7 +69,7 @@ fn slewed(facts: &ClockFacts) -> Option<Finding> {
         return Some(Finding::new(
             Level::Warning,
             CHECK,
-            SLEWED,
+            codes::CLOCK_SLEWING,
             format!(
                 "the clock is being slewed by {now} ppm, and the lease tolerates {SLEW_PPM_MAX} on each host: \
                  khavip releases the VIP if it measures too much drift"
@@ -83,7 +86,7 @@ fn slewed(facts: &ClockFacts) -> Option<Finding> {
         Finding::new(
             Level::Warning,
             CHECK,
-            SLEWED,
+            codes::CLOCK_SLEWING,
             format!(
                 "chrony may slew the clock by {limit} ppm, and the lease tolerates {SLEW_PPM_MAX} on each \
                  host: khavip releases the VIP if it measures too much drift"

@@ -1,14 +1,11 @@
 //! Whether the disk syncs fast enough for etcd and the agents' Raft log.
 
+use khactl_errors::codes;
 use khactl_model::preflight::SyncFacts;
 
 use super::{Finding, Level};
 
 const CHECK: &str = "fsync";
-/// Writes take long.
-const SLOW: &str = "KHA1125";
-/// The data directory is on tmpfs.
-const VOLATILE: &str = "KHA1126";
 
 /// etcd's documentation requires a 99th percentile of 10 ms for WAL syncs.
 const P99_US_MAX: u64 = 10_000;
@@ -26,7 +23,7 @@ pub fn check(facts: &SyncFacts) -> Finding {
         return Finding::new(
             Level::Warning,
             CHECK,
-            VOLATILE,
+            codes::DATA_ON_TMPFS,
             format!(
                 "{} is in memory (tmpfs): this host loses its data on a reboot or power failure",
                 facts.directory
@@ -40,7 +37,7 @@ pub fn check(facts: &SyncFacts) -> Finding {
     Finding::new(
         Level::Warning,
         CHECK,
-        SLOW,
+        codes::DISK_SLOW,
         format!(
             "{figures}; etcd needs a 99th percentile within {}: every write waits for the disk, and a slow \
              disk causes leader elections",

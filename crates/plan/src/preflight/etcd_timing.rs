@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use khactl_errors::codes;
 use khactl_model::facts::HostReport;
 use khactl_model::spec::EtcdProfile;
 use khactl_model::status::{ClusterStatus, EtcdTiming, Problem};
@@ -9,7 +10,6 @@ use khactl_model::status::{ClusterStatus, EtcdTiming, Problem};
 use crate::cluster::cx::REPORT_FRESH_MS;
 use crate::failover::lease_profile::Delay;
 use crate::preflight::{Finding, Level};
-use crate::problem;
 
 const CHECK: &str = "etcd-timing";
 const ADVICE: &str =
@@ -52,7 +52,7 @@ pub fn finding(profile: EtcdProfile, fsync_p99_us: u32, round_trip_us: Option<u3
     if supported || profile == EtcdProfile::Standard {
         Finding::fine(CHECK, text)
     } else {
-        Finding::new(Level::Warning, CHECK, problem::ETCD_TOO_SLOW, text, ADVICE)
+        Finding::new(Level::Warning, CHECK, codes::ETCD_TOO_SLOW, text, ADVICE)
     }
 }
 
@@ -78,7 +78,7 @@ pub fn describe(
     let supported = supports_fast(fsync_p99_us, round_trip_us);
     if !supported && profile == EtcdProfile::Fast {
         status.advisories.push(Problem {
-            code: problem::ETCD_TOO_SLOW.to_owned(),
+            code: codes::ETCD_TOO_SLOW.to_owned(),
             host: String::new(),
             text: format!("a host is too slow for etcd's fast profile, which can cause needless elections ({})", figures(fsync_p99_us, round_trip_us)),
             advice: ADVICE.to_owned(),

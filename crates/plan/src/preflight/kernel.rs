@@ -1,10 +1,10 @@
 //! Whether the kernel is recent enough. khavip reports the optional features that improve the VIP's fencing.
 
+use khactl_errors::codes;
+
 use super::{Finding, Level};
 
 const CHECK: &str = "kernel";
-/// The kernel is too old, or its version cannot be parsed.
-const OLD: &str = "KHA1150";
 
 /// 5.11 added `CLOSE_RANGE_CLOEXEC` to close_range(2), which keeps child processes from inheriting khad's descriptors.
 const OLDEST: (u32, u32) = (5, 11);
@@ -16,7 +16,7 @@ pub fn check(release: &str) -> Finding {
         _ => Finding::new(
             Level::Blocking,
             CHECK,
-            OLD,
+            codes::KERNEL_TOO_OLD,
             format!(
                 "this is Linux {release}, and safe process supervision requires {}.{} or later",
                 OLDEST.0, OLDEST.1

@@ -1,5 +1,6 @@
 //! Finds other software on a host that would run a second control plane, or also hold the VIP.
 
+use khactl_errors::codes;
 use khactl_model::preflight::{Leftovers, OtherService, Presence};
 use khactl_model::spec::Mode;
 use std::net::IpAddr;
@@ -7,18 +8,6 @@ use std::net::IpAddr;
 use super::{Finding, Level};
 
 const CHECK: &str = "leftovers";
-/// Another control plane runs, or will.
-const CONTROL_PLANE: &str = "KHA1140";
-/// Control-plane static Pod manifests without a kubelet.
-const STATIC_PODS: &str = "KHA1141";
-/// Another etcd's data.
-const ETCD_DATA: &str = "KHA1142";
-/// Other software is configured to hold the VIP.
-const VIP: &str = "KHA1143";
-/// keepalived or haproxy is running or enabled.
-const KEEPALIVED_OR_HAPROXY: &str = "KHA1144";
-/// A kubelet may take the VIP for its own address.
-const NODE_IP: &str = "KHA1145";
 
 /// The static pods that make a control plane.
 const COMPONENTS: [&str; 4] = [
@@ -47,7 +36,7 @@ pub fn check(left: &Leftovers, declared: Declared<'_>) -> Vec<Finding> {
         findings.push(Finding::new(
             Level::Warning,
             CHECK,
-            NODE_IP,
+            codes::KUBELET_WITHOUT_NODE_IP,
             "kubelet runs without --node-ip: while this host holds the VIP, kubelet may register the VIP as \
              the node's address",
             "set --node-ip to this host's own address, on Debian with KUBELET_EXTRA_ARGS in /etc/default/kubelet",
@@ -82,7 +71,7 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
             Some(activity) => Finding::new(
                 level,
                 CHECK,
-                CONTROL_PLANE,
+                codes::OTHER_CONTROL_PLANE,
                 format!(
                     "kubelet {activity}, and runs {components} from /etc/kubernetes/manifests: a second control \
                      plane alongside khactl's"
@@ -93,7 +82,7 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
             None => Finding::new(
                 Level::Warning,
                 CHECK,
-                STATIC_PODS,
+                codes::STATIC_PODS_FOUND,
                 format!(
                     "/etc/kubernetes/manifests contains {components}: a kubelet would run them alongside \
                      khactl's as soon as it starts"
@@ -110,7 +99,7 @@ fn control_planes(left: &Leftovers, mode: Option<Mode>) -> Vec<Finding> {
         findings.push(Finding::new(
             level,
             CHECK,
-            CONTROL_PLANE,
+            codes::OTHER_CONTROL_PLANE,
             format!("{name} {activity}: a second control plane alongside khactl's"),
             format!(
                 "if that cluster is no longer needed, uninstall {name} ({name}-uninstall.sh); to keep it and \
@@ -126,7 +115,7 @@ fn etcd_data(left: &Leftovers) -> Option<Finding> {
     Some(Finding::new(
         Level::Info,
         CHECK,
-        ETCD_DATA,
+        codes::OTHER_ETCD_DATA,
         format!(
             "{directory} contains the data of another etcd, which khactl neither reads nor changes"
         ),
@@ -150,7 +139,7 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
             findings.push(Finding::new(
                 Level::Blocking,
                 CHECK,
-                VIP,
+                codes::OTHER_VIP_MANAGER,
                 format!(
                     "{} {activity}, and {file} contains the VIP {vip}: the address would have two owners",
                     service.as_str()
@@ -164,15 +153,15 @@ fn holders(left: &Leftovers, vips: &[IpAddr]) -> Vec<Finding> {
         }
     }
     for service in [OtherService::Keepalived, OtherService::Haproxy] {
-        let reported =
-            service == OtherService::Keepalived && findings.iter().any(|f| f.code == VIP);
+        let reported = service == OtherService::Keepalived
+            && findings.iter().any(|f| f.code == codes::OTHER_VIP_MANAGER);
         if let Some(activity) = activity(left, service)
             && !reported
         {
             findings.push(Finding::new(
                 Level::Info,
                 CHECK,
-                KEEPALIVED_OR_HAPROXY,
+                codes::OTHER_BALANCER,
                 format!(
                     "{} {activity}, with no known conflict with the spec",
                     service.as_str()

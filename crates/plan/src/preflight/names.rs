@@ -1,5 +1,6 @@
 //! Whether the hosts' names resolve. khactl connects by address, but users and other tools use the names.
 
+use khactl_errors::codes;
 use khactl_model::preflight::{NameAnswer, NameFacts};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,12 +8,6 @@ use std::net::IpAddr;
 use super::{Finding, Level};
 
 const CHECK: &str = "names";
-/// The host's name resolves to another host's address.
-const ELSEWHERE: &str = "KHA1127";
-/// Names have no address.
-const UNKNOWN: &str = "KHA1128";
-/// The resolver does not answer.
-const LATE: &str = "KHA1129";
 
 pub fn check(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Finding> {
     let mut findings = Vec::new();
@@ -31,7 +26,7 @@ pub fn check(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Findi
                     findings.push(Finding::new(
                         Level::Warning,
                         CHECK,
-                        ELSEWHERE,
+                        codes::NAME_RESOLVES_ELSEWHERE,
                         format!(
                             "this host's name {name} resolves to {}, which is not its address: clients that \
                              use the name reach another host",
@@ -50,7 +45,7 @@ pub fn check(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Findi
         findings.push(Finding::new(
             Level::Warning,
             CHECK,
-            LATE,
+            codes::RESOLVER_SLOW,
             format!(
                 "the resolver did not answer for {name} within {ms} ms: other name lookups may be as slow"
             ),
@@ -61,7 +56,7 @@ pub fn check(names: &[NameFacts], own_addresses: &BTreeSet<IpAddr>) -> Vec<Findi
         findings.push(Finding::new(
             Level::Info,
             CHECK,
-            UNKNOWN,
+            codes::NAMES_UNRESOLVED,
             format!(
                 "cannot resolve {}; khactl itself does not need name resolution",
                 unknown.join(", ")

@@ -1,5 +1,6 @@
 //! Whether hosts reach each other at the ports they need, with packets of the size they send.
 
+use khactl_errors::codes;
 use khactl_model::AGENT_PORT;
 use khactl_model::preflight::{FullSize, PathFacts, PortAnswer};
 use std::collections::BTreeSet;
@@ -7,20 +8,6 @@ use std::collections::BTreeSet;
 use super::{Finding, Level};
 
 const CHECK: &str = "paths";
-/// A host is reachable, but some of its ports are filtered.
-const FILTERED: &str = "KHA1130";
-/// A host does not answer at all.
-const SILENT: &str = "KHA1131";
-/// Full-size packets vanish.
-const LOST: &str = "KHA1132";
-/// The path MTU is smaller than the interface's, and path MTU discovery works.
-const SMALLER: &str = "KHA1133";
-/// A member could not be asked for its own paths.
-const QUERY_FAILED: &str = "KHA1134";
-/// A member's lease datagrams do not arrive.
-const NO_DATAGRAMS: &str = "KHA1135";
-/// Datagrams to a host that is not a member yet are dropped.
-const DATAGRAMS_LOST: &str = "KHA1137";
 
 /// Members send several datagrams per lease period, so jitter cannot explain this much silence.
 const LEASE_SILENT_MS_MAX: u32 = 10_000;
@@ -50,7 +37,7 @@ pub fn query_failed(host: &str, why: &str) -> Finding {
     Finding::new(
         Level::Info,
         CHECK,
-        QUERY_FAILED,
+        codes::PEER_NOT_QUERIED,
         format!("cannot query {host} for its paths to the other hosts: {why}"),
         "check why it is unreachable (`khactl status`), or run `khactl preflight` on that host",
     )
@@ -107,7 +94,7 @@ fn silent(path: &PathFacts) -> Finding {
     Finding::new(
         Level::Warning,
         CHECK,
-        SILENT,
+        codes::PEER_UNREACHABLE,
         format!(
             "{} does not answer{}",
             describe_path(path),
@@ -138,7 +125,7 @@ fn filtered(path: &PathFacts, members: bool) -> Option<Finding> {
     Some(Finding::new(
         level,
         CHECK,
-        FILTERED,
+        codes::PORTS_FILTERED,
         format!("{} answers, but not on {closed} tcp", describe_path(path)),
         format!(
             "open {closed} tcp and {AGENT_PORT} udp in the firewalls of both hosts and between them"
@@ -151,7 +138,7 @@ fn full_size(path: &PathFacts) -> Option<Finding> {
         FullSize::Lost { mtu } => Some(Finding::new(
             Level::Warning,
             CHECK,
-            LOST,
+            codes::MTU_BLACK_HOLE,
             format!(
                 "{}: unfragmented packets of {mtu} bytes are silently dropped, while small ones pass; connections will stall",
                 describe_path(path)
@@ -162,7 +149,7 @@ fn full_size(path: &PathFacts) -> Option<Finding> {
         FullSize::Smaller { mtu, passes } => Some(Finding::new(
             Level::Info,
             CHECK,
-            SMALLER,
+            codes::PATH_MTU_LOWER,
             format!(
                 "{}: packets of {mtu} bytes exceed the path MTU, {passes} pass, and path MTU discovery works",
                 describe_path(path)
@@ -184,7 +171,7 @@ fn no_datagrams(path: &PathFacts) -> Option<Finding> {
         Finding::new(
             Level::Warning,
             CHECK,
-            NO_DATAGRAMS,
+            codes::MEMBER_DATAGRAMS_LOST,
             format!(
                 "{} answers on {AGENT_PORT} tcp, but its lease datagrams {since}: its vote for the VIP does not count on this host",
                 describe_path(path)
@@ -206,7 +193,7 @@ fn datagrams_lost(path: &PathFacts) -> Option<Finding> {
         Finding::new(
             Level::Warning,
             CHECK,
-            DATAGRAMS_LOST,
+            codes::PEER_DATAGRAMS_LOST,
             format!(
                 "{} answers on {AGENT_PORT} tcp, but not on {AGENT_PORT} udp, which the VIP lease uses",
                 describe_path(path)

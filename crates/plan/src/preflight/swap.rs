@@ -1,12 +1,11 @@
 //! Whether the memory of components may be moved to a disk.
 
+use khactl_errors::codes;
 use khactl_model::preflight::SwapArea;
 
 use super::{Finding, Level};
 
 const CHECK: &str = "swap";
-/// Swap is on.
-const ON: &str = "KHA1122";
 
 /// Checks the active swap areas. zram is in memory, and does not count.
 pub fn check(areas: &[SwapArea]) -> Finding {
@@ -24,7 +23,7 @@ pub fn check(areas: &[SwapArea]) -> Finding {
     Finding::new(
         Level::Warning,
         CHECK,
-        ON,
+        codes::SWAP_ENABLED,
         format!(
             "swap is on: {}; under memory pressure, etcd and the API server stall and appear to be down (khavip's own memory is locked)",
             shown.join(", ")

@@ -1,18 +1,13 @@
 //! Whether the components' accounts exist or can be created. A component does not start without its account, and one with UID 0 would
 //! not be isolated from the others.
 
+use khactl_errors::codes;
 use khactl_model::preflight::UserFacts;
 use khactl_model::spec::Mode;
 
 use super::{Finding, Level};
 
 const CHECK: &str = "users";
-/// An account has root's id.
-const ROOT: &str = "KHA1160";
-/// Accounts are missing and cannot be made.
-const NOT_MADE: &str = "KHA1161";
-/// Accounts are missing and will be made.
-const MISSING: &str = "KHA1162";
 
 /// `mode` is `None` if there is no spec yet.
 pub fn check(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
@@ -39,7 +34,7 @@ pub fn check(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
         findings.push(Finding::new(
             level,
             CHECK,
-            ROOT,
+            codes::ACCOUNT_IS_ROOT,
             format!("{root}: the user id is 0, and components would run as root"),
             "assign a unique user id in /etc/passwd",
         ));
@@ -50,7 +45,7 @@ pub fn check(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
             Some(blocker) => Finding::new(
                 level,
                 CHECK,
-                NOT_MADE,
+                codes::ACCOUNTS_NOT_CREATABLE,
                 format!("{missing}: no such account, and khad cannot create one: {blocker}"),
                 "create system accounts with these names, each with its own group, or fix what prevents khad \
                  from creating them",
@@ -58,7 +53,7 @@ pub fn check(facts: &UserFacts, mode: Option<Mode>) -> Vec<Finding> {
             None => Finding::new(
                 Level::Info,
                 CHECK,
-                MISSING,
+                codes::ACCOUNTS_MISSING,
                 format!("{missing}: no such account yet"),
                 "no action is needed: khad creates the account on demand",
             ),

@@ -1,13 +1,12 @@
 //! Whether another machine already has the VIP, before the cluster exists.
 
+use khactl_errors::codes;
 use khactl_model::spec::Mode;
 use std::net::IpAddr;
 
 use super::{Finding, Level};
 
 const CHECK: &str = "vip";
-/// Another machine answers for the VIP.
-const TAKEN: &str = "KHA1136";
 
 /// `owners` lists the MAC addresses that answer for each VIP, as seen by a host that is no member and has none of the VIPs. A conflict
 /// blocks in managed mode, where the VIP goes into certificates and the other owner is another cluster. In external mode, the existing
@@ -24,7 +23,7 @@ pub fn check(owners: &[(IpAddr, Vec<String>)], mode: Mode) -> Vec<Finding> {
             Finding::new(
                 level,
                 CHECK,
-                TAKEN,
+                codes::VIP_IN_USE,
                 format!("{} already has the VIP {address}", machines.join(", ")),
                 "remove the VIP from that device (the switch's MAC table shows its port), or choose another \
                  VIP; if this host is joining that cluster, pass --join",
@@ -62,7 +61,7 @@ mod tests {
             (Mode::External, Level::Warning),
         ] {
             let found = check(&[free.clone(), taken.clone()], mode);
-            assert_eq!(levels_and_codes(&found), [(level, TAKEN)]);
+            assert_eq!(levels_and_codes(&found), [(level, codes::VIP_IN_USE)]);
             assert!(
                 found[0]
                     .finding

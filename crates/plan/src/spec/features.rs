@@ -4,10 +4,9 @@
 
 mod requirement;
 
+use khactl_errors::codes;
 use khactl_model::status::{ClusterStatus, Problem};
 use std::collections::BTreeMap;
-
-use crate::problem;
 
 pub use requirement::{Requirement, requirement, spec_requirement};
 
@@ -51,7 +50,7 @@ pub fn advisories(status: &ClusterStatus) -> Vec<Problem> {
             .map(|(version, hosts)| format!("{version} on {}", hosts.join(", ")))
             .collect();
         advisories.push(Problem {
-            code: problem::MIXED_VERSIONS.to_owned(),
+            code: codes::MIXED_VERSIONS.to_owned(),
             host: String::new(),
             text: format!(
                 "the hosts run different versions of khad: {}",
@@ -62,7 +61,7 @@ pub fn advisories(status: &ClusterStatus) -> Vec<Problem> {
     }
     if !status.hosts.is_empty() && status.feature_level < SUPPORTED_LEVEL {
         advisories.push(Problem {
-            code: problem::LEVEL_AVAILABLE.to_owned(),
+            code: codes::LEVEL_AVAILABLE.to_owned(),
             host: String::new(),
             text: format!(
                 "the cluster is at feature level {}, and level {SUPPORTED_LEVEL} is available",

@@ -1,9 +1,10 @@
 //! A member that has been in service never starts on an empty data directory.
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;
 use khactl_plan::effect::Effect;
-use khactl_plan::{HostPlan, Status, problem};
+use khactl_plan::{HostPlan, Status};
 
 use crate::fake::{FakeCluster, spec, started, status};
 
@@ -57,7 +58,7 @@ fn lost_data_starts_nothing_and_gives_advice() {
     let lost: Vec<_> = plan
         .problems
         .iter()
-        .filter(|p| p.code == problem::ETCD_DATA_LOST)
+        .filter(|p| p.code == codes::ETCD_DATA_LOST)
         .collect();
     assert_eq!(lost.len(), 1);
     assert!(

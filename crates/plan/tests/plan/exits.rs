@@ -1,5 +1,6 @@
 //! How exited and hung processes are restarted.
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::FENCED;
 use khactl_model::state::Role;
@@ -39,7 +40,7 @@ fn after_quick_exits_it_is_started_only_when_the_backoff_is_over() {
         "{until_ms}"
     );
     assert_eq!(plan.wake, Some(*until_ms));
-    assert_eq!(plan.problems[0].code, khactl_plan::problem::CRASH_LOOP);
+    assert_eq!(plan.problems[0].code, codes::CRASH_LOOP);
     let until_ms = *until_ms;
     cluster.now_ms = until_ms - 1;
     assert!(started(&cluster.plan("cp1")).is_empty());
@@ -135,7 +136,7 @@ fn a_hung_process_is_stopped_and_restarted_after_its_backoff() {
     hang(&mut cluster, APISERVER);
     assert_eq!(stopped_as_hung(&cluster), [APISERVER]);
     let plan = cluster.plan("cp1");
-    assert_eq!(plan.problems[0].code, khactl_plan::problem::HANGS);
+    assert_eq!(plan.problems[0].code, codes::COMPONENT_HUNG);
     assert!(started(&plan).is_empty(), "one thing after the other");
     for effect in &plan.effects {
         cluster.carry_out("cp1", effect);

@@ -1,8 +1,9 @@
 //! Files, keys and certificates.
 
+use khactl_errors::codes;
 use khactl_model::state::Role;
 use khactl_plan::effect::{Content, Effect};
-use khactl_plan::{Status, problem, watched};
+use khactl_plan::{Status, watched};
 
 use crate::fake::{FakeCluster, WALL_S, YEAR_S, spec, status};
 
@@ -194,7 +195,7 @@ fn an_expired_certificate_is_a_problem_until_it_is_renewed() {
     assert!(
         plan.problems
             .iter()
-            .any(|p| p.code == problem::CERTIFICATE_EXPIRED)
+            .any(|p| p.code == codes::CERTIFICATE_EXPIRED)
     );
     assert!(matches!(status(&plan, "pki"), Status::Starting { .. }));
     cluster.settle(3, |_| 1);

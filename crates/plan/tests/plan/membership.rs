@@ -1,12 +1,13 @@
 //! The leader's planning: what comes first, what waits for what, and what a new leader finds.
 
+use khactl_errors::codes;
 use khactl_model::command::Command;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::{EtcdMemberFact, HostReport, ProbeFact};
 use khactl_model::state::{EtcdStage, Role};
 use khactl_plan::effect::Effect;
 use khactl_plan::{
-    ClusterCx, LEASE_S_MS, Plan, REPORT_FRESH_MS, Status, fence_majority, plan_cluster, problem,
+    ClusterCx, LEASE_S_MS, Plan, REPORT_FRESH_MS, Status, fence_majority, plan_cluster,
 };
 use std::collections::BTreeMap;
 
@@ -201,7 +202,7 @@ fn no_second_learner_while_there_is_one_recorded_or_listed() {
     assert!(
         plan.problems
             .iter()
-            .any(|p| p.code == problem::ETCD_MEMBER_FOREIGN)
+            .any(|p| p.code == codes::ETCD_MEMBER_FOREIGN)
     );
 }
 
@@ -249,7 +250,7 @@ fn a_recorded_member_that_etcd_does_not_know_is_a_problem() {
     let reports = cluster.reports();
     let plan = plan_with(&cluster, &reports, Some(&[]));
     let codes: Vec<&str> = plan.problems.iter().map(|p| p.code.as_str()).collect();
-    assert_eq!(codes, [problem::ETCD_MEMBER_UNKNOWN, problem::EVEN_HOSTS]);
+    assert_eq!(codes, [codes::ETCD_MEMBER_UNKNOWN, codes::EVEN_HOSTS]);
 }
 
 #[test]
@@ -360,7 +361,7 @@ fn only_an_even_number_of_hosts_is_a_problem() {
         let problems = cluster.plan_cluster().problems;
         problems
             .into_iter()
-            .find(|p| p.code == problem::EVEN_HOSTS)
+            .find(|p| p.code == codes::EVEN_HOSTS)
             .map(|p| p.text)
     };
     assert_eq!(warned(&cluster), None);

@@ -1,5 +1,6 @@
 //! Rollouts of component arguments, and their automatic rollback.
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::state::Role;
 use khactl_plan::Status;
@@ -270,7 +271,7 @@ fn a_crash_loop_on_the_first_host_is_rolled_back_before_it_spreads() {
     let reported = plan
         .problems
         .iter()
-        .find(|problem| problem.code == khactl_plan::problem::ARGUMENTS_ROLLED_BACK)
+        .find(|problem| problem.code == codes::ARGUMENTS_ROLLED_BACK)
         .unwrap();
     assert!(
         reported.text.contains("revision 2") && reported.text.contains("kube-apiserver on cp1"),

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use khactl_errors::chain;
 use khactl_sys::own_network::within_own_network;
 
-use crate::error::{VipError, chain};
+use crate::error::VipError;
 use crate::gate::bpf::BpfGate;
 use crate::gate::channel::Channel;
 use crate::gate::set::OpenSet;

@@ -1,6 +1,7 @@
 //! The throw-away etcd and kube-apiserver of a drill. They have keys of their own, and a network namespace with nothing but a
 //! loopback interface, because restored webhooks and APIServices name live services.
 
+use khactl_errors::{chain, codes};
 use khactl_host::bundle::DigestCache;
 use khactl_host::files::Owner;
 use khactl_kube::Api;
@@ -21,7 +22,7 @@ use crate::backup::private_process::{PrivateProcess, binary};
 use crate::backup::rebuild::{ETCD, EtcdTools};
 use crate::backup::work::{self, WorkDir};
 use crate::backup::{blocking, io_error};
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::pki::issue;
 use crate::time;
 
@@ -208,5 +209,5 @@ async fn count(api: &Api, resource: &str) -> Result<usize, AgentError> {
 }
 
 fn failed(cause: &str) -> AgentError {
-    AgentError::new("KHA2530", CONTEXT, cause, "")
+    AgentError::new(codes::DRILL_FAILED, CONTEXT, cause, "")
 }

@@ -1,6 +1,7 @@
 //! Data that was set aside, as the source of a restore. Before a host sets data aside, it adds a note with the encryption keys that
 //! read it, because a later restore or rotation deletes them from the cluster state.
 
+use khactl_errors::codes;
 use khactl_host::files::{self, Attributes};
 use khactl_model::spec::{KubernetesVersion, ValidSpec};
 use khactl_plan::spec::encryption::FLAG;
@@ -94,7 +95,7 @@ pub(crate) async fn open(
 ) -> Result<Replaced, AgentError> {
     let empty = || {
         AgentError::new(
-            "KHA2570",
+            codes::REPLACED_DATA_EMPTY,
             "read replaced etcd data",
             format!("{} holds no Kubernetes data", directory.display()),
             "use the directory of another host, which `khactl status` lists, or a backup; nothing was changed",

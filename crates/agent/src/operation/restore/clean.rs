@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use khactl_backup::Point;
+use khactl_errors::codes;
 use khactl_model::carried_keys::InterruptedRotation;
 use khactl_model::command::{AddToken, OperationKind};
 use khactl_model::component::ComponentName;
@@ -297,7 +298,7 @@ fn spec_of<'a>(
     let spec = parsed.map_err(|problems| preflight::spec_error(&problems, file, CONTEXT))?;
     if spec.control_plane.mode != Mode::Managed {
         return Err(AgentError::new(
-            "KHA2532",
+            codes::BACKUP_UNSUPPORTED_HERE,
             CONTEXT,
             "the spec is in external mode",
             "use a spec in managed mode",
@@ -326,7 +327,7 @@ async fn refuse_if_reachable(
          test the backup, use `--rehearsal` on a host that is isolated from them; nothing was changed"
     };
     Err(AgentError::new(
-        "KHA2522",
+        codes::FORMER_HOST_RESPONDS,
         CONTEXT,
         format!(
             "some of the cluster's former hosts are still running: {}",

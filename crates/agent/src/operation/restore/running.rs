@@ -3,6 +3,7 @@
 mod input;
 
 use khactl_backup::Point;
+use khactl_errors::codes;
 use khactl_model::command::{Command, OperationKind};
 use khactl_model::spec::ValidSpec;
 use khactl_model::state::{GENERATION, Key, OperationState, PENDING_READ_KEYS, READ_KEYS, STOP};
@@ -50,7 +51,7 @@ pub(super) async fn run(
     if !request.spec_yaml.is_empty() {
         let advice = "omit `--file`, and change the spec with `khactl config apply`";
         return Err(AgentError::new(
-            "KHA2527",
+            codes::BACKUP_SETTINGS_CONFLICT,
             CONTEXT,
             "a restore on a running cluster keeps its spec",
             advice,
@@ -105,9 +106,12 @@ async fn request_params(request: &v1::RestoreRequest) -> Params {
 
 fn admit(node: &Node, params: &Params) -> Result<Admission, AgentError> {
     match restore::admit(&node.state(), params, time::wall_ms()) {
-        Admission::Refuse { cause, advice } => {
-            Err(AgentError::new("KHA2352", CONTEXT, cause, advice))
-        }
+        Admission::Refuse { cause, advice } => Err(AgentError::new(
+            codes::OPERATION_ALREADY_RUNNING,
+            CONTEXT,
+            cause,
+            advice,
+        )),
         admitted => Ok(admitted),
     }
 }
@@ -199,7 +203,7 @@ async fn require_disk_space(node: &Node, bytes: u64) -> Result<Vec<String>, Agen
         return Ok(check.unknown);
     }
     Err(AgentError::new(
-        "KHA2511",
+        codes::INSUFFICIENT_DISK_SPACE,
         CONTEXT,
         check.short.join("\n"),
         "free or add space on the file system of etcd's data there; nothing was changed",

@@ -1,6 +1,7 @@
 //! Read-only checks that validate an upgrade.
 
 use futures::future::join_all;
+use khactl_errors::{chain, codes};
 use khactl_host::bundle::{Bundle, Manifest};
 use khactl_model::command::{Command, UpgradeCommand};
 use khactl_model::spec::{ClusterSpec, KubernetesVersion, ValidSpec};
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use super::CONTEXT;
 use crate::backup::{create, work};
-use crate::error::{AgentError, chain};
+use crate::error::AgentError;
 use crate::pki::api_client::{api, api_at};
 use crate::preflight::{self, flags};
 use crate::state::agent::Agent;
@@ -28,7 +29,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 fn unusable(cause: impl std::fmt::Display) -> AgentError {
     let advice = "import the bundle on this host with `khactl bundle import`, and specify the directory that it prints";
-    AgentError::new("KHA2700", CONTEXT, cause, advice)
+    AgentError::new(codes::UPGRADE_BUNDLE_INVALID, CONTEXT, cause, advice)
 }
 
 /// The active spec, and the requested bundle's directory in its normal form.
@@ -43,7 +44,7 @@ pub(super) async fn prepare(
         .filter(|_| state.runs_etcd())
         .ok_or_else(|| {
             AgentError::new(
-                "KHA2700",
+                codes::UPGRADE_BUNDLE_INVALID,
                 CONTEXT,
                 "the cluster is in external mode",
                 "use the tool that runs its control plane",

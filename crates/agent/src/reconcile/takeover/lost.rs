@@ -2,6 +2,7 @@
 //! already has the observations that it needs. Only the leader clears a Lease.
 
 use futures::future::join_all;
+use khactl_errors::chain;
 use khactl_host::leader_lease::{Cleared, ReadLease};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::VipFact;
@@ -17,7 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::watched_lease::WatchedLease;
-use crate::error::chain;
 use crate::state::agent::Agent;
 use crate::state::current_spec::{CurrentSpec, older_specs_in_use};
 use crate::state::node::Node;

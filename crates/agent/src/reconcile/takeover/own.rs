@@ -5,6 +5,7 @@
 //!
 //! A process that has lost the leadership without noticing is killed.
 
+use khactl_errors::chain;
 use khactl_host::leader_lease::Cleared;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ProcessFact;
@@ -17,7 +18,6 @@ use std::time::Duration;
 
 use super::machine;
 use super::watched_lease::WatchedLease;
-use crate::error::chain;
 use crate::state::agent::Agent;
 use crate::state::current_spec::CurrentSpec;
 use crate::state::node::Node;

@@ -1,11 +1,11 @@
 //! Reads and clears one component's Lease with that component's own certificate. Callers decide whether it may be cleared.
 
+use khactl_errors::chain;
 use khactl_host::leader_lease::{Cleared, LeaseClient, ReadLease};
 use khactl_model::component::ComponentName;
 use khactl_plan::failover::takeover::LeaseHistory;
 
 use super::client;
-use crate::error::chain;
 use crate::state::node::Node;
 use crate::time;
 

@@ -1,5 +1,6 @@
 //! Renders the add-ons and kubeadm's objects from the spec, and stores them as sets when they differ.
 
+use khactl_errors::codes;
 use khactl_kube::builtin::{COREDNS, Inputs, KUBE_PROXY, KUBEADM, render};
 use khactl_kube::node;
 use khactl_model::spec::ClusterSpec;
@@ -64,7 +65,7 @@ async fn store_all(node: &Node, spec: &ClusterSpec, nodes: Option<usize>) -> boo
         match store(node, &actor(node), name, spec, nodes.unwrap_or(0)).await {
             Ok(advisory) => advisories.extend(advisory),
             Err(error) => problems.push(Problem {
-                code: "KHA3205".to_owned(),
+                code: codes::ADDON_NOT_STORED.to_owned(),
                 host: String::new(),
                 text: format!("the set {name} is not stored: {}", error.cause),
                 advice: error.advice,
@@ -104,7 +105,12 @@ pub(crate) async fn store(
         &state.manifests,
     )
     .map_err(|error| {
-        AgentError::new("KHA2401", "render an add-on", error, "correct spec.addons")
+        AgentError::new(
+            codes::SET_OBJECTS_UNREADABLE,
+            "render an add-on",
+            error,
+            "correct spec.addons",
+        )
     })?;
     manifests::store(
         node,
@@ -120,7 +126,7 @@ pub(crate) async fn store(
         .map(|(object, set)| format!("{object} (set {set})"))
         .collect();
     Ok((!left_out.is_empty()).then(|| Problem {
-        code: "KHA3213".to_owned(),
+        code: codes::OBJECT_NOT_OWNED.to_owned(),
         host: String::new(),
         text: format!(
             "{name} omits objects that other sets declare: {}",

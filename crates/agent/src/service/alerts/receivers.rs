@@ -1,6 +1,7 @@
 //! Delivers alerts to webhooks and to Alertmanager. A URL may hold a token, so no message has one.
 
 use futures::future::join_all;
+use khactl_errors::{chain, codes};
 use khactl_model::spec::AlertsSpec;
 use khactl_model::status::Problem;
 use khactl_plan::monitoring::alerts::{Alert, Phase};
@@ -9,7 +10,6 @@ use reqwest::{Certificate, Client};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-use crate::error::chain;
 use crate::state::node::Node;
 use crate::time;
 
@@ -94,7 +94,7 @@ impl Receivers {
         .await;
         let undelivered = self.all.iter().filter_map(|receiver| {
             Some(Problem {
-                code: khactl_plan::problem::ALERTS_UNDELIVERED.to_owned(),
+                code: codes::ALERTS_UNDELIVERED.to_owned(),
                 host: node.member.host_name.clone(),
                 text: format!(
                     "alerts cannot be delivered to {}: {}",

@@ -1,5 +1,6 @@
 //! The VIP part of the status: how it is fenced, whether the hosts support the lease duration, and why a host does not hold it.
 
+use khactl_errors::codes;
 use khactl_model::facts::{HostReport, VipFact};
 use khactl_model::spec::Profile;
 use khactl_model::state::{ClusterState, Host};
@@ -80,7 +81,7 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
     };
     if let Some((what, advice)) = weak {
         problems.push(Problem {
-            code: "KHA3004".into(),
+            code: codes::FENCING_WEAK.into(),
             host: host.name.clone(),
             text: format!("fencing is weak: {what}: {}", vip.gate.reason),
             advice: advice.into(),
@@ -92,7 +93,7 @@ pub(super) fn problems(view: &View<'_>, host: &Host, report: &HostReport) -> Vec
             .profile()
             .map_or("no profile".to_owned(), |p| format!("profile {}", p.name()));
         problems.push(Problem {
-            code: "KHA3005".into(),
+            code: codes::LEASE_TOO_SHORT.into(),
             host: host.name.clone(),
             text: format!(
                 "a lease of {} ms is too short for this host: a majority responds within {} and the lease thread wakes up \

@@ -2,6 +2,7 @@
 
 use indicatif::{HumanBytes, ProgressBar, ProgressFinish};
 use khactl_backup::Manifest;
+use khactl_errors::codes;
 use khactl_proto::v1::CreateBackupRequest;
 use serde::Serialize;
 
@@ -82,7 +83,7 @@ pub(super) async fn run(
 
 fn incomplete() -> Failure {
     Failure::new(
-        "KHA0907",
+        codes::AGENT_DISCONNECTED,
         DOING,
         "the agent stopped before the archive was complete",
         "check that khad is running (systemctl status khad), then rerun the command",

@@ -2,10 +2,10 @@
 
 use std::io::{self, IsTerminal};
 
+use khactl_errors::codes;
 use khactl_proto::v1::DeleteHistoryRequest;
 use serde_json::json;
 
-use super::NEEDS_CONFIRMATION;
 use crate::commands::confirmation::confirm;
 use crate::connection::Agent;
 use crate::failure::Failure;
@@ -29,7 +29,9 @@ pub(super) async fn delete(
             .map_err(|status| failure(agent, DOING, &status))
     };
     let answer = match delete(yes).await {
-        Err(refusal) if refusal.code == NEEDS_CONFIRMATION && io::stdin().is_terminal() => {
+        Err(refusal)
+            if refusal.code == codes::RESTORE_NOT_CONFIRMED && io::stdin().is_terminal() =>
+        {
             confirm(&refusal.doing, &refusal.wrong, "delete")?;
             delete(true).await
         }

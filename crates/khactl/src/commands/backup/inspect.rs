@@ -10,12 +10,13 @@ use khactl_backup::{
     Catalog, Chain, Error, FullName, Keys, Manifest, Point, SegmentName, Target, open_segment,
     read_archive,
 };
+use khactl_errors::{chain, codes};
 use serde::Serialize;
 
 use super::{failed, source};
 use crate::cli::BackupReadArgs;
 use crate::commands::input;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::{Output, table, warn};
 use crate::progress::bytes_bar;
 use crate::timestamp;
@@ -191,7 +192,7 @@ impl<'a> Reader<'a> {
         let found = &manifest.description.cluster_id;
         match &self.args.cluster {
             Some(wanted) if wanted != found => Err(Failure::new(
-                "KHA0944",
+                codes::ARCHIVE_CLUSTER_MISMATCH,
                 &self.doing,
                 format!("it is a backup of the cluster {found}, not of {wanted}"),
                 "check the archive's name and --cluster",

@@ -3,10 +3,11 @@
 use std::io::{self, IsTerminal};
 use std::path::Path;
 
+use khactl_errors::codes;
 use khactl_proto::v1::RestoreRequest;
 use khactl_proto::v1::restore_request::Point;
 
-use super::{NEEDS_CONFIRMATION, source};
+use super::source;
 use crate::cli::BackupRestoreArgs;
 use crate::commands::confirmation::confirm;
 use crate::commands::{input, operation, spec_file};
@@ -36,7 +37,9 @@ pub(super) async fn run(
         operation::follow("restore", agent, answer, args.timeout, output).await
     };
     match restore(args.yes).await {
-        Err(refusal) if refusal.code == NEEDS_CONFIRMATION && io::stdin().is_terminal() => {
+        Err(refusal)
+            if refusal.code == codes::RESTORE_NOT_CONFIRMED && io::stdin().is_terminal() =>
+        {
             confirm(&refusal.doing, &refusal.wrong, "restore")?;
             restore(true).await
         }

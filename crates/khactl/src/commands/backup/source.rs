@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use khactl_backup::{Directory, S3, S3Credentials, S3Options, Target};
+use khactl_errors::codes;
 use khactl_proto::v1::S3Access;
 
 use super::failed;
@@ -63,7 +64,7 @@ pub(super) fn open(source: &str, args: &S3Args) -> Result<Box<dyn Target>, Failu
         S3Credentials::Instance
     } else if access.credentials.is_empty() {
         return Err(Failure::new(
-            "KHA0943",
+            codes::SOURCE_CREDENTIALS_MISSING,
             doing,
             "there are no S3 credentials",
             "pass --s3-credentials or --s3-instance-credentials, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",

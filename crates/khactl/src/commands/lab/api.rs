@@ -8,13 +8,13 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::SendRequest;
 use hyper::{Method, Request, StatusCode, header};
+use khactl_errors::chain;
 use khactl_tls::http::{Connection, Tls};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
 use tokio::task::JoinSet;
 
 use super::kubeconfig::Access;
-use crate::failure::chain;
 
 /// Enough to list the ConfigMaps of a long test.
 const ANSWER_BYTES_MAX: usize = 256 << 20;

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::thread;
 
+use khactl_errors::{chain, codes};
 use khactl_lab::{ADDONS, Lab, LabOptions, NodeBinaries, VIP};
 use khactl_model::status::ClusterStatus;
 use serde::Deserialize;
@@ -15,7 +16,7 @@ use super::invocation::invocation;
 use super::{failed, nodes};
 use crate::cli::DEFAULT_KUBERNETES;
 use crate::commands::{bundle, new_spec};
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::{Output, line};
 
 /// Where the client machine has its kubeconfig.
@@ -92,7 +93,7 @@ pub(super) fn form(lab: &Lab) -> Result<(), Failure> {
     let write = |path: &Path, text: &str| {
         write_private(path, text).map_err(|error| {
             Failure::new(
-                "KHA0924",
+                codes::LAB_STEP_FAILED,
                 format!("write {}", path.display()),
                 chain(&error),
                 "check whether the disk is full",
@@ -171,7 +172,7 @@ fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
     let mut command = lab.exec(host, "khactl").map_err(failed(&doing))?;
     let unrunnable = |error: std::io::Error| {
         Failure::new(
-            "KHA0924",
+            codes::LAB_STEP_FAILED,
             &doing,
             chain(&error),
             "build khactl, khad and khavip into one directory",
@@ -210,7 +211,14 @@ pub(super) fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, F
         .args(arguments)
         .stdin(Stdio::null())
         .output()
-        .map_err(|error| Failure::new("KHA0924", &doing, chain(&error), "build all binaries"))?;
+        .map_err(|error| {
+            Failure::new(
+                codes::LAB_STEP_FAILED,
+                &doing,
+                chain(&error),
+                "build all binaries",
+            )
+        })?;
     if answer.status.success() {
         return Ok(String::from_utf8_lossy(&answer.stdout).into_owned());
     }
@@ -220,7 +228,7 @@ pub(super) fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, F
 fn unfinished(doing: &str, wrong: &str) -> Failure {
     let wrong = wrong.trim();
     Failure::new(
-        "KHA0924",
+        codes::LAB_STEP_FAILED,
         doing,
         if wrong.is_empty() {
             "the command failed without an error message"
@@ -265,7 +273,7 @@ fn manifest(bundle: &Path) -> Result<Manifest, Failure> {
     let path = bundle.join("manifest.json");
     let unusable = |wrong: String| {
         Failure::new(
-            "KHA0925",
+            codes::LAB_BUNDLE_MISSING,
             format!("read {}", path.display()),
             wrong,
             "pass a bundle directory to --bundle, or omit it to download the default bundle",
@@ -282,7 +290,7 @@ fn cache() -> Result<PathBuf, Failure> {
     }
     let home = std::env::var_os("HOME").ok_or_else(|| {
         Failure::new(
-            "KHA0925",
+            codes::LAB_BUNDLE_MISSING,
             "find the cache",
             "neither KHACTL_CACHE nor HOME is set",
             "set KHACTL_CACHE",
@@ -295,7 +303,7 @@ fn cache() -> Result<PathBuf, Failure> {
 fn binaries_dir() -> Result<PathBuf, Failure> {
     let unknown = |wrong: String| {
         Failure::new(
-            "KHA0924",
+            codes::LAB_STEP_FAILED,
             "find khad and khavip",
             wrong,
             "put khactl, khad and khavip in one directory",

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use khactl_errors::{chain, codes};
 use khactl_lab::measure::{Measurement, Sample, SampleKind, Tally, now_us, tally};
 use khactl_lab::{Lab, VIP};
 use serde::Serialize;
@@ -14,7 +15,7 @@ use super::kubectl::kubectl;
 use super::wait::{print_progress, wait};
 use super::workload::{Scaling, Workload};
 use crate::cli::{Format, LabDemoArgs};
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::{Output, line, table};
 
 const HOSTS: usize = 3;
@@ -60,7 +61,7 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
     output.show(&report, || render(&report))?;
     if !report.lost.is_empty() {
         return Err(Failure::new(
-            "KHA0928",
+            codes::LAB_WRITES_LOST,
             "verify the acknowledged writes",
             format!("{} acknowledged writes are lost", report.lost.len()),
             "keep the lab as it is and report this as a bug",
@@ -194,8 +195,14 @@ fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure
         // Writing into a string does not fail.
         let _ = writeln!(lines, "{}", super::probe::json(sample));
     }
-    let unusable =
-        |wrong: String| Failure::new("KHA0928", doing, wrong, "run khactl lab verify again");
+    let unusable = |wrong: String| {
+        Failure::new(
+            codes::LAB_WRITES_LOST,
+            doing,
+            wrong,
+            "run khactl lab verify again",
+        )
+    };
     write_private(&lab.client().etc_dir().join(WRITTEN), &lines)
         .map_err(|error| unusable(chain(&error)))?;
     let answer = lab

@@ -2,12 +2,13 @@
 
 use std::process::ExitCode;
 
+use khactl_errors::{chain, codes};
 use khactl_lab::{CLIENT, Lab, LabName, LabStatus};
 
 use super::cluster::KUBECONFIG;
 use super::failed;
 use crate::cli::{LabCutArgs, LabExecArgs, LabHostArgs, LabName as LabNameArgs};
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::{Output, line, table};
 
 pub(super) fn status(lab: &LabNameArgs, output: Output) -> Result<(), Failure> {
@@ -82,7 +83,7 @@ pub(super) fn exec(args: &LabExecArgs) -> Result<ExitCode, Failure> {
     }
     let exit_status = command.args(arguments).status().map_err(|error| {
         Failure::new(
-            "KHA0920",
+            codes::LAB_ACTION_FAILED,
             "run a command in the lab",
             chain(&error),
             "check that nsenter and setpriv (util-linux) are installed",

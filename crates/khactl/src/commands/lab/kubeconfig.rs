@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use khactl_errors::{chain, codes};
 use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde::Deserialize;
 
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 #[derive(Deserialize)]
 struct File {
@@ -48,7 +49,7 @@ pub(super) struct Access {
 pub(super) fn read(path: &Path) -> Result<Access, Failure> {
     let unusable = |wrong: String| {
         Failure::new(
-            "KHA0926",
+            codes::LAB_KUBECONFIG_INVALID,
             format!("read {}", path.display()),
             wrong,
             "create a new one with `khactl kubeconfig`",

@@ -1,10 +1,11 @@
 //! kubectl on the lab's client, through the VIP.
 
+use khactl_errors::{chain, codes};
 use khactl_lab::Lab;
 
 use super::cluster::KUBECONFIG;
 use super::failed;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 
 /// Runs kubectl once and returns its output.
 pub(super) fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<String, Failure> {
@@ -17,10 +18,17 @@ pub(super) fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<String, Failure> 
         .args(["--cache-dir", "/run/khactl/kube"])
         .args(arguments)
         .output()
-        .map_err(|error| Failure::new("KHA0924", &doing, chain(&error), "rebuild the bundle"))?;
+        .map_err(|error| {
+            Failure::new(
+                codes::LAB_STEP_FAILED,
+                &doing,
+                chain(&error),
+                "rebuild the bundle",
+            )
+        })?;
     if !answer.status.success() {
         return Err(Failure::new(
-            "KHA0924",
+            codes::LAB_STEP_FAILED,
             doing,
             String::from_utf8_lossy(&answer.stderr).trim(),
             "khactl lab exec cp1 -- khactl status shows the cluster",

@@ -18,11 +18,12 @@ mod write;
 use std::os::unix::fs::MetadataExt;
 use std::process::ExitCode;
 
+use khactl_errors::{chain, codes};
 use khactl_lab::LabError;
 
 use crate::cli::{LabCommand, LabUpArgs};
 use crate::commands::block_on;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::{Output, line};
 
 pub(super) fn run(command: &LabCommand, output: Output) -> Result<ExitCode, Failure> {
@@ -73,7 +74,7 @@ fn require_root() -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::new(
-        "KHA0921",
+        codes::LAB_NEEDS_ROOT,
         "run a lab",
         "namespaces, mounts and nftables need root",
         "run it with sudo",
@@ -84,21 +85,26 @@ fn require_root() -> Result<(), Failure> {
 fn failed(doing: &str) -> impl Fn(LabError) -> Failure {
     move |error| {
         let (code, advice) = match &error {
-            LabError::NotRoot => ("KHA0921", "run it with sudo"),
-            LabError::NotUp { .. } => ("KHA0922", "start one: khactl lab up"),
-            LabError::UnknownHost { .. } | LabError::HostOff { .. } => {
-                ("KHA0923", "khactl lab status shows the hosts")
-            }
-            LabError::NodeVersion { .. } => ("KHA0925", "pass a newer --bundle, or --workers 0"),
+            LabError::NotRoot => (codes::LAB_NEEDS_ROOT, "run it with sudo"),
+            LabError::NotUp { .. } => (codes::LAB_NOT_FOUND, "start one: khactl lab up"),
+            LabError::UnknownHost { .. } | LabError::HostOff { .. } => (
+                codes::LAB_HOST_UNAVAILABLE,
+                "khactl lab status shows the hosts",
+            ),
+            LabError::NodeVersion { .. } => (
+                codes::LAB_BUNDLE_MISSING,
+                "pass a newer --bundle, or --workers 0",
+            ),
             LabError::NodeFetch { .. } => (
-                "KHA0924",
+                codes::LAB_STEP_FAILED,
                 "check the network and the apt sources, or pass --workers 0",
             ),
-            LabError::NodeControllers { .. } => {
-                ("KHA0920", "run that command as root, or pass --workers 0")
-            }
+            LabError::NodeControllers { .. } => (
+                codes::LAB_ACTION_FAILED,
+                "run that command as root, or pass --workers 0",
+            ),
             _ => (
-                "KHA0920",
+                codes::LAB_ACTION_FAILED,
                 "khactl lab status shows the lab; khactl lab down removes it",
             ),
         };

@@ -3,13 +3,14 @@
 use std::process::Stdio;
 use std::thread;
 
+use khactl_errors::{chain, codes};
 use khactl_lab::{CONTROL_PLANE_ROLE, Lab, LabHost, Role};
 use serde::Deserialize;
 
 use super::cluster::ask;
 use super::failed;
 use super::kubectl::{await_rollout, kubectl};
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::line;
 
 /// The output of `khactl token create --role worker -o json`.
@@ -24,7 +25,7 @@ pub(super) fn join_all(lab: &Lab) -> Result<(), Failure> {
     let created = ask(lab, lab.hosts()[0].name(), &create)?;
     let token: WorkerToken = serde_json::from_str(&created).map_err(|error| {
         Failure::new(
-            "KHA0924",
+            codes::LAB_STEP_FAILED,
             "read the worker token",
             chain(&error),
             "use khactl and khad of the same version",
@@ -50,7 +51,7 @@ fn join(lab: &Lab, host: &LabHost, command: &str) -> Result<(), Failure> {
     let name = host.name();
     let doing = format!("kubeadm join on {name}");
     let advice = format!("khactl lab exec {name} -- tail /var/log/khactl/kubelet.log");
-    let unjoined = |wrong: &str| Failure::new("KHA0924", &doing, wrong, &advice);
+    let unjoined = |wrong: &str| Failure::new(codes::LAB_STEP_FAILED, &doing, wrong, &advice);
     let joined = host
         .exec("sh")
         .map_err(failed(&doing))?

@@ -5,6 +5,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use khactl_errors::chain;
 use khactl_lab::measure::{Sample, SampleKind, now_us};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -12,7 +13,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::until_closed::until_closed;
 use crate::cli::LabProbeArgs;
-use crate::failure::{Failure, chain};
+use crate::failure::Failure;
 use crate::output::line;
 
 /// Longer than any healthy connect on a switch. Also bounds the number of concurrent attempts.

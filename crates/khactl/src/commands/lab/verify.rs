@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use hyper::{Method, StatusCode};
+use khactl_errors::{chain, codes};
 use khactl_lab::measure::{Sample, SampleKind, now_us};
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +13,7 @@ use super::api::Api;
 use super::kubeconfig;
 use super::write::{CONFIG_MAPS, LABEL};
 use crate::cli::LabVerifyArgs;
-use crate::failure::{Exit, Failure, chain};
+use crate::failure::{Exit, Failure};
 use crate::output::Output;
 
 /// Enough to list the ConfigMaps of a long test on a busy machine.
@@ -72,7 +73,7 @@ fn render(verdict: &Verdict) -> String {
 fn acknowledged(args: &LabVerifyArgs) -> Result<BTreeSet<String>, Failure> {
     let text = std::fs::read_to_string(&args.written).map_err(|error| {
         Failure::new(
-            "KHA0903",
+            codes::INPUT_UNREADABLE,
             format!("read {}", args.written.display()),
             chain(&error),
             "pass a file with the output of `khactl lab write`",
@@ -101,7 +102,7 @@ async fn list(api: &mut Api) -> Result<BTreeSet<String>, Failure> {
         };
         if now_us() >= deadline_us {
             return Err(Failure::new(
-                "KHA0927",
+                codes::LAB_VERIFY_TIMED_OUT,
                 "list the ConfigMaps",
                 wrong,
                 "check that the API responds: kubectl get --raw /readyz",

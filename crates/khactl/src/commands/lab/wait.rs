@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
+use khactl_errors::codes;
 use khactl_lab::measure::{micros, now_us};
 
 use crate::failure::Failure;
@@ -27,7 +28,7 @@ pub(super) fn wait<T>(
         }
         if now_us() >= deadline_us {
             return Err(Failure::new(
-                "KHA0929",
+                codes::LAB_DEMO_TIMED_OUT,
                 format!("wait until {what}"),
                 format!("timed out after {} s", within.as_secs()),
                 "khactl lab exec cp1 -- khactl status shows what is wrong",

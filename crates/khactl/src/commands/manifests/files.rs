@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use khactl_errors::codes;
 use khactl_kube::manifest::{self, Collector, Package};
 
 use super::APPLY;
@@ -38,7 +39,7 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Package, Failure> {
             lines.push(format!("and {} more", errors.len() - ERRORS_SHOWN));
         }
         Failure::new(
-            "KHA0931",
+            codes::MANIFEST_INVALID,
             APPLY,
             lines.join("\n"),
             "correct the manifests; nothing was changed",
@@ -47,7 +48,7 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Package, Failure> {
     // A pipe whose producer failed must not prune the whole set.
     if objects.is_empty() {
         return Err(Failure::new(
-            "KHA0931",
+            codes::MANIFEST_INVALID,
             APPLY,
             "the input holds no objects",
             "check the path: a directory is searched for .yaml, .yml and .json; `khactl manifests delete` removes a set",
@@ -55,7 +56,7 @@ pub(super) fn read(paths: &[PathBuf]) -> Result<Package, Failure> {
     }
     Package::new(objects).map_err(|error| {
         Failure::new(
-            "KHA2402",
+            codes::SET_TOO_LARGE,
             APPLY,
             error.to_string(),
             "split it into several sets",
@@ -78,7 +79,7 @@ fn unreadable(path: &Path, error: &io::Error) -> Failure {
         "check the path and its permissions; nothing was changed"
     };
     Failure::new(
-        "KHA0930",
+        codes::MANIFEST_UNREADABLE,
         APPLY,
         format!("{}: {error}", path.display()),
         advice,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
+use khactl_errors::codes;
 use khactl_model::facts::{ComponentState, UnexpectedExits};
 use khactl_model::status::{ClusterStatus, OperationStatus, Problem};
 
@@ -49,7 +50,7 @@ fn head(status: &ClusterStatus) -> String {
     let is_copy = status
         .advisories
         .iter()
-        .any(|it| it.code == khactl_model::rehearsal::REHEARSAL);
+        .any(|it| it.code == codes::REHEARSAL_COPY);
     let copy = if is_copy { " (rehearsal copy)" } else { "" };
     let cluster = format!(
         "cluster  {}{copy}: {leader}, spec revision {}, feature level {}",

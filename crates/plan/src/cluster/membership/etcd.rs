@@ -4,6 +4,7 @@
 //! A member is added in etcd first and recorded after. A leader that dies between the two, or
 //! that gets no answer, finds the member by its peer URL and records it.
 
+use khactl_errors::codes;
 use khactl_model::command::{Command, SetEtcdStage};
 use khactl_model::facts::EtcdMemberFact;
 use khactl_model::state::{EtcdStage, Host};
@@ -13,7 +14,6 @@ use crate::cluster::cx::ClusterCx;
 use crate::cluster::etcd_members::{host_of, member_of};
 use crate::cluster::step::Step;
 use crate::effect::Effect;
-use crate::problem;
 
 /// The next change of etcd's membership or of its record.
 pub(crate) fn step(cx: &ClusterCx<'_>) -> Step {
@@ -174,7 +174,7 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
         .filter(|host| host.etcd.stage != EtcdStage::Absent && host.removal.is_none())
         .filter(|host| member_of(host, members).is_none())
         .map(|host| Problem {
-            code: problem::ETCD_MEMBER_UNKNOWN.to_owned(),
+            code: codes::ETCD_MEMBER_UNKNOWN.to_owned(),
             host: host.name.clone(),
             text: format!(
                 "{} is recorded as a member of etcd, and etcd has no member at {}",
@@ -187,7 +187,7 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
         .iter()
         .filter(|member| host_of(member, &hosts).is_none())
         .map(|member| Problem {
-            code: problem::ETCD_MEMBER_FOREIGN.to_owned(),
+            code: codes::ETCD_MEMBER_FOREIGN.to_owned(),
             host: String::new(),
             text: format!(
                 "etcd has a member {:x} at {} that belongs to no host",

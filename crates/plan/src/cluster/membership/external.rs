@@ -1,11 +1,11 @@
 //! Reports unhealthy API servers in external mode. They are not components of a host, so no host reports them. Plans no changes.
 
+use khactl_errors::codes;
 use khactl_model::spec::Mode;
 use khactl_model::status::Problem;
 use std::collections::BTreeMap;
 
 use crate::cluster::cx::ClusterCx;
-use crate::problem;
 
 /// The API servers that do not pass the checks of one balancer or more.
 pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
@@ -27,7 +27,7 @@ pub(crate) fn problems(cx: &ClusterCx<'_>) -> Vec<Problem> {
     failing_on
         .into_iter()
         .map(|(backend, hosts)| Problem {
-            code: problem::BACKEND_UNHEALTHY.to_owned(),
+            code: codes::BACKEND_UNHEALTHY.to_owned(),
             host: String::new(),
             text: format!(
                 "the API server {} fails the health check of {}",

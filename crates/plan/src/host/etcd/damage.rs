@@ -1,5 +1,6 @@
 //! Evidence that this host's etcd data is damaged. A slow or partitioned member gives none: it neither loses files nor crashes.
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::Facts;
 use khactl_model::state::{OUTVOTED, Part, SET_ASIDE};
@@ -8,7 +9,6 @@ use khactl_model::status::Problem;
 use crate::effect::{Content, Effect};
 use crate::host::component::{Plan, Status, hold};
 use crate::host::cx::Cx;
-use crate::problem;
 
 /// A revision, the compacted revision, and the hash of the keys in between.
 pub type Hash = (i64, i64, u32);
@@ -144,7 +144,7 @@ fn stop_outvoted(cx: &Cx<'_>) -> Plan {
 /// It has a code of its own, because a leader of khactl 0.2.0 replaces any member that reports damage.
 fn mismatch(cx: &Cx<'_>) -> Problem {
     Problem {
-        code: problem::ETCD_MISMATCH.to_owned(),
+        code: codes::ETCD_MISMATCH.to_owned(),
         host: cx.host.name.clone(),
         text: "etcd does not start, because its data differs from that of another member; either one may be corrupt".to_owned(),
         advice: "keep this host's data: the leader compares all members, and repairs the one that differs from a majority. See \
@@ -154,7 +154,7 @@ fn mismatch(cx: &Cx<'_>) -> Problem {
 
 fn damaged(cx: &Cx<'_>, cause: &str) -> Problem {
     Problem {
-        code: problem::ETCD_DAMAGED.to_owned(),
+        code: codes::ETCD_DAMAGED.to_owned(),
         host: cx.host.name.clone(),
         text: format!("the etcd member is damaged: {cause}"),
         advice: advice(&cx.host.name),

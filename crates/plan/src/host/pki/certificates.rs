@@ -1,6 +1,7 @@
 //! This host's certificates. They are issued when missing, and renewed at two thirds of their lifetime or when their names or CA are
 //! outdated.
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::facts::CertificateFact;
 use khactl_model::spec::ValidSpec;
@@ -11,7 +12,6 @@ use super::{exists_with, names};
 use crate::digest::sha256_hex;
 use crate::effect::Effect;
 use crate::host::cx::{Cx, Paths};
-use crate::problem;
 
 /// A certificate is valid from this long before it is signed.
 const BACKDATED_S: i64 = 300;
@@ -157,7 +157,7 @@ pub fn renewal_s(not_before_s: i64, not_after_s: i64, host_id: u64) -> i64 {
 fn expired(cx: &Cx<'_>, files: &CertificateFiles) -> Problem {
     let name = &cx.host.name;
     Problem {
-        code: problem::CERTIFICATE_EXPIRED.to_owned(),
+        code: codes::CERTIFICATE_EXPIRED.to_owned(),
         host: name.clone(),
         text: format!(
             "the certificate {} of {name} has expired: {}",

@@ -4,6 +4,7 @@
 //! `status` reports what is left. The record is the public part of a secret: every agent of feature level 1 stores that, and it
 //! survives a recovery and a restore.
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::state::{ClusterState, DISCARD, Key, Operation};
 use khactl_model::status::{ClusterStatus, Problem};
@@ -12,8 +13,6 @@ use serde::{Deserialize, Serialize};
 /// The name of the secret that holds the record.
 pub const SECRET: &str = "requested-rotation";
 
-/// Requested keys have not been rotated.
-const KEYS_LEFT: &str = "KHA3271";
 /// The command begins its next stage within this time.
 const NEXT_STAGE_MS: u64 = 15_000;
 
@@ -103,7 +102,7 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState, now_ms: i64) {
     };
     let names: Vec<_> = left.iter().map(|key| key.name()).collect();
     list.push(Problem {
-        code: KEYS_LEFT.to_owned(),
+        code: codes::KEYS_NOT_ROTATED.to_owned(),
         host: String::new(),
         text: format!(
             "`khactl certs rotate-ca` has not rotated these keys yet: {}",

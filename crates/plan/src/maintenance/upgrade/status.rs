@@ -1,10 +1,9 @@
 //! Describes an upgrade for `status`.
 
+use khactl_errors::codes;
 use khactl_model::command::OperationKind;
 use khactl_model::state::{ClusterState, Stage, minor_of};
 use khactl_model::status::{ClusterStatus, Problem, UpgradeStatus};
-
-use crate::problem;
 
 /// Adds the upgrade in progress, or the failure of the last one.
 pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
@@ -19,7 +18,7 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
         status.advisories.extend((!why.is_empty()).then(|| {
             let advice = "fix the cause, then run `khactl upgrade apply` again".to_owned();
             found(
-                problem::UPGRADE_ROLLED_BACK,
+                codes::LAST_UPGRADE_ROLLED_BACK,
                 format!("the last upgrade was rolled back because {why}"),
                 advice,
             )
@@ -39,7 +38,7 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
                 let advice = format!(
                     "fix the cause, then run `khactl operation resume {id}`{replace}; see docs/upgrades.md"
                 );
-                found(problem::OPERATION_HALTED, text, advice)
+                found(codes::OPERATION_HALTED, text, advice)
             }));
             "paused"
         }
@@ -55,7 +54,7 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
                 .to_owned();
             status
                 .advisories
-                .push(found(problem::AWAITS_FINALIZE, text, advice));
+                .push(found(codes::AWAITS_FINALIZE, text, advice));
             "awaiting-finalize"
         }
         None => {
@@ -66,7 +65,7 @@ pub fn describe(status: &mut ClusterStatus, state: &ClusterState) {
             let text = format!("the upgrade to {} was interrupted", to.bundle);
             status
                 .problems
-                .push(found(problem::UPGRADE_INTERRUPTED, text, advice));
+                .push(found(codes::UPGRADE_INTERRUPTED, text, advice));
             "interrupted"
         }
     };

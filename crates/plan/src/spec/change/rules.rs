@@ -1,5 +1,6 @@
 //! Which fields of the spec can change in a running cluster, and why the others cannot.
 
+use khactl_errors::codes;
 use khactl_model::component::ComponentName;
 use khactl_model::spec::ValidSpec;
 
@@ -69,63 +70,63 @@ const FIXED: [(&str, ChangeRefusal); 9] = [
     (
         "metadata.name",
         ChangeRefusal {
-            code: "KHA2310",
+            code: codes::CLUSTER_NAME_IMMUTABLE,
             reason: "kubeconfigs and the hosts' local state contain the cluster name",
         },
     ),
     (
         "spec.vip.interface",
         ChangeRefusal {
-            code: "KHA2312",
+            code: codes::VIP_INTERFACE_IMMUTABLE,
             reason: "the VIP cannot move to another interface while a host holds it",
         },
     ),
     (
         "spec.balancer.port",
         ChangeRefusal {
-            code: "KHA2313",
+            code: codes::BALANCER_PORT_IMMUTABLE,
             reason: "kubeconfigs, including those of the components, contain the port",
         },
     ),
     (
         "spec.raft",
         ChangeRefusal {
-            code: "KHA2315",
+            code: codes::RAFT_TIMEOUTS_IMMUTABLE,
             reason: "agents read the Raft timeouts when they join, and all must use the same values",
         },
     ),
     (
         "spec.controlPlane.mode",
         ChangeRefusal {
-            code: "KHA2316",
+            code: codes::MODE_IMMUTABLE,
             reason: "the mode is fixed when the cluster is created",
         },
     ),
     (
         "spec.controlPlane.kubernetesVersion",
         ChangeRefusal {
-            code: "KHA2317",
+            code: codes::VERSION_NEEDS_UPGRADE,
             reason: "only `khactl upgrade apply` changes the version",
         },
     ),
     (
         "spec.controlPlane.bundle",
         ChangeRefusal {
-            code: "KHA2317",
+            code: codes::VERSION_NEEDS_UPGRADE,
             reason: "only `khactl upgrade apply` changes the bundle",
         },
     ),
     (
         "spec.controlPlane",
         ChangeRefusal {
-            code: "KHA2318",
+            code: codes::FIELD_IMMUTABLE,
             reason: "certificates or ports depend on it, so it would have to change on every host at the same time",
         },
     ),
     (
         "spec.network",
         ChangeRefusal {
-            code: "KHA2319",
+            code: codes::NETWORKS_IMMUTABLE,
             reason: "Kubernetes cannot change its networks once Services exist",
         },
     ),
@@ -142,13 +143,13 @@ const ELECTION: [&str; 5] = [
 ];
 
 const TWO_LEADERS: ChangeRefusal = ChangeRefusal {
-    code: "KHA2321",
+    code: codes::ELECTION_ARGUMENTS_IMMUTABLE,
     reason: "hosts are updated one at a time, so there would be two leaders until the last one is updated",
 };
 
 /// A candidate expires the Lease by its own leaseDuration, and a leader steps down by its own renewDeadline.
 pub(super) const INCOMPATIBLE_DURATIONS: ChangeRefusal = ChangeRefusal {
-    code: "KHA2322",
+    code: codes::ELECTION_CHANGE_UNSAFE,
     reason: "while some hosts have the old durations and some the new ones, two leaders could be active: every \
         leaseDuration must be longer than every renewDeadline. Change one of the two first, and the other once \
         all hosts are updated",
@@ -158,13 +159,13 @@ pub(super) const INCOMPATIBLE_DURATIONS: ChangeRefusal = ChangeRefusal {
 pub(super) const WEIGHTS: &str = "spec.balancer.weights.";
 
 pub(super) const NO_HOST: ChangeRefusal = ChangeRefusal {
-    code: "KHA2320",
+    code: codes::WEIGHT_FOR_UNKNOWN_HOST,
     reason: "the cluster has no host of this name; set its weight after it has joined",
 };
 
 /// The default for unlisted fields, so that a new field is immutable until it is added to a list.
 const UNKNOWN: ChangeRefusal = ChangeRefusal {
-    code: "KHA2318",
+    code: codes::FIELD_IMMUTABLE,
     reason: "this version cannot change it in a running cluster",
 };
 

@@ -1,5 +1,6 @@
 //! What a running cluster is restored from: a backup, or data that this host set aside earlier.
 
+use khactl_errors::codes;
 use khactl_model::spec::ValidSpec;
 use khactl_proto::v1;
 use std::path::Path;
@@ -35,7 +36,7 @@ pub(super) async fn load(
     if let Some(directory) = replaced::find(&agent.config, &request.source) {
         if request.point.is_some() {
             return Err(AgentError::new(
-                "KHA2508",
+                codes::POINT_NOT_RESTORABLE,
                 CONTEXT,
                 "replaced data can be restored only to the time at which it was replaced",
                 "omit `--to-time` and `--to-revision`",
@@ -67,7 +68,7 @@ async fn load_replaced(
         && !(theirs.minor..=theirs.minor + 1).contains(&ours.minor)
     {
         return Err(AgentError::new(
-            "KHA2523",
+            codes::RESTORE_BUNDLE_UNSUITABLE,
             CONTEXT,
             format!("the data is from Kubernetes {theirs}, and {ours} may not be able to read it"),
             "restore a backup of that time on a clean host, with a bundle of its minor version",

@@ -1,0 +1,69 @@
+//! The registry of error codes. A released code keeps its number and its meaning. `make fix` generates `docs/errors.md` from here.
+
+/// Declares sections of the reference. Each has a title, an introduction, and rows of `NAME = code, meaning, advice;`.
+macro_rules! sections {
+    ($($title:literal, $introduction:literal { $($name:ident = $code:literal, $meaning:literal, $advice:literal;)+ })+) => {
+        $($(pub const $name: &str = $code;)+)+
+
+        pub(super) const SECTIONS: &[super::Section] = &[$(super::Section {
+            title: $title,
+            introduction: $introduction,
+            entries: &[$(super::Entry { name: stringify!($name), code: $name, meaning: $meaning, advice: $advice }),+],
+        }),+];
+    };
+}
+
+mod agent;
+mod changes;
+mod client;
+mod maintenance;
+mod membership;
+mod preflight;
+mod spec;
+mod status;
+
+pub use agent::*;
+pub use changes::*;
+pub use client::*;
+pub use maintenance::*;
+pub use membership::*;
+pub use preflight::*;
+pub use spec::*;
+pub use status::*;
+
+/// One code. Its texts are Markdown, with links relative to `docs/`.
+#[derive(Debug)]
+pub struct Entry {
+    /// The name of its constant.
+    pub name: &'static str,
+    pub code: &'static str,
+    pub meaning: &'static str,
+    pub advice: &'static str,
+}
+
+#[derive(Debug)]
+pub struct Section {
+    pub title: &'static str,
+    pub introduction: &'static str,
+    pub entries: &'static [Entry],
+}
+
+/// In the order of the reference page.
+pub fn sections() -> impl Iterator<Item = &'static Section> {
+    [
+        client::SECTIONS,
+        spec::SECTIONS,
+        preflight::SECTIONS,
+        membership::SECTIONS,
+        changes::SECTIONS,
+        maintenance::SECTIONS,
+        agent::SECTIONS,
+        status::SECTIONS,
+    ]
+    .into_iter()
+    .flatten()
+}
+
+pub fn entries() -> impl Iterator<Item = &'static Entry> {
+    sections().flat_map(|section| section.entries)
+}

@@ -1,0 +1,282 @@
+//! The codes of the problems and advisories in `khactl status`.
+
+sections! {
+    "KHA31xx: components and cluster health",
+    "" {
+        ETCD_DATA_LOST = "KHA3101",
+            "The data of a previously active etcd member is missing. etcd is not started, because it would forget votes that it has \
+             cast.",
+            "The leader [rebuilds the member](repair.md). If it cannot, mount the disk or restore the directory; etcd then starts \
+             automatically.";
+        CRASH_LOOP = "KHA3102",
+            "A component is in a crash loop: it exited soon after starting at least three times. It is restarted with a backoff of \
+             up to 30 s.",
+            "See the component's log, for example `khactl logs kube-apiserver --host cp1`.";
+        EVEN_HOSTS = "KHA3103",
+            "The cluster has an even number of hosts and tolerates no more failures than with one host fewer. Two hosts are less \
+             available than one.",
+            "Add a host, or a witness: `khactl token create --role witness`.";
+        ETCD_MEMBER_UNKNOWN = "KHA3104",
+            "The cluster state lists the host as an etcd member, but etcd does not. The member was removed manually.",
+            "Do not add it back manually. The leader [rebuilds the member](repair.md).";
+        ETCD_MEMBER_FOREIGN = "KHA3105",
+            "etcd has a member that belongs to no host. It counts toward the quorum size.",
+            "If it is not needed, run the bundle's `etcdctl member remove ID` with `etcd-ca.crt`, `etcd-client.crt` and \
+             `etcd-client.key` from `/var/lib/khactl/pki/khad`.";
+        CERTIFICATE_EXPIRED = "KHA3106",
+            "A certificate on the host has expired. Certificates are normally renewed at two thirds of their lifetime.",
+            "Check that there is a leader and that the host's clock is correct. The host's other problems show why renewal fails.";
+        HEALTH_CA_UNUSABLE = "KHA3107",
+            "The file in `balancer.health.caFile` is unreadable on the host or contains no certificate. Previously loaded \
+             certificates stay active; without any, the host does not take the VIP.",
+            "Install the API servers' CA certificate there, as PEM.";
+        BACKEND_UNHEALTHY = "KHA3108",
+            "In `mode: external`, an API server fails the health checks of the named balancers and receives no connections from \
+             them.",
+            "Check that it is running, and repeat the health check: `curl -k https://10.77.0.11:6443/readyz`.";
+        COMPONENT_HUNG = "KHA3120",
+            "A component failed its liveness probe or never finished starting, and is being restarted.",
+            "None for a single occurrence. If it recurs, check CPU, memory and disk, and see the log: `khactl logs kube-apiserver \
+             --host cp1`.";
+        CRASH_PORT_IN_USE = "KHA3121",
+            "Crash loop: the component's port is in use.",
+            "Find the owner with `ss -ltnp`, then stop or move it. khactl does not stop processes that it did not start.";
+        CRASH_CERTIFICATE_INVALID = "KHA3122",
+            "Crash loop: a certificate is expired or not yet valid.",
+            "Check the host's clock, and the expiry times in `khactl status`. Renewal requires a leader.";
+        CRASH_DISK_UNWRITABLE = "KHA3123",
+            "Crash loop: a disk is full or not writable.",
+            "Check `/var/lib/khactl` and `/var/log/khactl` with `df -h` and `df -i`, and free up space.";
+        CRASH_FLAG_REJECTED = "KHA3124",
+            "Crash loop: the component rejects a flag or its value.",
+            "Correct its `extraArgs`, then run `khactl config apply -f cluster.yaml`.";
+        CRASH_ETCD_UNREACHABLE = "KHA3125",
+            "Crash loop: the component cannot reach the local etcd.",
+            "Fix etcd on that host first: `khactl logs etcd --host cp1`.";
+        CRASH_OUT_OF_MEMORY = "KHA3126",
+            "Crash loop: out of memory.",
+            "Add memory, or move other workloads off the host.";
+        CRASH_FILE_UNREADABLE = "KHA3127",
+            "Crash loop: a file is missing or not readable by the component.",
+            "khactl restores its own files automatically. Files named in `extraArgs` must exist on every host and be owned by the \
+             component's user.";
+        PROBE_NEVER_PASSED = "KHA3128",
+            "A liveness probe has never passed, although the component is serving or was until the probe changed. The component is \
+             not restarted.",
+            "Correct the probe's path, port or command, then run `khactl config apply -f cluster.yaml`.";
+        COMPONENT_NOT_READY = "KHA3129",
+            "A previously ready component is running but no longer ready.",
+            "See its log on the named host. For etcd, *no leader* means lost quorum, and *ALARM NOSPACE* means that it [reached its \
+             quota](troubleshooting.md#a-full-disk). An API server waits for its local etcd.";
+        ARGUMENTS_ROLLED_BACK = "KHA3130",
+            "New arguments caused repeated crashes during a rolling update. They were rolled back and did not reach the remaining \
+             hosts.",
+            "Find them in `khactl config history`, and see the component's log, for example `khactl logs kube-scheduler`. Correct \
+             and reapply them.";
+        ETCD_NOSPACE = "KHA3131",
+            "etcd reached its storage quota (`quota-backend-bytes`, 2 GiB by default) and rejects writes.",
+            "khactl [reclaims unused space](repair.md#alarms). If that is not enough, delete objects or raise the quota.";
+        RESTART_PENDING = "KHA3132",
+            "A component is running with a configuration generated by another version of khad and is waiting to be restarted.",
+            "None. A [rolling update](operations.md#rolling-updates) starts once all hosts run the same version of khad.";
+        ROLLOUT_HALTED = "KHA3133",
+            "A rolling update has halted because a component keeps exiting. It is not rolled back, because it may have altered \
+             stored data.",
+            "Fix the cause on the named host and the update resumes, or apply a corrected spec that can still read the stored data.";
+        LOOPBACK_EXPIRES = "KHA3134",
+            "An API server has run for more than 300 days, and khad does not restart it: the cluster is at feature level 0, or the \
+             restart was aborted or has been held up for ten days. Its loopback certificate can expire after one year.",
+            "Run `khactl upgrade features`, or `khactl restart kube-apiserver`.";
+        SPEC_UNREADABLE = "KHA3140",
+            "An agent cannot read the active spec, and supervises its host with an older revision.",
+            "Upgrade khad on that host.";
+        REPLICATION_STUCK = "KHA3141",
+            "A host reports to the leader, but its replication is stuck. It receives no changes and does not count toward a quorum.",
+            "See `journalctl -u khad` there. Upgrade an older khad, and check the disk and that the leader reaches port 9443 on \
+             that host.";
+        MIXED_VERSIONS = "KHA3142",
+            "Advisory: the hosts run different versions of khad.",
+            "Finish the [upgrade](install.md#upgrading-khactl).";
+        LEVEL_AVAILABLE = "KHA3143",
+            "Advisory: a higher feature level is available.",
+            "Upgrade every host, then run `khactl upgrade features`.";
+    }
+    "KHA32xx: workloads",
+    "" {
+        API_SERVICE_UNAVAILABLE = "KHA3200",
+            "An APIService is unavailable. Discovery is incomplete, and deleted namespaces stay Terminating.",
+            "Check its Pods, and that [API servers reach Pods](workers.md#api-servers-must-reach-pods). Delete it if it is \
+             obsolete.";
+        WEBHOOK_WITHOUT_ENDPOINT = "KHA3201",
+            "A webhook with `failurePolicy: Fail` has no ready endpoint, so it rejects every request that it matches.",
+            "Start its Pods, or delete the webhook configuration.";
+        SERVICE_UNREACHABLE = "KHA3202",
+            "A host cannot connect to the Service of a webhook or an APIService.",
+            "[Make the host a node](workers.md#api-servers-must-reach-pods). If it is one, check kube-proxy and the network plug-in \
+             there.";
+        OBJECT_NOT_APPLIED = "KHA3203",
+            "An object of a manifest set cannot be applied or pruned.",
+            "See `khactl manifests list NAME`.";
+        SERVING_CERTIFICATE_NOT_APPROVED = "KHA3204",
+            "A kubelet's serving certificate is not approved.",
+            "Fix the [mismatch](workers.md#kubelet-serving-certificates), or approve the request with kubectl.";
+        ADDON_NOT_STORED = "KHA3205",
+            "The leader cannot store an add-on's set.",
+            "Fix the cause in the message. The leader retries.";
+        HOST_NOT_A_NODE = "KHA3210",
+            "Advisory: the cluster has Nodes, and a control-plane host is not a Ready one.",
+            "[Make the host a node](workers.md#api-servers-must-reach-pods), or check its kubelet.";
+        NODE_RESTRICTION_DROPPED = "KHA3211",
+            "Advisory: `enable-admission-plugins` in `extraArgs` drops `NodeRestriction`.",
+            "Add `NodeRestriction` to the list.";
+        NO_ADDONS = "KHA3212",
+            "Advisory: the spec has no `addons`.",
+            "Add the [add-ons](workers.md#add-ons), with `enabled: false` if you install them yourself.";
+        OBJECT_NOT_OWNED = "KHA3213",
+            "Advisory: khactl leaves an add-on's or kubeadm's object unchanged, because it did not create it or another set \
+             declares it.",
+            "Set `addons.takeOver`, remove the object from the other set, or disable the add-on.";
+    }
+    "KHA325x: backups",
+    "" {
+        TARGET_FAILING = "KHA3250",
+            "Backups do not reach a target, or the next one would not fit.",
+            "Fix the cause in the message. The target catches up automatically.";
+        BACKUP_OVERDUE = "KHA3251",
+            "A full backup is overdue by more than 15 minutes.",
+            "Run `khactl backup create`, which shows what fails.";
+        PRUNING_FAILED = "KHA3252",
+            "Old backups cannot be deleted from a target, or the newest one there failed verification.",
+            "Allow deletes there, or delete old chains yourself. If the message names a damaged backup, run `khactl backup create`.";
+        LAST_DRILL_FAILED = "KHA3253",
+            "The last drill failed.",
+            "Fix the cause, then run `khactl backup drill`.";
+        BACKUP_FAILING = "KHA3254",
+            "A backup cannot be taken from etcd.",
+            "Follow the message, and check etcd in `khactl status`.";
+        NO_SCHEDULED_BACKUPS = "KHA3255",
+            "Advisory: the cluster has no scheduled backups.",
+            "Add `spec.backup`.";
+        LAST_DRILL_SKIPPED = "KHA3256",
+            "Advisory: the last drill was skipped.",
+            "Free memory or disk space, then run `khactl backup drill`.";
+        CLUSTER_RESTORED = "KHA3257",
+            "Advisory: the cluster was restored on a clean host.",
+            "Keep the former hosts powered off. Wipe their disks once you have verified the restored cluster.";
+        REPLACED_DATA = "KHA3258",
+            "Advisory: a host keeps data that a restore, a recovery or a repair set aside. It may be the only copy.",
+            "`khactl backup restore` with an `etcd/replaced-N` directory [brings it back](backup.md#going-back); data that a repair \
+             set aside is probably damaged. Delete it only after you have checked the cluster's data and `khactl backup verify` has \
+             passed for a newer backup.";
+        REVISION_NOT_BUMPED = "KHA3259",
+            "Advisory: a recovery could not raise etcd's revision.",
+            "Restart every kubelet, controller and operator once.";
+        ETCD_MISMATCH = "KHA3260",
+            "etcd does not start, because its startup check found a member with other data. Either one may be corrupt.",
+            "Keep the host's data. The leader compares all members; see [Members that differ](repair.md#members-that-differ).";
+        ETCD_OUTVOTED = "KHA3261",
+            "The etcd member's hash differs from that of a majority.",
+            "The leader repairs it. If it does not, KHA3294 says why.";
+        ETCD_NO_MAJORITY = "KHA3262",
+            "etcd's members have different data, and no majority agrees. Repairs, joins and backups are suspended.",
+            "See [Members that differ](repair.md#members-that-differ). Do not reset a host.";
+        FILE_NOT_BACKED_UP = "KHA3265",
+            "Advisory: backups lack a file that a component needs, because it is unreadable, larger than 16 MiB, or a kubeconfig's \
+             credential plug-in.",
+            "Make the file readable or move it to `spec.files`. Otherwise keep a copy for a restore on a clean host.";
+        REHEARSAL_COPY = "KHA3280",
+            "Advisory: the cluster is a rehearsal copy.",
+            "When the rehearsal is over, run `khactl reset` on its host.";
+        FOREIGN_HISTORY = "KHA3285",
+            "A target holds backups that another cluster with this ID wrote, such as a rehearsal without `--rehearsal`.",
+            "Find out which cluster that is. See [Histories](backup.md#histories).";
+    }
+    "KHA327x: addresses, keys and bundles",
+    "" {
+        NEW_ADDRESS_NOT_RECORDED = "KHA3270",
+            "No leader has recorded this host's new address yet, so its components stay stopped.",
+            "Start a majority of the hosts. If the others are permanently lost, run `khactl recover` on this host.";
+        KEYS_NOT_ROTATED = "KHA3271",
+            "`khactl certs rotate-ca` has not begun the rotation of some requested keys. It is an advisory while an earlier stage \
+             runs, and a problem afterwards.",
+            "Run the command that the message names.";
+        BUNDLE_MANIFEST_DAMAGED = "KHA3272",
+            "The manifest of the spec's bundle is damaged on a host. Running components are not affected, but none can be started \
+             again.",
+            "Move the bundle's directory away on that host, which then fetches it from another, or import the bundle again.";
+    }
+    "KHA329x: damage and availability",
+    "" {
+        HOST_DEGRADED = "KHA3290",
+            "A host is degraded: one of its components is not ready.",
+            "Normal during a restart. If it lasts, read the component's log.";
+        ETCD_DAMAGED = "KHA3291",
+            "A host's etcd data is corrupt or was rolled back.",
+            "The leader [rebuilds the member](repair.md).";
+        STORE_DAMAGED = "KHA3292",
+            "A host's Raft store is missing, corrupt or was rolled back. Its agent does not vote or supervise.",
+            "The leader [rebuilds the store](repair.md).";
+        HOST_REPAIRING = "KHA3293",
+            "A host is being repaired.",
+            "Wait.";
+        HOST_NOT_REPAIRED = "KHA3294",
+            "A host is damaged, and the leader does not repair it.",
+            "The message gives the [reason](repair.md#what-is-repaired).";
+        ETCD_NEAR_QUOTA = "KHA3295",
+            "etcd's database has reached 80% of its quota.",
+            "Run `khactl etcd defrag`, delete objects or raise the quota.";
+        ETCD_CORRUPT = "KHA3296",
+            "etcd's members have different data, and serve nothing.",
+            "The leader [replaces the member that differs](repair.md#alarms). If no majority agrees, restore a backup.";
+        WRITES_REJECTED = "KHA3297",
+            "The Kubernetes API does not accept a write.",
+            "Fix or delete the named webhook. Otherwise see the other problems and `khactl etcd status`.";
+        NO_SPACE_TO_DEFRAGMENT = "KHA3298",
+            "An etcd member needs a defragmentation, and its disk has no room for a second copy.",
+            "Free disk space, then run `khactl etcd defrag`.";
+    }
+    "KHA33xx: status of upgrades and keys",
+    "" {
+        OPERATION_HALTED = "KHA3300",
+            "The leader has paused an upgrade or a rotation because a step failed.",
+            "Fix the cause, then resume the [upgrade](upgrades.md#a-failure-after-an-irreversible-step) or [replace its \
+             bundle](upgrades.md#replacing-the-bundle), or run `khactl certs continue` for a rotation.";
+        AWAITS_FINALIZE = "KHA3301",
+            "Advisory: the new binaries [emulate](upgrades.md#emulation) the previous minor version.",
+            "Run `khactl upgrade finalize` or `khactl upgrade rollback`.";
+        UPGRADE_INTERRUPTED = "KHA3302",
+            "An upgrade or its rollback was interrupted, for example by a recovery.",
+            "Rerun the command that the message names.";
+        LAST_UPGRADE_ROLLED_BACK = "KHA3303",
+            "Advisory: the leader rolled the last upgrade back.",
+            "Fix the cause, then run `khactl upgrade apply` again.";
+        ROTATION_WAITS = "KHA3304",
+            "Advisory: a rotation waits for you to update kubelets, kubeconfigs or tokens.",
+            "Follow [the steps](certificates.md#rotating-the-kubernetes-ca), then run `khactl certs continue`, with `--drop` at the \
+             last pause.";
+        NOT_HARDENED = "KHA3305",
+            "Advisory: the cluster lacks recommended security settings.",
+            "Add [`spec.security`](security.md#recommended-settings).";
+        UPGRADE_LEFTOVERS = "KHA3306",
+            "Advisory: a host keeps an unused bundle, or a safety backup with unencrypted keys.",
+            "Delete them when you no longer need to go back.";
+        NO_SEALING_KEY = "KHA3307",
+            "A host cannot fetch the new sealing key, because no host that answers has it.",
+            "Start the host on which the rotation began, or abort the rotation.";
+        OPERATION_STALLED = "KHA3308",
+            "An operation has completed no step for ten minutes.",
+            "Fix the cause that the message names, or [resume or abort it](operations.md#pausing-and-aborting-operations).";
+    }
+    "KHA34xx: etcd timing and monitoring",
+    "" {
+        ETCD_TOO_SLOW = "KHA3400",
+            "Advisory or preflight warning: a host is too slow for etcd's [`fast` profile](client-failover.md#etcd-profiles).",
+            "Set `controlPlane.etcd.profile` to `standard`, or use faster disks and a faster network.";
+        METRICS_PORT_UNAVAILABLE = "KHA3401",
+            "Advisory: khad cannot listen on the metrics port. Nothing else is affected.",
+            "Free port 9440. khad retries automatically.";
+        ALERTS_UNDELIVERED = "KHA3402",
+            "Advisory: a receiver does not accept [alerts](monitoring.md#alerts-without-prometheus).",
+            "Check the URL, `alerts.caFile` and the receiver. khad keeps retrying.";
+    }
+}

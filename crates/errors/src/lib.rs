@@ -1,0 +1,17 @@
+//! What every crate needs to report an error: the registry of codes, and the text of a chain of causes.
+
+pub mod codes;
+
+/// An error and its causes on one line. A cause that the text already ends with is not repeated.
+pub fn chain(error: &dyn std::error::Error) -> String {
+    let causes = std::iter::successors(error.source(), |cause| cause.source());
+    causes
+        .map(ToString::to_string)
+        .fold(error.to_string(), |text, cause| {
+            if text.ends_with(&cause) {
+                text
+            } else {
+                format!("{text}: {cause}")
+            }
+        })
+}
