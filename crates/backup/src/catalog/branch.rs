@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::Catalog;
+use super::{Ancestor, Catalog};
 use crate::FullName;
 
 /// How far the times of consecutive timelines may overlap, because hosts' clocks differ.
@@ -57,6 +57,19 @@ struct Timeline {
 }
 
 impl Timeline {
+    /// Whether it is unrecorded, and began with a restore whose revision the next recorded timeline seems to continue. Either a
+    /// copy was restored to the same revision as the cluster, or 0.2.0 restored the cluster and a key was then rotated.
+    fn is_twin(&self, ancestors: &[Ancestor]) -> bool {
+        let mut pairs = ancestors.iter().zip(ancestors.iter().skip(1));
+        ancestors.iter().all(|known| known.timeline != self.id)
+            && pairs.any(|(before, after)| {
+                (before.from_ms..=after.from_ms.saturating_add(OVERLAP_MS))
+                    .contains(&self.all.from_ms)
+                    && self.all.first.saturating_sub(before.revision) > REVISIONS_SKIPPED_MAX
+                    && self.all.can_reach(after.revision, after.from_ms)
+            })
+    }
+
     /// Whether its segments can be applied on top of a full backup of `earlier`. Those that 0.2.0 wrote cannot, because they
     /// lack a [`crate::Context`]. Revisions that both have may differ, after a recovery.
     fn extends(&self, earlier: &Self) -> bool {
@@ -71,6 +84,8 @@ impl Timeline {
 #[derive(Debug)]
 pub(super) struct Branch {
     pub(super) extent: Extent,
+    /// Whether the record shows that another cluster began it.
+    pub(super) is_copy: bool,
     /// Oldest first, and never empty.
     timelines: Vec<Timeline>,
 }
@@ -90,12 +105,16 @@ pub(super) type Series = Vec<u64>;
 
 impl Catalog {
     /// Oldest first. Revisions decide, because each restore raises the revision above all earlier ones.
-    pub(super) fn branches(&self) -> Vec<Branch> {
+    /// No timeline of `ancestors` continues the branch of a copy.
+    pub(super) fn branches(&self, ancestors: &[Ancestor]) -> Vec<Branch> {
         let mut branches: Vec<Branch> = Vec::new();
         for timeline in self.timelines() {
             let Extent { from_ms, first, .. } = timeline.all;
+            let is_recorded = ancestors.iter().any(|known| known.timeline == timeline.id);
             let continued = branches.iter_mut().rfind(|branch| {
-                branch.extent.ends_by(from_ms) && branch.extent.can_reach(first, from_ms)
+                !(is_recorded && branch.is_copy)
+                    && branch.extent.ends_by(from_ms)
+                    && branch.extent.can_reach(first, from_ms)
             });
             match continued {
                 Some(branch) => {
@@ -104,6 +123,8 @@ impl Catalog {
                 }
                 None => branches.push(Branch {
                     extent: timeline.all,
+                    is_copy: timeline.is_twin(ancestors)
+                        && self.was_recorded_by_writer(timeline.id),
                     timelines: vec![timeline],
                 }),
             }
@@ -112,9 +133,31 @@ impl Catalog {
         branches
     }
 
+    /// An agent that marks the kind of a full backup records the timeline first. 0.2.0 does neither.
+    fn was_recorded_by_writer(&self, timeline: u64) -> bool {
+        let mut fulls = self
+            .fulls
+            .iter()
+            .filter(|(full, _)| full.timeline == timeline)
+            .peekable();
+        fulls.peek().is_some() && fulls.all(|(full, _)| full.kind().is_some())
+    }
+
+    /// The timelines that begin a branch and may be a copy's: see [`Timeline::is_twin`].
+    pub(super) fn twins(&self, ancestors: &[Ancestor]) -> Vec<u64> {
+        let firsts = self
+            .branches(ancestors)
+            .into_iter()
+            .map(|branch| branch.timelines[0]);
+        firsts
+            .filter(|first| first.is_twin(ancestors))
+            .map(|first| first.id)
+            .collect()
+    }
+
     /// Oldest first.
     pub(super) fn series(&self) -> Vec<Series> {
-        let branches = self.branches();
+        let branches = self.branches(&[]);
         let all = branches
             .iter()
             .flat_map(|branch| branch.timelines.chunk_by(|one, next| next.extends(one)));

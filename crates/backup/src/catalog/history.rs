@@ -59,13 +59,13 @@ impl Catalog {
     /// The history of the running cluster with these ancestors.
     #[must_use]
     pub fn own(&self, ancestors: &[Ancestor]) -> Self {
-        let branches = self.branches();
+        let branches = self.branches(ancestors);
         self.within(&branches, &recorded(&branches, ancestors))
     }
 
     /// The part of [`Self::own`] that the cluster may delete. An ancestor that continued after the fork has its own cluster.
     pub(super) fn exclusively_own(&self, ancestors: &[Ancestor]) -> Self {
-        let branches = self.branches();
+        let branches = self.branches(ancestors);
         let mut members = recorded(&branches, ancestors);
         let shared = members.iter().rfind(|(_, until)| **until != WHOLE);
         if let Some(&shared) = shared.map(|(index, _)| index) {
@@ -95,7 +95,7 @@ impl Catalog {
 
     /// Everything that is not in [`Self::own`], by branch.
     pub fn foreign(&self, ancestors: &[Ancestor]) -> Vec<(History, Self)> {
-        let branches = self.branches();
+        let branches = self.branches(ancestors);
         let own = recorded(&branches, ancestors);
         let others = (0..branches.len()).filter(|index| own.get(index) != Some(&WHOLE));
         let parts = others.map(|index| {
@@ -111,7 +111,7 @@ impl Catalog {
 
     /// Refuses if a branch began after the last recorded one had ended, and so may be the cluster's own.
     pub fn refuse_successor(&self, ancestors: &[Ancestor]) -> Result<()> {
-        let branches = self.branches();
+        let branches = self.branches(ancestors);
         let Some(last) = recorded(&branches, ancestors).into_keys().next_back() else {
             return Ok(());
         };
@@ -131,7 +131,7 @@ impl Catalog {
 
     /// Every history, for a reader that is not one of the clusters.
     pub fn histories(&self) -> Vec<History> {
-        let branches = self.branches();
+        let branches = self.branches(&[]);
         let all = 0..branches.len();
         let parents: Vec<_> = all.clone().map(|at| parent(&branches, at)).collect();
         all.filter(|index| !parents.contains(&Some((*index, WHOLE))))
@@ -148,7 +148,7 @@ impl Catalog {
             }
             return Ok(self.clone());
         };
-        let (branches, timeline) = (self.branches(), u64::from_str_radix(id, 16).ok());
+        let (branches, timeline) = (self.branches(&[]), u64::from_str_radix(id, 16).ok());
         let has_it = |branch: &Branch| timeline.is_some_and(|timeline| branch.contains(timeline));
         let Some(index) = branches.iter().position(has_it) else {
             let id = id.to_owned();
@@ -199,7 +199,9 @@ fn recorded(branches: &[Branch], ancestors: &[Ancestor]) -> Members {
     for (position, ancestor) in ancestors.iter().enumerate() {
         let mut all = branches.iter();
         let exact = all.clone().position(|b| b.contains(ancestor.timeline));
-        let near = || all.rposition(|b| b.extent.can_reach(ancestor.revision, ancestor.from_ms));
+        let near = || {
+            all.rposition(|b| !b.is_copy && b.extent.can_reach(ancestor.revision, ancestor.from_ms))
+        };
         let Some(index) = exact.or_else(near) else {
             continue;
         };

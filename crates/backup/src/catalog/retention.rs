@@ -73,17 +73,21 @@ impl Catalog {
             chains.extend(group);
         }
 
+        let twins = own.twins(ancestors);
         let highest = links.iter().map(|l| l.full.revision).fold(0, i64::max);
         let needed = |segment: &SegmentName| {
             // The full backup of such a segment may still be uploading.
             let newer = segment.last > highest || segment.to_ms >= newest.created_at_ms;
-            newer || chains.iter().any(|link| link.is_followed_by(segment))
+            newer
+                || twins.contains(&segment.timeline)
+                || chains.iter().any(|link| link.is_followed_by(segment))
         };
         let mut segments: Vec<_> = own.segments.iter().filter(|s| !needed(s)).collect();
         segments.sort_unstable_by_key(|segment| Reverse(segment.order()));
 
         let expired = links.iter().filter(|link| !kept.contains(&link.full));
         expired
+            .filter(|link| !twins.contains(&link.full.timeline))
             .map(|link| link.full.path(cluster_id))
             .chain(segments.iter().map(|segment| segment.path(cluster_id)))
             .collect()

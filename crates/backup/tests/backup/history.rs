@@ -209,6 +209,61 @@ fn a_clean_host_must_choose_between_histories_that_overlap() {
     assert_eq!(site.target.histories().len(), 3);
 }
 
+/// Production has been restored and has no backup yet. An unrecorded timeline with the same revision has one.
+fn site_with_twin() -> (Site, Cluster, Cluster) {
+    let (mut site, mut production) = Site::new();
+    site.run(&mut [&mut production]);
+    let twin = site.restore(&production);
+    site.now_ms += MINUTE;
+    let production = site.begin(&production, twin[1].revision);
+    (site, production, twin)
+}
+
+#[test]
+fn a_copy_that_was_restored_to_the_same_revision_is_foreign() {
+    let (mut site, mut production, copy) = site_with_twin();
+    for _ in 0..3 {
+        assert_eq!(site.foreign(&production), [id(&copy)]);
+        assert_ne!(
+            base(&site.target.own(&production), Point::Latest),
+            id(&copy)
+        );
+        site.full(&production, Counted);
+        site.run(&mut [&mut production]);
+        site.prune(&production, 1);
+        site.rotate(&mut production);
+    }
+}
+
+#[test]
+fn a_restore_that_0_2_0_may_have_left_unrecorded_stays_own_and_is_not_pruned() {
+    let (mut site, mut production, _) = site_with_twin();
+    site.target.fulls[1].0.created_at_ms += 10;
+    let released = site.target.fulls[1];
+    for _ in 0..3 {
+        let newest = site.full(&production, Counted);
+        site.run(&mut [&mut production]);
+        site.prune(&production, 1);
+        assert_eq!(site.target.own(&production).fulls, [released, (newest, 1)]);
+    }
+}
+
+#[test]
+fn an_unrecorded_timeline_between_rotations_is_own_and_expires() {
+    let (mut site, mut cluster) = Site::new();
+    for _ in 0..2 {
+        site.run(&mut [&mut cluster]);
+        site.rotate(&mut cluster);
+        site.full(&cluster, Counted);
+    }
+    cluster.remove(1);
+    for count in [2, 1] {
+        site.prune(&cluster, count);
+        assert_eq!(site.target.own(&cluster), site.target);
+        assert_eq!(site.target.fulls.len(), count as usize);
+    }
+}
+
 #[test]
 fn restores_one_after_another_are_one_history() {
     let (mut site, mut cluster) = Site::new();
