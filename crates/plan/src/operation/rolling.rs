@@ -167,6 +167,7 @@ fn verify(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> Step {
 }
 
 /// How long the host has had for its work. khavip's age stands for the host's uptime, so time switched off does not count.
+/// A restore stops the components, so the time begins again at its last step.
 fn worked_ms(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> u64 {
     let up_ms = cx
         .component(host.id, ComponentName::Khavip)
@@ -177,7 +178,16 @@ fn worked_ms(cx: &ClusterCx<'_>, operation: &dyn Rolling, host: &Host) -> u64 {
     let step = operation
         .journal()
         .and_then(|(_, record)| record.steps.last());
-    let step_ms = step.map_or(0, |step| cx.wall_ms - step.started_at_ms);
+    let restore_times = cx
+        .state
+        .operations
+        .values()
+        .filter(|record| record.kind == OperationKind::Restore)
+        .flat_map(|record| &record.steps)
+        .map(|step| step.changed_at_ms);
+    let step_ms = step.map_or(0, |step| {
+        cx.wall_ms - restore_times.fold(step.started_at_ms, i64::max)
+    });
     up_ms.min(turn_ms).min(u64::try_from(step_ms).unwrap_or(0))
 }
 
