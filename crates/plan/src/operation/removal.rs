@@ -38,9 +38,11 @@ pub(super) static TABLE: Table = Table {
         StepDef::new("vip", |cx, run| of_host(cx, run, vip))
             .reversible()
             .journal(Journal::OnLeave),
-        StepDef::new("lease", |cx, run| of_host(cx, run, leave_lease))
-            .reversible()
-            .journal(Journal::WhenPassed),
+        StepDef::new("lease", |cx, run| {
+            of_host(cx, run, |cx, host| leave_lease(cx, host, run.kind))
+        })
+        .reversible()
+        .journal(Journal::WhenPassed),
         StepDef::new("control-plane", |cx, run| of_host(cx, run, control_plane))
             .only(|scope| scope.managed)
             .reversible()
@@ -86,7 +88,7 @@ pub(super) fn runs<'a>(cx: &ClusterCx<'a>) -> Vec<Run<'a>> {
 fn of_host(
     cx: &ClusterCx<'_>,
     run: &Run<'_>,
-    step: fn(&ClusterCx<'_>, &Host) -> Option<Step>,
+    step: impl FnOnce(&ClusterCx<'_>, &Host) -> Option<Step>,
 ) -> Step {
     run.host
         .and_then(|host| step(cx, host))
@@ -102,12 +104,12 @@ fn vip(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
         .then(|| Step::Wait(format!("{} is releasing the VIP", host.name), None))
 }
 
-fn leave_lease(cx: &ClusterCx<'_>, host: &Host) -> Option<Step> {
+fn leave_lease(cx: &ClusterCx<'_>, host: &Host, kind: OperationKind) -> Option<Step> {
     if !cx.state.lease.members.contains(&host.id) {
         return None;
     }
     // A dead host does not wait: the restart may be stuck because of it.
-    let conflict = conflicts::blocker(cx.state, Wanted::Operation(OperationKind::Remove), None);
+    let conflict = conflicts::blocker(cx.state, Wanted::Operation(kind), None);
     if let Some(cause) = conflict.filter(|_| cx.report(host.id).is_some()) {
         return Some(Step::Wait(
             format!("{} leaves later: {cause}", host.name),

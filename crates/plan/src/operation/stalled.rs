@@ -1,6 +1,8 @@
 //! Reports operations that make no progress, so that none waits unnoticed.
 
 use khactl_errors::codes;
+use khactl_model::command::OperationKind;
+use khactl_model::state::Operation;
 use khactl_model::status::Problem;
 
 use super::{Run, STALLED_MS, next, table};
@@ -9,12 +11,10 @@ use crate::cluster::step::Step;
 use crate::effect::Effect;
 
 pub(super) fn problem(cx: &ClusterCx<'_>, run: &Run<'_>) -> Option<Problem> {
-    // The leader leaves a note when it pauses an operation, and `status` shows that note instead.
-    if idle_ms(cx, run) <= STALLED_MS
-        || run
-            .record
-            .is_some_and(|(_, record)| !record.note.is_empty())
-    {
+    if let Some((id, record)) = run.record.filter(|(_, record)| !record.note.is_empty()) {
+        return halted(id, record);
+    }
+    if idle_ms(cx, run) <= STALLED_MS {
         return None;
     }
     let cause = match next(cx, run) {
@@ -35,6 +35,21 @@ pub(super) fn problem(cx: &ClusterCx<'_>, run: &Run<'_>) -> Option<Problem> {
         host: run.host.map(|host| host.name.clone()).unwrap_or_default(),
         text: format!("{subject} has completed no step for ten minutes: {cause}"),
         advice: format!("{first}; {}", way_out.replace("ID", &id)),
+    })
+}
+
+/// The leader leaves a note when it pauses an operation. Upgrades and rotations report theirs in `maintenance`, with their own advice.
+fn halted(id: u64, record: &Operation) -> Option<Problem> {
+    if matches!(record.kind, OperationKind::Upgrade | OperationKind::Rotate) {
+        return None;
+    }
+    let kind = record.kind.as_str();
+    let way_out = table(record.kind).way_out.replace("ID", &id.to_string());
+    Some(Problem {
+        code: codes::OPERATION_HALTED.to_owned(),
+        host: record.host_name.clone(),
+        text: format!("operation {id} ({kind}) is paused: {}", record.note),
+        advice: format!("fix the cause, then run `khactl operation resume {id}`; {way_out}"),
     })
 }
 

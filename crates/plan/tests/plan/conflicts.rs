@@ -4,8 +4,8 @@ use khactl_model::command::{Command, OperationKind, OperationKind as Kind};
 use khactl_model::component::ComponentName::{Etcd, KubeApiserver};
 use khactl_model::state::{Key, OperationState, Role};
 use khactl_plan::Status;
-use khactl_plan::operation::abort;
 use khactl_plan::operation::conflicts::{Outcome, Wanted, conflicts};
+use khactl_plan::operation::{abort, waiting};
 
 use crate::commands::Answer;
 use crate::engine::{assert_healthy, begin, recover, unready_hosts};
@@ -176,6 +176,27 @@ fn no_etcd_member_restarts_while_another_is_rebuilt() {
         assert!(unready_hosts(cluster) <= 1);
         cluster.state.running_operations().next().is_none()
     });
+}
+
+#[test]
+fn a_removal_waits_for_a_restarting_host() {
+    for running in [Kind::Restart, Kind::Upgrade, Kind::Rotate] {
+        for wanted in [Kind::Remove, Kind::Leave] {
+            let case = format!("{wanted:?} during {running:?}");
+            let mut cluster = begin(running, 1);
+            cluster.run_until(|cluster| cluster.state.is_restarting(2, Etcd));
+            request(&mut cluster, wanted).unwrap();
+            let (id, _) = cluster.state.running(wanted).unwrap();
+            rounds(&mut cluster, 6);
+            let cause = &cluster.as_leader(waiting)[&id];
+            assert!(cause.starts_with("cp3 leaves later"), "{case}: {cause}");
+            cluster.run_until(|cluster| {
+                assert!(cluster.state.lease.members.contains(&3), "{case}");
+                !cluster.state.is_restarting(2, Etcd)
+            });
+            cluster.run_until(|cluster| !cluster.state.hosts.contains_key("cp3"));
+        }
+    }
 }
 
 /// The refusals of khactl 0.2.0, on which scripts may rely.

@@ -1,12 +1,12 @@
 //! The policies of the rolling step, and the problem of an operation that makes no progress.
 
 use khactl_model::command::{Command, OperationKind as Kind};
-use khactl_model::component::ComponentName::Etcd;
-use khactl_model::state::{DEFRAGMENT, OperationState, RESTART};
+use khactl_model::component::ComponentName::{Etcd, KubeApiserver};
+use khactl_model::state::{DEFRAGMENT, OperationState, RESTART, Stage};
 
 use crate::engine::begin;
 use crate::fake::FakeCluster;
-use crate::repair::rounds;
+use crate::repair::{problem_text, rounds};
 
 /// Stops the agent of the first host just as it is told to start. Its components keep running.
 fn lose_host_in_turn(kind: Kind) -> (FakeCluster, u64) {
@@ -89,4 +89,56 @@ fn a_forgotten_pause_and_a_rollout_without_a_record_are_reported() {
     cluster.silent.insert(3);
     cluster.wall_s += 601;
     assert!(stalled(&cluster).contains("`khactl config rollback`"));
+}
+
+#[test]
+fn the_deadline_of_a_turn_begins_again_after_a_restore() {
+    let skip_deadline = |cluster: &mut FakeCluster| {
+        cluster.wall_s += 301;
+        cluster.pass(301_000);
+    };
+    let goal = |cluster: &FakeCluster| cluster.state.upgrades.current.as_ref().unwrap().goal;
+    let mut cluster = begin(Kind::Upgrade, 1);
+    cluster.run_until(|cluster| {
+        let state = &cluster.state;
+        state
+            .host_in_turn()
+            .is_some_and(|host| state.is_restarting(host, Etcd))
+    });
+    let host = format!("cp{}", cluster.state.host_in_turn().unwrap());
+    cluster.restore("cp1", 9).unwrap();
+    cluster.run_until(|cluster| cluster.state.operations[&2].finished("members"));
+    skip_deadline(&mut cluster);
+    cluster.run_until(|cluster| cluster.state.uncommitted_restore().is_none());
+    for expected in [Stage::Emulated, Stage::Old] {
+        for _ in 0..10 {
+            cluster.hosts_act();
+            let probes = &mut cluster.facts.get_mut(&host).unwrap().probes;
+            probes.get_mut(&KubeApiserver).unwrap().ready = false;
+            for effect in cluster.plan_cluster().effects {
+                cluster.carry_out("cp1", &effect);
+            }
+        }
+        assert_eq!(goal(&cluster), expected);
+        skip_deadline(&mut cluster);
+    }
+}
+
+#[test]
+fn a_halted_operation_is_reported_unless_its_own_status_does_that() {
+    for kind in Kind::ALL {
+        let mut cluster = begin(kind, 1);
+        cluster.propose(Command::HaltOperation {
+            operation: cluster.state.running(kind).unwrap().0,
+            step: String::new(),
+            why: "the cause".to_owned(),
+        });
+        let text = problem_text(&cluster, khactl_errors::codes::OPERATION_HALTED);
+        let has_own_status = matches!(kind, Kind::Upgrade | Kind::Rotate);
+        assert_eq!(
+            text.ends_with("is paused: the cause"),
+            !has_own_status,
+            "{kind:?}"
+        );
+    }
 }

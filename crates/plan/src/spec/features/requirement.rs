@@ -113,18 +113,8 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
         })
     };
     match command {
-        Command::BeginOperation { kind, .. }
-        | Command::StartOperation {
-            kind:
-                kind @ (OperationKind::Rollout
-                | OperationKind::Restart
-                | OperationKind::Restore
-                | OperationKind::Repair
-                | OperationKind::Defrag
-                | OperationKind::Upgrade
-                | OperationKind::Rotate),
-            ..
-        } => level_1(&format!("the operation `{}`", kind.as_str())),
+        Command::BeginOperation { kind, .. } => operation_requirement(*kind, 1),
+        Command::StartOperation { kind, .. } => operation_requirement(*kind, 0),
         Command::Manifests(_) => level_1("storing manifests"),
         Command::ChangeFiles(_) => level_1("spec.files"),
         Command::MoveHost { .. } => level_1("changing a host's address"),
@@ -151,7 +141,6 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
         | Command::DropToken { .. }
         | Command::SetEtcdStage(_)
         | Command::SetLease { .. }
-        | Command::StartOperation { .. }
         | Command::RecordStep { .. }
         | Command::DrainHost { .. }
         | Command::StepArguments { .. }
@@ -160,6 +149,22 @@ pub fn requirement(command: &Command) -> Option<Requirement> {
         | Command::Recover(_)
         | Command::FinishRemoval { .. } => None,
     }
+}
+
+/// The higher of the kind's level and that of the entry which begins it. Each new kind needs a decision here.
+fn operation_requirement(kind: OperationKind, entry_level: u32) -> Option<Requirement> {
+    use OperationKind::{
+        Defrag, Init, Join, Leave, Recover, Remove, Repair, Restart, Restore, Rollout, Rotate,
+        Upgrade,
+    };
+    let level = entry_level.max(match kind {
+        Init | Join | Remove | Leave | Recover => 0,
+        Rollout | Restart | Restore | Repair | Defrag | Upgrade | Rotate => 1,
+    });
+    (level > 0).then(|| Requirement {
+        level,
+        feature: format!("the operation `{}`", kind.as_str()),
+    })
 }
 
 /// The level that a stored spec requires. It checks the text, because a newer agent may forward fields that this one lacks.
