@@ -1,13 +1,16 @@
 //! Every table, with a crash, a new leader, a pause and an abort before each thing that the leader does. A new kind of operation
 //! needs one arm in `begin` and one in `assert_achieved`.
 
-use khactl_model::command::{Command, OperationKind, Recover, SealedSecret};
+use khactl_model::command::{
+    Advance, Command, OperationKind, Recover, SealedSecret, UpgradeCommand,
+};
 use khactl_model::component::ComponentName;
 use khactl_model::facts::ComponentState;
-use khactl_model::state::{EtcdStage, OperationState, Role, SWITCH};
+use khactl_model::state::{EtcdStage, Key, Operation, OperationState, Role, SWITCH};
 use khactl_plan::effect::Effect;
 use khactl_plan::operation::{
-    Journal, abort, begin_defrag, begin_repair, begin_restart, journaled_steps, table,
+    CONFIRM_DROP, CONFIRM_SWITCH, Journal, RotationTask, abort, begin_defrag, begin_repair,
+    begin_restart, journaled_steps, table,
 };
 use khactl_plan::{RaftFacts, Status};
 
@@ -25,6 +28,98 @@ enum Fault {
     NewLeader,
     Pause,
     Abort,
+}
+
+/// A starting state that takes a table through other steps than the one from [`begin`] does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Variant {
+    /// The rotation of a key, with its tasks and confirmations.
+    Rotate(Key, &'static [&'static str]),
+    RollBack,
+    Finalize,
+}
+
+impl Variant {
+    const ALL: [Self; 4] = [
+        Self::Rotate(Key::Encryption, &["reencrypt"]),
+        Self::Rotate(
+            Key::Kubernetes,
+            &[CONFIRM_SWITCH, CONFIRM_DROP, "unpublish"],
+        ),
+        Self::RollBack,
+        Self::Finalize,
+    ];
+
+    fn begin(self) -> (FakeCluster, OperationKind) {
+        let command = match self {
+            Self::Rotate(key, _) => {
+                let mut cluster = FakeCluster::new(spec("v1.34.3"));
+                cluster.raise_level(1);
+                cluster.propose(Command::SetSecret(SealedSecret {
+                    name: Key::Encryption.name().to_owned(),
+                    sealed: vec![8],
+                    public_pem: "old\n".to_owned(),
+                }));
+                (2..=3).for_each(|number| cluster.admit(number, Role::ControlPlane));
+                cluster.settle(200, |_| 1);
+                cluster.starts.clear();
+                cluster.propose(crate::rotating::begin(key));
+                return (cluster, OperationKind::Rotate);
+            }
+            Self::RollBack => UpgradeCommand::RollBack { why: String::new() },
+            Self::Finalize => UpgradeCommand::Finalize,
+        };
+        let mut cluster = begin(OperationKind::Upgrade, 1);
+        cluster.run_until(|cluster| cluster.state.running(OperationKind::Upgrade).is_none());
+        cluster.starts.clear();
+        cluster.propose(Command::Upgrade(command));
+        (cluster, OperationKind::Upgrade)
+    }
+
+    fn assert_achieved(self, cluster: &FakeCluster, ended: &Operation, case: &str) {
+        let state = &cluster.state;
+        let (api_server_starts, version) = match self {
+            Self::Rotate(key, steps) => {
+                assert_eq!(state.active_key(key).unwrap().public_pem, "new\n", "{case}");
+                assert!(state.rotating().is_empty(), "{case}");
+                assert!(
+                    steps.iter().all(|step| ended.finished(step)),
+                    "{case}: {ended:?}"
+                );
+                (3, "v1.34.3")
+            }
+            Self::RollBack => (2, "v1.34.3"),
+            Self::Finalize => (1, "v1.35.0"),
+        };
+        for host in state.hosts.keys() {
+            let starts = cluster.starts[&(host.clone(), ComponentName::KubeApiserver)];
+            assert_eq!(starts, api_server_starts, "{case}");
+        }
+        let active = cluster.spec.control_plane.kubernetes_version.unwrap();
+        assert_eq!(active.to_string(), version, "{case}");
+        assert_eq!(state.upgrades.current, None, "{case}");
+    }
+}
+
+/// The entry with which the leader's agent ends a rotation's task, or the operator confirms its pause.
+fn task_or_confirmation(operation: u64, record: &Operation) -> Option<Effect> {
+    let step = record.steps.last()?.name.as_str();
+    let command = if record.paused && [CONFIRM_SWITCH, CONFIRM_DROP].contains(&step) {
+        Command::PauseOperation {
+            operation,
+            paused: false,
+        }
+    } else {
+        RotationTask::of(record)?;
+        Command::AdvanceOperation(Advance {
+            operation,
+            from: record.steps.len() as u64,
+            step: String::new(),
+            cursor: None,
+            components: Vec::new(),
+        })
+    };
+    Some(Effect::Propose(command))
 }
 
 /// cp1 becomes the only voter, and gets the entry that removes the other hosts.
@@ -82,7 +177,7 @@ pub(crate) fn begin(kind: OperationKind, level: u32) -> FakeCluster {
         }
         OperationKind::Defrag => cluster.as_leader(|cx| begin_defrag(cx, "", None)),
         OperationKind::Upgrade => crate::upgrading::begin("3.5.40", true),
-        OperationKind::Rotate => crate::rotating::begin(khactl_model::state::Key::Etcd),
+        OperationKind::Rotate => crate::rotating::begin(Key::Etcd),
         OperationKind::Restore => Command::BeginOperation {
             kind,
             host_name: "cp2".to_owned(),
@@ -168,9 +263,15 @@ pub(crate) fn unready_hosts(cluster: &FakeCluster) -> usize {
 }
 
 /// Runs an operation to its end, with a fault before the leader's effect of that number. False if it has fewer effects.
-fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -> bool {
+fn run(
+    mut cluster: FakeCluster,
+    kind: OperationKind,
+    variant: Option<Variant>,
+    fault: Fault,
+    at: usize,
+) -> bool {
     let level = cluster.state.feature_level;
-    let case = format!("{kind:?} at level {level}, {fault:?} at effect {at}");
+    let case = format!("{kind:?} ({variant:?}) at level {level}, {fault:?} at effect {at}");
     let (id, begun) = cluster.state.running(kind).expect("it is in the journal");
     let steps = journaled_steps(&cluster.state, kind, &begun.host_name);
     let (authorities, first_spec) = (cluster.state.authorities.clone(), cluster.spec.clone());
@@ -204,7 +305,8 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
         }
         let plan = cluster.plan_cluster();
         let running = cluster.state.operations[&id].state == OperationState::Running;
-        let Some(effect) = plan.effects.first() else {
+        let unplanned = task_or_confirmation(id, &cluster.state.operations[&id]);
+        let Some(effect) = plan.effects.first().or(unplanned.as_ref()) else {
             cluster.skip_verification(&plan);
             if !running && plan.status == Status::Ready && unready_hosts(&cluster) == 0 {
                 break;
@@ -237,7 +339,8 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
             Fault::Pause => pause_and_resume(&mut cluster, id, &case),
             // These two undo their work before they end.
             Fault::Abort if matches!(kind, OperationKind::Upgrade | OperationKind::Rotate) => {
-                let in_time = !cluster.state.operations[&id].step_began(SWITCH);
+                let in_time = variant != Some(Variant::Finalize)
+                    && !cluster.state.operations[&id].step_began(SWITCH);
                 aborted = cluster
                     .try_propose(abort(&cluster.state, id, "test"))
                     .is_ok();
@@ -279,7 +382,10 @@ fn run(mut cluster: FakeCluster, kind: OperationKind, fault: Fault, at: usize) -
         );
     } else {
         assert_eq!(ended.state, OperationState::Done, "{case}");
-        assert_achieved(&cluster, kind, &case);
+        match variant {
+            Some(variant) => variant.assert_achieved(&cluster, ended, &case),
+            None => assert_achieved(&cluster, kind, &case),
+        }
         for step in steps
             .iter()
             .filter(|step| step.journal != Journal::IfItWaits)
@@ -337,6 +443,19 @@ fn pause_and_resume(cluster: &mut FakeCluster, operation: u64, case: &str) {
 }
 
 fn at_every_effect(fault: Fault) {
+    let check = |begun: FakeCluster, kind, variant| {
+        let effects = (0..ROUNDS)
+            .take_while(|at| run(begun.clone(), kind, variant, fault, *at))
+            .count();
+        assert!(
+            effects >= table(kind).steps.len() / 2,
+            "{kind:?} ({variant:?}): only {effects} effects"
+        );
+    };
+    for variant in Variant::ALL {
+        let (begun, kind) = variant.begin();
+        check(begun, kind, Some(variant));
+    }
     for kind in OperationKind::ALL {
         let needs_level_1 = fault == Fault::Pause
             || matches!(
@@ -350,14 +469,7 @@ fn at_every_effect(fault: Fault) {
                     | OperationKind::Rotate
             );
         for level in u32::from(needs_level_1)..=1 {
-            let begun = begin(kind, level);
-            let effects = (0..ROUNDS)
-                .take_while(|at| run(begun.clone(), kind, fault, *at))
-                .count();
-            assert!(
-                effects >= table(kind).steps.len() / 2,
-                "{kind:?}: only {effects} effects"
-            );
+            check(begin(kind, level), kind, None);
         }
     }
 }
