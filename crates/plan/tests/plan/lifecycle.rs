@@ -8,7 +8,7 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use actions::Action;
+use actions::{Action, Fault, Request};
 use world::World;
 
 /// The violation, if there is one.
@@ -117,5 +117,29 @@ fn the_simulation_finds_each_defect_that_is_put_back() {
             Ok(()),
             "seed {seed} without {defect:?}"
         );
+    }
+}
+
+#[test]
+fn a_copy_restored_during_a_second_quick_restore_is_foreign() {
+    use Action::{ForeignBackup, MissTurn, Operator, Rounds};
+    let start = World::new(None);
+    for host in data::HOSTS {
+        let restore = Operator(Request::Restore(host, true));
+        let actions = [restore, Rounds(15), MissTurn, restore, ForeignBackup];
+        assert_eq!(run(&start, &actions), Ok(()), "on cp{host}");
+    }
+}
+
+#[test]
+fn corruption_is_silent_until_a_backup_compares_the_members() {
+    let mut world = World::new(None);
+    for (action, is_damaged) in [
+        (Action::Host(2, Fault::Corrupt), true),
+        (Action::TwoHours, false),
+    ] {
+        action.apply(&mut world).unwrap();
+        world.rounds(40).unwrap();
+        assert_eq!(world.data.is_damaged(&world.cluster), is_damaged);
     }
 }

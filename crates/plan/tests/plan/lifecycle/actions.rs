@@ -149,7 +149,10 @@ impl Request {
             Self::Restart(component) => cluster.restart(component),
             Self::Rollout => cluster.roll_out(),
             Self::Defragment => cluster.defragment(""),
-            Self::Repair(host) => cluster.force_repair(name(host)),
+            Self::Repair(host) => {
+                world.data.compare(cluster);
+                cluster.force_repair(name(host))
+            }
             Self::Upgrade => cluster.begin_if_idle(crate::upgrading::begin("3.5.40", true)),
             Self::Finalize => cluster.begin_if_idle(Command::Upgrade(UpgradeCommand::Finalize)),
             Self::Rotate(key) => {

@@ -70,7 +70,7 @@ impl Target {
     }
 
     pub(super) fn add_foreign(&mut self, cluster: &FakeCluster) {
-        let created_at_ms = cluster.wall_s * 1000;
+        let created_at_ms = FullKind::Triggered.stamp(cluster.wall_s * 1000);
         let revision = revision_bump(0, self.catalog.highest_revision(), created_at_ms);
         if self.foreign.is_none() {
             let full = FullName {
@@ -85,13 +85,13 @@ impl Target {
     }
 
     /// The leader ships the changes, and takes a full backup if one is due.
-    pub(super) fn back_up(&mut self, cluster: &mut FakeCluster, data: &Data) -> Checked {
+    pub(super) fn back_up(&mut self, cluster: &mut FakeCluster, data: &mut Data) -> Checked {
         let (host, now_ms) = (cluster.leader_id, cluster.wall_s * 1000);
         let is_able = !self.hangs
             && !cluster.state.restore_stops_api()
             && data::quorum(cluster).contains(&host)
-            && !cluster.comparison().suspects().contains(&host);
-        let Some(copy) = data.copy(cluster, host).filter(|_| is_able) else {
+            && !data.suspects.contains(&host);
+        let Some(copy) = &data.copy(cluster, host).filter(|_| is_able).cloned() else {
             return self.check_status(&cluster.state, now_ms);
         };
         self.ship(copy, now_ms);
@@ -99,6 +99,10 @@ impl Target {
         let inputs = format!("{} {keys:?} {}", copy.timeline, self.tokens);
         if !full_is_due(&self.spec, &cluster.state, &inputs, now_ms) {
             return Ok(());
+        }
+        data.compare(cluster);
+        if data.suspects.contains(&host) {
+            return self.check_status(&cluster.state, now_ms);
         }
         let last = cluster.state.backups.last_full.as_ref();
         let scheduled =

@@ -4,7 +4,7 @@ use khactl_model::command::SealedSecret;
 use khactl_model::component::ComponentName::{Etcd, KubeApiserver};
 use khactl_model::state::{ClusterState, EtcdStage, Key, READ_KEYS};
 use khactl_plan::effect::Effect;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Checked, Defect, ensure};
 use crate::fake::{FakeCluster, member_id};
@@ -61,6 +61,8 @@ impl Database {
 pub(super) struct Data {
     /// What clients must be able to read.
     pub acknowledged: Database,
+    /// The hosts that the last comparison suspects. Corruption is silent until a comparison finds it.
+    pub suspects: BTreeSet<u64>,
     /// By host and generation. All but a host's current generation are staged or set aside.
     copies: BTreeMap<(u64, u64), Database>,
     loaded_keys: BTreeMap<u64, Vec<String>>,
@@ -84,6 +86,7 @@ impl Data {
             copies: HOSTS.map(|host| ((host, 0), acknowledged.clone())).into(),
             loaded_keys: HOSTS.map(|host| (host, keys.clone())).into(),
             acknowledged,
+            suspects: BTreeSet::new(),
             defect,
         }
     }
@@ -166,6 +169,11 @@ impl Data {
         self.copy(cluster, host).map_or(0, |copy| copy.damage)
     }
 
+    pub(super) fn compare(&mut self, cluster: &FakeCluster) {
+        self.suspects = cluster.comparison().suspects();
+    }
+
+    /// Sets what the members answer if they are compared.
     fn publish_hashes(&self, cluster: &mut FakeCluster) {
         if self.defect != Some(Defect::BlamesExitingMember) {
             cluster.etcd_hashes = HOSTS.map(|host| (host, self.hash(cluster, host))).into();

@@ -4,6 +4,7 @@ use khactl_model::command::{Advance, Command, OperationKind, StepState};
 use khactl_model::component::ComponentName::{Etcd, KubeApiserver};
 use khactl_model::facts::HostReport;
 use khactl_model::state::{Key, READ_KEYS, Role};
+use khactl_plan::cluster::agreement;
 use khactl_plan::effect::Effect;
 use khactl_plan::operation::RotationTask;
 use khactl_plan::{ClusterCx, Plan, plan_cluster};
@@ -62,7 +63,7 @@ impl World {
             .unheard_ms
             .values_mut()
             .for_each(|unheard_ms| *unheard_ms += ms);
-        let differs = self.data.is_damaged(cluster);
+        let differs = !self.data.suspects.is_empty();
         cluster.outvoted_for_ms = if differs {
             cluster.outvoted_for_ms + ms
         } else {
@@ -123,6 +124,9 @@ impl World {
             }
         }
         self.elect_etcd_leader();
+        if self.compares(&reports) {
+            self.data.compare(&self.cluster);
+        }
         let mut effects = self.plan_cluster(&reports).effects;
         effects.retain(|effect| !self.is_suppressed(effect));
         for effect in &effects {
@@ -131,8 +135,13 @@ impl World {
         }
         self.run_rotation_task();
         self.data.serve(&self.cluster)?;
-        self.target.back_up(&mut self.cluster, &self.data)?;
+        self.target.back_up(&mut self.cluster, &mut self.data)?;
         Ok(!effects.is_empty())
+    }
+
+    /// The condition of the agent's comparison loop.
+    fn compares(&self, reports: &BTreeMap<u64, (HostReport, u64)>) -> bool {
+        !self.data.suspects.is_empty() || agreement::is_needed(&self.cluster.state, reports)
     }
 
     fn plan_cluster(&self, reports: &BTreeMap<u64, (HostReport, u64)>) -> Plan {
@@ -141,6 +150,7 @@ impl World {
             let etcd_members = cx.etcd_members.filter(|_| has_quorum);
             plan_cluster(&ClusterCx {
                 etcd_members,
+                etcd_hashes: cx.etcd_hashes.filter(|_| self.compares(reports)),
                 ..*cx
             })
         })
