@@ -58,7 +58,7 @@ impl Flags {
                 [] => std::slice::from_ref(value),
                 overridden => overridden,
             };
-            args.extend(values.iter().map(|value| format!("--{name}={value}")));
+            args.extend(values.iter().map(|value| ["--", name, "=", value].concat()));
         }
         for (name, value) in extra.each() {
             if !self.0.iter().any(|(known, _)| known == name) {

@@ -204,6 +204,9 @@ pub(super) fn problems(cx: &ClusterCx<'_>) -> Option<Problem> {
 /// A component keeps exiting with arguments that may have altered stored data.
 fn halted(cx: &ClusterCx<'_>) -> Option<Problem> {
     let (host, failing, flag) = updated_hosts(cx).into_iter().find_map(|(host, report)| {
+        if !report.components.iter().any(has_exited_repeatedly) {
+            return None;
+        }
         // The revision that `roll_back_on_crash_loop` is given for this host.
         let own = cx.state.arguments.hosts.get(&host.id)?;
         let previous =
@@ -401,6 +404,10 @@ fn roll_back_on_crash_loop(
     report: &HostReport,
     before: u64,
 ) -> Option<Step> {
+    // First, because reading the specs is slow.
+    if !report.components.iter().any(is_crash_looping) {
+        return None;
+    }
     let next = with_arguments_of_revision(cx, before)?;
     let changed = restarted_components(&next, cx.spec);
     let mut exited = report

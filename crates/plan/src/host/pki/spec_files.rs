@@ -61,7 +61,13 @@ pub(super) fn removals(cx: &Cx<'_>) -> Vec<Effect> {
             path.strip_prefix(&prefix)
                 .is_some_and(|found| cx.spec.files_of(component).all(|(name, _)| name != found))
         };
-        let stale = cx.facts.files.keys().filter(is_stale);
+        let stale = cx
+            .facts
+            .files
+            .range(prefix.clone()..)
+            .map(|(path, _)| path)
+            .take_while(|path| path.starts_with(&prefix))
+            .filter(is_stale);
         effects.extend(stale.map(|path| Effect::RemoveFile { path: path.clone() }));
     }
     effects
