@@ -427,12 +427,12 @@ impl Control {
             self.reset_clients(instance);
         }
         if state.held != holding {
-            let news = if holding {
+            let message = if holding {
                 "acquired the VIP"
             } else {
                 "no longer holding the VIP"
             };
-            tracing::info!(epoch = instance.status().epoch, news);
+            tracing::info!(epoch = instance.status().epoch, "{message}");
         }
         state.held = holding;
         let fence = instance.status().fencing;

@@ -62,7 +62,7 @@ async fn pause(agent: &Agent, id: u64, paused: bool, output: Output) -> Result<(
         .map_err(|status| failure(agent, "pause or resume an operation", &status))?;
     output.show(&json!({"id": id, "state": "running", "paused": paused}), || {
         if paused {
-            format!("operation {id} is paused; a host that it has drained stays drained until `khactl operation resume {id}`")
+            format!("operation {id} is paused until `khactl operation resume {id}`; `khactl status` shows where it waits")
         } else {
             format!("operation {id} is resumed")
         }
