@@ -84,13 +84,13 @@ impl<'a> Run<'a> {
             }
         }
         let restores = command.and_then(|command| {
-            self.await_command(&command.verb, command.running, round);
-            command.restores
+            let succeeded = self.await_command(&command.verb, command.running, round);
+            Some((command.restores?, succeeded))
         });
         self.converge(round)?;
-        // The revision shows whether the restore has committed, whatever became of its command.
-        if let Some(revision) =
-            restores.filter(|revision| cluster.revision() > revision + RESTORE_GAP)
+        // A restore can commit although its command fails, and the revision shows that.
+        if let Some((revision, succeeded)) = restores
+            && (succeeded || cluster.revision() > revision + RESTORE_GAP)
         {
             self.report.add(
                 "writes undone by a restore",
@@ -180,11 +180,13 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn await_command(&mut self, verb: &str, mut running: Running, round: &Round) {
+    /// Returns whether it succeeded.
+    fn await_command(&mut self, verb: &str, mut running: Running, round: &Round) -> bool {
         let deadline = boottime() + COMMAND_LIMIT;
         while !running.has_exited() {
             if boottime() > deadline {
-                return self.report.violation(format!("`khactl {verb}` hangs"));
+                self.report.violation(format!("`khactl {verb}` hangs"));
+return false;
             }
             self.supervise_for(POLL, round);
         }
@@ -200,6 +202,7 @@ impl<'a> Run<'a> {
             }
             _ => self.report.violation(outcome.to_string()),
         }
+        outcome.code == Some(0)
     }
 
     fn converge(&mut self, round: &Round) -> Result<()> {
