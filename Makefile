@@ -26,7 +26,7 @@ PER_RELEASE := test(/^(cluster|supervision|config)::/)
 ANY_RELEASE := binary(e2e) and $(if $(BRIEF),$(PER_RELEASE),not test(/^(workers|lifecycle::upgrade)::/)) and $(QUICK)
 # Scripts that are newer than the check.
 SHELLCHECKED := scripts/released scripts/test scripts/tool scripts/kubeadm scripts/bench-backup scripts/python-lint scripts/browser \
-  scripts/monitoring-lint scripts/parts scripts/fuzz crates/lab/src/node/*.sh
+  scripts/monitoring-lint scripts/parts scripts/fuzz scripts/vocabulary crates/lab/src/node/*.sh
 KHACTL_WORKERS ?= 2
 RELEASES ?= v1.30.3 v1.31.4 v1.32.3 v1.33.4
 
@@ -86,6 +86,7 @@ lint: rocksdb ## read-only checks: format, lints, dependencies, docs and their b
 	@$(ENV); cargo clippy --locked --workspace --all-targets -- -D warnings
 	@shellcheck --external-sources $(SHELLCHECKED)
 	@scripts/python-lint scripts/bench-backup.py
+	@scripts/vocabulary
 	@scripts/browser lint
 	@scripts/monitoring-lint
 	@echo "lint: dependencies"

@@ -172,25 +172,25 @@ impl Cluster {
         }
     }
 
-    /// Starts a program in a host.
+    /// Starts a binary in a host.
     #[track_caller]
-    pub fn start(&self, host: &str, program: &str, arguments: &[&str]) -> Running {
-        let mut command = match self.host(host).exec(program) {
+    pub fn start(&self, host: &str, binary: &str, arguments: &[&str]) -> Running {
+        let mut command = match self.host(host).exec(binary) {
             Ok(command) => command,
-            Err(error) => panic!("{program} on {host}: {error}"),
+            Err(error) => panic!("{binary} on {host}: {error}"),
         };
         command.args(arguments);
         let shown = arguments.iter().take(2).copied().collect::<Vec<_>>();
         Running::start(
-            &format!("`{program} {}` on {host}", shown.join(" ")),
+            &format!("`{binary} {}` on {host}", shown.join(" ")),
             command,
         )
     }
 
-    /// Runs a program in a host and waits for it to exit.
+    /// Runs a binary in a host and waits for it to exit.
     #[track_caller]
-    pub fn run(&self, host: &str, program: &str, arguments: &[&str]) -> Outcome {
-        self.start(host, program, arguments).wait(LONG + SOON)
+    pub fn run(&self, host: &str, binary: &str, arguments: &[&str]) -> Outcome {
+        self.start(host, binary, arguments).wait(LONG + SOON)
     }
 
     /// Runs `khactl -o json` in a host and waits for it to exit.

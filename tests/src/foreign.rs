@@ -38,19 +38,13 @@ for file in ca.crt admin.crt admin.key; do base64 -w 0 "$file" > "$file.b64"; do
 "#;
 
 impl Cluster {
-    /// Starts a program in a host with its output in the host's log directory. It dies with the thread that calls.
+    /// Starts a binary in a host with its output in the host's log directory. It dies with the thread that calls.
     #[track_caller]
-    pub fn start_logged(
-        &self,
-        host: &str,
-        log: &str,
-        program: &str,
-        arguments: &[String],
-    ) -> Child {
+    pub fn start_logged(&self, host: &str, log: &str, binary: &str, arguments: &[String]) -> Child {
         let path = self.host(host).log_dir().join(format!("{log}.log"));
         let opened = OpenOptions::new().create(true).append(true).open(&path);
-        let (Ok(log), Ok(mut command)) = (opened, self.host(host).exec(program)) else {
-            panic!("cannot start {program} on {host} with {}", path.display());
+        let (Ok(log), Ok(mut command)) = (opened, self.host(host).exec(binary)) else {
+            panic!("cannot start {binary} on {host} with {}", path.display());
         };
         let Ok(errors) = log.try_clone() else {
             panic!("no second handle of {}", path.display());
@@ -63,7 +57,7 @@ impl Cluster {
             .spawn()
         {
             Ok(child) => child,
-            Err(error) => panic!("cannot start {program} on {host}: {error}"),
+            Err(error) => panic!("cannot start {binary} on {host}: {error}"),
         }
     }
 }

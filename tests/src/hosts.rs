@@ -106,13 +106,13 @@ impl Hosts {
             symlink(self.scratch(), made.join("packages")).expect("the packages");
             symlink(bundle(), made.join(crate::binaries::BUNDLE)).expect("the bundle");
             let key = cache().join("hosts/id_ed25519");
-            for program in ["ssh", "scp"] {
+            for binary in ["ssh", "scp"] {
                 let with_key = format!(
-                    "#!/bin/sh\nexec /usr/bin/{program} -q -i '{}' -o StrictHostKeyChecking=no \
+                    "#!/bin/sh\nexec /usr/bin/{binary} -q -i '{}' -o StrictHostKeyChecking=no \
                      -o UserKnownHostsFile=/dev/null \"$@\"\n",
                     key.display()
                 );
-                let file = binaries.join(program);
+                let file = binaries.join(binary);
                 fs::write(&file, with_key).expect("a program with a key");
                 fs::set_permissions(&file, Permissions::from_mode(0o755)).expect("its mode");
             }
@@ -128,10 +128,10 @@ impl Hosts {
     }
 
     /// A command that runs in the hosts' network.
-    pub fn beside(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+    pub fn beside(&self, binary: impl AsRef<std::ffi::OsStr>) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &format!("hosts-{}-client", self.name)]);
-        command.arg(program);
+        command.arg(binary);
         command
     }
 
@@ -170,11 +170,11 @@ impl Hosts {
         self.step(&format!("all {count} hosts are ready"));
     }
 
-    /// The pid of a program on a host.
+    /// The pid of a binary on a host.
     #[track_caller]
-    pub fn pid(&self, host: &str, program: &str) -> String {
+    pub fn pid(&self, host: &str, binary: &str) -> String {
         // The kernel keeps 15 characters of a name.
-        let short: String = program.chars().take(15).collect();
+        let short: String = binary.chars().take(15).collect();
         self.sh(host, &format!("pgrep -x {short}"))
             .ok()
             .trim()

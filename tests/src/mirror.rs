@@ -32,7 +32,7 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Serves from below `scratch` at a free port of `address`; `command` runs a program where that address is. Returns when it
+    /// Serves from below `scratch` at a free port of `address`; `command` runs a binary where that address is. Returns when it
     /// listens.
     #[track_caller]
     pub fn serve(scratch: &Path, address: &str, command: impl Fn(&str) -> Command) -> Self {

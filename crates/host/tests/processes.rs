@@ -387,7 +387,7 @@ async fn a_process_of_another_cluster_is_neither_adopted_nor_stopped() {
         );
         assert_ne!(fact(&supervisor).pid, foreign.pid());
         supervisor.stop(ETCD, TIMEOUT).await.unwrap();
-        assert!(!foreign.has_exited().unwrap(), "it goes on");
+        assert!(!foreign.has_exited().unwrap(), "it keeps running");
     }
 
     // Host cleanup stops the processes of every cluster.
@@ -417,7 +417,7 @@ async fn a_process_that_execs_another_binary_is_replaced() {
     let runs = format!("/proc/{}/exe", known.pid);
     let deadline = clock::monotonic() + TIMEOUT;
     while !fs::read_link(&runs).unwrap().ends_with("sleep") {
-        assert!(clock::monotonic() < deadline, "it goes on as it was");
+        assert!(clock::monotonic() < deadline, "it keeps running as it was");
         tokio::task::yield_now().await;
     }
     let after = open(directory.path()).await;
@@ -450,7 +450,7 @@ async fn process_whose_record_is_lost_is_found_by_its_mark() {
         assert_eq!(
             (fact(&after).pid, fact(&after).digest.as_str()),
             (known.pid, "a"),
-            "on a full disk it goes on as well"
+            "on a full disk it keeps running as well"
         );
     }
     let after = open(directory.path()).await;

@@ -107,25 +107,25 @@ impl Agent {
 }
 
 async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
-    let doing = format!("connect to the agent at {}", path.display());
+    let context = format!("connect to the agent at {}", path.display());
     let first = UnixStream::connect(&path)
         .await
         .map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => Failure::new(
                 codes::AGENT_NOT_RUNNING,
-                &doing,
+                &context,
                 "no agent is listening on this socket",
                 "run `systemctl start khad`; if khad exits again, see `journalctl -u khad -e`",
             ),
             io::ErrorKind::PermissionDenied => Failure::new(
                 codes::SOCKET_NEEDS_ROOT,
-                &doing,
+                &context,
                 "permission denied",
                 "run khactl as root (sudo)",
             ),
             _ => Failure::new(
                 codes::AGENT_NOT_RUNNING,
-                &doing,
+                &context,
                 chain(&error),
                 "check the socket's path",
             ),
@@ -146,7 +146,7 @@ async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
         .map_err(|error| {
             Failure::new(
                 codes::AGENT_NOT_RUNNING,
-                &doing,
+                &context,
                 format!("the socket does not belong to an agent: {}", chain(&error)),
                 "check the socket's path",
             )
@@ -155,12 +155,12 @@ async fn socket_channel(path: PathBuf) -> Result<Channel, Failure> {
 
 async fn network_channel(endpoint: String, config: Arc<ClientConfig>) -> Result<Channel, Failure> {
     let unreachable = {
-        let doing = format!("connect to the agent at {endpoint}");
-        move |wrong: String| {
+        let context = format!("connect to the agent at {endpoint}");
+        move |cause: String| {
             Failure::new(
                 codes::ENDPOINT_UNREACHABLE,
-                doing.clone(),
-                wrong,
+                context.clone(),
+                cause,
                 "check the address, that khad is running, and that the identity file is for that \
                  cluster and has not expired",
             )

@@ -13,8 +13,10 @@ use crate::cli::Format;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Failure {
     pub(crate) code: String,
-    pub(crate) doing: String,
-    pub(crate) wrong: String,
+    #[serde(rename = "doing")]
+    pub(crate) context: String,
+    #[serde(rename = "wrong")]
+    pub(crate) cause: String,
     pub(crate) advice: String,
     #[serde(skip)]
     pub(crate) exit: Exit,
@@ -34,27 +36,27 @@ pub(crate) enum Exit {
 impl Failure {
     pub(crate) fn new(
         code: &str,
-        doing: impl Into<String>,
-        wrong: impl Into<String>,
+        context: impl Into<String>,
+        cause: impl Into<String>,
         advice: impl Into<String>,
     ) -> Self {
         Self {
             code: code.into(),
-            doing: doing.into(),
-            wrong: wrong.into(),
+            context: context.into(),
+            cause: cause.into(),
             advice: advice.into(),
             exit: Exit::Failed,
         }
     }
 
     /// An invalid command line.
-    pub(crate) fn usage(wrong: impl Into<String>) -> Self {
+    pub(crate) fn usage(cause: impl Into<String>) -> Self {
         Self {
             exit: Exit::Usage,
             ..Self::new(
                 codes::INVALID_COMMAND_LINE,
                 "read the command line",
-                wrong,
+                cause,
                 "run `khactl help` for usage",
             )
         }
@@ -106,15 +108,15 @@ impl Failure {
 
 impl std::fmt::Display for Failure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let mut lines = self.wrong.lines();
+        let mut lines = self.cause.lines();
         let first = lines.next().unwrap_or_default();
         let rest: Vec<_> = lines.collect();
-        let code = code_suffix(&self.wrong, &self.code);
+        let code = code_suffix(&self.cause, &self.code);
         let mut text = String::new();
         if rest.is_empty() {
-            write!(text, "error: {}: {first}{code}", self.doing)?;
+            write!(text, "error: {}: {first}{code}", self.context)?;
         } else {
-            write!(text, "error: {}{code}:\n  {first}", self.doing)?;
+            write!(text, "error: {}{code}:\n  {first}", self.context)?;
             for line in rest {
                 write!(text, "\n  {line}")?;
             }
@@ -143,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_code_is_printed_once() {
-        let shown = |wrong: &str| Failure::new("KHA1002", "check", wrong, "").to_string();
+        let shown = |cause: &str| Failure::new("KHA1002", "check", cause, "").to_string();
         assert_eq!(shown("bad"), "error: check: bad (KHA1002)");
         assert_eq!(shown("bad (KHA1002)."), "error: check: bad (KHA1002).");
         assert_eq!(shown("a (KHA1002)\nb"), "error: check:\n  a (KHA1002)\n  b");

@@ -10,15 +10,15 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::failure::Failure;
 
-const DOING: &str = "read the identity file";
+const CONTEXT: &str = "read the identity file";
 
 /// A TLS configuration with the file's certificate and key. It trusts the file's last certificate, which is the CA.
 pub(crate) fn client_config(path: &Path) -> Result<Arc<ClientConfig>, Failure> {
-    let unusable = |wrong: String| {
+    let unusable = |cause: String| {
         Failure::new(
             codes::IDENTITY_INVALID,
-            format!("{DOING} {}", path.display()),
-            wrong,
+            format!("{CONTEXT} {}", path.display()),
+            cause,
             "pass a readable PEM file with a client certificate, its key and the agents' CA certificate",
         )
     };

@@ -8,16 +8,16 @@ use tonic::{Code, Status};
 use crate::connection::Agent;
 use crate::failure::{Exit, Failure};
 
-/// `doing` is the context to use if the error has none from the agent.
-pub(crate) fn failure(agent: &Agent, doing: &str, status: &Status) -> Failure {
+/// `context` is used if the error has none from the agent.
+pub(crate) fn failure(agent: &Agent, context: &str, status: &Status) -> Failure {
     let refusal = Refusal::decode(status.details())
         .ok()
         .filter(|refusal| !refusal.code.is_empty());
     if let Some(refusal) = refusal {
         return Failure {
             code: refusal.code,
-            doing: refusal.doing,
-            wrong: refusal.wrong,
+            context: refusal.doing,
+            cause: refusal.wrong,
             advice: refusal.advice,
             exit: match status.code() {
                 Code::DeadlineExceeded => Exit::NotReady,
@@ -28,19 +28,19 @@ pub(crate) fn failure(agent: &Agent, doing: &str, status: &Status) -> Failure {
     match status.code() {
         Code::Unavailable | Code::Cancelled | Code::Unknown => Failure::new(
             codes::AGENT_DISCONNECTED,
-            doing,
+            context,
             format!("the connection to the agent at {agent} was closed"),
             "check that khad is running (systemctl status khad), then rerun the command",
         ),
         Code::Unimplemented => Failure::new(
             codes::CLIENT_VERSION_MISMATCH,
-            doing,
+            context,
             format!("the agent at {agent} does not support this command"),
             "install the same version of khactl and khad",
         ),
         code => Failure::new(
             codes::UNSPECIFIED_AGENT_ERROR,
-            doing,
+            context,
             format!(
                 "the agent at {agent} returned {code:?}: {}",
                 status.message()
@@ -51,11 +51,14 @@ pub(crate) fn failure(agent: &Agent, doing: &str, status: &Status) -> Failure {
 }
 
 /// The JSON in an agent's answer.
-pub(crate) fn parse<T: serde::de::DeserializeOwned>(doing: &str, json: &str) -> Result<T, Failure> {
+pub(crate) fn parse<T: serde::de::DeserializeOwned>(
+    context: &str,
+    json: &str,
+) -> Result<T, Failure> {
     serde_json::from_str(json).map_err(|error| {
         Failure::new(
             codes::UNSPECIFIED_AGENT_ERROR,
-            doing,
+            context,
             format!("the agent's answer cannot be read: {error}"),
             "install the same version of khactl and khad",
         )

@@ -496,7 +496,7 @@ impl Control {
 /// Selects an interface for each VIP.
 pub(crate) fn resolve(vips: &[Vip]) -> Result<Vec<Target>, VipError> {
     let failed = |cause: io::Error| VipError::Netlink {
-        doing: "listing interfaces",
+        action: "listing interfaces",
         cause,
     };
     let mut netlink = Netlink::open().map_err(failed)?;

@@ -43,9 +43,9 @@ pub enum VipError {
         cause: io::Error,
     },
     /// A netlink request failed.
-    #[error("{doing} failed (khavip needs CAP_NET_ADMIN and CAP_NET_RAW)")]
+    #[error("{action} failed (khavip needs CAP_NET_ADMIN and CAP_NET_RAW)")]
     Netlink {
-        doing: &'static str,
+        action: &'static str,
         #[source]
         cause: io::Error,
     },
@@ -119,9 +119,9 @@ pub enum VipError {
         #[source]
         cause: io::Error,
     },
-    #[error("a leftover gate cannot be {doing} (this requires root)")]
+    #[error("a leftover gate cannot be {action} (this requires root)")]
     GateLeft {
-        doing: &'static str,
+        action: &'static str,
         #[source]
         cause: io::Error,
     },
@@ -182,9 +182,9 @@ pub enum VipError {
         cause: tonic::transport::Error,
     },
     /// Setting up threads or signal handlers failed.
-    #[error("{doing} failed")]
+    #[error("{action} failed")]
     Runtime {
-        doing: &'static str,
+        action: &'static str,
         #[source]
         cause: io::Error,
     },

@@ -57,7 +57,7 @@ impl Gate {
     /// gate may stay open until its deadline.
     pub fn leftover() -> Result<Self, VipError> {
         let failed = |cause| VipError::GateLeft {
-            doing: "closed",
+            action: "closed",
             cause,
         };
         let mut channel = Channel::route().map_err(failed)?;
@@ -108,7 +108,7 @@ impl Gate {
 /// Removes all of khactl's gates from a host that leaves the cluster. The VIP must already be removed.
 pub fn remove() -> Result<(), VipError> {
     let failed = |cause| VipError::GateLeft {
-        doing: "removed",
+        action: "removed",
         cause,
     };
     let mut channel = Channel::route().map_err(failed)?;

@@ -79,7 +79,7 @@ impl Instance {
         boot_id: [u8; 16],
     ) -> Result<Self, VipError> {
         let netlink = |cause| VipError::Netlink {
-            doing: "preparing the VIP's address",
+            action: "preparing the VIP's address",
             cause,
         };
         let hold = Arc::new(Hold::new().map_err(netlink)?);

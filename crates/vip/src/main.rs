@@ -69,7 +69,7 @@ fn execute(command: Command) -> Result<(), VipError> {
                 .take(CONFIG_BYTES_MAX)
                 .read_to_end(&mut pushed)
                 .map_err(|cause| VipError::Runtime {
-                    doing: "reading the configuration from standard input",
+                    action: "reading the configuration from standard input",
                     cause,
                 })?;
             release(&run_dir, &pushed)
@@ -85,7 +85,7 @@ fn execute(command: Command) -> Result<(), VipError> {
         },
         Command::WhoHas { address } => {
             let others = who_has(address).map_err(|cause| VipError::Netlink {
-                doing: "probing for an address conflict",
+                action: "probing for an address conflict",
                 cause,
             })?;
             others.iter().try_for_each(|mac| print(mac))
@@ -103,7 +103,7 @@ fn print_gate(gate: &GateStatus) -> Result<(), VipError> {
 
 fn print(line: &str) -> Result<(), VipError> {
     writeln!(std::io::stdout(), "{line}").map_err(|cause| VipError::Runtime {
-        doing: "writing to standard output",
+        action: "writing to standard output",
         cause,
     })
 }

@@ -33,7 +33,7 @@ pub fn release(run_dir: &Path, encoded: &[u8]) -> Result<(), VipError> {
         return Ok(());
     };
     let netlink = |cause| VipError::Netlink {
-        doing: "removing the VIP of the previous khavip process",
+        action: "removing the VIP of the previous khavip process",
         cause,
     };
     // An interface that is gone has no address either.
@@ -65,7 +65,7 @@ pub fn remove_gate(run_dir: &Path) -> Result<(), VipError> {
     let _closed = Gate::leftover()?;
     Leftover::new(run_dir).clear()?;
     let neighbours = |cause| VipError::Netlink {
-        doing: "removing the peers' neighbor entries",
+        action: "removing the peers' neighbor entries",
         cause,
     };
     let mut netlink = Netlink::open().map_err(neighbours)?;

@@ -59,7 +59,7 @@ pub fn run(options: &RunOptions) -> Result<(), VipError> {
         .enable_all()
         .build()
         .map_err(|cause| VipError::Runtime {
-            doing: "starting the control loop",
+            action: "starting the control loop",
             cause,
         })?;
     let ended = runtime.block_on(serve(options, control.clone(), balancer_exit));
@@ -123,7 +123,7 @@ struct Terminate {
 fn terminate() -> Result<Terminate, VipError> {
     let of = |kind| {
         signal(kind).map_err(|cause| VipError::Runtime {
-            doing: "installing signal handlers",
+            action: "installing signal handlers",
             cause,
         })
     };
@@ -189,7 +189,7 @@ where
     F: Future<Output = ()>,
 {
     let failed = |cause| VipError::Runtime {
-        doing: "starting the balancer",
+        action: "starting the balancer",
         cause,
     };
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
@@ -259,7 +259,7 @@ fn raise_descriptor_limit() -> u64 {
 /// The kernel's boot id as 16 bytes.
 pub(crate) fn boot_id() -> Result<[u8; 16], VipError> {
     let failed = |cause| VipError::Runtime {
-        doing: "reading the kernel's boot ID",
+        action: "reading the kernel's boot ID",
         cause,
     };
     let text = khactl_sys::boot::id().map_err(failed)?;

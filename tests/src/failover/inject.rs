@@ -166,11 +166,11 @@ impl Cluster {
     }
 
     #[track_caller]
-    fn signal_all(&self, host: &str, programs: &[&str], signal: Signal) {
-        let found = self.host(host).signal_each(programs, signal);
+    fn signal_all(&self, host: &str, binaries: &[&str], signal: Signal) {
+        let found = self.host(host).signal_each(binaries, signal);
         assert!(
-            found >= programs.len(),
-            "{host} does not run all of {programs:?}"
+            found >= binaries.len(),
+            "{host} does not run all of {binaries:?}"
         );
     }
 }

@@ -64,6 +64,7 @@ fn the_sources_use_every_code_and_only_by_its_name() {
 
 #[test]
 fn every_code_that_a_text_names_is_registered_once() {
+    assert!(numbers("KHA0001, KHA12 and KHA12345").eq(["KHA0001"]));
     let registered: BTreeSet<_> = codes::entries().map(|entry| entry.code).collect();
     assert_eq!(
         registered.len(),

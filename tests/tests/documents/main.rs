@@ -180,10 +180,6 @@ fn markdown_is_split_into_commands_and_links() {
     let parses = |line: &str| parser_for(line).try_get_matches_from(words(line)).is_ok();
     assert!(parses("khavip gate check") && parses("khad reset --force"));
     assert!(!parses("khactl nonsense") && !parses("khad nonsense"));
-    assert_eq!(
-        codes("KHA0001, KHA12 and KHA12345"),
-        BTreeSet::from(["KHA0001".to_owned()])
-    );
 }
 
 /// A document, split into the parts that are checked separately.

@@ -46,13 +46,13 @@ fn long_an_installed_khactl_downloads_a_bundle_and_runs_the_demo() {
     let home = tempfile::tempdir_in("/var/lib/khactl").unwrap();
     let bin = home.path().join("bin");
     fs::create_dir(&bin).unwrap();
-    for program in ["khactl", "khad", "khavip"] {
-        fs::copy(binaries_dir().join(program), bin.join(program)).unwrap();
+    for binary in ["khactl", "khad", "khavip"] {
+        fs::copy(binaries_dir().join(binary), bin.join(binary)).unwrap();
     }
-    // As in /usr/bin, there are other programs. The lab must use the bundle's.
+    // As in /usr/bin, there are other binaries. The lab must use the bundle's.
     symlink("/bin/false", bin.join("kubectl")).unwrap();
-    let mirror = Mirror::serve_as(home.path(), DEFAULT_ETCD, "127.0.0.1", |program| {
-        Command::new(program)
+    let mirror = Mirror::serve_as(home.path(), DEFAULT_ETCD, "127.0.0.1", |binary| {
+        Command::new(binary)
     });
     let khactl = |line: &str| {
         let mut command = Command::new(bin.join("khactl"));

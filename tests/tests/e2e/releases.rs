@@ -19,7 +19,7 @@ fn long_kubernetes_1_20_forms_a_cluster_that_tolerates_one_failure() {
 #[test]
 fn a_bundle_is_downloaded_from_upstreams_paths_and_rebuilt_when_its_etcd_is_outdated() {
     let scratch = tempfile::tempdir().unwrap();
-    let mirror = Mirror::serve(scratch.path(), "127.0.0.1", |program| Command::new(program));
+    let mirror = Mirror::serve(scratch.path(), "127.0.0.1", |binary| Command::new(binary));
     let (kubernetes, etcd) = bundle_versions();
     let run = || {
         let mut command = Command::new(repository().join("scripts/kube"));
@@ -56,7 +56,7 @@ fn a_bundle_is_downloaded_from_upstreams_paths_and_rebuilt_when_its_etcd_is_outd
 fn init_needs_only_a_vip(outside: &Mirror) {
     let cluster = Cluster::boot("e2evip", 1);
     let host = cluster.host("cp1");
-    let mirror = outside.also_at("127.0.0.1", |program| host.exec(program).expect("cp1 runs"));
+    let mirror = outside.also_at("127.0.0.1", |binary| host.exec(binary).expect("cp1 runs"));
     let (kubernetes, etcd) = bundle_versions();
     let init = |vip: &str| {
         let script = format!(

@@ -217,7 +217,7 @@ fn logs_are_read_from_any_host(cluster: &Cluster) {
         }
         assert!(followed.shows(SOON, |line| line == message));
     }
-    assert!(!followed.has_exited(), "it goes on");
+    assert!(!followed.has_exited(), "it keeps running");
     followed.kill();
 }
 

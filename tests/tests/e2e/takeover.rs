@@ -256,7 +256,7 @@ impl<'a> Trials<'a> {
                 for other in self.others(host) {
                     let other = self.cluster.host(&other);
                     // A host that has just returned may not run every component yet.
-                    until("the other one stands still", SOON, || {
+                    until("the other one is paused", SOON, || {
                         (other.signal(self.name, Signal::STOP) == 1).then_some(())
                     });
                 }

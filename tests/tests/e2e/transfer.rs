@@ -293,9 +293,7 @@ fn the_balancers_change_while_the_cluster_runs(cluster: &Cluster) {
         cluster.write(&holder, SPEC, &changed);
         cluster.khactl(&holder, &["config", "apply", "-f", SPEC])
     };
-    cluster.step(
-        "a weight for a host that there is none of is refused, one for a host is in force at once",
-    );
+    cluster.step("a weight for an unknown host is refused, and one for a member applies at once");
     apply("weights: {cp9: 2}").refused_with("KHA2320");
     let blind = text.replace("path: /readyz", "path: /nowhere");
     assert_ne!(blind, text);
@@ -402,7 +400,7 @@ fn a_hung_khavip_is_replaced(cluster: &Cluster) {
     let holder = cluster.holder();
     let before = khavip(cluster, &holder);
     cluster.step(&format!(
-        "khavip of {holder}, which holds the VIP, stands still"
+        "khavip of {holder}, which holds the VIP, is paused"
     ));
     assert_eq!(cluster.host(&holder).signal("khavip", Signal::STOP), 1);
     until("another khavip runs and answers", SOON, || {

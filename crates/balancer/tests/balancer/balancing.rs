@@ -88,7 +88,7 @@ async fn an_unready_backend_loses_its_connections_and_gets_no_new_ones() {
         ended.expect_err("a reset, not an end of file").kind(),
         std::io::ErrorKind::ConnectionReset
     );
-    assert_eq!(who(&mut to_b).await.expect("goes on"), "b");
+    assert_eq!(who(&mut to_b).await.expect("still connected"), "b");
     for _ in 0..4 {
         assert_eq!(who(&mut connect(port).await).await.expect("name"), "b");
     }
@@ -238,7 +238,7 @@ async fn a_new_configuration_keeps_the_connections_of_backends_that_stay() {
         who(&mut connect(other_port).await).await.expect("name"),
         "b"
     );
-    assert_eq!(who(&mut to_b).await.expect("goes on"), "b");
+    assert_eq!(who(&mut to_b).await.expect("still connected"), "b");
     assert_eq!(balancer.status().backends[0].connections_total, 2);
 }
 
@@ -298,7 +298,7 @@ async fn clients_of_an_address_that_leaves_are_reset_and_those_of_another_stay()
             .expect("ends")
             .is_err()
     );
-    assert_eq!(who(&mut stays).await.expect("goes on"), "a");
+    assert_eq!(who(&mut stays).await.expect("still connected"), "a");
 }
 
 #[tokio::test]
@@ -337,7 +337,7 @@ async fn a_suspended_address_has_no_clients_until_it_is_resumed() {
     // An unrelated config change does not reopen the listener.
     settings.health.period = Duration::from_millis(70);
     balancer.apply(settings);
-    assert_eq!(who(&mut stays).await.expect("goes on"), "a");
+    assert_eq!(who(&mut stays).await.expect("still connected"), "a");
     let refused = tokio::net::TcpStream::connect(("127.0.0.2", port)).await;
     assert_eq!(
         refused.expect_err("nobody listens").kind(),
@@ -346,7 +346,7 @@ async fn a_suspended_address_has_no_clients_until_it_is_resumed() {
     drop(suspension);
     let mut comes = connect_to([127, 0, 0, 2], port).await;
     assert_eq!(who(&mut comes).await.expect("name"), "a");
-    assert_eq!(who(&mut stays).await.expect("goes on"), "a");
+    assert_eq!(who(&mut stays).await.expect("still connected"), "a");
 }
 
 #[tokio::test]
@@ -359,7 +359,7 @@ async fn draining_lets_connections_end_and_resets_those_that_do_not() {
     assert_eq!(who(&mut ends).await.expect("name"), "a");
     assert_eq!(who(&mut lingers).await.expect("name"), "a");
     balancer.drain(Duration::from_millis(300));
-    assert_eq!(who(&mut ends).await.expect("goes on"), "a");
+    assert_eq!(who(&mut ends).await.expect("still connected"), "a");
     let mut comes = connect(port).await;
     let served = who(&mut comes).await;
     assert_eq!(served.expect("who is on this host is served"), "a");

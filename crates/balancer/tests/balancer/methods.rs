@@ -104,7 +104,7 @@ async fn weights_are_kept_and_changed_without_disturbing_a_connection() {
     three
         .change(|settings| settings.method = Method::RoundRobin)
         .await;
-    assert_eq!(who(&mut stays).await.expect("goes on"), before);
+    assert_eq!(who(&mut stays).await.expect("still connected"), before);
     let total: u64 = three
         .balancer
         .status()
@@ -193,7 +193,7 @@ async fn a_backend_that_drains_keeps_what_it_has_and_gets_nothing_new() {
         .await;
     assert_eq!(three.served(6).await, counts(&[("b", 3), ("c", 3)]));
     for (name, client) in &mut held {
-        assert_eq!(who(client).await.expect("goes on"), *name);
+        assert_eq!(who(client).await.expect("still connected"), *name);
     }
     drop(held);
     until(&three.balancer, |status| {
@@ -247,7 +247,7 @@ async fn only_half_open_clients_time_out() {
     let mut silent = connect(three.port).await;
     assert!(is_closed(&mut silent).await);
     assert_eq!(three.balancer.status().half_open_ended, 1);
-    assert_eq!(who(&mut spoke).await.expect("goes on"), name);
+    assert_eq!(who(&mut spoke).await.expect("still connected"), name);
 }
 
 #[tokio::test]
@@ -270,7 +270,7 @@ async fn a_partial_client_hello_counts_as_half_open() {
     assert!(is_closed(&mut halted).await);
     assert_eq!(balancer.status().half_open_ended, 1);
     established.write_all(b"who\n").await.expect("written");
-    assert_eq!(established.read_u8().await.expect("goes on"), b'a');
+    assert_eq!(established.read_u8().await.expect("still connected"), b'a');
 }
 
 #[tokio::test]

@@ -40,10 +40,12 @@ pub(super) async fn run(
 }
 
 /// Refuses an agent that predates backups. It would ignore the import fields of `init` and create an empty cluster.
-pub(super) async fn require_support(agent: &Agent, doing: &str) -> Result<(), Failure> {
+pub(super) async fn require_support(agent: &Agent, context: &str) -> Result<(), Failure> {
     let mut client = agent.backups().await?;
     match client.list(ListBackupsRequest {}).await {
-        Err(status) if status.code() == Code::Unimplemented => Err(failure(agent, doing, &status)),
+        Err(status) if status.code() == Code::Unimplemented => {
+            Err(failure(agent, context, &status))
+        }
         _ => Ok(()),
     }
 }
@@ -56,15 +58,15 @@ async fn drill(agent: &Agent, args: &BackupDrillArgs, output: Output) -> Result<
     operation::follow("drill", agent, answer, args.timeout, output).await
 }
 
-fn failed(doing: &str) -> impl Fn(khactl_backup::Error) -> Failure {
-    move |error| Failure::new(error.code(), doing, error.to_string(), error.advice())
+fn failed(context: &str) -> impl Fn(khactl_backup::Error) -> Failure {
+    move |error| Failure::new(error.code(), context, error.to_string(), error.advice())
 }
 
-fn parse_answer<T: DeserializeOwned>(doing: &str, json: &str) -> Result<T, Failure> {
+fn parse_answer<T: DeserializeOwned>(context: &str, json: &str) -> Result<T, Failure> {
     serde_json::from_str(json).map_err(|error| {
         Failure::new(
             codes::CLIENT_VERSION_MISMATCH,
-            doing,
+            context,
             format!("cannot parse the agent's response: {error}"),
             "install the same version of khactl and khad",
         )

@@ -57,7 +57,7 @@ fn make(args: &BundleCreateArgs, output: Output) -> Result<(), Failure> {
 
 /// Downloads a bundle for this host straight into its directory.
 pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> Result<(), Failure> {
-    const DOING: &str = "download Kubernetes and etcd";
+    const CONTEXT: &str = "download Kubernetes and etcd";
     // Not clap's `env`: with that, a mirror in the environment would conflict with --file and --bundle.
     let mirror = std::env::var("KHACTL_MIRROR").ok();
     let mirror = mirror.as_deref().filter(|mirror| !mirror.is_empty());
@@ -67,7 +67,7 @@ pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> R
         kubernetes: bundle.kubernetes.clone(),
         etcd: bundle.etcd.clone(),
         arch: host_arch().to_owned(),
-        access: Access::to(&source).map_err(failed(DOING))?,
+        access: Access::to(&source).map_err(failed(CONTEXT))?,
         source,
         out: bundle.path.clone(),
         backoff: BackoffPolicy::default(),
@@ -81,7 +81,7 @@ pub(super) fn download(bundle: &Bundle, from: Option<&str>, output: Output) -> R
         };
         Failure {
             advice: advice.into(),
-            ..failed(DOING)(error)
+            ..failed(CONTEXT)(error)
         }
     })
 }
@@ -119,11 +119,11 @@ fn shown(found: &[Imported]) -> String {
     table(&["BUNDLE", "KUBERNETES", "ETCD", "ARCH", "DIGEST"], rows)
 }
 
-fn failed(doing: &'static str) -> impl FnOnce(BundleError) -> Failure {
+fn failed(context: &'static str) -> impl FnOnce(BundleError) -> Failure {
     move |error| {
         Failure::new(
             error.code(),
-            doing,
+            context,
             chain(&error),
             "fix the error above and rerun the command; no bundle was installed",
         )

@@ -105,13 +105,13 @@ fn of_file(path: &Path, mode: Mode) -> Result<ApplyConfigRequest, Failure> {
     })
 }
 
-async fn revisions(agent: &Agent, doing: &str) -> Result<Vec<SpecRevision>, Failure> {
+async fn revisions(agent: &Agent, context: &str) -> Result<Vec<SpecRevision>, Failure> {
     let answer = agent
         .connect()
         .await?
         .read_config(ReadConfigRequest {})
         .await
-        .map_err(|status| failure(agent, doing, &status))?;
+        .map_err(|status| failure(agent, context, &status))?;
     Ok(answer.into_inner().revisions)
 }
 

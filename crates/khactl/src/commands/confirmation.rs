@@ -7,12 +7,12 @@ use khactl_errors::codes;
 use crate::failure::Failure;
 
 /// `what` describes the consequence, and `word` is what the user must type.
-pub(super) fn confirm(doing: &str, what: &str, word: &str) -> Result<(), Failure> {
+pub(super) fn confirm(context: &str, what: &str, word: &str) -> Result<(), Failure> {
     let refused =
-        |wrong: &str, advice: &str| Failure::new(codes::NOT_CONFIRMED, doing, wrong, advice);
+        |cause: &str, advice: &str| Failure::new(codes::NOT_CONFIRMED, context, cause, advice);
     if !io::stdin().is_terminal() {
-        let wrong = "this cannot be undone, and standard input is not a terminal";
-        return Err(refused(wrong, "rerun with --yes to confirm"));
+        let cause = "this cannot be undone, and standard input is not a terminal";
+        return Err(refused(cause, "rerun with --yes to confirm"));
     }
     let prompted = write!(io::stderr(), "{what}. Type {word} to continue: ")
         .and_then(|()| io::stderr().flush());

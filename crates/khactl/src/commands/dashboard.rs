@@ -23,7 +23,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::refusal::failure;
 
-const DOING: &str = "serve the dashboard";
+const CONTEXT: &str = "serve the dashboard";
 const ASSETS: [(&str, &str, &str); 4] = [
     (
         "/",
@@ -73,7 +73,7 @@ pub(super) async fn run(agent: Agent, args: &DashboardArgs, output: Output) -> R
     let failed = |error: &dyn std::error::Error| {
         Failure::new(
             codes::DASHBOARD_NOT_SERVED,
-            DOING,
+            CONTEXT,
             chain(error),
             "choose another --port, or omit it",
         )
@@ -168,7 +168,7 @@ impl Dashboard {
         let late = |_| {
             Err(Failure::new(
                 codes::AGENT_DISCONNECTED,
-                DOING,
+                CONTEXT,
                 format!("the agent at {} does not answer", self.agent),
                 "check that host, or use --endpoint with another one",
             ))

@@ -13,7 +13,7 @@ use crate::output::{Output, line, warn};
 use crate::refusal::{failure, parse};
 use crate::{timespan, timestamp};
 
-const DOING: &str = "list the events";
+const CONTEXT: &str = "list the events";
 const DEFAULT_LIMIT: u32 = 100;
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// The limit of each poll with `--follow`. An event is shown if it is among this many newest when its host first answers.
@@ -40,8 +40,8 @@ pub(super) async fn run(agent: &Agent, args: &EventsArgs, output: Output) -> Res
         let answer = client
             .events(request)
             .await
-            .map_err(|status| failure(agent, DOING, &status))?;
-        let history: History = parse(DOING, &answer.get_ref().json)?;
+            .map_err(|status| failure(agent, CONTEXT, &status))?;
+        let history: History = parse(CONTEXT, &answer.get_ref().json)?;
         if history.unreachable != unreachable && !history.unreachable.is_empty() {
             warn(&format!(
                 "no answer from {}: the events recorded there are missing",

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::refusal::failure;
 
-const DOING: &str = "raise the cluster's feature level";
+const CONTEXT: &str = "raise the cluster's feature level";
 
 #[derive(Serialize)]
 struct Outcome {
@@ -34,7 +34,7 @@ pub(super) async fn run(
                 "At feature level {}, khad cannot be downgraded on any host",
                 planned.level
             );
-            confirm(DOING, &what, "upgrade")?;
+            confirm(CONTEXT, &what, "upgrade")?;
         }
     }
     let UpgradeFeaturesResponse {
@@ -61,10 +61,10 @@ async fn ask(agent: &Agent, dry_run: bool) -> Result<UpgradeFeaturesResponse, Fa
         Ok(answer) => Ok(answer.into_inner()),
         Err(status) if status.code() == tonic::Code::Unimplemented => Err(Failure::new(
             codes::FEATURE_LEVEL_UNSUPPORTED,
-            DOING,
+            CONTEXT,
             "the connected khad is older than 0.2.0",
             "upgrade khad on every host, then run `khactl upgrade features`",
         )),
-        Err(status) => Err(failure(agent, DOING, &status)),
+        Err(status) => Err(failure(agent, CONTEXT, &status)),
     }
 }

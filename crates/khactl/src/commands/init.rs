@@ -116,7 +116,7 @@ fn refuse_blocking(findings: &[Finding]) -> Result<(), Failure> {
         [only] => only.code.as_str(),
         _ => codes::PREFLIGHT_FAILED,
     };
-    let (wrong, mut advice): (Vec<_>, Vec<_>) = blocking
+    let (cause, mut advice): (Vec<_>, Vec<_>) = blocking
         .iter()
         .map(|found| (found.finding.as_str(), found.cure.as_str()))
         .unzip();
@@ -124,7 +124,7 @@ fn refuse_blocking(findings: &[Finding]) -> Result<(), Failure> {
     Err(Failure::new(
         code,
         CHECKING,
-        wrong.join("\n"),
+        cause.join("\n"),
         advice.join("\n"),
     ))
 }

@@ -48,18 +48,18 @@ pub(super) fn absolute(path: &Path) -> Result<String, Failure> {
         .map_err(|_| unreadable(path, "its name is not UTF-8"))
 }
 
-pub(super) fn unreadable(path: &Path, wrong: impl Into<String>) -> Failure {
+pub(super) fn unreadable(path: &Path, cause: impl Into<String>) -> Failure {
     Failure::new(
         codes::INPUT_FILE_UNUSABLE,
         format!("read {}", path.display()),
-        wrong,
+        cause,
         CHECK_PATH,
     )
 }
 
-fn unusable(path: &Path, wrong: &str) -> Failure {
+fn unusable(path: &Path, cause: &str) -> Failure {
     Failure {
         advice: CHECK_CONTENT.into(),
-        ..unreadable(path, wrong)
+        ..unreadable(path, cause)
     }
 }

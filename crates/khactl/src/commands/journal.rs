@@ -70,17 +70,17 @@ async fn pause(agent: &Agent, id: u64, paused: bool, output: Output) -> Result<(
 }
 
 async fn read(agent: &Agent) -> Result<Vec<JournalEntry>, Failure> {
-    let doing = "read the journal";
+    let context = "read the journal";
     let answer = agent
         .connect()
         .await?
         .read_journal(ReadJournalRequest {})
         .await
-        .map_err(|status| failure(agent, doing, &status))?;
+        .map_err(|status| failure(agent, context, &status))?;
     serde_json::from_str(&answer.into_inner().json).map_err(|error| {
         Failure::new(
             codes::CLIENT_VERSION_MISMATCH,
-            doing,
+            context,
             chain(&error),
             "install the same version of khactl and khad",
         )

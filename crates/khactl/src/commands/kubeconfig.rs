@@ -40,11 +40,11 @@ pub(super) async fn run(
         .into_inner();
     // An older agent ignores the new fields, and answers with the administrator's certificate.
     if answer.expires_at_ms == 0 && (args.group.is_some() || args.ttl.is_some()) {
-        let wrong = "the connected khad is older than 0.2.0, and cannot issue such a certificate";
+        let cause = "the connected khad is older than 0.2.0, and cannot issue such a certificate";
         return Err(Failure::new(
             codes::KUBECONFIG_REQUEST_INVALID,
             "create a kubeconfig",
-            wrong,
+            cause,
             "upgrade khad on that host",
         ));
     }

@@ -9,8 +9,8 @@ use crate::output::bytes;
 use crate::refusal::failure;
 
 pub(super) async fn run(agent: &Agent, args: &LogsArgs) -> Result<(), Failure> {
-    let doing = format!("read {}'s log", args.component);
-    let refused = |status| failure(agent, &doing, &status);
+    let context = format!("read {}'s log", args.component);
+    let refused = |status| failure(agent, &context, &status);
     let request = LogsRequest {
         component: args.component.clone(),
         host: args.host.clone().unwrap_or_default(),

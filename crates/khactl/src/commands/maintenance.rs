@@ -73,7 +73,7 @@ pub(super) async fn etcd(
 }
 
 async fn members(agent: &Agent) -> Result<Vec<EtcdStatus>, Failure> {
-    let doing = "show etcd's members";
+    let context = "show etcd's members";
     let ClusterStatus {
         etcd,
         problems,
@@ -83,11 +83,11 @@ async fn members(agent: &Agent) -> Result<Vec<EtcdStatus>, Failure> {
     match problems.first() {
         // A damaged or removed host reports only that problem.
         Some(only) if hosts.is_empty() => {
-            Err(Failure::new(&only.code, doing, &only.text, &only.advice))
+            Err(Failure::new(&only.code, context, &only.text, &only.advice))
         }
         _ if etcd.is_empty() => Err(Failure::new(
             codes::ETCD_EXTERNAL_MODE,
-            doing,
+            context,
             "khactl does not run etcd in external mode",
             "use the tools that manage this cluster's etcd",
         )),

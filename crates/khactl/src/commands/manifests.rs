@@ -94,7 +94,7 @@ async fn list(agent: &Agent, name: &str) -> Result<Vec<SetStatus>, Failure> {
 /// Waits until no object is pending, and prints the objects. Keeps waiting across a leader change.
 async fn follow(
     agent: &Agent,
-    doing: &str,
+    context: &str,
     name: &str,
     stored: ChangeManifestsResponse,
     options: &ManifestsOptions,
@@ -140,7 +140,7 @@ async fn follow(
     };
     let in_time = tokio::time::timeout(options.timeout, wait).await.is_ok();
     let verdict = verdict(
-        doing,
+        context,
         &set,
         (!in_time && set.state != "failed").then_some(options.timeout),
     );
@@ -152,10 +152,10 @@ async fn follow(
     }
 }
 
-fn verdict(doing: &str, set: &SetStatus, timed_out: Option<Duration>) -> Result<(), Failure> {
+fn verdict(context: &str, set: &SetStatus, timed_out: Option<Duration>) -> Result<(), Failure> {
     let name = &set.name;
     if let Some(timeout) = timed_out {
-        let wrong = format!(
+        let cause = format!(
             "the set {name} is still {} after {}",
             set.state,
             timespan::show(timeout)
@@ -163,7 +163,7 @@ fn verdict(doing: &str, set: &SetStatus, timed_out: Option<Duration>) -> Result<
         let advice = format!(
             "the leader keeps trying; see `khactl manifests list {name}` and `khactl status`"
         );
-        return Err(Failure::new(codes::MANIFESTS_TIMED_OUT, doing, wrong, advice).not_ready());
+        return Err(Failure::new(codes::MANIFESTS_TIMED_OUT, context, cause, advice).not_ready());
     }
     let failed = set
         .objects
@@ -178,7 +178,7 @@ fn verdict(doing: &str, set: &SetStatus, timed_out: Option<Duration>) -> Result<
     let advice = "the set is stored, and the leader keeps trying; correct the manifest, or delete an object whose immutable field has changed";
     Err(Failure::new(
         codes::MANIFESTS_REJECTED,
-        doing,
+        context,
         failed.join("\n"),
         advice,
     ))

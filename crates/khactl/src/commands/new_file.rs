@@ -70,18 +70,18 @@ fn directory(path: &Path) -> &Path {
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    let doing = format!("write {}", path.display());
+    let context = format!("write {}", path.display());
     if error.kind() == io::ErrorKind::AlreadyExists {
         let advice = "choose another name, or delete the file first";
         return Failure::new(
             codes::OUTPUT_FILE_EXISTS,
-            doing,
+            context,
             "it already exists",
             advice,
         );
     }
     let advice = "check that the directory exists, is writable and has free space";
-    Failure::new(codes::OUTPUT_FILE_UNWRITABLE, doing, chain(error), advice)
+    Failure::new(codes::OUTPUT_FILE_UNWRITABLE, context, chain(error), advice)
 }
 
 #[cfg(test)]

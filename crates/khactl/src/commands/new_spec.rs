@@ -13,7 +13,7 @@ use crate::failure::Failure;
 
 /// Stands for the file name in messages.
 pub(super) const FILE: &str = "generated spec";
-const DOING: &str = "generate the spec";
+const CONTEXT: &str = "generate the spec";
 
 /// A generated spec and the bundle that it names.
 pub(super) struct NewSpec {
@@ -95,8 +95,8 @@ fn named(directory: &Path) -> Result<Bundle, Failure> {
     let text = input::text(&directory.join(MANIFEST)).map_err(advised)?;
     let manifest = Manifest::parse(text.as_bytes()).map_err(|reason| {
         let error = BundleError::Manifest { reason };
-        let doing = format!("read the bundle {}", directory.display());
-        advised(Failure::new(error.code(), doing, chain(&error), ""))
+        let context = format!("read the bundle {}", directory.display());
+        advised(Failure::new(error.code(), context, chain(&error), ""))
     })?;
     Ok(Bundle {
         path: input::absolute(directory)?.into(),
@@ -141,18 +141,18 @@ fn validate(yaml: &str) -> Result<(), Failure> {
         [only] => only.code.to_string(),
         _ => codes::SPEC_ERRORS.to_owned(),
     };
-    let (wrong, advice): (Vec<_>, Vec<_>) = found
+    let (cause, advice): (Vec<_>, Vec<_>) = found
         .problems
         .into_iter()
         .map(|problem| {
-            let wrong = format!("{}: {} ({})", problem.path, problem.message, problem.code);
-            (wrong, problem.advice)
+            let cause = format!("{}: {} ({})", problem.path, problem.message, problem.code);
+            (cause, problem.advice)
         })
         .unzip();
     Err(Failure::new(
         &code,
-        DOING,
-        wrong.join("\n"),
+        CONTEXT,
+        cause.join("\n"),
         advice.join("\n"),
     ))
 }
@@ -258,7 +258,7 @@ mod tests {
             assert_eq!(read, text);
         }
         let failure = validate(&rendered("a\nb: c", "/srv/bundle")).unwrap_err();
-        assert!(failure.wrong.starts_with("metadata.name: "), "{failure}");
+        assert!(failure.cause.starts_with("metadata.name: "), "{failure}");
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::output::Output;
 use crate::refusal::failure;
 use crate::timespan;
 
-const DOING: &str = "reset this host";
+const CONTEXT: &str = "reset this host";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -60,7 +60,7 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
         let what = format!(
             "{warning}This removes everything that khactl created on this host: processes, keys, etcd and Raft data{logs}"
         );
-        confirm(DOING, &what, "reset")?;
+        confirm(CONTEXT, &what, "reset")?;
     }
     let clean = async {
         match agent.connect().await {
@@ -72,7 +72,7 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
                 let answer = client
                     .reset(request)
                     .await
-                    .map_err(|status| failure(agent, DOING, &status))?;
+                    .map_err(|status| failure(agent, CONTEXT, &status))?;
                 wait_until_idle(agent).await;
                 Ok(Cleaned {
                     kept: answer.into_inner().kept,
@@ -87,7 +87,7 @@ pub(super) async fn run(agent: &Agent, args: &ResetArgs, output: Output) -> Resu
         .map_err(|_| {
             Failure::new(
                 codes::RESET_TIMED_OUT,
-                DOING,
+                CONTEXT,
                 format!(
                     "the reset has not finished, or khad has not restarted, after {}",
                     timespan::show(args.timeout)
@@ -119,7 +119,7 @@ async fn wait_until_idle(agent: &Agent) {
     loop {
         if let Ok(mut client) = agent.connect().await
             && let Err(status) = client.status(StatusRequest {}).await
-            && failure(agent, DOING, &status).code == codes::NOT_A_MEMBER
+            && failure(agent, CONTEXT, &status).code == codes::NOT_A_MEMBER
         {
             return;
         }
@@ -128,11 +128,11 @@ async fn wait_until_idle(agent: &Agent) {
 }
 
 async fn offline(socket: &Path, args: &ResetArgs) -> Result<Cleaned, Failure> {
-    let unable = |wrong: String| {
+    let unable = |cause: String| {
         Failure::new(
             codes::KHAD_BINARY_MISSING,
-            DOING,
-            wrong,
+            CONTEXT,
+            cause,
             "install khad in the same directory as khactl, or run `systemctl start khad`",
         )
     };
@@ -184,8 +184,8 @@ fn parse_result(finished: &ProcessOutput) -> Option<Result<Cleaned, Failure>> {
         OfflineResult::Cleaned(cleaned) => Some(Ok(cleaned)),
         OfflineResult::Refused { refused } => Some(Err(Failure {
             code: refused.code,
-            doing: refused.doing,
-            wrong: refused.wrong,
+            context: refused.doing,
+            cause: refused.wrong,
             advice: refused.advice,
             exit: Exit::Failed,
         })),

@@ -35,7 +35,7 @@ pub(super) async fn confirm_interruption(
         Err(refusal)
             if refusal.code == codes::INTERRUPTION_NOT_CONFIRMED && io::stdin().is_terminal() =>
         {
-            confirm(&refusal.doing, &refusal.wrong, word)?;
+            confirm(&refusal.context, &refusal.cause, word)?;
             run(true).await
         }
         outcome => outcome,

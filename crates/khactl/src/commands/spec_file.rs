@@ -17,26 +17,26 @@ pub(super) fn read(path: &Path) -> Result<(String, String), Failure> {
             Failure::new(
                 codes::INPUT_UNREADABLE,
                 "read the spec from standard input",
-                failure.wrong,
+                failure.cause,
                 "pipe a spec into the command, or pass a file name to -f",
             )
         })?;
         return Ok((text, "<stdin>".to_owned()));
     }
     let name = path.display().to_string();
-    let failure = |wrong: String, advice: &str| {
+    let failure = |cause: String, advice: &str| {
         Failure::new(
             codes::INPUT_UNREADABLE,
             format!("read {name}"),
-            wrong,
+            cause,
             advice,
         )
     };
     let unreadable = |error: std::io::Error| failure(chain(&error), input::CHECK_PATH);
     let size = std::fs::metadata(path).map_err(unreadable)?.len();
     if size > BYTES_MAX {
-        let wrong = format!("it is too large for a spec: {size} bytes");
-        return Err(failure(wrong, input::CHECK_CONTENT));
+        let cause = format!("it is too large for a spec: {size} bytes");
+        return Err(failure(cause, input::CHECK_CONTENT));
     }
     let text = String::from_utf8(std::fs::read(path).map_err(unreadable)?)
         .map_err(|_| failure("the file is not UTF-8 text".into(), input::CHECK_CONTENT))?;

@@ -50,11 +50,11 @@ pub(super) async fn read(agent: &Agent) -> Result<ClusterStatus, Failure> {
 }
 
 async fn fetch_json(agent: &Agent) -> Result<String, Failure> {
-    let doing = "show the status";
+    let context = "show the status";
     let answer = async {
         let mut admin = agent.connect().await?;
         let answer = admin.status(StatusRequest {}).await;
-        let answer = answer.map_err(|status| failure(agent, doing, &status))?;
+        let answer = answer.map_err(|status| failure(agent, context, &status))?;
         Ok(answer.into_inner().json)
     };
     tokio::time::timeout(RESPONSE_TIMEOUT, answer)
@@ -62,7 +62,7 @@ async fn fetch_json(agent: &Agent) -> Result<String, Failure> {
         .unwrap_or_else(|_| {
             Err(Failure::new(
                 codes::AGENT_DISCONNECTED,
-                doing,
+                context,
                 format!("khad has not responded for {} s", RESPONSE_TIMEOUT.as_secs()),
                 "check for a stalled disk, and see `systemctl status khad` and `journalctl -u khad -e`; the components keep running",
             ))

@@ -20,7 +20,7 @@ use crate::timestamp;
 
 /// The agent keeps the files below this, even before compression.
 const BYTES_MAX: usize = 20 << 20;
-const DOING: &str = "create a support bundle";
+const CONTEXT: &str = "create a support bundle";
 
 pub(super) async fn run(
     agent: &Agent,
@@ -43,7 +43,7 @@ pub(super) async fn run(
         .support_files(SupportFilesRequest {})
         .await;
     let answer = answer
-        .map_err(|status| failure(agent, DOING, &status))?
+        .map_err(|status| failure(agent, CONTEXT, &status))?
         .into_inner();
     let mut files: BTreeMap<String, String> = answer.files.into_iter().collect();
     if !answer.missing.is_empty() {
@@ -56,7 +56,7 @@ pub(super) async fn run(
     let archive = pack(&name, &files, now.as_second().unsigned_abs()).map_err(|error| {
         Failure::new(
             codes::UNSPECIFIED_AGENT_ERROR,
-            DOING,
+            CONTEXT,
             error.to_string(),
             "install the same version of khactl and khad",
         )

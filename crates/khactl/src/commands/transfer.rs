@@ -23,19 +23,19 @@ struct Transferred {
 
 /// The messages for one kind of transfer.
 struct Messages {
-    doing: &'static str,
+    context: &'static str,
     moved: &'static str,
     unchanged: &'static str,
 }
 
 const VIP: Messages = Messages {
-    doing: "transfer the VIP",
+    context: "transfer the VIP",
     moved: "the VIP moved",
     unchanged: "already holds the VIP",
 };
 
 const LEADER: Messages = Messages {
-    doing: "transfer leadership",
+    context: "transfer leadership",
     moved: "leadership moved",
     unchanged: "is already the leader",
 };
@@ -81,7 +81,7 @@ async fn wait(
     let answer = tokio::time::timeout(args.timeout, call)
         .await
         .map_err(|_| timed_out(messages, args.timeout))?
-        .map_err(|status| failure(agent, messages.doing, &status))?
+        .map_err(|status| failure(agent, messages.context, &status))?
         .into_inner();
     let shown = Transferred {
         moved: answer.moved,
@@ -94,7 +94,7 @@ async fn wait(
 fn timed_out(messages: &Messages, waited: Duration) -> Failure {
     Failure::new(
         codes::TRANSFER_TIMED_OUT,
-        messages.doing,
+        messages.context,
         format!("no response within {} ms", waited.as_millis()),
         "`khactl status` shows the current VIP holder and leader",
     )

@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::output::{Output, line, table};
 use crate::refusal::failure;
 
-const DOING: &str = "upgrade the cluster";
+const CONTEXT: &str = "upgrade the cluster";
 
 pub(super) async fn run(
     agent: &Agent,
@@ -45,7 +45,7 @@ pub(super) async fn run(
                 refuse_blocked(&plan)?;
                 if !plan.steps.is_empty() {
                     confirm(
-                        DOING,
+                        CONTEXT,
                         "Every component restarts, one host at a time",
                         "upgrade",
                     )?;
@@ -112,13 +112,13 @@ fn request(target: &UpgradeTarget) -> UpgradeRequest {
 async fn plan(agent: &Agent, target: &UpgradeTarget) -> Result<UpgradePlan, Failure> {
     let answer = agent.upgrades().await?.plan(request(target)).await;
     let json = answer
-        .map_err(|status| failure(agent, DOING, &status))?
+        .map_err(|status| failure(agent, CONTEXT, &status))?
         .into_inner()
         .json;
     serde_json::from_str(&json).map_err(|error| {
         Failure::new(
             codes::ENTRY_UNDECODABLE,
-            DOING,
+            CONTEXT,
             error.to_string(),
             "install the same version of khactl and khad",
         )
@@ -131,7 +131,7 @@ fn refuse_blocked(plan: &UpgradePlan) -> Result<(), Failure> {
     }
     Err(Failure::new(
         codes::UPGRADE_CHECKS_FAILED,
-        DOING,
+        CONTEXT,
         plan.blockers.join("\n"),
         "fix the errors above and rerun the command; nothing was changed",
     ))

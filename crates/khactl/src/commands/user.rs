@@ -33,12 +33,12 @@ pub(super) async fn run(
             output.show(&value, || added.identity_pem)
         }
         UserCommand::List => {
-            let doing = "list the users";
+            let context = "list the users";
             let answer = client
                 .list(ListUsersRequest {})
                 .await
-                .map_err(|status| failure(agent, doing, &status))?;
-            let users: Vec<User> = parse(doing, &answer.get_ref().json)?;
+                .map_err(|status| failure(agent, context, &status))?;
+            let users: Vec<User> = parse(context, &answer.get_ref().json)?;
             let now_ms = timestamp::now().as_millisecond();
             let row = |user: &User| {
                 let state = if user.expires_at_ms <= now_ms {

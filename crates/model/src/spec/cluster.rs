@@ -117,7 +117,7 @@ impl Serialize for Interface {
     }
 }
 
-/// `spec.vip.profile`: how quickly the lease changes hands, against how much delay it bears.
+/// `spec.vip.profile`: the trade-off between the speed of a failover and the delay that the lease tolerates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -12,7 +12,7 @@ const ARGUMENTS: [(&str, &str); 3] = [
     ("retryPeriod", "leader-elect-retry-period"),
 ];
 
-/// How long who leads, and how soon another one does.
+/// How long a leader holds its Lease, and how soon another instance takes over.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 #[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]

@@ -52,7 +52,7 @@ impl Leftover {
 
 fn remove_everywhere(addresses: &[IpAddr]) -> Result<Vec<IpAddr>, VipError> {
     let failed = |cause| VipError::Netlink {
-        doing: "removing a leftover VIP",
+        action: "removing a leftover VIP",
         cause,
     };
     let mut netlink = Netlink::open().map_err(failed)?;

@@ -182,7 +182,7 @@ impl GateWatch {
     /// Removes gates on other interfaces and gates of another kind. The VIP must already be removed from those interfaces.
     pub fn sweep(&self) -> Result<(), VipError> {
         let failed = |cause| VipError::GateLeft {
-            doing: "removed",
+            action: "removed",
             cause,
         };
         if self.interfaces.is_empty() {

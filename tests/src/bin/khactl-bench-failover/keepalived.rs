@@ -133,15 +133,15 @@ impl<'a> Keepalived<'a> {
         Ok(())
     }
 
-    fn await_gone(&self, host: &str, programs: &[&str]) {
+    fn await_gone(&self, host: &str, binaries: &[&str]) {
         let host = self.cluster.host(host);
         until(
-            &format!("{programs:?} of {} ended", host.name()),
+            &format!("{binaries:?} of {} ended", host.name()),
             SOON,
             || {
-                programs
+                binaries
                     .iter()
-                    .all(|program| host.processes_named(program).is_empty())
+                    .all(|binary| host.processes_named(binary).is_empty())
                     .then_some(())
             },
         );
@@ -274,9 +274,9 @@ impl Drop for Keepalived<'_> {
     fn drop(&mut self) {
         // Failures are harmless, because leftovers disappear with the lab.
         for host in self.cluster.lab().hosts() {
-            for program in PROGRAMS {
-                host.signal(program, Signal::CONT);
-                host.signal(program, Signal::KILL);
+            for binary in PROGRAMS {
+                host.signal(binary, Signal::CONT);
+                host.signal(binary, Signal::KILL);
             }
             let remove = self
                 .contenders

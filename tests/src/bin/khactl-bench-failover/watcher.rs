@@ -30,10 +30,10 @@ const GOOD: &str = "0\n";
 
 /// How a host's shell runs it.
 pub(crate) fn command_line(address: Ipv4Addr) -> anyhow::Result<String> {
-    let program = std::env::current_exe().context("cannot locate this binary")?;
+    let binary = std::env::current_exe().context("cannot locate this binary")?;
     Ok(format!(
         "bash -c 'exec -a {NAME} {} watch {address}:6443'",
-        program.display()
+        binary.display()
     ))
 }
 

@@ -148,11 +148,11 @@ impl<'a> ByHand<'a> {
             .map(|host| format!("{}=https://{}:2380", host.name(), host.address()))
             .collect();
         let command = recipe.command(component, &members)?;
-        let (program, arguments) = command.split_first().context("a program has no name")?;
+        let (binary, arguments) = command.split_first().context("a program has no name")?;
         let host = format!("cp{}", index + 1);
         let child = self
             .cluster
-            .start_logged(&host, component, program, arguments);
+            .start_logged(&host, component, binary, arguments);
         self.running.push(child);
         Ok(())
     }

@@ -19,7 +19,7 @@ const HOSTS: usize = 3;
 /// The limit of khactl's time relative to the manual bootstrap.
 const INIT_RATIO_MAX: f64 = 1.25;
 
-/// A moment that is timed, from the start of the command or of the first program.
+/// A moment that is timed, from the start of the command or of the first binary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Stage {
     /// The first etcd member is healthy.

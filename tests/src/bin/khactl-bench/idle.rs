@@ -26,13 +26,13 @@ const KHAD_CPU_PERCENT_MAX: f64 = 1.0;
 
 const BINARIES: [&str; 2] = ["khad", "khavip"];
 
-/// The processor time of one program of one host at a moment.
+/// The processor time of one binary of one host at a moment.
 struct Spent {
     at_us: u64,
     time: Duration,
 }
 
-/// By host and program.
+/// By host and binary.
 type SpentByAll = BTreeMap<(String, &'static str), Spent>;
 
 /// One value for each host.

@@ -128,11 +128,11 @@ fn in_turn<T>(all: &[T], round: usize) -> anyhow::Result<&T> {
 /// is ready.
 fn by_hand(cluster: &Cluster, host: &LabHost, recipe: &Recipe) -> anyhow::Result<f64> {
     let command = recipe.command(SERVER, &[])?;
-    let (program, arguments) = command.split_first().context("a program has no name")?;
+    let (binary, arguments) = command.split_first().context("a program has no name")?;
     cluster.kill_agent(host.name());
     kill(host)?;
     let began_us = now_us();
-    let mut server = cluster.start_logged(host.name(), SERVER, program, arguments);
+    let mut server = cluster.start_logged(host.name(), SERVER, binary, arguments);
     let ready_us = ready(cluster, host);
     let killed = server.kill();
     let ended = server.wait();

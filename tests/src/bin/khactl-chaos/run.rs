@@ -186,7 +186,7 @@ impl<'a> Run<'a> {
         while !running.has_exited() {
             if boottime() > deadline {
                 self.report.violation(format!("`khactl {verb}` hangs"));
-return false;
+                return false;
             }
             self.supervise_for(POLL, round);
         }

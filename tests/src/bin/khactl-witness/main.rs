@@ -48,11 +48,11 @@ fn main() -> ExitCode {
 /// Returns when it no longer leads.
 fn run() -> anyhow::Result<()> {
     let mut arguments = env::args();
-    let program = arguments.next().unwrap_or_default();
+    let binary = arguments.next().unwrap_or_default();
     let (component, port) = COMPONENTS
         .into_iter()
-        .find(|(name, _)| Path::new(&program).ends_with(name))
-        .with_context(|| format!("{program} is no program of a control plane that elects"))?;
+        .find(|(name, _)| Path::new(&binary).ends_with(name))
+        .with_context(|| format!("{binary} is no program of a control plane that elects"))?;
     let flags = Flags::parse(arguments)?;
     let kubeconfig = fs::read_to_string(&flags.kubeconfig)
         .with_context(|| format!("cannot read {}", flags.kubeconfig))?;

@@ -127,9 +127,9 @@ fn with_older_etcd(bundle: &Path) -> BundleCopy {
     let printed = String::from_utf8(printed.stdout).unwrap();
     let version = printed.split_whitespace().nth(2).unwrap();
     assert_ne!(version, bundle_versions().1);
-    for program in ["etcd", "etcdctl", "etcdutl"] {
-        copy.replace(program, &older.join(program));
-        copy.edit_manifest(|manifest| manifest["programs"][program]["version"] = json!(version));
+    for binary in ["etcd", "etcdctl", "etcdutl"] {
+        copy.replace(binary, &older.join(binary));
+        copy.edit_manifest(|manifest| manifest["programs"][binary]["version"] = json!(version));
     }
     copy.edit_manifest(|manifest| manifest["etcd"] = json!(version));
     copy

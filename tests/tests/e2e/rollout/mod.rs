@@ -148,7 +148,7 @@ fn a_failed_preflight_prevents_the_bootstrap(hosts: &Hosts, inventory: &Path) {
 fn a_run_is_killed_during_the_bootstrap(hosts: &Hosts, inventory: &Path) -> Traces {
     let run = hosts.start_playbook("admin", "site", inventory, &[]);
     assert!(run.shows(LONG, |line| line.contains(BOOTSTRAPPING)));
-    hosts.step("killing the run while the first host is founded");
+    hosts.step("killing the run while the first host bootstraps");
     let printed = run.lines().join("\n");
     run.kill();
     // The preflight results are printed before the bootstrap.
@@ -247,7 +247,7 @@ fn the_agent_notifies_the_watchdog(hosts: &Hosts) {
 /// The components keep running without the package. The reinstalled agent adopts them all, including khavip, whose binary is unchanged.
 fn the_package_is_removed_and_installed_again(hosts: &Hosts, package: &Path) {
     const HOST: &str = "cp3";
-    let pid = |program: &str| hosts.pid(HOST, program);
+    let pid = |binary: &str| hosts.pid(HOST, binary);
     let components = ["etcd", "kube-apiserver", "kube-scheduler", "khavip"];
     let before = components.map(pid);
     let message = hosts.sh(HOST, "dpkg --remove khactl 2>&1").ok();

@@ -17,8 +17,8 @@ fn by_hand_it_works_word_for_word() {
     for host in HOSTS {
         hosts.bring(host, &package, &name);
     }
-    let mirror = Mirror::serve_as(hosts.scratch(), DEFAULT_ETCD, "10.77.0.1", |program| {
-        hosts.beside(program)
+    let mirror = Mirror::serve_as(hosts.scratch(), DEFAULT_ETCD, "10.77.0.1", |binary| {
+        hosts.beside(binary)
     });
     let prelude = format!("set -e\nexport KHACTL_MIRROR={}", mirror.url());
     let blocks = quick_start("Three hosts, manually");

@@ -39,9 +39,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     hosts.sh(HOST, &own).ok();
     let bare = Traces::of(&hosts, HOST);
 
-    let mirror = Mirror::serve(hosts.scratch(), "10.77.0.1", |program| {
-        hosts.beside(program)
-    });
+    let mirror = Mirror::serve(hosts.scratch(), "10.77.0.1", |binary| hosts.beside(binary));
     let (_, etcd) = bundle_versions();
     let vars = json!({
         "khactl_package": first,
@@ -63,7 +61,7 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     assert!(mirror.served("/kube-apiserver") && mirror.served("/SHA256SUMS"));
     drop(mirror);
 
-    let pid = |program: &str| hosts.pid(HOST, program);
+    let pid = |binary: &str| hosts.pid(HOST, binary);
     let stayed = STAY.map(pid);
     let replaced = REPLACED.map(pid);
     // Simulate a run that was killed after unpacking the tarball.
@@ -75,8 +73,8 @@ fn the_tarball_is_installed_upgraded_and_removed() {
     hosts.playbook("upgrade_agent", &inventory, &[]).ok();
     let kept = hosts.sh(HOST, "ls -d /opt/khactl/release/khactl-*").ok();
     assert_eq!(kept.trim(), "/opt/khactl/release/khactl-0.2.0");
-    for (program, before) in REPLACED.iter().zip(&replaced) {
-        await_another(&hosts, program, before);
+    for (binary, before) in REPLACED.iter().zip(&replaced) {
+        await_another(&hosts, binary, before);
     }
     hosts.await_ready(HOST, 1);
 
@@ -114,11 +112,11 @@ pub(crate) fn is_refused_beside_the_package(hosts: &Hosts, tarball: &Path) {
     );
 }
 
-/// Waits until the program runs with another PID.
+/// Waits until the binary runs with another PID.
 #[track_caller]
-fn await_another(hosts: &Hosts, program: &str, before: &str) {
-    until(&format!("{program} is the new one"), SOON, || {
-        let now = hosts.sh(HOST, &format!("pgrep -x {program}")).stdout;
+fn await_another(hosts: &Hosts, binary: &str, before: &str) {
+    until(&format!("{binary} is the new one"), SOON, || {
+        let now = hosts.sh(HOST, &format!("pgrep -x {binary}")).stdout;
         (!now.trim().is_empty() && now.trim() != before).then_some(())
     });
 }

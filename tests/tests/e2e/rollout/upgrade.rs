@@ -53,7 +53,7 @@ pub(crate) fn leaves_a_host_aside_that_is_no_member(hosts: &Hosts, newer: &Path,
 
 /// No component but khavip restarts, the VIP is handed over, and no acknowledged write is lost.
 pub(crate) fn loses_no_write(hosts: &Hosts, newer: &Path) {
-    let running = |program: &str| HOSTS.map(|host| hosts.pid(host, program));
+    let running = |binary: &str| HOSTS.map(|host| hosts.pid(host, binary));
     let stay = [
         "etcd",
         "kube-apiserver",

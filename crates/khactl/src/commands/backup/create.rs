@@ -16,7 +16,7 @@ use crate::progress::bytes_bar;
 use crate::refusal::failure;
 use crate::timestamp;
 
-const DOING: &str = "create a backup";
+const CONTEXT: &str = "create a backup";
 
 #[derive(Serialize)]
 struct Created {
@@ -34,7 +34,7 @@ pub(super) async fn run(
     output: Output,
 ) -> Result<(), Failure> {
     let mut file = args.out.as_deref().map(NewFile::create).transpose()?;
-    let refused = |status| failure(agent, DOING, &status);
+    let refused = |status| failure(agent, CONTEXT, &status);
     let request = CreateBackupRequest {
         stream: file.is_some(),
         recipients: args.recipients.clone(),
@@ -67,7 +67,7 @@ pub(super) async fn run(
         }
     };
     bar.finish_and_clear();
-    let manifest: Manifest = parse_answer(DOING, &last.manifest_json)?;
+    let manifest: Manifest = parse_answer(CONTEXT, &last.manifest_json)?;
     file.map(NewFile::finish).transpose()?;
     let created = Created {
         time: timestamp::show(manifest.description.created_at_ms),
@@ -84,7 +84,7 @@ pub(super) async fn run(
 fn incomplete() -> Failure {
     Failure::new(
         codes::AGENT_DISCONNECTED,
-        DOING,
+        CONTEXT,
         "the agent stopped before the archive was complete",
         "check that khad is running (systemctl status khad), then rerun the command",
     )

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::Output;
 use crate::refusal::failure;
 
-const DOING: &str = "delete a foreign backup history";
+const CONTEXT: &str = "delete a foreign backup history";
 
 pub(super) async fn delete(
     agent: &Agent,
@@ -26,13 +26,13 @@ pub(super) async fn delete(
         let answer = client.delete_history(DeleteHistoryRequest { id, confirmed });
         answer
             .await
-            .map_err(|status| failure(agent, DOING, &status))
+            .map_err(|status| failure(agent, CONTEXT, &status))
     };
     let answer = match delete(yes).await {
         Err(refusal)
             if refusal.code == codes::RESTORE_NOT_CONFIRMED && io::stdin().is_terminal() =>
         {
-            confirm(&refusal.doing, &refusal.wrong, "delete")?;
+            confirm(&refusal.context, &refusal.cause, "delete")?;
             delete(true).await
         }
         outcome => outcome,

@@ -108,21 +108,21 @@ type Stored = (Box<dyn Target>, Chain);
 struct Reader<'a> {
     args: &'a BackupReadArgs,
     keys: Keys,
-    doing: String,
+    context: String,
     live: bool,
 }
 
 impl<'a> Reader<'a> {
     fn new(args: &'a BackupReadArgs, output: Output) -> Result<Self, Failure> {
-        let doing = format!("read {}", args.source);
+        let context = format!("read {}", args.source);
         let keys = match &args.key {
-            Some(file) => Keys::parse(&input::text(file)?).map_err(failed(&doing))?,
+            Some(file) => Keys::parse(&input::text(file)?).map_err(failed(&context))?,
             None => Keys::default(),
         };
         Ok(Self {
             args,
             keys,
-            doing,
+            context,
             live: output.is_live(),
         })
     }
@@ -132,7 +132,7 @@ impl<'a> Reader<'a> {
         &self,
         choose: impl FnOnce(&Catalog) -> khactl_backup::Result<Chain>,
     ) -> Result<(Manifest, Option<Stored>), Failure> {
-        let (args, failed) = (self.args, failed(&self.doing));
+        let (args, failed) = (self.args, failed(&self.context));
         let path = Path::new(&args.source);
         if !source::is_s3(&args.source)? && !path.is_dir() {
             return Ok((self.read_file(path)?, None));
@@ -169,7 +169,7 @@ impl<'a> Reader<'a> {
         object: &str,
         size: u64,
     ) -> Result<Manifest, Failure> {
-        let failed = failed(&self.doing);
+        let failed = failed(&self.context);
         let directory = tempfile::tempdir()
             .map_err(|cause| failed(Error::io("cannot create a temporary directory", cause)))?;
         let (file, bar) = (directory.path().join("archive"), self.bar("download", size));
@@ -187,13 +187,13 @@ impl<'a> Reader<'a> {
         let archive = self.bar("archive", size).wrap_read(file);
         let signer = self.args.signer.as_deref();
         let manifest = read_archive(archive, &self.keys, signer, &mut io::sink(), u64::MAX)
-            .map_err(failed(&self.doing))?
+            .map_err(failed(&self.context))?
             .manifest;
         let found = &manifest.description.cluster_id;
         match &self.args.cluster {
             Some(wanted) if wanted != found => Err(Failure::new(
                 codes::ARCHIVE_CLUSTER_MISMATCH,
-                &self.doing,
+                &self.context,
                 format!("it is a backup of the cluster {found}, not of {wanted}"),
                 "check the archive's name and --cluster",
             )),
@@ -212,10 +212,10 @@ impl<'a> Reader<'a> {
             .map(|name| async move { (name, target.read(&name.path(id)).await) })
             .buffered(DOWNLOADS);
         while let Some((name, bytes)) = downloads.next().await {
-            let doing = format!("verify the segment {}", name.file_name());
+            let context = format!("verify the segment {}", name.file_name());
             bytes
                 .and_then(|bytes| open_segment(*name, &bytes, manifest, &self.keys))
-                .map_err(failed(&doing))?;
+                .map_err(failed(&context))?;
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::output::{Output, table};
 use crate::refusal::failure;
 use crate::timestamp;
 
-const DOING: &str = "list the backups";
+const CONTEXT: &str = "list the backups";
 
 pub(super) async fn run(
     agent: &Agent,
@@ -25,8 +25,8 @@ pub(super) async fn run(
         read(location, args).await?
     } else {
         let answer = agent.backups().await?.list(ListBackupsRequest {}).await;
-        let answer = answer.map_err(|status| failure(agent, DOING, &status))?;
-        parse_answer(DOING, &answer.into_inner().json)?
+        let answer = answer.map_err(|status| failure(agent, CONTEXT, &status))?;
+        parse_answer(CONTEXT, &answer.into_inner().json)?
     };
     output.show(&listings, || {
         if listings.is_empty() {
@@ -39,14 +39,16 @@ pub(super) async fn run(
 
 async fn read(location: &str, args: &BackupListArgs) -> Result<Vec<Listing>, Failure> {
     if Path::new(location).is_file() {
-        let wrong = format!("{location} is a file: `khactl backup show` describes an archive");
-        return Err(Failure::usage(wrong));
+        let cause = format!("{location} is a file: `khactl backup show` describes an archive");
+        return Err(Failure::usage(cause));
     }
     let target = source::open(location, &args.s3)?;
     let clusters = source::clusters(&*target, args.cluster.as_deref()).await;
     let mut listings = Vec::new();
-    for id in clusters.map_err(failed(DOING))? {
-        let catalog = Catalog::read(&*target, &id).await.map_err(failed(DOING))?;
+    for id in clusters.map_err(failed(CONTEXT))? {
+        let catalog = Catalog::read(&*target, &id)
+            .await
+            .map_err(failed(CONTEXT))?;
         listings.push(Listing::of("", location, &id, &catalog));
     }
     Ok(listings)

@@ -40,7 +40,7 @@ pub(super) async fn run(
         Err(refusal)
             if refusal.code == codes::RESTORE_NOT_CONFIRMED && io::stdin().is_terminal() =>
         {
-            confirm(&refusal.doing, &refusal.wrong, "restore")?;
+            confirm(&refusal.context, &refusal.cause, "restore")?;
             restore(true).await
         }
         outcome => outcome,

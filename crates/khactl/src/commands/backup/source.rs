@@ -58,19 +58,19 @@ pub(super) fn open(source: &str, args: &S3Args) -> Result<Box<dyn Target>, Failu
         let path = input::absolute(Path::new(source))?;
         return Ok(Box::new(Directory::new(path)));
     }
-    let doing = format!("open {source}");
+    let context = format!("open {source}");
     let access = s3_access(args)?;
     let credentials = if access.instance_credentials {
         S3Credentials::Instance
     } else if access.credentials.is_empty() {
         return Err(Failure::new(
             codes::SOURCE_CREDENTIALS_MISSING,
-            doing,
+            context,
             "there are no S3 credentials",
             "pass --s3-credentials or --s3-instance-credentials, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
         ));
     } else {
-        S3Credentials::parse(&access.credentials).map_err(failed(&doing))?
+        S3Credentials::parse(&access.credentials).map_err(failed(&context))?
     };
     let options = S3Options {
         url: source.to_owned(),
@@ -80,7 +80,7 @@ pub(super) fn open(source: &str, args: &S3Args) -> Result<Box<dyn Target>, Failu
         ca_pem: Some(access.ca_pem).filter(|pem| !pem.is_empty()),
         credentials,
     };
-    Ok(Box::new(S3::new(&options).map_err(failed(&doing))?))
+    Ok(Box::new(S3::new(&options).map_err(failed(&context))?))
 }
 
 /// The IDs of the clusters that have backups on a target, or only `wanted`.

@@ -77,14 +77,14 @@ fn default_bundle(output: Output) -> Result<PathBuf, Failure> {
 }
 
 fn node_binaries(name: &str, version: &str) -> Result<PathBuf, Failure> {
-    let doing = failed("prepare the workers");
-    let binaries = NodeBinaries::new(&cache()?, version).map_err(&doing)?;
+    let context = failed("prepare the workers");
+    let binaries = NodeBinaries::new(&cache()?, version).map_err(&context)?;
     if !binaries.is_cached() {
         line(&format!(
             "lab {name}: fetching the kubelet, containerd and the images (once)"
         ))?;
     }
-    binaries.fetch().map_err(&doing)
+    binaries.fetch().map_err(&context)
 }
 
 /// init on the first host, join on the others at the same moment, the client's kubeconfig, and the nodes if there are workers.
@@ -168,12 +168,12 @@ pub(super) fn status(lab: &Lab, host: &str) -> Option<ClusterStatus> {
 
 /// Runs `khactl` in a host and shows its lines with the host's name.
 fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
-    let doing = format!("khactl {} on {host}", arguments[0]);
-    let mut command = lab.exec(host, "khactl").map_err(failed(&doing))?;
+    let context = format!("khactl {} on {host}", arguments[0]);
+    let mut command = lab.exec(host, "khactl").map_err(failed(&context))?;
     let unrunnable = |error: std::io::Error| {
         Failure::new(
             codes::LAB_STEP_FAILED,
-            &doing,
+            &context,
             chain(&error),
             "build khactl, khad and khavip into one directory",
         )
@@ -191,30 +191,30 @@ fn khactl(lab: &Lab, host: &str, arguments: &[&str]) -> Result<(), Failure> {
             line(&format!("{host}: {text}"))?;
         }
     }
-    let mut wrong = String::new();
+    let mut cause = String::new();
     if let Some(mut stderr) = child.stderr.take() {
         // A read error only loses the message. The exit status still shows the failure.
-        let _ = stderr.read_to_string(&mut wrong);
+        let _ = stderr.read_to_string(&mut cause);
     }
     if child.wait().map_err(unrunnable)?.success() {
         return Ok(());
     }
-    Err(unfinished(&doing, &wrong))
+    Err(unfinished(&context, &cause))
 }
 
 /// Runs `khactl` on a host and returns its stdout.
 pub(super) fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, Failure> {
-    let doing = format!("khactl {} on {host}", arguments[0]);
+    let context = format!("khactl {} on {host}", arguments[0]);
     let answer = lab
         .exec(host, "khactl")
-        .map_err(failed(&doing))?
+        .map_err(failed(&context))?
         .args(arguments)
         .stdin(Stdio::null())
         .output()
         .map_err(|error| {
             Failure::new(
                 codes::LAB_STEP_FAILED,
-                &doing,
+                &context,
                 chain(&error),
                 "build all binaries",
             )
@@ -222,18 +222,21 @@ pub(super) fn ask(lab: &Lab, host: &str, arguments: &[&str]) -> Result<String, F
     if answer.status.success() {
         return Ok(String::from_utf8_lossy(&answer.stdout).into_owned());
     }
-    Err(unfinished(&doing, &String::from_utf8_lossy(&answer.stderr)))
+    Err(unfinished(
+        &context,
+        &String::from_utf8_lossy(&answer.stderr),
+    ))
 }
 
-fn unfinished(doing: &str, wrong: &str) -> Failure {
-    let wrong = wrong.trim();
+fn unfinished(context: &str, cause: &str) -> Failure {
+    let cause = cause.trim();
     Failure::new(
         codes::LAB_STEP_FAILED,
-        doing,
-        if wrong.is_empty() {
+        context,
+        if cause.is_empty() {
             "the command failed without an error message"
         } else {
-            wrong.strip_prefix("error: ").unwrap_or(wrong)
+            cause.strip_prefix("error: ").unwrap_or(cause)
         },
         "run `khactl lab exec HOST -- khactl status`, and check the agent's log on that host: \
          /var/log/khactl/khad.log",
@@ -271,11 +274,11 @@ fn spec(lab: &Lab) -> Result<String, Failure> {
 
 fn manifest(bundle: &Path) -> Result<Manifest, Failure> {
     let path = bundle.join("manifest.json");
-    let unusable = |wrong: String| {
+    let unusable = |cause: String| {
         Failure::new(
             codes::LAB_BUNDLE_MISSING,
             format!("read {}", path.display()),
-            wrong,
+            cause,
             "pass a bundle directory to --bundle, or omit it to download the default bundle",
         )
     };
@@ -301,11 +304,11 @@ fn cache() -> Result<PathBuf, Failure> {
 
 /// The directory of `khactl`, which must also contain `khad` and `khavip`.
 fn binaries_dir() -> Result<PathBuf, Failure> {
-    let unknown = |wrong: String| {
+    let unknown = |cause: String| {
         Failure::new(
             codes::LAB_STEP_FAILED,
             "find khad and khavip",
-            wrong,
+            cause,
             "put khactl, khad and khavip in one directory",
         )
     };

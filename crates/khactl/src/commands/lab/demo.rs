@@ -77,14 +77,14 @@ pub(super) fn run(args: &LabDemoArgs, output: Output) -> Result<(), Failure> {
 }
 
 fn measure(lab: &Lab) -> Result<Report, Failure> {
-    let doing = failed("measure");
+    let context = failed("measure");
     let workload = Workload::deploy(lab)?;
-    let mut probe = lab.client().exec("khactl").map_err(&doing)?;
+    let mut probe = lab.client().exec("khactl").map_err(&context)?;
     probe.args(["lab", "probe", "--target", &format!("{VIP}:{PORT}")]);
-    let probe = Measurement::start(probe).map_err(&doing)?;
-    let mut write = lab.client().exec("khactl").map_err(&doing)?;
+    let probe = Measurement::start(probe).map_err(&context)?;
+    let mut write = lab.client().exec("khactl").map_err(&context)?;
     write.args(["lab", "write", "--kubeconfig", KUBECONFIG]);
-    let write = Measurement::start(write).map_err(&doing)?;
+    let write = Measurement::start(write).map_err(&context)?;
     wait_until_serving(&write, now_us())?;
 
     let mut moments = Vec::new();
@@ -103,8 +103,8 @@ fn measure(lab: &Lab) -> Result<Report, Failure> {
         scale,
     )?;
 
-    let connects = probe.stop().map_err(&doing)?;
-    let written = write.stop().map_err(&doing)?;
+    let connects = probe.stop().map_err(&context)?;
+    let written = write.stop().map_err(&context)?;
     let events = moments
         .windows(2)
         .map(|pair| {
@@ -137,10 +137,10 @@ fn power_cycle<T>(
     moments: &mut Vec<(String, u64)>,
     while_down: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let doing = failed("power off a host");
+    let context = failed("power off a host");
     print_progress(&format!("killing {host}, which {role}"))?;
     moments.push((format!("{host} killed ({role})"), now_us()));
-    lab.kill(host).map_err(&doing)?;
+    lab.kill(host).map_err(&context)?;
     wait_until_serving(write, now_us())?;
     wait("another host holds the VIP", SERVING_WITHIN, || holder(lab))?;
     moments.push((String::new(), now_us()));
@@ -148,7 +148,7 @@ fn power_cycle<T>(
 
     print_progress(&format!("bringing {host} back"))?;
     moments.push((format!("{host} back"), now_us()));
-    lab.start(host).map_err(&doing)?;
+    lab.start(host).map_err(&context)?;
     wait("all hosts are ready", READY_WITHIN, || {
         let status = lab.hosts().iter().find_map(|h| status(lab, h.name()))?;
         let ready = status.hosts.iter().filter(|h| h.state == "ready").count();
@@ -185,7 +185,7 @@ fn leader(lab: &Lab) -> Option<String> {
 }
 
 fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure> {
-    let doing = "look for lost writes";
+    let context = "look for lost writes";
     let acknowledged = written
         .iter()
         .filter(|sample| sample.ok && sample.kind == SampleKind::Write)
@@ -195,11 +195,11 @@ fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure
         // Writing into a string does not fail.
         let _ = writeln!(lines, "{}", super::probe::json(sample));
     }
-    let unusable = |wrong: String| {
+    let unusable = |cause: String| {
         Failure::new(
             codes::LAB_WRITES_LOST,
-            doing,
-            wrong,
+            context,
+            cause,
             "run khactl lab verify again",
         )
     };
@@ -208,7 +208,7 @@ fn verify(lab: &Lab, written: &[Sample]) -> Result<(usize, Vec<String>), Failure
     let answer = lab
         .client()
         .exec("khactl")
-        .map_err(failed(doing))?
+        .map_err(failed(context))?
         .args(["-o", "json", "lab", "verify", "--kubeconfig", KUBECONFIG])
         .arg(format!("/etc/khactl/{WRITTEN}"))
         .output()

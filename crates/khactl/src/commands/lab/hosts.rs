@@ -12,10 +12,10 @@ use crate::failure::Failure;
 use crate::output::{Output, line, table};
 
 pub(super) fn status(lab: &LabNameArgs, output: Output) -> Result<(), Failure> {
-    let doing = failed("show the lab");
+    let context = failed("show the lab");
     let status = Lab::open(&lab.name)
         .and_then(|lab| lab.status())
-        .map_err(doing)?;
+        .map_err(context)?;
     output.show(&status, || render(&status))
 }
 
@@ -46,20 +46,20 @@ pub(super) fn act(
     verb: &str,
     action: impl FnOnce(&Lab, &str) -> khactl_lab::Result<()>,
 ) -> Result<(), Failure> {
-    let doing = failed(verb);
-    let lab = Lab::open(&args.lab.name).map_err(&doing)?;
-    action(&lab, &args.host).map_err(&doing)
+    let context = failed(verb);
+    let lab = Lab::open(&args.lab.name).map_err(&context)?;
+    action(&lab, &args.host).map_err(&context)
 }
 
 pub(super) fn cut(args: &LabCutArgs) -> Result<(), Failure> {
-    let doing = failed("cut");
-    let lab = Lab::open(&args.lab.name).map_err(&doing)?;
+    let context = failed("cut");
+    let lab = Lab::open(&args.lab.name).map_err(&context)?;
     match &args.from {
         None => lab.cut(&args.host),
         Some(other) if args.one_way => lab.cut_one_way(&args.host, other),
         Some(other) => lab.cut_pair(&args.host, other),
     }
-    .map_err(&doing)
+    .map_err(&context)
 }
 
 pub(super) fn down(lab: &LabNameArgs) -> Result<(), Failure> {
@@ -70,14 +70,14 @@ pub(super) fn down(lab: &LabNameArgs) -> Result<(), Failure> {
 
 /// Passes on the command's exit code.
 pub(super) fn exec(args: &LabExecArgs) -> Result<ExitCode, Failure> {
-    let doing = failed("run a command in the lab");
-    let lab = Lab::open(&args.lab.name).map_err(&doing)?;
+    let context = failed("run a command in the lab");
+    let lab = Lab::open(&args.lab.name).map_err(&context)?;
     let Some((binary, arguments)) = args.command.split_first() else {
         return Err(Failure::usage("there is no command after --"));
     };
     let mut command = lab
         .exec(&args.host, &binary.to_string_lossy())
-        .map_err(&doing)?;
+        .map_err(&context)?;
     if args.host == CLIENT {
         command.env("KUBECONFIG", KUBECONFIG);
     }

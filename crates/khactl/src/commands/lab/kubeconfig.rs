@@ -47,11 +47,11 @@ pub(super) struct Access {
 }
 
 pub(super) fn read(path: &Path) -> Result<Access, Failure> {
-    let unusable = |wrong: String| {
+    let unusable = |cause: String| {
         Failure::new(
             codes::LAB_KUBECONFIG_INVALID,
             format!("read {}", path.display()),
-            wrong,
+            cause,
             "create a new one with `khactl kubeconfig`",
         )
     };

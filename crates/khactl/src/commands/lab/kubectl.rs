@@ -9,11 +9,11 @@ use crate::failure::Failure;
 
 /// Runs kubectl once and returns its output.
 pub(super) fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<String, Failure> {
-    let doing = format!("kubectl {}", arguments.join(" "));
+    let context = format!("kubectl {}", arguments.join(" "));
     let answer = lab
         .client()
         .exec("kubectl")
-        .map_err(failed(&doing))?
+        .map_err(failed(&context))?
         .env("KUBECONFIG", KUBECONFIG)
         .args(["--cache-dir", "/run/khactl/kube"])
         .args(arguments)
@@ -21,7 +21,7 @@ pub(super) fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<String, Failure> 
         .map_err(|error| {
             Failure::new(
                 codes::LAB_STEP_FAILED,
-                &doing,
+                &context,
                 chain(&error),
                 "rebuild the bundle",
             )
@@ -29,7 +29,7 @@ pub(super) fn kubectl(lab: &Lab, arguments: &[&str]) -> Result<String, Failure> 
     if !answer.status.success() {
         return Err(Failure::new(
             codes::LAB_STEP_FAILED,
-            doing,
+            context,
             String::from_utf8_lossy(&answer.stderr).trim(),
             "khactl lab exec cp1 -- khactl status shows the cluster",
         ));

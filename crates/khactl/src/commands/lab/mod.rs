@@ -82,7 +82,7 @@ fn require_root() -> Result<(), Failure> {
 }
 
 /// A lab's error as the command's failure.
-fn failed(doing: &str) -> impl Fn(LabError) -> Failure {
+fn failed(context: &str) -> impl Fn(LabError) -> Failure {
     move |error| {
         let (code, advice) = match &error {
             LabError::NotRoot => (codes::LAB_NEEDS_ROOT, "run it with sudo"),
@@ -108,6 +108,6 @@ fn failed(doing: &str) -> impl Fn(LabError) -> Failure {
                 "khactl lab status shows the lab; khactl lab down removes it",
             ),
         };
-        Failure::new(code, doing, chain(&error), advice)
+        Failure::new(code, context, chain(&error), advice)
     }
 }

@@ -49,12 +49,12 @@ pub(super) fn join_all(lab: &Lab) -> Result<(), Failure> {
 
 fn join(lab: &Lab, host: &LabHost, command: &str) -> Result<(), Failure> {
     let name = host.name();
-    let doing = format!("kubeadm join on {name}");
+    let context = format!("kubeadm join on {name}");
     let advice = format!("khactl lab exec {name} -- tail /var/log/khactl/kubelet.log");
-    let unjoined = |wrong: &str| Failure::new(codes::LAB_STEP_FAILED, &doing, wrong, &advice);
+    let unjoined = |cause: &str| Failure::new(codes::LAB_STEP_FAILED, &context, cause, &advice);
     let joined = host
         .exec("sh")
-        .map_err(failed(&doing))?
+        .map_err(failed(&context))?
         .args(["-c", command])
         .stdin(Stdio::null())
         .output()

@@ -92,7 +92,7 @@ async fn list(api: &mut Api) -> Result<BTreeSet<String>, Failure> {
     let path = format!("{CONFIG_MAPS}?labelSelector={LABEL}%3Dtrue");
     let deadline_us = now_us() + khactl_lab::measure::micros(WAIT);
     loop {
-        let wrong = match api.call(Method::GET, &path, String::new()).await {
+        let cause = match api.call(Method::GET, &path, String::new()).await {
             Ok((StatusCode::OK, body)) => match serde_json::from_slice::<List>(&body) {
                 Ok(list) => return Ok(list.items.into_iter().map(|i| i.metadata.name).collect()),
                 Err(error) => chain(&error),
@@ -104,7 +104,7 @@ async fn list(api: &mut Api) -> Result<BTreeSet<String>, Failure> {
             return Err(Failure::new(
                 codes::LAB_VERIFY_TIMED_OUT,
                 "list the ConfigMaps",
-                wrong,
+                cause,
                 "check that the API responds: kubectl get --raw /readyz",
             )
             .not_ready());

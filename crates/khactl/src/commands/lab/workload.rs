@@ -65,11 +65,11 @@ impl<'a> Workload<'a> {
         )?;
         scale_to(lab, REPLICAS_BEFORE)?;
 
-        let doing = failed("connect to the Deployment");
+        let context = failed("connect to the Deployment");
         let target = format!("{}:{NODE_PORT}", worker.address());
-        let mut probe = lab.client().exec("khactl").map_err(&doing)?;
+        let mut probe = lab.client().exec("khactl").map_err(&context)?;
         probe.args(["lab", "probe", "--target", &target, "--every-ms", "50"]);
-        let probe = Measurement::start(probe).map_err(&doing)?;
+        let probe = Measurement::start(probe).map_err(&context)?;
         wait("the Service answers", SERVING_WITHIN, || {
             (probe.successes_since(SampleKind::Connect, 0) > 0).then_some(())
         })?;
